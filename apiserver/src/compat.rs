@@ -9,6 +9,26 @@ use rustls::server::danger::ClientCertVerifier;
 use crate::edge::ClientCertificates;
 use crate::webhook::Receiver;
 
+pub mod bootstrap {
+    use std::sync::Arc;
+
+    use pintle_base::task::Group;
+
+    pub use crate::BuildError;
+    use crate::tokens::Issuer;
+    use crate::{Ctx, Hooks};
+
+    #[deprecated(note = "use `ApiServer::new`")]
+    pub fn hooks(ctx: &Arc<Ctx>) -> Result<Hooks, BuildError> {
+        crate::wiring::hooks(ctx, Arc::new(Issuer::new(&ctx.config.service_accounts).map_err(BuildError::Keys)?))
+    }
+
+    #[deprecated(note = "use `ApiServer::start`")]
+    pub fn start(ctx: &Arc<Ctx>, group: &Group) {
+        crate::controllers::start(ctx, Arc::new(ctx.config.ca_pem.clone()).into(), group);
+    }
+}
+
 pub mod connect {
     #[deprecated(note = "renamed to `NodeStreams`")]
     pub type Reach = crate::connect::NodeStreams;

@@ -1,7 +1,7 @@
 //! [`Hooks`]: the implementations of authentication, authorization, admission, virtual resources and node streams.
 //! Through them the registry calls admission without importing it.
 //!
-//! [`closed`] applies until the real hooks from [`crate::bootstrap::hooks`] are installed. It authenticates nobody and
+//! [`closed`] applies until the real hooks from `server::wiring` are installed. It authenticates nobody and
 //! authorizes only `system:masters`, so only in-process callers get in (I13).
 
 use std::sync::Arc;

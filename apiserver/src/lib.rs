@@ -36,8 +36,10 @@ pub mod cache;
 mod call;
 mod compat;
 mod compress;
+mod conditions;
 mod config;
 pub mod connect;
+mod controllers;
 mod definitions;
 pub mod discovery;
 pub mod edge;
@@ -64,13 +66,14 @@ pub mod tokens;
 pub mod usage;
 pub mod watch;
 pub mod webhook;
+mod wiring;
 
-pub use bootstrap::BuildError;
 pub use config::Config;
 pub use context::Ctx;
 pub use hooks::Hooks;
 pub use server::{ApiServer, Local};
 pub use terms::{RequestInfo, UserInfo};
+pub use wiring::BuildError;
 
 #[cfg(test)]
 mod tests;

@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::{self, Aggregation};
 use crate::authn::x509::Expiring;
-use crate::bootstrap::{self, BuildError};
 use crate::cache::{self, Cache};
 use crate::config::Config;
 use crate::connect::collecting::Collector;
 use crate::context::Ctx;
+use crate::controllers;
 use crate::handlers::{Handler, Identity};
 use crate::hooks::Hooks;
 use crate::metrics::Metrics;
@@ -31,6 +31,7 @@ use crate::request::{self, Query};
 use crate::terms::{Body, Decision, UserInfo};
 use crate::throttle::Throttle;
 use crate::tokens::{Issuer, KeyError};
+use crate::wiring::{self, BuildError};
 use crate::{discovery, edge, limits, usage};
 
 /// Cheap to clone; clones are the same server.
@@ -50,7 +51,7 @@ impl ApiServer {
     pub fn new(config: Config, store: Store) -> Result<Self, BuildError> {
         let issuer = Arc::new(Issuer::new(&config.service_accounts).map_err(BuildError::Keys)?);
         let server = Self { issuer: Some(Arc::clone(&issuer)), ..Self::bare(config, store) };
-        let hooks = bootstrap::hooks_with(&server.handler.ctx, issuer)?;
+        let hooks = wiring::hooks(&server.handler.ctx, issuer)?;
         server.handler.ctx.registry.install(hooks);
         Ok(server)
     }
@@ -90,7 +91,7 @@ impl ApiServer {
             aggregation::documents::refresh(&ctx.aggregation, &ctx.cache, &ctx.hooks().webhooks).await;
         });
         let ca_pem = Arc::clone(&self.ca_pem);
-        bootstrap::start_with(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
+        controllers::start(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
     }
 
     /// Replaces the published CA bundle and the service account keys, from the next request on.

@@ -22,7 +22,7 @@ use super::registrations::{Registrations, Route};
 use super::{API_SERVICES, client, limits};
 use crate::authz::live::{Cached, Live, Res, SERVICES};
 use crate::cache::{Interest, Next, Object, layout};
-use crate::connect::set_condition;
+use crate::conditions::set_condition;
 use crate::context::Ctx;
 use crate::registry::WriteOptions;
 use crate::webhook::Target;

@@ -16,7 +16,7 @@ const USER: &str = "system:kube-aggregator";
 ///
 /// # Errors
 /// If there is no response.
-pub(super) async fn get(
+pub(crate) async fn get(
     webhooks: &Client,
     target: &Target,
     path: &str,
@@ -35,7 +35,7 @@ pub(super) async fn get(
 }
 
 /// Returns the body of a 200 response.
-pub(super) fn document(response: BufferedResponse) -> Result<Bytes, String> {
+pub(crate) fn document(response: BufferedResponse) -> Result<Bytes, String> {
     match response.code {
         StatusCode::OK => Ok(response.body),
         code => Err(format!("status {code}")),

@@ -11,12 +11,12 @@
 pub(crate) mod autoregister;
 pub(crate) mod availability;
 pub(crate) mod catalog;
-mod client;
+pub(crate) mod client;
 pub(crate) mod documents;
-mod limits;
-mod priorities;
+pub(crate) mod limits;
+pub(crate) mod priorities;
 pub(crate) mod proxy;
-mod queue;
+pub(crate) mod queue;
 pub(crate) mod registrations;
 
 use std::sync::Arc;
@@ -31,8 +31,8 @@ use catalog::Catalog;
 use documents::Documents;
 use registrations::{Registrations, Route};
 
-const GROUP: &str = "apiregistration.k8s.io";
-const API_SERVICES: Res = Res(GROUP, "apiservices");
+pub(crate) const GROUP: &str = "apiregistration.k8s.io";
+pub(crate) const API_SERVICES: Res = Res(GROUP, "apiservices");
 
 /// This server's state of the aggregation layer.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use pintle_api::kinds::serves;
 use super::GROUP;
 
 /// Priorities of a group and of a version in it; the greater comes first.
-pub(super) type Priority = (i64, i64);
+pub(crate) type Priority = (i64, i64);
 
 /// Above every number an APIService may have: upstream lists this group first.
 const FIRST: Priority = (20_001, 0);
@@ -37,7 +37,7 @@ const BUILT_IN: &[(&str, &str, Priority)] = &[
 ];
 
 /// Returns the priority of a local group version.
-pub(super) fn of(group: &str, version: &str) -> Priority {
+pub(crate) fn of(group: &str, version: &str) -> Priority {
     let found = BUILT_IN.iter().find(|(of, at, _)| (*of, *at) == (group, version));
     match found {
         Some((.., priority)) => *priority,
@@ -47,7 +47,7 @@ pub(super) fn of(group: &str, version: &str) -> Priority {
 }
 
 /// Returns true if a local group version comes from a CRD.
-pub(super) fn is_custom(group: &str, version: &str) -> bool {
+pub(crate) fn is_custom(group: &str, version: &str) -> bool {
     !serves(group, version)
 }
 

@@ -13,7 +13,7 @@ use pintle_base::clock::{self, Instant};
 
 use super::limits;
 
-pub(super) struct SyncQueue<'a> {
+pub(crate) struct SyncQueue<'a> {
     period: Duration,
     items: BTreeMap<String, Item>,
     /// The running syncs. Each yields its item's name and whether it succeeded.

@@ -11,8 +11,8 @@ use pintle_api::status::{FieldError, Path, Status};
 use pintle_base::clock;
 use serde_json::{Value, json};
 
-use super::set_condition;
 use crate::authz::live::{Live, NODES, PODS, items, name_of, namespace_of, text, uid_of};
+use crate::conditions::set_condition;
 use crate::contract::VirtualCall;
 use crate::registry::{Registry, WriteOptions};
 

@@ -16,8 +16,8 @@ use pintle_api::status::{Cause, FieldError, Path, Status};
 use pintle_base::{clock, rng};
 use serde_json::{Value, json};
 
-use super::set_condition;
 use crate::authz::live::{DISRUPTION_BUDGETS, Live, PODS, items, name_of, text, uid_of};
+use crate::conditions::set_condition;
 use crate::contract::VirtualCall;
 use crate::registry::{DeleteOptions, Propagation, Registry, WriteOptions};
 

@@ -22,14 +22,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use http::HeaderValue;
 use pintle_api::kinds::Kind;
-use pintle_api::meta::format_time;
 use pintle_api::status::Status;
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_proto::node_v1::Open;
-use serde_json::{Value, json};
 
-use crate::authz::live::{Live, items, text};
+use crate::authz::live::Live;
 use crate::authz::rules::Action;
 use crate::authz::{self, Authorizer};
 use crate::config::Config;
@@ -195,32 +193,11 @@ fn refused_status(refused: &pintle_proto::node_v1::Refused) -> Status {
     Status { status: "Failure".into(), code, reason, message: refused.message.clone(), ..Status::default() }
 }
 
-/// Sets a condition of `object.status`; its transition time moves only if its status does.
-pub(crate) fn set_condition(object: &mut Value, mut condition: Value, now: i64) {
-    let kind = text(&condition, "/type").to_owned();
-    let old = items(object, "/status/conditions").find(|old| text(old, "/type") == kind).cloned();
-    let unchanged = old.as_ref().filter(|old| text(old, "/status") == text(&condition, "/status"));
-    let since = unchanged.map(|old| text(old, "/lastTransitionTime").to_owned()).filter(|since| !since.is_empty());
-    let now = jiff::Timestamp::from_second(now).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    condition["lastTransitionTime"] = since.unwrap_or_else(|| format_time(now)).into();
-    if !object["status"].is_object() {
-        object["status"] = json!({});
-    }
-    if !object["status"]["conditions"].is_array() {
-        object["status"]["conditions"] = json!([]);
-    }
-    if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
-        match conditions.iter_mut().find(|old| text(old, "/type") == kind) {
-            Some(old) => *old = condition,
-            None => conditions.push(condition),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use pintle_api::status::Reason;
     use pintle_proto::node_v1::Refused;
+    use serde_json::json;
 
     use super::*;
     use crate::authz::live::tests::Fixed;

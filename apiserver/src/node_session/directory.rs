@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Sessions, limits};
 
 /// Key prefix of the nodes that have a session.
-pub(super) const SESSIONS: &str = "/pintle/sessions/";
-pub(super) const SESSIONS_END: &str = "/pintle/sessions0";
+pub(crate) const SESSIONS: &str = "/pintle/sessions/";
+pub(crate) const SESSIONS_END: &str = "/pintle/sessions0";
 /// Key prefix of the live servers. The value is the server's API address.
 pub(crate) const SERVERS: &str = "/pintle/servers/";
 pub(crate) const SERVERS_END: &str = "/pintle/servers0";

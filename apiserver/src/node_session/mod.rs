@@ -27,7 +27,7 @@ use crate::cache::Cache;
 pub(crate) use service::Service;
 
 /// Returns the heartbeat timing for the number of nodes in `cache`.
-fn pace(cache: &Cache) -> limits::Pace {
+pub(crate) fn pace(cache: &Cache) -> limits::Pace {
     limits::Pace::of(NODES.kind().map_or(0, |nodes| cache.count(nodes)))
 }
 

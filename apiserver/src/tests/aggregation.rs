@@ -34,7 +34,7 @@ use crate::edge::Deadlines;
 use crate::hooks::{self, Hooks};
 use crate::terms::{Body, UserInfo};
 use crate::webhook::{self, Connection};
-use crate::{ApiServer, aggregation};
+use crate::{ApiServer, aggregation, controllers};
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const V2: &str = "accept=application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -132,9 +132,7 @@ fn world() -> &'static World {
         harness.group.spawn_until_stopped("learn", async move {
             aggregation::documents::refresh(&shared.aggregation, &shared.cache, &shared.hooks().webhooks).await;
         });
-        harness.group.spawn_until_stopped("lead", async move {
-            futures::join!(aggregation::autoregister::run(&ctx, term), aggregation::availability::run(&ctx, term));
-        });
+        harness.group.spawn_until_stopped("lead", async move { controllers::run_apiservices(&ctx, term).await });
         World { server, hooks, names, pki }
     })
 }

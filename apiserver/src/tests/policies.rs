@@ -26,7 +26,7 @@ fn checked(policy: &str) -> Value {
     KEEPER.call_once(|| {
         let harness = harness();
         let (ctx, term) = (Arc::clone(harness.server.ctx()), harness.store.leadership().borrow().term);
-        harness.runtime.spawn(async move { policies::run(&ctx, term).await });
+        harness.runtime.spawn(async move { policies::controller::run(&ctx, term).await });
     });
     let name = ask(&format!("POST {AT}/validatingadmissionpolicies"), policy).at("/metadata/name");
     let status = || ask(&format!("GET {AT}/validatingadmissionpolicies/{name}"), "").json()["status"].clone();

@@ -10,13 +10,13 @@
 
 mod call;
 mod check;
-mod controller;
+pub(crate) mod controller;
 mod mutating;
 mod parameters;
 mod policy;
 #[cfg(test)]
 pub(super) mod tests;
-mod types;
+pub(crate) mod types;
 mod validating;
 
 use std::sync::Arc;
@@ -31,7 +31,6 @@ use crate::contract::Review;
 use policy::{Active, active};
 
 pub(super) use check::{check_binding, check_policy};
-pub(crate) use controller::run;
 pub(super) use mutating::mutate;
 pub(crate) use parameters::Parameters;
 pub(super) use validating::validate;

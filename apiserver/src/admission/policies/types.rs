@@ -15,10 +15,10 @@ use crate::authz::live::text;
 use crate::limits;
 
 /// A kind, with its CRD if it is a custom resource.
-pub(super) type KindWithCrd = (Arc<Kind>, Option<Arc<Value>>);
+pub(crate) type KindWithCrd = (Arc<Kind>, Option<Arc<Value>>);
 
 /// Returns the kinds that a policy names explicitly, ignoring wildcards, sorted by group, version and kind.
-pub(super) fn kinds_of(policy: &Value, kinds: &Kinds) -> Vec<Arc<Kind>> {
+pub(crate) fn kinds_of(policy: &Value, kinds: &Kinds) -> Vec<Arc<Kind>> {
     let mut found: Vec<Arc<Kind>> = Vec::new();
     for rule in tree::list(policy, "/spec/matchConstraints/resourceRules") {
         let words = |key: &str| tree::list(rule, key).iter().filter_map(Value::as_str);
@@ -42,7 +42,7 @@ pub(super) fn kinds_of(policy: &Value, kinds: &Kinds) -> Vec<Arc<Kind>> {
 }
 
 /// The kind of a policy's parameters.
-pub(super) fn kind_of_parameters(policy: &Value, kinds: &Kinds) -> Option<Arc<Kind>> {
+pub(crate) fn kind_of_parameters(policy: &Value, kinds: &Kinds) -> Option<Arc<Kind>> {
     let kind = policy.pointer("/spec/paramKind")?;
     let (group, version) = split_api_version(text(kind, "/apiVersion"))?;
     kinds.by_gvk(group, version, text(kind, "/kind")).cloned()
@@ -61,7 +61,7 @@ fn schema((kind, definition): &KindWithCrd) -> Option<Schema> {
 }
 
 /// Returns the `expressionWarnings` of a policy for `kinds`. This is slow, so call it on a blocking thread.
-pub(super) fn warnings(policy: &Value, kinds: &[KindWithCrd], parameters: Option<&KindWithCrd>) -> Vec<Value> {
+pub(crate) fn warnings(policy: &Value, kinds: &[KindWithCrd], parameters: Option<&KindWithCrd>) -> Vec<Value> {
     let with_parameters = policy["spec"]["paramKind"].is_object();
     let parameters = parameters.and_then(schema);
     let environment = |known: &KindWithCrd| -> Option<(String, Environment)> {

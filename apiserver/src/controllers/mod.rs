@@ -1,0 +1,43 @@
+//! The controllers that run inside the API server. Only the leader runs them, and its term fences their writes (I9).
+
+use std::sync::Arc;
+
+use pintle_base::current::Current;
+use pintle_base::task::Group;
+
+use crate::aggregation::{autoregister, availability};
+use crate::bootstrap;
+use crate::context::Ctx;
+use crate::node_session::absence;
+
+/// Starts the node streams' tasks, and the controllers, which act while this server leads. `ca_pem` is the CA bundle to
+/// publish.
+pub(crate) fn start(ctx: &Arc<Ctx>, ca_pem: Current<String>, group: &Group) {
+    ctx.hooks().streams.start(group);
+    group.spawn_until_stopped("bootstrap", lead(Arc::clone(ctx), ca_pem));
+}
+
+async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
+    let mut leadership = ctx.store.leadership();
+    loop {
+        let now = *leadership.borrow_and_update();
+        if now.leading {
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = bootstrap::run(&ctx, &ca_pem, now.term) => (),
+                () = absence::run(&ctx, now.term) => (),
+                () = crate::definitions::controller::run(&ctx, now.term) => (),
+                () = crate::admission::policies::controller::run(&ctx, now.term) => (),
+                () = run_apiservices(&ctx, now.term) => (),
+            }
+        } else if leadership.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Runs the two APIService controllers until dropped.
+pub(crate) async fn run_apiservices(ctx: &Ctx, term: u64) {
+    futures::join!(autoregister::run(ctx, term), availability::run(ctx, term));
+}
