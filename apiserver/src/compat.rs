@@ -6,43 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustls::server::danger::ClientCertVerifier;
 
-use crate::edge::ClientCertificates;
+use crate::endpoints::edge::ClientCertificates;
 use crate::webhook::Receiver;
-
-pub mod bootstrap {
-    use std::sync::Arc;
-
-    use pintle_base::task::Group;
-
-    pub use crate::BuildError;
-    use crate::tokens::Issuer;
-    use crate::{Ctx, Hooks};
-
-    #[deprecated(note = "use `ApiServer::new`")]
-    pub fn hooks(ctx: &Arc<Ctx>) -> Result<Hooks, BuildError> {
-        crate::wiring::hooks(ctx, Arc::new(Issuer::new(&ctx.config.service_accounts).map_err(BuildError::Keys)?))
-    }
-
-    #[deprecated(note = "use `ApiServer::start`")]
-    pub fn start(ctx: &Arc<Ctx>, group: &Group) {
-        crate::controllers::start(ctx, Arc::new(ctx.config.ca_pem.clone()).into(), group);
-    }
-}
-
-pub mod connect {
-    #[deprecated(note = "renamed to `NodeStreams`")]
-    pub type Reach = crate::connect::NodeStreams;
-}
-
-pub mod contract {
-    #[deprecated(note = "moved to the crate root")]
-    pub type Hooks = crate::Hooks;
-}
-
-pub mod health {
-    pub use crate::request::probe;
-    pub use crate::skew::GIT_VERSION;
-}
 
 pub mod limits {
     use std::time::Duration;
@@ -65,9 +30,78 @@ pub mod limits {
     pub const USAGE_ASKED: usize = limits::USAGE_PARALLEL;
 }
 
-pub mod reviews {
-    #[deprecated(note = "renamed to `VirtualResources`")]
-    pub type Questions = crate::reviews::VirtualResources;
+pub mod types {
+    #[deprecated(note = "moved to the crate root")]
+    pub type Config = crate::Config;
+    #[deprecated(note = "moved to the crate root")]
+    pub type Ctx = crate::Ctx;
+    #[deprecated(note = "moved to the crate root")]
+    pub type Hooks = crate::Hooks;
+}
+
+/// The modules that were at the crate root.
+pub mod modules {
+    pub use crate::auth::{audit, authz, tokens};
+    pub use crate::endpoints::{discovery, edge, handlers, mounts, resource_metrics as usage, watch};
+    pub use crate::protocol::{negotiate, request};
+    pub use crate::storage::encryption;
+    pub use crate::{types as contract, types as terms};
+
+    pub mod authn {
+        pub use crate::auth::authn::{Authenticator, external as outside};
+    }
+
+    pub mod bootstrap {
+        use std::sync::Arc;
+
+        use pintle_base::task::Group;
+
+        pub use crate::BuildError;
+        use crate::auth::tokens::Issuer;
+        use crate::{Ctx, Hooks};
+
+        #[deprecated(note = "use `ApiServer::new`")]
+        pub fn hooks(ctx: &Arc<Ctx>) -> Result<Hooks, BuildError> {
+            crate::server::wiring::hooks(
+                ctx,
+                Arc::new(Issuer::new(&ctx.config.service_accounts).map_err(BuildError::Keys)?),
+            )
+        }
+
+        #[deprecated(note = "use `ApiServer::start`")]
+        pub fn start(ctx: &Arc<Ctx>, group: &Group) {
+            crate::controllers::start(ctx, Arc::new(ctx.config.ca_pem.clone()).into(), group);
+        }
+    }
+
+    pub mod cache {
+        pub use crate::storage::keys as layout;
+        pub use crate::storage::watch_cache::*;
+    }
+
+    pub mod connect {
+        #[deprecated(note = "renamed to `subresources::connect::NodeStreams`")]
+        pub type Reach = crate::subresources::connect::NodeStreams;
+
+        pub mod collecting {
+            pub use crate::Collector;
+        }
+    }
+
+    pub mod health {
+        pub use crate::endpoints::health::owns;
+        pub use crate::protocol::request::probe;
+        pub use crate::skew::GIT_VERSION;
+    }
+
+    pub mod node_session {}
+
+    pub mod reviews {
+        #[deprecated(note = "renamed to `subresources::reviews::VirtualResources`")]
+        pub type Questions = crate::subresources::reviews::VirtualResources;
+    }
+
+    pub mod services {}
 }
 
 impl ClientCertificates {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use pintle_base::current::Current;
 
-use crate::audit::Audit;
-use crate::authn::outside::Outside;
-use crate::encryption::Encryption;
-use crate::terms::{PeerServer, ServiceAccountConfig};
+use crate::auth::audit::Audit;
+use crate::auth::authn::external::Outside;
+use crate::storage::encryption::Encryption;
+use crate::types::{PeerServer, ServiceAccountConfig};
 
 /// Configuration that is fixed at startup. `cmd` builds it.
 #[derive(Clone)]

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use pintle_store::Store;
 
 use crate::aggregation::Aggregation;
-use crate::cache::Cache;
 use crate::hooks::Hooks;
 use crate::registry::Registry;
+use crate::storage::watch_cache::Cache;
 
 #[doc(hidden)]
 pub use crate::config::Config;

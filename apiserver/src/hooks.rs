@@ -11,8 +11,10 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::contract::{Admit, Authenticate, Authorize, Review, Streams, Virtual, VirtualCall};
-use crate::terms::{Decision, MASTERS, PeerCerts, Request, RequestInfo, Response, UserInfo};
+use crate::types::{
+    Admit, Authenticate, Authorize, Decision, MASTERS, PeerCerts, Request, RequestInfo, Response, Review, Streams,
+    UserInfo, Virtual, VirtualCall,
+};
 use crate::webhook::{self, Connection};
 
 /// The implementations that the handlers and the registry call. The registry holds them.
@@ -65,7 +67,11 @@ impl Streams for Closed {
     fn connect(&self, kind: Arc<Kind>, request: Request) -> BoxFuture<'_, Response> {
         let verb = request.method().as_str().to_ascii_lowercase();
         Box::pin(async move {
-            crate::negotiate::status_response(&Status::method_not_supported(kind.group(), kind.resource(), &verb))
+            crate::protocol::negotiate::status_response(&Status::method_not_supported(
+                kind.group(),
+                kind.resource(),
+                &verb,
+            ))
         })
     }
     fn other(&self, _: Request) -> BoxFuture<'_, Option<Response>> {

@@ -14,66 +14,34 @@
 //! Invariants: only this crate and `cmd` link the store (I2), all bounds are in [`limits`] (I11), and access is denied
 //! by default (I13).
 
-pub mod context;
-pub mod contract;
-pub mod limits;
-pub mod terms;
-
-/// Re-exports of the types that other crates use most.
-pub mod types {
-    pub use crate::context::*;
-    pub use crate::contract::*;
-    pub use crate::terms::*;
-}
-
 pub mod admission;
 pub mod aggregation;
-pub mod audit;
-pub mod authn;
-pub mod authz;
-pub mod bootstrap;
-pub mod cache;
-mod call;
+pub mod auth;
 mod compat;
-mod compress;
-mod conditions;
 mod config;
-pub mod connect;
+mod config_file;
+pub mod context;
 mod controllers;
-mod definitions;
-pub mod discovery;
-pub mod edge;
-mod encode;
-pub mod encryption;
-pub mod handlers;
-pub mod health;
-mod held;
+pub mod endpoints;
 pub mod hooks;
-mod metrics;
-pub mod mounts;
-pub mod negotiate;
-pub mod node_session;
+pub mod limits;
+pub mod protocol;
 pub mod registry;
-pub mod request;
-pub mod reviews;
 mod server;
-pub mod services;
-mod settings;
 pub mod skew;
-mod storage;
-mod throttle;
-pub mod tokens;
-pub mod usage;
-pub mod watch;
+pub mod storage;
+pub mod subresources;
+#[cfg(test)]
+mod tests;
+pub mod types;
 pub mod webhook;
-mod wiring;
 
 pub use config::Config;
 pub use context::Ctx;
 pub use hooks::Hooks;
-pub use server::{ApiServer, Local};
-pub use terms::{RequestInfo, UserInfo};
-pub use wiring::BuildError;
+pub use server::wiring::BuildError;
+pub use server::{ApiServer, Collector, Local};
+pub use types::{RequestInfo, UserInfo};
 
-#[cfg(test)]
-mod tests;
+#[doc(hidden)]
+pub use compat::modules::*;

@@ -9,12 +9,11 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509CertificationRequest};
 
 use super::{Chain, forbidden};
-use crate::authn::proxied::SERVER_NAME;
-use crate::authz::SERVERS;
-use crate::authz::live::text;
-use crate::authz::rules::Action;
-use crate::contract::Review;
-use crate::terms::{MASTERS, Operation};
+use crate::auth::authn::proxied::SERVER_NAME;
+use crate::auth::authz::SERVERS;
+use crate::auth::authz::rules::Action;
+use crate::storage::lister::text;
+use crate::types::{MASTERS, Operation, Review};
 
 const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
@@ -102,9 +101,9 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::authz::live::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
+    use crate::types::UserInfo;
 
     fn request(organization: &str) -> Value {
         request_of("ann", organization)

@@ -9,8 +9,8 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use super::{Chain, child};
-use crate::authz::live::{INGRESS_CLASSES, Res, STORAGE_CLASSES, name_of, text};
-use crate::contract::Review;
+use crate::storage::lister::{INGRESS_CLASSES, Res, STORAGE_CLASSES, name_of, text};
+use crate::types::Review;
 
 const STORAGE_DEFAULT: &[&str] =
     &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
@@ -70,8 +70,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn completed(live: Fixed, of: (&str, &str), object: Value) -> Value {
         let user = UserInfo::internal();

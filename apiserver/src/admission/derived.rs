@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::authz::live::{Live, Res};
+use crate::storage::lister::{Live, Res};
 
 /// A value derived from all objects of some kinds.
 pub(super) struct Derived<T, const N: usize> {

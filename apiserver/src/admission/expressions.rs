@@ -15,11 +15,10 @@ use serde_json::Value;
 use super::Chain;
 use super::matching::converted;
 use super::request::{about, namespace};
-use crate::authn::service_account::account_identity;
-use crate::authz::Authorizer;
-use crate::authz::rules::Action;
-use crate::contract::Review;
-use crate::terms::UserInfo;
+use crate::auth::authn::service_account::account_identity;
+use crate::auth::authz::Authorizer;
+use crate::auth::authz::rules::Action;
+use crate::types::{Review, UserInfo};
 
 /// The CEL environment of webhook `matchConditions`.
 pub(super) static OF_WEBHOOKS: LazyLock<Environment> =

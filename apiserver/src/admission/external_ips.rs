@@ -11,8 +11,8 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use super::{Chain, forbidden};
-use crate::authz::live::items;
-use crate::contract::Review;
+use crate::storage::lister::items;
+use crate::types::Review;
 
 /// The ranges of `external-ip-ranges` in the servers' configuration.
 #[derive(Clone, Debug, Default)]
@@ -60,9 +60,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::contract::Admit;
-    use crate::terms::{Operation, UserInfo};
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::{Admit, Operation, UserInfo};
 
     fn service(addresses: &[&str]) -> Value {
         json!({"metadata": {"name": "web", "namespace": "a"}, "spec": {"externalIPs": addresses}})

@@ -5,8 +5,8 @@ use pintle_api::ingress::Restrictions;
 use pintle_api::tree;
 
 use super::Chain;
-use crate::authz::node::is_own_ingress;
-use crate::contract::Review;
+use crate::auth::authz::node::is_own_ingress;
+use crate::types::Review;
 
 pub(super) fn warnings(chain: &Chain, review: &Review<'_>) -> Vec<String> {
     if !review.subresource.is_empty() || !is_own_ingress(&*chain.live, &review.object) {
@@ -23,10 +23,9 @@ mod tests {
     use serde_json::json;
 
     use super::super::tests::{chain, creation, kind};
-    use crate::authz::live::INGRESS_CLASSES;
-    use crate::authz::live::tests::Fixed;
-    use crate::contract::Admit;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::INGRESS_CLASSES;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::{Admit, UserInfo};
 
     #[tokio::test]
     async fn only_a_restricted_ingress_of_our_class_gets_a_warning() {

@@ -10,9 +10,8 @@ use pintle_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Chain, child, forbidden};
-use crate::authz::live::{LIMIT_RANGES, is_terminating, items, text};
-use crate::contract::Review;
-use crate::terms::Operation;
+use crate::storage::lister::{LIMIT_RANGES, is_terminating, items, text};
+use crate::types::{Operation, Review};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
@@ -183,8 +182,8 @@ impl Requirements {
 mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     /// Applies a LimitRange with one item, and returns the spec and annotation, or the denial.
     fn admitted(resource: &str, limit: Value, spec: Value) -> Result<(Value, String), String> {

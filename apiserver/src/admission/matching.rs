@@ -14,10 +14,9 @@ use serde_json::Value;
 
 use super::request::{is_namespace, namespace, operation};
 use super::{ADMISSION, Chain};
-use crate::authz::live::{NAMESPACES, get_or_fresh, text};
-use crate::contract::Review;
 use crate::registry::Registry;
-use crate::terms::Operation;
+use crate::storage::lister::{NAMESPACES, get_or_fresh, text};
+use crate::types::{Operation, Review};
 
 /// Access to the versions of custom resources, for `matchPolicy: Equivalent`.
 pub(crate) trait Versions: Send + Sync {

@@ -25,11 +25,11 @@ mod pod_security;
 pub(crate) mod policies;
 mod priority;
 pub(crate) mod quota;
-pub(crate) mod reinvocation;
 mod request;
 mod resize;
 mod runtime_class;
 mod service_account;
+pub(crate) mod service_allocator;
 pub(crate) mod webhooks;
 
 use std::sync::Arc;
@@ -40,17 +40,15 @@ use pintle_api::status::Status;
 use pintle_api::tree;
 use serde_json::{Map, Value};
 
-use crate::authz::live::{Live, name_of, text};
-use crate::authz::{Authorizer, escalation, rbac};
-use crate::contract::{Admit, Extra, Review};
-use crate::services;
-use crate::terms::Operation;
+use crate::auth::authz::{Authorizer, escalation, rbac};
+use crate::storage::lister::{Live, name_of, text};
+use crate::types::{Admit, Extra, Operation, Review};
 
 pub struct Chain {
     pub(crate) live: Arc<dyn Live>,
     pub(crate) authorizer: Arc<Authorizer>,
-    pub(crate) ranges: services::Ranges,
-    pub(crate) claims: Arc<dyn services::Claims>,
+    pub(crate) ranges: service_allocator::Ranges,
+    pub(crate) claims: Arc<dyn service_allocator::Claims>,
     pub(crate) external_ips: external_ips::Allowed,
     pub(crate) quotas: quota::Turns,
     pub(crate) versions: Arc<dyn matching::Versions>,
@@ -117,7 +115,7 @@ static STEPS: &[Row] = &[
     row("DenyServiceExternalIPs", "", "services", WRITE, Step::Refuse(external_ips::check)),
     row("PodTopologyLabels", "", "pods", CREATE, Step::Change(pod_defaults::copy_topology_labels)),
     row("PodResizeValidator", "", "pods", UPDATE, Step::Refuse(resize::check_pod)),
-    row("ServiceAllocation", "", "services", WRITE, Step::Allocate(|chain, review| Box::pin(services::allocate(chain, review)))),
+    row("ServiceAllocation", "", "services", WRITE, Step::Allocate(|chain, review| Box::pin(service_allocator::allocate(chain, review)))),
     row("RoleEscalation", rbac::GROUP, "", WRITE, Step::Refuse(|chain, review| escalation::check(&chain.authorizer, review))),
     row("WebhookConditions", ADMISSION, webhooks::MUTATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),
     row("WebhookConditions", ADMISSION, webhooks::VALIDATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),
@@ -242,7 +240,11 @@ impl Admit for Chain {
     }
 
     fn released(&self, kind: &Arc<Kind>, object: &Value) -> Vec<Extra> {
-        if kind.group().is_empty() && kind.resource() == "services" { services::released(object) } else { Vec::new() }
+        if kind.group().is_empty() && kind.resource() == "services" {
+            service_allocator::released(object)
+        } else {
+            Vec::new()
+        }
     }
 }
 
@@ -286,8 +288,8 @@ pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     pub(crate) fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
         by_resource(group, "v1", resource).expect("served")
@@ -295,8 +297,8 @@ pub(crate) mod tests {
 
     pub(crate) fn chain(live: Fixed) -> Chain {
         let live: Arc<dyn Live> = Arc::new(live);
-        let ranges = services::Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges");
-        let claims = Arc::new(services::tests::Held::default());
+        let ranges = service_allocator::Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges");
+        let claims = Arc::new(service_allocator::tests::Held::default());
         let external_ips = external_ips::Allowed::default();
         let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
         let (quotas, webhooks) = Default::default();
@@ -307,7 +309,7 @@ pub(crate) mod tests {
 
     /// A create of `object` by `user`, not yet run.
     pub(crate) fn creation<'a>(kind: &'a Arc<Kind>, object: &'a Value, user: &'a UserInfo) -> Review<'a> {
-        let place = (crate::authz::live::namespace_of(object), name_of(object), "");
+        let place = (crate::storage::lister::namespace_of(object), name_of(object), "");
         Review::new(Operation::Create, kind, place, user, object.clone(), None)
     }
 

@@ -8,10 +8,9 @@ use pintle_api::status::{Cause, Status};
 use serde_json::Value;
 
 use super::{Chain, forbidden};
-use crate::authz::live::{NAMESPACES, get_or_fresh, is_terminating, text};
-use crate::cache::layout;
-use crate::contract::{Extra, Review};
-use crate::terms::Operation;
+use crate::storage::keys;
+use crate::storage::lister::{NAMESPACES, get_or_fresh, is_terminating, text};
+use crate::types::{Extra, Operation, Review};
 
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
 
@@ -50,7 +49,7 @@ pub(super) async fn hold(chain: &Chain, review: &mut Review<'_>) -> Result<(), S
     };
     let namespace = check(review, namespace)?;
     if let (Some(kind), Ok(revision)) = (NAMESPACES.kind(), text(&namespace, "/metadata/resourceVersion").parse()) {
-        let key = Bytes::from(layout::store_key(kind, "", name));
+        let key = Bytes::from(keys::store_key(kind, "", name));
         review.extra.push(Extra::Unchanged { key, revision });
     }
     Ok(())
@@ -78,10 +77,9 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::tests::{chain, create, creation, kind};
-    use crate::authz::live::NAMESPACES;
-    use crate::authz::live::tests::Fixed;
-    use crate::contract::Admit;
-    use crate::terms::{Operation, UserInfo};
+    use crate::storage::lister::NAMESPACES;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::{Admit, Operation, UserInfo};
 
     fn config(namespace: &str) -> Value {
         json!({"metadata": {"namespace": namespace, "name": "c"}})

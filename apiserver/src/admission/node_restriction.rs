@@ -10,11 +10,10 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use super::{Chain, forbidden, is_mirror_pod};
-use crate::authz::live::{NODES, PODS, get_or_fresh, items, name_of, text, uid_of};
-use crate::authz::node::{self, bound_to};
-use crate::authz::references::{self, Reference};
-use crate::contract::Review;
-use crate::terms::Operation;
+use crate::auth::authz::node::{self, bound_to};
+use crate::auth::authz::references::{self, Reference};
+use crate::storage::lister::{NODES, PODS, get_or_fresh, items, name_of, text, uid_of};
+use crate::types::{Operation, Review};
 
 pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let Some(node) = node::node_name(review.user) else { return Ok(()) };
@@ -188,8 +187,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn run(resource: &str, subresource: &'static str, object: Value, old: Option<Value>) -> Result<(), Status> {
         let (group, resource) = resource.split_once('/').unwrap_or(("", resource));
@@ -252,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_mirror_pod_names_nothing_that_its_node_could_then_read() {
-        use crate::authz::rules::Action;
+        use crate::auth::authz::rules::Action;
         for (reference, spec) in references::tests::examples() {
             let mirror = json!({"kubernetes.io/config.mirror": "x"});
             let mut pod = json!({"metadata": {"name": "p", "namespace": "a", "annotations": mirror}, "spec": spec});

@@ -6,8 +6,8 @@ use pintle_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Chain, child, list};
-use crate::authz::live::{NODES, items, text};
-use crate::contract::Review;
+use crate::storage::lister::{NODES, items, text};
+use crate::types::Review;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -72,8 +72,8 @@ pub(super) fn taint_new_node(_: &Chain, review: &mut Review<'_>) -> Result<(), S
 mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn tolerations(given: Value) -> Value {
         let (pod, user) = (json!({"spec": {"tolerations": given}}), UserInfo::internal());

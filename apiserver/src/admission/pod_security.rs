@@ -14,11 +14,10 @@ use pintle_base::clock;
 use serde_json::Value;
 
 use super::{Chain, forbidden};
-use crate::audit;
-use crate::authz::live::{NAMESPACES, PODS, get_or_fresh, items, name_of, text};
-use crate::contract::Review;
+use crate::auth::audit;
 use crate::limits;
-use crate::terms::Operation;
+use crate::storage::lister::{NAMESPACES, PODS, get_or_fresh, items, name_of, text};
+use crate::types::{Operation, Review};
 
 /// Subresources that cannot change a pod's privileges.
 const HARMLESS: &[&str] = &["attach", "binding", "eviction", "exec", "log", "portforward", "proxy", "status"];
@@ -170,8 +169,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn namespace(labels: Value) -> Value {
         json!({"metadata": {"name": "a", "labels": labels}})

@@ -7,9 +7,8 @@ use pintle_api::tree;
 use serde_json::Value;
 
 use super::{Chain, child, forbidden};
-use crate::authz::live::{PRIORITY_CLASSES, get_or_fresh, name_of, text};
-use crate::contract::Review;
-use crate::terms::Operation;
+use crate::storage::lister::{PRIORITY_CLASSES, get_or_fresh, name_of, text};
+use crate::types::{Operation, Review};
 
 const PREEMPT: &str = "PreemptLowerPriority";
 
@@ -115,8 +114,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn live() -> Fixed {
         Fixed::default()

@@ -15,11 +15,11 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::{Chain, forbidden};
-use crate::authz::live::{QUOTAS, name_of, text};
-use crate::cache::layout;
-use crate::contract::{Extra, Review, Turn};
 use crate::limits;
 use crate::registry::{encode_stored, now};
+use crate::storage::keys;
+use crate::storage::lister::{QUOTAS, name_of, text};
+use crate::types::{Extra, Review, Turn};
 
 /// Striped locks that serialize quota updates. Sharing them among namespaces costs an occasional wait, but needs no
 /// state per namespace.
@@ -73,7 +73,7 @@ fn change<'a>(review: &'a Review<'_>) -> Change<'a> {
 fn replaced(quota: &Value, managers: &str, namespace: &str, used: &Value) -> Result<Extra, Status> {
     let kind = QUOTAS.kind().ok_or_else(Status::no_such_path)?;
     let revision = text(quota, "/metadata/resourceVersion").parse().map_err(Status::internal)?;
-    let key = Bytes::from(layout::store_key(kind, namespace, name_of(quota)));
+    let key = Bytes::from(keys::store_key(kind, namespace, name_of(quota)));
     let mut quota = quota.clone();
     if let Some(status) = tree::object(&mut quota, "status") {
         tree::set(status, "used", used.clone());
@@ -87,8 +87,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn live(used: &str) -> Fixed {
         let hard = json!({"secrets": "2"});

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use pintle_api::kinds::Kind;
 use serde_json::{Map, Value, json};
 
-use crate::authz::live::name_of;
-use crate::contract::Review;
 use crate::registry::Propagation;
-use crate::terms::Operation;
+use crate::storage::lister::name_of;
+use crate::types::{Operation, Review};
 
 pub(super) fn operation(review: &Review<'_>) -> &'static str {
     match review.operation {

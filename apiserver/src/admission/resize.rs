@@ -8,8 +8,8 @@ use pintle_api::tree;
 use serde_json::Value;
 
 use super::{Chain, forbidden};
-use crate::authz::live::{NODES, STORAGE_CLASSES, name_of, text};
-use crate::contract::Review;
+use crate::storage::lister::{NODES, STORAGE_CLASSES, name_of, text};
+use crate::types::Review;
 
 pub(super) fn check_claim(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let Some(old) = review.old.as_deref().filter(|_| review.subresource.is_empty()) else { return Ok(()) };
@@ -77,8 +77,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::{Operation, UserInfo};
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::{Operation, UserInfo};
 
     fn update(live: Fixed, resource: &str, new: &Value, old: &Value) -> Result<(), String> {
         let user = UserInfo::internal();

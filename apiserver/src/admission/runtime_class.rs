@@ -7,9 +7,9 @@ use pintle_api::tree;
 use serde_json::Value;
 
 use super::{Chain, child, forbidden};
-use crate::authz::live::{RUNTIME_CLASSES, get_or_fresh, items, text};
-use crate::contract::Review;
 use crate::limits;
+use crate::storage::lister::{RUNTIME_CLASSES, get_or_fresh, items, text};
+use crate::types::Review;
 
 /// The class the pod names.
 async fn class_of(chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<Value>>, Status> {
@@ -119,8 +119,8 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     async fn admitted(spec: Value) -> Result<Value, String> {
         let class = json!({"metadata": {"name": "vm"}, "handler": "kata", "overhead": {"podFixed": {"cpu": "10m"}},

@@ -9,9 +9,9 @@ use pintle_base::{clock, rng};
 use serde_json::{Value, json};
 
 use super::{Chain, child, forbidden, is_mirror_pod, list};
-use crate::authz::live::{SERVICE_ACCOUNTS, get_or_fresh, items, text};
-use crate::authz::references::{self, Reference};
-use crate::contract::Review;
+use crate::auth::authz::references::{self, Reference};
+use crate::storage::lister::{SERVICE_ACCOUNTS, get_or_fresh, items, text};
+use crate::types::Review;
 
 const DEFAULT: &str = "default";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -160,8 +160,8 @@ fn volume(name: &str) -> Value {
 mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::Fixed;
+    use crate::types::UserInfo;
 
     fn live() -> Fixed {
         let account = |name: &str, automount: Option<bool>| {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http::header::{ACCEPT, HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH};
 use http::{Method, StatusCode};
 
-use crate::authn::proxied;
-use crate::terms::{MASTERS, UserInfo};
+use crate::auth::authn::proxied;
+use crate::types::{MASTERS, UserInfo};
 use crate::webhook::{BufferedRequest, BufferedResponse, Client, Target};
 
 const USER: &str = "system:kube-aggregator";

@@ -20,7 +20,8 @@ use sha2::{Digest, Sha256};
 use super::queue::SyncQueue;
 use super::registrations::Route;
 use super::{API_SERVICES, Aggregation, client, limits};
-use crate::cache::{Cache, Interest, Next, layout};
+use crate::storage::keys;
+use crate::storage::watch_cache::{Cache, Interest, Next};
 use crate::webhook::{Client, Target};
 
 /// client-go's `Accept` header. A server without aggregated discovery responds with a plain group list.
@@ -65,7 +66,7 @@ pub(crate) async fn refresh(aggregation: &Aggregation, cache: &Arc<Cache>, webho
 
 /// Watches the APIServices until the cache is refilled.
 async fn follow(aggregation: &Aggregation, cache: &Arc<Cache>, webhooks: &Client) {
-    let Some(slot) = API_SERVICES.kind().and_then(|kind| layout::slot(kind)) else { return };
+    let Some(slot) = API_SERVICES.kind().and_then(|kind| keys::slot(kind)) else { return };
     let (_, watcher) = cache.watch_from_now(slot, Interest::All);
     let mut queue = SyncQueue::new(limits::DOCUMENTS_PERIOD);
     let mut known: HashMap<String, Arc<Route>> = HashMap::new();

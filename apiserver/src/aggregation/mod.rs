@@ -8,8 +8,6 @@
 //! Invariants: the core group and `apiregistration.k8s.io` are always local, whatever an APIService says. Only requests
 //! for a group wait for that group's server.
 
-pub(crate) mod autoregister;
-pub(crate) mod availability;
 pub(crate) mod catalog;
 pub(crate) mod client;
 pub(crate) mod documents;
@@ -24,9 +22,9 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::authz::live::Res;
-use crate::cache::Cache;
-use crate::terms::RequestInfo;
+use crate::storage::lister::Res;
+use crate::storage::watch_cache::Cache;
+use crate::types::RequestInfo;
 use catalog::Catalog;
 use documents::Documents;
 use registrations::{Registrations, Route};

@@ -8,10 +8,10 @@ use pintle_api::status::Status;
 
 use super::limits;
 use super::registrations::Route;
-use crate::connect::proxy;
 use crate::limits::BODY_BYTES;
-use crate::negotiate;
-use crate::terms::{Request, Response, UserInfo};
+use crate::protocol::negotiate;
+use crate::subresources::connect::proxy;
+use crate::types::{Request, Response, UserInfo};
 use crate::webhook::Client;
 
 const TEXT: &str = "text/plain; charset=utf-8";

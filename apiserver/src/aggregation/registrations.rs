@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::GROUP;
 use super::priorities::{self, Priority};
-use crate::terms::RequestInfo;
+use crate::types::RequestInfo;
 use crate::webhook::Target;
 
 /// A group version that an APIService routes to an aggregated server.
@@ -103,7 +103,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::request::{Query, resolve};
+    use crate::protocol::request::{Query, resolve};
 
     #[test]
     fn a_claim_covers_its_version_and_never_the_core() {

@@ -1,14 +1,18 @@
 //! The controllers that run inside the API server. Only the leader runs them, and its term fences their writes (I9).
 
+mod apiservice_availability;
+mod apiservice_registration;
+mod bootstrap;
+pub(crate) mod crd;
+mod node_lease;
+pub(crate) mod policy_status;
+
 use std::sync::Arc;
 
 use pintle_base::current::Current;
 use pintle_base::task::Group;
 
-use crate::aggregation::{autoregister, availability};
-use crate::bootstrap;
 use crate::context::Ctx;
-use crate::node_session::absence;
 
 /// Starts the node streams' tasks, and the controllers, which act while this server leads. `ca_pem` is the CA bundle to
 /// publish.
@@ -26,9 +30,9 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = bootstrap::run(&ctx, &ca_pem, now.term) => (),
-                () = absence::run(&ctx, now.term) => (),
-                () = crate::definitions::controller::run(&ctx, now.term) => (),
-                () = crate::admission::policies::controller::run(&ctx, now.term) => (),
+                () = node_lease::run(&ctx, now.term) => (),
+                () = crd::run(&ctx, now.term) => (),
+                () = policy_status::run(&ctx, now.term) => (),
                 () = run_apiservices(&ctx, now.term) => (),
             }
         } else if leadership.changed().await.is_err() {
@@ -39,5 +43,5 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
 
 /// Runs the two APIService controllers until dropped.
 pub(crate) async fn run_apiservices(ctx: &Ctx, term: u64) {
-    futures::join!(autoregister::run(ctx, term), availability::run(ctx, term));
+    futures::join!(apiservice_registration::run(ctx, term), apiservice_availability::run(ctx, term));
 }

@@ -9,8 +9,7 @@ use pintle_api::strategy::{scale_of, set_scale};
 use serde_json::Value;
 
 use super::{Registry, WriteOptions, review};
-use crate::contract::Review;
-use crate::terms::{Operation, RequestInfo};
+use crate::types::{Operation, RequestInfo, Review};
 
 impl Registry {
     /// Runs admission on the body of a request for `kind` or one of its subresources. Returns the mutated body and the

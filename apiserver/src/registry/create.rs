@@ -12,15 +12,17 @@ use pintle_api::status::{FieldError, Status};
 use pintle_api::{defaults, names, validate};
 use serde_json::Value;
 
-use super::managers::{self, Changed, Writer};
-use super::{Registry, WriteOptions, Written, check_identity, invalid, metadata_path, review, strategy};
-use super::{Target, stored_slot, warnings_of};
-use crate::cache::{Object, layout};
-use crate::contract::Review;
-use crate::definitions::is_definition;
+use super::managed_fields::{self, Changed, Writer};
+use super::{
+    Registry, Target, WriteOptions, Written, check_identity, invalid, metadata_path, review, stored_slot, strategy,
+    warnings_of,
+};
 use crate::limits;
-use crate::storage::{Refused, Write};
-use crate::terms::Operation;
+use crate::registry::crd::is_definition;
+use crate::storage::keys;
+use crate::storage::transaction::{Refused, Write};
+use crate::storage::watch_cache::Object;
+use crate::types::{Operation, Review};
 
 impl Registry {
     /// Creates `object` in `namespace` (empty for cluster-scoped kinds).
@@ -133,8 +135,8 @@ impl Registry {
             Ok(object) => object,
             Err(status) => return Ok(Err(status)),
         };
-        let key = layout::local_key(namespace, name);
-        let encoded = match managers::stored(&object, managers, false) {
+        let key = keys::local_key(namespace, name);
+        let encoded = match managed_fields::stored(&object, managers, false) {
             Ok(encoded) => encoded,
             Err(status) => return Ok(Err(status)),
         };
@@ -148,7 +150,7 @@ impl Registry {
             true => self.storage().event_lease().await?,
             false => 0,
         };
-        let store_key = Bytes::from(layout::store_key(kind, namespace, name));
+        let store_key = Bytes::from(keys::store_key(kind, namespace, name));
         let extra = &review.extra;
         let write = Write {
             key: store_key,

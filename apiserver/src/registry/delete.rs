@@ -19,11 +19,12 @@ use serde_json::Value;
 
 use super::finish::Encoded;
 use super::{DeleteOptions, ListOptions, Propagation, Registry, WriteOptions, not_found, review, strategy};
-use crate::cache::{Object, layout};
-use crate::definitions;
 use crate::limits;
-use crate::storage::{Refused, Write};
-use crate::terms::Operation;
+use crate::registry::crd;
+use crate::storage::keys;
+use crate::storage::transaction::{Refused, Write};
+use crate::storage::watch_cache::Object;
+use crate::types::Operation;
 
 /// The outcome of a delete.
 #[derive(Clone, Debug)]
@@ -171,7 +172,7 @@ impl Registry {
         };
         let mut revision = old.revision;
         if !options.dry_run {
-            let key = Bytes::from(layout::store_key(kind, namespace, name));
+            let key = Bytes::from(keys::store_key(kind, namespace, name));
             let value = marked.as_ref().map(|(encoded, _)| encoded.value.clone());
             let write = Write { key, expected: old.revision, value, lease: 0, extra: &extra, fence: options.fence };
             revision = self.storage().write(write).await?;
@@ -233,7 +234,7 @@ fn plan(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions, now: Timestamp) -> S
     {
         tree::set(status, "phase", "Terminating");
     }
-    if definitions::is_definition(kind) {
+    if crd::is_definition(kind) {
         strategy::mark_crd_terminating(&mut tree, now);
     }
     if tree == *old { Step::Nothing } else { Step::Mark(tree) }
@@ -244,8 +245,8 @@ fn finalizers(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions) -> Vec<String>
     let mut before: Vec<String> = Meta::of(old).finalizers().map(str::to_owned).collect();
     // The cleanup finalizer holds a CRD until its custom resources are deleted. Only the first delete adds it, or the
     // CRD might never go away.
-    if definitions::is_definition(kind) && !Meta::of(old).is_deleting() {
-        before.push(definitions::CLEANUP.to_owned());
+    if crd::is_definition(kind) && !Meta::of(old).is_deleting() {
+        before.push(crd::CLEANUP.to_owned());
     }
     let has = |name: &str| before.iter().any(|finalizer| finalizer == name);
     let policy = match (dependents(kind), how.propagation) {

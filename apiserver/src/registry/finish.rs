@@ -6,8 +6,8 @@ use bytes::Bytes;
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::cache::{Object, Slot, Text};
 use crate::limits;
+use crate::storage::watch_cache::{Object, Slot, Text};
 
 /// An object encoded for writing.
 pub struct Encoded<'m> {

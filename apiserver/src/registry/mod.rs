@@ -9,13 +9,14 @@
 //! between them.
 
 mod call;
+mod conversion;
+pub(crate) mod crd;
 mod create;
 mod delete;
 mod finish;
-mod managers;
+mod managed_fields;
 mod options;
 mod patch;
-mod present;
 mod read;
 mod strategy;
 mod update;
@@ -31,17 +32,17 @@ use pintle_proto::mvccpb::KeyValue;
 use pintle_store::Store;
 use serde_json::Value;
 
-use crate::authz;
-use crate::cache::{self, Cache, Interest, Object, Slot, layout};
-use crate::contract::{Admit, Review};
-use crate::definitions::{self, Definitions, Served};
+use crate::auth::authz;
 use crate::hooks::Hooks;
-use crate::storage::{Storage, status_of};
-use crate::terms::{Decision, Operation, RequestInfo, UserInfo};
+use crate::storage::keys;
+use crate::storage::transaction::{Storage, status_of};
+use crate::storage::watch_cache::{self, Cache, Interest, Object, Slot};
+use crate::types::{Admit, Decision, Operation, RequestInfo, Review, UserInfo};
 
-pub use crate::terms::{DeleteOptions, Propagation};
+pub use crate::types::{DeleteOptions, Propagation};
+use crd::{Definitions, Served};
 pub use delete::Deleted;
-pub(crate) use managers::{Changed, Writer};
+pub(crate) use managed_fields::{Changed, Writer};
 pub use options::WriteOptions;
 pub(crate) use patch::offload;
 pub use patch::{Patch, PatchKind};
@@ -131,17 +132,20 @@ impl Registry {
 
     /// Reads the object from the store, bypassing the cache.
     async fn stored(&self, kind: &Arc<Kind>, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Status> {
-        let key = Bytes::from(layout::store_key(kind, namespace, name));
+        let key = Bytes::from(keys::store_key(kind, namespace, name));
         let found = self.storage().read(key).await.map_err(|error| status_of(&error))?;
         match found {
-            Some(kv) => cache::feed::object(&self.cache().encryption, &kv).await.map_err(|error| Status::from(&error)),
+            Some(kv) => {
+                watch_cache::feed::object(&self.cache().encryption, &kv).await.map_err(|error| Status::from(&error))
+            }
             None => Ok(None),
         }
     }
 
     /// Decodes the version that a write conflicted with.
     async fn decode_conflicting(&self, kv: &KeyValue) -> Result<Arc<Object>, Status> {
-        let object = cache::feed::object(&self.cache().encryption, kv).await.map_err(|error| Status::from(&error))?;
+        let object =
+            watch_cache::feed::object(&self.cache().encryption, kv).await.map_err(|error| Status::from(&error))?;
         object.ok_or_else(|| Status::internal("the stored object is unreadable"))
     }
 
@@ -208,7 +212,7 @@ pub fn is_stored_form(kind: &Arc<Kind>) -> bool {
 }
 
 fn stored_slot(kind: &Arc<Kind>) -> Result<Slot, Status> {
-    layout::slot(kind).ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "storage"))
+    keys::slot(kind).ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "storage"))
 }
 
 fn not_found(kind: &Kind, name: &str) -> Status {
@@ -257,7 +261,7 @@ fn check_identity(object: &Value, namespace: &str, name: &str) -> Result<(), Sta
 /// Returns the API warnings for a written object.
 fn warnings_of(kind: &Kind, object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = warnings::of_write(kind, object, old);
-    if definitions::is_definition(kind) {
+    if crd::is_definition(kind) {
         warnings.extend(pintle_custom::warnings::of_definition(object, old));
     }
     if kind.rules().is_some() {

@@ -7,8 +7,8 @@ use pintle_api::{tree, validate};
 use serde_json::{Value, json};
 
 use crate::limits;
-use crate::request::Query;
-use crate::terms::{DeleteOptions, Propagation, UserInfo};
+use crate::protocol::request::Query;
+use crate::types::{DeleteOptions, Propagation, UserInfo};
 
 /// Request header that carries the Raft term a leader's write was made in (I9).
 pub const FENCE_HEADER: &str = "pintle-fence";

@@ -16,7 +16,7 @@ use pintle_api::tree;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use super::managers::{Changed, Writer};
+use super::managed_fields::{Changed, Writer};
 use super::update::{Old, Target};
 use super::{Registry, WriteOptions, Written, check_identity};
 use crate::limits;

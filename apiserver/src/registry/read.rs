@@ -19,11 +19,12 @@ use pintle_store::StoreError;
 use serde::{Deserialize, Serialize};
 
 use super::{Registry, not_found};
-use crate::cache::{self, Behind, Interest, Object, Part, layout};
-use crate::encryption::Sealed;
 use crate::limits;
-use crate::request::Query;
-use crate::storage::status_of;
+use crate::protocol::request::Query;
+use crate::storage::encryption::Sealed;
+use crate::storage::keys;
+use crate::storage::transaction::status_of;
+use crate::storage::watch_cache::{self, Behind, Interest, Object, Part};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VersionMatch {
@@ -160,7 +161,7 @@ impl ListOptions {
         if let Some(name) = self.fields.exact("metadata.name")
             && (!kind.namespaced || !namespace.is_empty())
         {
-            return Interest::Object(layout::local_key(if kind.namespaced { namespace } else { "" }, name).into());
+            return Interest::Object(keys::local_key(if kind.namespaced { namespace } else { "" }, name).into());
         }
         if let (true, Some(node)) = (super::strategy::is_pod(kind), self.fields.exact("spec.nodeName"))
             && !node.is_empty()
@@ -213,7 +214,7 @@ impl Registry {
         let options = ListOptions { resource_version: resource_version.into(), ..ListOptions::default() };
         self.reach(&options).await?;
         let Some(object) = self.cache().get(kind, namespace, name) else {
-            self.check_readable(kind, &Interest::Object(layout::local_key(namespace, name).into()))?;
+            self.check_readable(kind, &Interest::Object(keys::local_key(namespace, name).into()))?;
             return Err(not_found(kind, name));
         };
         self.present(kind, object).await
@@ -389,7 +390,7 @@ impl Registry {
             None => Status::expired(format!("The provided resource version {version} is too old")),
         };
         let first = after.map_or_else(
-            || layout::store_key(kind, &options.namespace, ""),
+            || keys::store_key(kind, &options.namespace, ""),
             |after| format!("{}/{after}\0", kind.storage_prefix()),
         );
         let end = match options.namespace.as_str() {
@@ -426,14 +427,14 @@ impl Registry {
             let mut seen = 0;
             for kv in &response.kvs {
                 seen += 1;
-                let object = cache::feed::object(&self.cache().encryption, kv).await.map_err(Unread::Sealed)?;
+                let object = watch_cache::feed::object(&self.cache().encryption, kv).await.map_err(Unread::Sealed)?;
                 page.objects.extend(object.filter(|object| options.matches(object)));
                 if page.objects.len() == want {
                     break;
                 }
             }
             let Some(last) = response.kvs[..seen].last() else { return Ok(page) };
-            key = cache::feed::after(&last.key);
+            key = watch_cache::feed::after(&last.key);
             if page.objects.len() == want && (response.more || seen < response.kvs.len()) {
                 let mut remaining = start.left_after(&page).filter(|_| options.selects_all());
                 if options.selects_all() && remaining.is_none() {

@@ -8,8 +8,8 @@ use pintle_api::{strategy, tree};
 use pintle_base::{clock, rng};
 use serde_json::{Value, json};
 
-use crate::definitions::is_definition;
-use crate::terms::UserInfo;
+use crate::registry::crd::is_definition;
+use crate::types::UserInfo;
 
 const SIGNING_REQUEST: (&str, &str) = ("certificates.k8s.io", "CertificateSigningRequest");
 

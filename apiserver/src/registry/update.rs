@@ -18,15 +18,17 @@ use pintle_api::strategy::{allows_create_on_update, allows_unconditional_update}
 use pintle_api::{codec, defaults, validate, warnings};
 use serde_json::Value;
 
-use super::managers::{self, Changed, Managers, Writer};
-use super::{Registry, WriteOptions, Written, check_identity, invalid, metadata_path};
-use super::{is_stored_form, not_found, review, stored_slot, strategy, warnings_of};
-use crate::cache::{Object, layout};
-use crate::contract::Review;
-use crate::definitions::is_definition;
+use super::managed_fields::{self, Changed, Managers, Writer};
+use super::{
+    Registry, WriteOptions, Written, check_identity, invalid, is_stored_form, metadata_path, not_found, review,
+    stored_slot, strategy, warnings_of,
+};
 use crate::limits;
-use crate::storage::{Refused, Write};
-use crate::terms::Operation;
+use crate::registry::crd::is_definition;
+use crate::storage::keys;
+use crate::storage::transaction::{Refused, Write};
+use crate::storage::watch_cache::Object;
+use crate::types::{Operation, Review};
 
 /// Computes the new object from the old one. It is called again after a conflict.
 pub type Change<'a> = dyn FnMut(Old) -> BoxFuture<'static, Result<Changed, Status>> + Send + 'a;
@@ -238,7 +240,7 @@ impl Registry {
             () if is_released(kind, &review.object) => Outcome::Delete,
             () if review.extra.is_empty()
                 && same(&review.object, &old_tree)
-                && managers.as_ref().is_none_or(|text| managers::same(text, &old.managers_text())) =>
+                && managers.as_ref().is_none_or(|text| managed_fields::same(text, &old.managers_text())) =>
             {
                 Outcome::Same
             }
@@ -287,7 +289,7 @@ impl Registry {
             Ok(object) => object,
             Err(status) => return Ok(Err(status)),
         };
-        let encoded = match (stored_slot(kind), managers::stored(&object, managers, *applied)) {
+        let encoded = match (stored_slot(kind), managed_fields::stored(&object, managers, *applied)) {
             (Ok(_), Ok(encoded)) => encoded,
             (Err(status), _) | (_, Err(status)) => return Ok(Err(status)),
         };
@@ -303,7 +305,7 @@ impl Registry {
             false => 0,
         };
         let write = Write {
-            key: Bytes::from(layout::store_key(kind, review.namespace, review.name)),
+            key: Bytes::from(keys::store_key(kind, review.namespace, review.name)),
             expected: old.revision,
             value: put.then(|| encoded.value.clone()),
             lease,

@@ -27,12 +27,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest, handshake::derive_accept_key};
 use tower::ServiceExt;
 
-use super::definitions::define;
+use super::crds::define;
 use super::edge::{run, serve_with};
 use super::{Answer, admin, check, eventually, harness, request, send_to, server_with};
-use crate::edge::Deadlines;
+use crate::endpoints::edge::Deadlines;
 use crate::hooks::{self, Hooks};
-use crate::terms::{Body, UserInfo};
+use crate::types::{Body, UserInfo};
 use crate::webhook::{self, Connection};
 use crate::{ApiServer, aggregation, controllers};
 

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use super::{admin, ask, check, harness, request, send_as, send_to, server_with};
-use crate::cache::Cache;
-use crate::contract::Authorize;
 use crate::hooks::{self, Hooks};
 use crate::registry::{DeleteOptions, Registry, WriteOptions};
-use crate::terms::{Decision, RequestInfo, UserInfo};
+use crate::storage::watch_cache::Cache;
+use crate::types::{Authorize, Decision, RequestInfo, UserInfo};
 
 const MESSAGE: &[&str] = &["/reason", "/message"];
 

@@ -19,10 +19,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::{DEADLINE, admin, harness, server_with, tls};
-use crate::contract::Authenticate;
-use crate::edge::Deadlines;
+use crate::endpoints::edge::Deadlines;
 use crate::hooks::{self, Hooks};
-use crate::terms::{Body, PeerCerts, UserInfo};
+use crate::types::{Authenticate, Body, PeerCerts, UserInfo};
 
 /// Authenticates every client as the administrator.
 pub(super) struct Everybody;
@@ -52,7 +51,7 @@ pub(super) fn serve_with(hooks: Hooks, deadlines: Deadlines) -> Edge {
     let harness = harness();
     let listener = harness.runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("port");
     let address = listener.local_addr().expect("address");
-    let listening = crate::edge::Tls { server: tls.server.clone(), clients: None };
+    let listening = crate::endpoints::edge::Tls { server: tls.server.clone(), clients: None };
     let _entered = harness.runtime.enter();
     harness.group.spawn("edge", async move {
         let _ = server.serve_within(deadlines, listener, listening).await;

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use serde_json::json;
 
 use super::{Answer, admin, check, config, eventually, free_address, harness, request, send_to};
-use crate::encryption::tests::{cipher, encryption};
+use crate::storage::encryption::tests::{cipher, encryption};
 use crate::{ApiServer, hooks};
 
 /// A server that encrypts pod templates, which no other test looks at.

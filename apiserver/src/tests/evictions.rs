@@ -4,10 +4,9 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::{ask, check, harness};
-use crate::authz::live::Cached;
-use crate::connect::eviction::evict;
-use crate::contract::VirtualCall;
-use crate::terms::{RequestInfo, UserInfo};
+use crate::storage::lister::Cached;
+use crate::subresources::eviction::evict;
+use crate::types::{RequestInfo, UserInfo, VirtualCall};
 
 /// Makes a ready pod.
 fn run(namespace: &str, name: &str) {

@@ -10,10 +10,9 @@ use futures::{StreamExt, stream};
 use pintle_api::status::Status;
 
 use super::edge::{Edge, run, serve_with};
-use crate::contract::{Authenticate, Authorize};
-use crate::edge::Deadlines;
+use crate::endpoints::edge::Deadlines;
 use crate::hooks::{self, Hooks};
-use crate::terms::{Body, Decision, PeerCerts, RequestInfo, UserInfo};
+use crate::types::{Authenticate, Authorize, Body, Decision, PeerCerts, RequestInfo, UserInfo};
 
 /// Trusts the identity in a header (`name group`), and allows everything.
 struct Believed;

@@ -5,8 +5,8 @@
 
 mod aggregation;
 mod applies;
+mod crds;
 mod crud;
-mod definitions;
 mod discovery;
 mod edge;
 mod encryption;
@@ -34,12 +34,12 @@ use tower::ServiceExt;
 use crate::ApiServer;
 use crate::admission::Chain;
 use crate::admission::policies::Policies;
-use crate::authz::Authorizer;
-use crate::authz::live::{Cached, Live};
+use crate::admission::service_allocator::{Ranges, repair};
+use crate::auth::authz::Authorizer;
 use crate::config::Config;
 use crate::hooks::{self, Hooks};
-use crate::services::{Ranges, repair};
-use crate::terms::{Body, ServiceAccountConfig, UserInfo};
+use crate::storage::lister::{Cached, Live};
+use crate::types::{Body, ServiceAccountConfig, UserInfo};
 
 /// Timeout of every wait in a test.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -174,7 +174,7 @@ fn config(address: SocketAddr) -> Config {
 }
 
 fn admin() -> UserInfo {
-    UserInfo { name: "admin".into(), groups: vec![crate::terms::MASTERS.into()], ..UserInfo::default() }
+    UserInfo { name: "admin".into(), groups: vec![crate::types::MASTERS.into()], ..UserInfo::default() }
 }
 
 /// A response: code, headers and body.

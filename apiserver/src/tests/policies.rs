@@ -4,9 +4,9 @@ use std::sync::{Arc, Once};
 
 use serde_json::{Value, json};
 
-use super::definitions::define;
+use super::crds::define;
 use super::{Answer, admin, admitting, ask, check, eventually, harness, request, send_to};
-use crate::admission::policies;
+use crate::controllers::policy_status;
 
 const AT: &str = "/apis/admissionregistration.k8s.io/v1";
 
@@ -26,7 +26,7 @@ fn checked(policy: &str) -> Value {
     KEEPER.call_once(|| {
         let harness = harness();
         let (ctx, term) = (Arc::clone(harness.server.ctx()), harness.store.leadership().borrow().term);
-        harness.runtime.spawn(async move { policies::controller::run(&ctx, term).await });
+        harness.runtime.spawn(async move { policy_status::run(&ctx, term).await });
     });
     let name = ask(&format!("POST {AT}/validatingadmissionpolicies"), policy).at("/metadata/name");
     let status = || ask(&format!("GET {AT}/validatingadmissionpolicies/{name}"), "").json()["status"].clone();

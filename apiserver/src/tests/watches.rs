@@ -8,7 +8,8 @@ use pintle_base::task::Group;
 use pintle_proto::etcdserverpb::CompactionRequest;
 
 use super::{Answer, DEADLINE, admin, ask, config, free_address, harness, request, send_to, start};
-use crate::{ApiServer, cache, hooks};
+use crate::storage::watch_cache;
+use crate::{ApiServer, hooks};
 
 /// An open watch whose events are read one by one.
 struct Events {
@@ -210,7 +211,7 @@ fn a_watch_from_before_the_cache_begins_in_the_stores_history() {
     let server = ApiServer::with_hooks(config(free_address()), store.clone(), hooks::closed());
     let ctx = server.ctx();
     runtime.block_on(async {
-        group.spawn("cache", cache::feed::run(ctx.cache.clone(), store.clone(), 0, group.token()));
+        group.spawn("cache", watch_cache::feed::run(ctx.cache.clone(), store.clone(), 0, group.token()));
         ctx.cache.wait(1, DEADLINE).await.expect("cache fills");
     });
     let mut events = open_on(&server, &format!("GET {at}?watch=1&resourceVersion={version}"));

@@ -12,7 +12,7 @@ use pintle_base::text;
 use serde_json::Value;
 
 use super::target::Target;
-use crate::settings::{FileError, Text};
+use crate::config_file::{FileError, Text};
 
 /// Client credentials. Targets with equal credentials may share connections.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::policy::{Active, Binding, Policy};
 use crate::admission::Chain;
 use crate::admission::request::namespace;
-use crate::contract::Review;
+use crate::types::Review;
 
 /// A policy to be evaluated with one parameter.
 pub(super) struct Call<'p> {

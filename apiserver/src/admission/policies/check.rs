@@ -12,11 +12,10 @@ use super::policy::Policy;
 use super::{MUTATING, VALIDATING};
 use crate::admission::Chain;
 use crate::admission::expressions::Expression;
-use crate::authz::live::{name_of, text};
-use crate::authz::rules::Action;
-use crate::contract::Review;
+use crate::auth::authz::rules::Action;
 use crate::limits;
-use crate::terms::UserInfo;
+use crate::storage::lister::{name_of, text};
+use crate::types::{Review, UserInfo};
 
 /// Rejects a policy whose expressions do not compile, or whose parameters its author may not read. An update that
 /// leaves the spec unchanged always passes.

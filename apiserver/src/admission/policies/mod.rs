@@ -2,7 +2,7 @@
 //!
 //! A [`policy`] holds the compiled expressions, and a binding applies it to some requests with [`parameters`]. [`call`]
 //! matches requests to policies, [`mutating`] and [`validating`] evaluate them, and [`check`] validates policies and
-//! bindings when they are written. The leader's [`controller`] writes the results of type checking ([`types`]) to the
+//! bindings when they are written. The leader's [`controller`] writes the results of type checking ([`type_check`]) to the
 //! policy status.
 //!
 //! Invariants: policies and bindings are exempt from policies, or a bad one could not be removed. An unchanged policy
@@ -10,13 +10,12 @@
 
 mod call;
 mod check;
-pub(crate) mod controller;
 mod mutating;
 mod parameters;
 mod policy;
 #[cfg(test)]
 pub(super) mod tests;
-pub(crate) mod types;
+pub(crate) mod type_check;
 mod validating;
 
 use std::sync::Arc;
@@ -26,8 +25,8 @@ use serde_json::Value;
 
 use super::derived::Derived;
 use super::{ADMISSION, Chain};
-use crate::authz::live::{Live, NAMESPACES, Res, get_or_fresh};
-use crate::contract::Review;
+use crate::storage::lister::{Live, NAMESPACES, Res, get_or_fresh};
+use crate::types::Review;
 use policy::{Active, active};
 
 pub(super) use check::{check_binding, check_policy};

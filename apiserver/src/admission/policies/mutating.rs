@@ -20,9 +20,8 @@ use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::matching::replace;
 use crate::admission::request::body_of;
 use crate::admission::{Chain, forbidden};
-use crate::contract::Review;
 use crate::registry::offload;
-use crate::terms::Operation;
+use crate::types::{Operation, Review};
 
 /// The reason why a mutation was not applied.
 enum MutationError {

@@ -9,9 +9,9 @@ use pintle_api::selector::{Fields, Labels};
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::authz::live::text;
-use crate::cache::Object;
 use crate::registry::{ListOptions, Registry, is_stored_form};
+use crate::storage::lister::text;
+use crate::storage::watch_cache::Object;
 
 /// The source of parameter objects.
 pub(crate) trait Parameters: Send + Sync {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::parameters::Reference;
 use crate::admission::expressions::{BOOL, Expression};
 use crate::admission::matching::Selection;
-use crate::authz::live::{Live, Res, name_of, text};
+use crate::storage::lister::{Live, Res, name_of, text};
 
 /// A policy with its bindings.
 pub(super) struct Active {

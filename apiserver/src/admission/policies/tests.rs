@@ -7,11 +7,10 @@ use serde_json::json;
 
 use super::*;
 use crate::admission::tests::{chain, config_map, kind, outcome, write};
-use crate::audit;
-use crate::authz::live::tests::Fixed;
-use crate::contract::Admit;
+use crate::auth::audit;
 use crate::registry::ListOptions;
-use crate::terms::{Operation, UserInfo};
+use crate::storage::lister::tests::Fixed;
+use crate::types::{Admit, Operation, UserInfo};
 
 /// Objects that policies can have as parameters.
 #[derive(Default)]
@@ -502,10 +501,10 @@ fn expressions_that_do_not_fit_the_kind_get_warnings() {
         {"expression": "object.spec.template.spec.containers.all(c, c.resources.limits.cpu == '1')"},
         {"expression": "object.spec.none == 1"},
     ]}});
-    let kinds = types::kinds_of(&policy, pintle_api::kinds::Kinds::built_in());
+    let kinds = type_check::kinds_of(&policy, pintle_api::kinds::Kinds::built_in());
     assert_eq!(kinds.iter().map(|kind| kind.kind()).collect::<Vec<_>>(), ["Deployment"]);
-    let known: Vec<types::KindWithCrd> = kinds.into_iter().map(|kind| (kind, None)).collect();
-    let warnings = types::warnings(&policy, &known, None);
+    let known: Vec<type_check::KindWithCrd> = kinds.into_iter().map(|kind| (kind, None)).collect();
+    let warnings = type_check::warnings(&policy, &known, None);
     let places: Vec<&str> = warnings.iter().filter_map(|warning| warning["fieldRef"].as_str()).collect();
     let want =
         ["spec.validations[1].expression", "spec.validations[1].messageExpression", "spec.validations[3].expression"];

@@ -10,8 +10,8 @@ use super::policy::{Policy, Validation};
 use super::{is_exempt, namespace_of};
 use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::{Chain, forbidden};
-use crate::audit;
-use crate::contract::Review;
+use crate::auth::audit;
+use crate::types::Review;
 
 /// Longest message that an expression may give. Upstream's figure.
 const MESSAGE_BYTES: usize = 5 * 1024;

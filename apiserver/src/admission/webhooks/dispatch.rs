@@ -17,9 +17,9 @@ use super::Hook;
 use crate::admission::Chain;
 use crate::admission::matching::{converted, replace};
 use crate::admission::request::{about, body_of};
-use crate::audit;
-use crate::contract::Review;
+use crate::auth::audit;
 use crate::registry::offload;
+use crate::types::Review;
 
 /// The reason why a webhook did not admit a request.
 pub(super) enum Failure {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::admission::expressions::{BOOL, Expression, OF_WEBHOOKS};
 use crate::admission::matching::Selection;
-use crate::authz::live::{Live, Res, name_of, text};
+use crate::storage::lister::{Live, Res, name_of, text};
 
 /// Maximum and default timeout of a webhook, in seconds.
 const TIMEOUT_MAX: i64 = 30;

@@ -8,10 +8,9 @@ use serde_json::{Value, json};
 use super::*;
 use crate::admission::matching::tests::Renamed;
 use crate::admission::tests::{chain, config_map, kind, outcome, write};
-use crate::authz::live::NAMESPACES;
-use crate::authz::live::tests::Fixed;
-use crate::contract::Admit;
-use crate::terms::{Operation, UserInfo};
+use crate::storage::lister::NAMESPACES;
+use crate::storage::lister::tests::Fixed;
+use crate::types::{Admit, Operation, UserInfo};
 use crate::webhook::tests::{Answer, Webhook};
 
 /// Responds according to the first segment of the path.

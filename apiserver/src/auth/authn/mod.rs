@@ -1,0 +1,209 @@
+//! Authentication: determines the user of a request.
+//!
+//! The connection's verified client certificate is tried first ([`x509`]), then a bearer token: a service account token
+//! ([`service_account`], [`legacy_token`]), a bootstrap token ([`bootstrap_token`]), or an OIDC or webhook token
+//! ([`external`]). A peer server then names the user that it acts for ([`proxied`]), and any user may request
+//! [`impersonation`] if authorized.
+//!
+//! Invalid credentials get 401, and a request without any is anonymous. The reason for a rejection is logged, without
+//! the credential, and never sent to the client.
+
+pub(crate) mod bootstrap_token;
+pub(crate) mod certificate_policy;
+pub mod external;
+pub(crate) mod impersonation;
+pub(crate) mod legacy_token;
+pub(crate) mod proxied;
+pub(crate) mod service_account;
+pub(crate) mod x509;
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use futures::future::BoxFuture;
+use http::header::{AUTHORIZATION, HeaderMap, SEC_WEBSOCKET_PROTOCOL};
+use pintle_api::status::Status;
+use pintle_base::clock;
+use serde_json::Value;
+
+use crate::auth::audit;
+use crate::auth::authz::{Authorizer, SERVERS};
+use crate::auth::tokens::{Form, Issuer};
+use crate::storage::lister::Live;
+use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, UserInfo};
+use external::Outside;
+
+/// Sub-protocol in which browsers carry a bearer token, as they cannot set headers on a WebSocket.
+pub(crate) const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// The only path that a node with an expired certificate may reach.
+const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+
+/// The reason why a bearer token was rejected, for the log.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RefusedToken {
+    #[error("not a token of any known kind")]
+    Unknown,
+    #[error(transparent)]
+    Token(#[from] crate::auth::tokens::TokenError),
+    #[error("{what} {name:?} is gone, was replaced or is being deleted")]
+    Gone { what: &'static str, name: String },
+    #[error("token of secret {secret:?}: {why}")]
+    Legacy { secret: String, why: &'static str },
+    #[error("bootstrap token {id:?}: {why}")]
+    Bootstrap { id: String, why: &'static str },
+    #[error("token of {who}: {why}")]
+    Outside { who: String, why: String },
+}
+
+/// The user of a token, and the requested audiences that it is valid for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TokenUser {
+    pub user: UserInfo,
+    pub audiences: Vec<String>,
+}
+
+pub struct Authenticator {
+    pub(crate) issuer: Arc<Issuer>,
+    pub(crate) live: Arc<dyn Live>,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) outside: Outside,
+}
+
+impl Authenticator {
+    async fn identify(
+        &self,
+        parts: &http::request::Parts,
+        peer: Option<&PeerCerts>,
+    ) -> Result<Option<UserInfo>, Status> {
+        let shown = match peer.and_then(|certs| x509::of_request(certs, &parts.extensions)) {
+            Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::remote_user(&parts.headers)?),
+            Some(Ok(user)) => Some(user),
+            Some(Err(x509::CertificateError::Renewable(node))) if parts.uri.path().starts_with(CSRS) => Some(*node),
+            // A valid token makes up for a bad certificate. Without a token, the request is rejected.
+            Some(Err(why)) => {
+                tracing::info!(error = %why, "client certificate refused");
+                Some(self.bearer(&parts.headers).await?.ok_or_else(Status::unauthorized)?)
+            }
+            None => self.bearer(&parts.headers).await?,
+        };
+        if shown.is_none() && !self.outside.allows_anonymous(parts.uri.path()) {
+            return Err(Status::unauthorized());
+        }
+        if !impersonation::asked(&parts.headers) {
+            return Ok(shown);
+        }
+        let asker = shown.unwrap_or_else(UserInfo::anonymous);
+        audit::impersonated_by(&asker);
+        impersonation::impersonate(&self.authorizer, &asker, &parts.headers).map(Some)
+    }
+
+    async fn bearer(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
+        let Some(token) = bearer_token(headers) else { return Ok(None) };
+        match self.token(&token, &self.issuer.audiences).await {
+            Ok(found) => Ok(Some(found.user)),
+            Err(why) => {
+                tracing::info!(error = %why, "bearer token refused");
+                Err(Status::unauthorized())
+            }
+        }
+    }
+
+    /// Authenticates a token for the given audiences. Used for requests and for TokenReview.
+    pub(crate) async fn token(&self, token: &str, audiences: &[String]) -> Result<TokenUser, RefusedToken> {
+        let now = clock::unix_seconds();
+        match self.issuer.form(token) {
+            Some(Form::Bound) => {
+                return service_account::identify(&self.issuer, &*self.live, token, audiences, now).await;
+            }
+            Some(Form::Legacy) => return legacy_token::identify(&self.issuer, &*self.live, token, audiences).await,
+            None => (),
+        }
+        let Some((id, secret)) = bootstrap_token::split(token) else {
+            return self.outside.identify(token, audiences, &self.issuer.audiences).await;
+        };
+        // A bootstrap token has no audience, and is valid only for this API server.
+        let audiences = self.issuer.own_among(audiences)?;
+        let user = bootstrap_token::identify(&*self.live, id, secret, now)?;
+        Ok(TokenUser { user, audiences })
+    }
+}
+
+impl Authenticate for Authenticator {
+    fn authenticate<'a>(
+        &'a self,
+        parts: &'a http::request::Parts,
+        peer: Option<&'a PeerCerts>,
+    ) -> BoxFuture<'a, Result<Option<UserInfo>, Status>> {
+        Box::pin(self.identify(parts, peer))
+    }
+}
+
+/// The bearer token of the Authorization header or of a WebSocket sub-protocol.
+fn bearer_token(headers: &HeaderMap) -> Option<String> {
+    if let Some(value) = headers.get(AUTHORIZATION) {
+        let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;
+        let token = token.trim();
+        return (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.to_owned());
+    }
+    let offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    let encoded = offered.flat_map(|line| line.split(',')).find_map(|one| one.trim().strip_prefix(WEBSOCKET_BEARER))?;
+    let token = URL_SAFE_NO_PAD.decode(encoded.trim_end_matches('=')).ok()?;
+    String::from_utf8(token).ok().filter(|token| !token.is_empty())
+}
+
+/// Adds the `system:authenticated` group.
+pub(crate) fn authenticated(mut user: UserInfo) -> UserInfo {
+    if !user.in_group(AUTHENTICATED) {
+        user.groups.push(AUTHENTICATED.into());
+    }
+    user
+}
+
+/// An entry of a Secret's data; empty if it is absent or no base64.
+fn secret_data(secret: &Value, key: &str) -> Vec<u8> {
+    let encoded = secret.get("data").and_then(|data| data.get(key)).and_then(Value::as_str).unwrap_or("");
+    STANDARD.decode(encoded).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(name: http::HeaderName, value: &str) -> HeaderMap {
+        HeaderMap::from_iter([(name, value.parse().expect("header"))])
+    }
+
+    #[test]
+    fn tokens_are_found_in_headers_and_subprotocols() {
+        let table = [
+            (headers(AUTHORIZATION, "Bearer abc"), Some("abc")),
+            (headers(AUTHORIZATION, "bearer  abc "), Some("abc")),
+            (headers(AUTHORIZATION, "Basic abc"), None),
+            (headers(AUTHORIZATION, "Bearer"), None),
+            (
+                headers(SEC_WEBSOCKET_PROTOCOL, "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.YWJj"),
+                Some("abc"),
+            ),
+            (headers(SEC_WEBSOCKET_PROTOCOL, "base64url.bearer.authorization.k8s.io.***"), None),
+        ];
+        for (headers, want) in table {
+            assert_eq!(bearer_token(&headers).as_deref(), want, "{headers:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_bootstrap_token_is_good_for_this_api_only() {
+        let live: Arc<dyn Live> = Arc::new(bootstrap_token::tests::live(&[]));
+        let issuer = Arc::new(crate::auth::tokens::tests::issuer());
+        let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
+        let authenticator = Authenticator { authorizer, live, issuer, outside: Outside::default() };
+        let ask = async |audiences: &[&str]| {
+            let audiences: Vec<String> = audiences.iter().map(|one| (*one).to_owned()).collect();
+            authenticator.token("abcdef.0123456789abcdef", &audiences).await.map(|found| found.audiences).ok()
+        };
+        assert_eq!(ask(&["vault", "api"]).await, Some(vec!["api".to_owned()]));
+        assert_eq!(ask(&["vault"]).await, None);
+    }
+}

@@ -1,0 +1,61 @@
+//! Creates and reconciles the objects that every cluster needs: system namespaces, RBAC roles and bindings,
+//! PriorityClasses, the `kubernetes` Service with its endpoints, and the published CA. The leader does this, fenced by
+//! its term (I9).
+//!
+//! [`objects`] and [`roles`] define the objects, and [`reconcile`] writes them through the registry. Users' additions
+//! to these objects are preserved, and missing parts are restored.
+
+mod addresses;
+mod endpoints;
+mod flow_control;
+mod objects;
+mod reconcile;
+mod roles;
+
+use std::time::Duration;
+
+use pintle_base::backoff::Backoff;
+use pintle_base::clock;
+use pintle_base::current::Current;
+use pintle_base::error::Chain;
+
+use crate::context::Ctx;
+
+/// Interval of the endpoint reconciliation: well below the TTL of a dead server's directory entry.
+const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval of a full reconciliation. Upstream repairs allocations every three minutes.
+const ROUND_EVERY: Duration = Duration::from_secs(180);
+
+/// Reconciles until dropped: periodically everything, and in between only the endpoints.
+pub(crate) async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+    let (mut round_due, mut seen, mut flows_seen) = (clock::now(), None, None);
+    loop {
+        let full = clock::now() >= round_due;
+        let done = match full {
+            true => reconcile::everything(ctx, &ca_pem.get(), term).await,
+            false => reconcile::endpoints(ctx, &ca_pem.get(), term).await,
+        };
+        let done = match done {
+            Ok(()) => reconcile::addresses(ctx, term, &mut seen).await,
+            failed => failed,
+        };
+        let done = match done {
+            Ok(()) => flow_control::conditions(ctx, term, &mut flows_seen).await,
+            failed => failed,
+        };
+        match done {
+            Ok(()) => {
+                if full {
+                    round_due = clock::now() + ROUND_EVERY;
+                }
+                backoff.reset();
+                clock::sleep(ENDPOINTS_INTERVAL).await;
+            }
+            Err(error) => {
+                tracing::warn!(error = %Chain(&error), "cluster bootstrap not complete, will retry");
+                clock::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Verifies client certificates after the handshake. As in Kubernetes, a bad one then gets a 401 with a Status, instead
+//! of a TLS alert that no client explains.
+//!
+//! TLS still makes the client prove that it holds the certificate's key. A certificate that the cluster's CA did not
+//! sign authenticates nobody. The validity period and [`CertificatePolicy`] are checked on every request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio::sync::watch;
+
+use crate::auth::authn::certificate_policy::{CertificatePolicy, issued_at};
+
+pub(super) type VerifierChanges = watch::Receiver<Arc<dyn ClientCertVerifier>>;
+
+/// Decides which client certificates are trusted.
+#[derive(Clone, Debug)]
+pub struct ClientCertificates {
+    verifier: watch::Sender<Arc<dyn ClientCertVerifier>>,
+    pub(super) policy: Arc<ArcSwap<CertificatePolicy>>,
+}
+
+impl ClientCertificates {
+    /// `verifier` is called once per connection, after the handshake.
+    pub fn with_verifier(verifier: Arc<dyn ClientCertVerifier>) -> Self {
+        Self { verifier: watch::Sender::new(verifier), policy: Arc::default() }
+    }
+
+    /// Replaces the trusted CAs. Open connections whose certificate is no longer trusted are closed.
+    pub fn set_verifier(&self, verifier: Arc<dyn ClientCertVerifier>) {
+        self.verifier.send_replace(verifier);
+    }
+
+    /// Resolves once `chain` is not trusted.
+    pub(super) async fn distrusts(&self, chain: &[CertificateDer<'_>], mut changes: VerifierChanges) {
+        while changes.changed().await.is_ok() && self.trusts(chain) {}
+    }
+
+    /// Subscribes to verifier changes. Call this before [`Self::trusts`], so that no change is missed.
+    pub(super) fn changes(&self) -> VerifierChanges {
+        self.verifier.subscribe()
+    }
+
+    /// Takes effect with the next request, also on open connections.
+    pub fn set_policy(&self, policy: CertificatePolicy) {
+        self.policy.store(Arc::new(policy));
+    }
+
+    /// Whether the policy refuses this certificate, for other ports than the API's.
+    pub fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
+        let user = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        self.policy.load().is_revoked(user.unwrap_or_default(), issued_at(&parsed))
+    }
+
+    /// Returns the verifier for the listener's TLS configuration. It accepts no certificate, or any whose key the
+    /// client holds.
+    pub fn for_tls(&self) -> Arc<dyn ClientCertVerifier> {
+        Arc::new(AnySigner { verifier: Arc::clone(&self.verifier.borrow()) })
+    }
+
+    /// Returns true if the chain, leaf first, leads to the cluster's CA now, or did when the leaf expired.
+    pub(super) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((leaf, rest)) = chain.split_first() else { return false };
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(leaf) else { return false };
+        let end = Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0));
+        let verifier = Arc::clone(&self.verifier.borrow());
+        match verifier.verify_client_cert(leaf, rest, UnixTime::now().min(UnixTime::since_unix_epoch(end))) {
+            Ok(_) => true,
+            Err(error) => {
+                tracing::debug!(%error, "client certificate is not trusted");
+                false
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct AnySigner {
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl ClientCertVerifier for AnySigner {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.verifier.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verifier.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verifier.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.verifier.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,252 @@
+//! The HTTPS listener: accepts connections, serves HTTP/1.1 and HTTP/2 over TLS, and passes requests to the handler.
+//!
+//! The handshake, the first request, request headers and idle connections all have timeouts, so a silent client cannot
+//! hold a connection slot. No single address can take all slots. A client that does not read blocks only its own
+//! stream, and a panic ends one connection, not the process. Streams are never closed for being quiet.
+
+mod activity;
+mod certificates;
+mod permits;
+
+use std::io;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use pintle_base::clock;
+use pintle_base::current::Current;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use crate::auth::authn::certificate_policy::{CertificatePolicy, serial_number};
+use crate::auth::authn::x509;
+use crate::endpoints::handlers::Handler;
+use crate::limits;
+use crate::types::{Body, PeerAddr, PeerCerts, Request};
+use activity::Activity;
+pub use certificates::ClientCertificates;
+use permits::{Permit, Permits};
+
+/// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and the remaining connections are dropped
+/// after [`limits::DRAIN`].
+///
+/// # Errors
+/// Only if the listener itself fails, not for errors of single connections.
+pub async fn serve(handler: Arc<Handler>, listener: TcpListener, tls: Tls, stop: CancellationToken) -> io::Result<()> {
+    serve_within(Deadlines::default(), handler, listener, tls, stop).await
+}
+
+/// The listener's TLS configuration. Without `clients`, client certificates authenticate nobody.
+#[derive(Clone)]
+pub struct Tls {
+    /// Loaded for each connection, so that certificates can be renewed without a restart.
+    pub server: Current<rustls::ServerConfig>,
+    pub clients: Option<ClientCertificates>,
+}
+
+/// Connection timeouts. They are fixed, except that tests shorten them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadlines {
+    pub handshake: Duration,
+    pub first_request: Duration,
+    pub idle: Duration,
+    pub drain: Duration,
+}
+
+impl Default for Deadlines {
+    fn default() -> Self {
+        Self {
+            handshake: limits::HANDSHAKE_DEADLINE,
+            first_request: limits::FIRST_REQUEST_DEADLINE,
+            idle: limits::IDLE_DEADLINE,
+            drain: limits::DRAIN,
+        }
+    }
+}
+
+/// Boxed, or the crate that awaits it would compile the server again, with its own optimisation level.
+pub(crate) fn serve_within(
+    deadlines: Deadlines,
+    handler: Arc<Handler>,
+    listener: TcpListener,
+    tls: Tls,
+    stop: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(accept_connections(deadlines, handler, listener, tls, stop))
+}
+
+async fn accept_connections(
+    deadlines: Deadlines,
+    handler: Arc<Handler>,
+    listener: TcpListener,
+    tls: Tls,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let permits = Permits::new(limits::CONNECTIONS, limits::CONNECTIONS_PER_ADDRESS);
+    let connections = TaskTracker::new();
+    loop {
+        let vacancy = tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            vacancy = permits.vacancy() => vacancy?,
+        };
+        let accepted = tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, address)) => {
+                let Some(permit) = permits.take(vacancy, address.ip()) else {
+                    tracing::debug!(peer = %address, "connection refused: its address has too many");
+                    continue;
+                };
+                let (handler, clients, stop) = (Arc::clone(&handler), tls.clients.clone(), stop.clone());
+                let acceptor = TlsAcceptor::from(with_protocols(tls.server.get()));
+                let connection = Connection { handler, clients, address, deadlines, stop };
+                let work = AssertUnwindSafe(connection.run(stream, acceptor, permit)).catch_unwind();
+                connections.spawn(async move {
+                    if work.await.is_err() {
+                        tracing::error!(peer = %address, "connection panicked");
+                    }
+                });
+            }
+            Err(error) => {
+                // Out of file descriptors, most likely: wait for some to be closed.
+                tracing::warn!(%error, "accept failed");
+                clock::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+    drop(listener);
+    connections.close();
+    if clock::timeout(limits::DRAIN, connections.wait()).await.is_err() {
+        tracing::info!("connections still open after draining");
+    }
+    Ok(())
+}
+
+/// Offers HTTP/2 and HTTP/1.1 unless the configuration says otherwise.
+fn with_protocols(tls: Arc<rustls::ServerConfig>) -> Arc<rustls::ServerConfig> {
+    if !tls.alpn_protocols.is_empty() {
+        return tls;
+    }
+    let mut tls = (*tls).clone();
+    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Arc::new(tls)
+}
+
+struct Connection {
+    handler: Arc<Handler>,
+    clients: Option<ClientCertificates>,
+    address: SocketAddr,
+    deadlines: Deadlines,
+    stop: CancellationToken,
+}
+
+impl Connection {
+    async fn run(self, stream: TcpStream, acceptor: TlsAcceptor, permit: Permit) {
+        let _ = stream.set_nodelay(true);
+        let handshake = clock::timeout(self.deadlines.handshake, acceptor.accept(stream));
+        let shaken = tokio::select! {
+            biased;
+            () = self.stop.cancelled() => return,
+            shaken = handshake => shaken,
+        };
+        let stream = match shaken {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => {
+                tracing::debug!(peer = %self.address, %error, "tls handshake failed");
+                return;
+            }
+            Err(_) => return,
+        };
+        let changes = self.clients.as_ref().map(ClientCertificates::changes);
+        let certs = stream.get_ref().1.peer_certificates().map(|chain| PeerCerts {
+            trusted: self.clients.as_ref().is_some_and(|clients| clients.trusts(chain)),
+            chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
+        });
+        let trusted = certs.as_ref().filter(|certs| certs.trusted).map(|certs| Arc::clone(&certs.chain));
+        let mut retired = pin!(async {
+            match (&self.clients, trusted, changes) {
+                (Some(clients), Some(chain), Some(changes)) => clients.distrusts(&chain, changes).await,
+                _ => std::future::pending().await,
+            }
+        });
+        let known = x509::ConnectionIdentity::new(
+            self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default(),
+        );
+        let activity = Arc::new(Activity::new());
+        let (handler, address, counted) = (Arc::clone(&self.handler), self.address, Arc::clone(&activity));
+        let service = service_fn(move |request: http::Request<Incoming>| {
+            let (handler, in_flight) = (Arc::clone(&handler), counted.begin());
+            let certs = certs.clone().map(|certs| (certs, known.clone()));
+            async move {
+                let mut request: Request = request.map(Body::new);
+                request.extensions_mut().insert(PeerAddr(address));
+                if let Some((certs, known)) = certs {
+                    request.extensions_mut().insert(certs);
+                    request.extensions_mut().insert(known);
+                }
+                let response = handler.handle(request).await;
+                Ok::<_, std::convert::Infallible>(in_flight.until_end_of(response))
+            }
+        });
+        // The stream owns the permit, because an upgraded stream outlives its HTTP connection.
+        let stream = TokioIo::new(permit.held_by(stream));
+        let builder = builder();
+        let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
+        let mut ending = false;
+        loop {
+            let Deadlines { first_request, idle, drain, .. } = self.deadlines;
+            let (first, idle) = if ending { (drain, drain) } else { (first_request, idle) };
+            tokio::select! {
+                biased;
+                // Not gracefully: a watch would go on for as long as its client likes.
+                () = retired.as_mut() => return tracing::info!(peer = %self.address, "closed a connection: its CA was retired"),
+                result = connection.as_mut() => {
+                    if let Err(error) = result {
+                        tracing::debug!(peer = %self.address, %error, "connection ended");
+                    }
+                    return;
+                }
+                () = self.stop.cancelled(), if !ending => (),
+                () = activity.silent_for(first, idle) => if ending { return },
+            }
+            // Send GOAWAY, or accept no request after the current one. A client that stays idle after that is dropped.
+            connection.as_mut().graceful_shutdown();
+            activity.rest();
+            ending = true;
+        }
+    }
+}
+
+fn builder() -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::HEADER_DEADLINE)
+        .max_buf_size(limits::HEADER_BYTES as usize)
+        .keep_alive(true);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(limits::KEEP_ALIVE)
+        .keep_alive_timeout(limits::KEEP_ALIVE_TIMEOUT)
+        .max_concurrent_streams(limits::STREAMS)
+        .max_header_list_size(limits::HEADER_BYTES)
+        .max_send_buf_size(limits::WATCH_CHUNK * 4)
+        .enable_connect_protocol();
+    builder
+}

@@ -1,0 +1,72 @@
+//! DELETE of one object and of a collection.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use pintle_api::codec::{self, FieldValidation};
+use pintle_api::kinds;
+use pintle_api::meta::Meta;
+use pintle_api::status::Status;
+use pintle_api::strategy::returns_deleted;
+use serde_json::Value;
+
+use super::resource::{ResourcePath, form, options, value_response};
+use super::{Handler, body};
+use crate::auth::audit;
+use crate::endpoints::call::Call;
+use crate::protocol::negotiate;
+use crate::registry::{DeleteOptions, Deleted, ListOptions, Page};
+use crate::types::Response;
+
+pub(super) async fn one(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) -> Result<Response, Status> {
+    let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
+    let how = delete_options(call, resource_path).await?;
+    let registry = &handler.ctx.registry;
+    let deleted =
+        registry.delete(&resource_path.kind, &resource_path.namespace, &resource_path.name, &how, &options).await?;
+    match &deleted {
+        Deleted::Gone(object) if !returns_deleted(&resource_path.kind) => {
+            let tree = object.tree();
+            let status = Status::success(
+                resource_path.kind.group(),
+                resource_path.kind.resource(),
+                &resource_path.name,
+                Meta::of(&tree).uid(),
+            );
+            value_response(call, &resource_path.kind, StatusCode::OK, &status.to_value())
+        }
+        _ => {
+            let body = form.object(deleted.object());
+            Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), body))
+        }
+    }
+}
+
+pub(super) async fn collection(
+    handler: &Arc<Handler>,
+    call: &Call,
+    resource_path: &ResourcePath,
+) -> Result<Response, Status> {
+    let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
+    let list = ListOptions::of_query(&resource_path.kind, &resource_path.namespace, &call.query, false)?;
+    let how = delete_options(call, resource_path).await?;
+    let (revision, objects) =
+        handler.ctx.registry.delete_collection(&resource_path.kind, &list, &how, &options).await?;
+    let body = form.list(&Page { revision, objects, ..Page::default() });
+    Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), body))
+}
+
+/// The options of a delete: a body of kind DeleteOptions, else the query.
+async fn delete_options(call: &Call, resource_path: &ResourcePath) -> Result<DeleteOptions, Status> {
+    let bytes = body::read(call).await?;
+    if bytes.is_empty() {
+        return DeleteOptions::parse(&call.query, None);
+    }
+    let kind = kinds::by_gvk(resource_path.kind.group(), resource_path.kind.version(), "DeleteOptions")
+        .ok_or_else(Status::no_such_path)?;
+    let content_type = negotiate::content_type(call.headers());
+    let decoded = codec::decode(kind, Some(&content_type), &bytes, FieldValidation::Ignore)?;
+    let object: Value = decoded.object;
+    audit::requested(&object);
+    DeleteOptions::parse(&call.query, Some(&object))
+}

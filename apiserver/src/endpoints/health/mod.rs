@@ -1,0 +1,232 @@
+//! `/healthz`, `/livez`, `/readyz` (summary, verbose and per check), `/version` and `/metrics`.
+//!
+//! Live means that a restart is not needed. Ready means that the cache is filled, the store has a leader and the server
+//! is not draining. The checks have upstream's names, because users exclude them and tools look for them by name.
+
+pub(crate) mod components;
+
+use std::fmt::Write as _;
+
+use http::{HeaderValue, StatusCode};
+use pintle_api::kinds::KINDS;
+use pintle_api::status::Status;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Ctx;
+use crate::endpoints::call::Call;
+use crate::endpoints::metrics::Metrics;
+use crate::protocol::negotiate;
+use crate::skew;
+use crate::storage::keys;
+use crate::types::Response;
+
+/// The parts of a server that these endpoints report on.
+pub(crate) struct Server<'a> {
+    pub ctx: &'a Ctx,
+    pub metrics: &'a Metrics,
+    /// Cancelled when the server drains.
+    pub stop: &'a CancellationToken,
+}
+
+pub fn owns(path: &str) -> bool {
+    let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
+    matches!(first, "healthz" | "livez" | "readyz" | "version" | "metrics")
+}
+
+/// The component that a check tests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum About {
+    /// The process responds. If one of its components ends, so does the process.
+    Process,
+    Store,
+    /// The KMS plugins. Without any, the check is omitted.
+    Keys,
+    Cache,
+    Draining,
+}
+
+struct Check {
+    name: &'static str,
+    about: About,
+    /// True if only `/readyz` runs the check.
+    ready_only: bool,
+}
+
+const fn check(name: &'static str, about: About) -> Check {
+    Check { name, about, ready_only: false }
+}
+
+const fn ready(name: &'static str, about: About) -> Check {
+    Check { name, about, ready_only: true }
+}
+
+/// The checks, in upstream's order. Most of upstream's post-start hooks correspond here to the cache being filled.
+static CHECKS: &[Check] = &[
+    check("ping", About::Process),
+    check("log", About::Process),
+    check("etcd", About::Store),
+    check("kms-providers", About::Keys),
+    ready("etcd-readiness", About::Store),
+    ready("informer-sync", About::Cache),
+    check("poststarthook/start-apiserver-admission-initializer", About::Cache),
+    check("poststarthook/generic-apiserver-start-informers", About::Cache),
+    check("poststarthook/priority-and-fairness-filter", About::Process),
+    check("poststarthook/storage-object-count-tracker-hook", About::Cache),
+    check("poststarthook/start-apiextensions-informers", About::Cache),
+    check("poststarthook/start-apiextensions-controllers", About::Cache),
+    check("poststarthook/crd-informer-synced", About::Cache),
+    check("poststarthook/start-system-namespaces-controller", About::Cache),
+    check("poststarthook/start-cluster-authentication-info-controller", About::Cache),
+    check("poststarthook/start-kube-apiserver-identity-lease-controller", About::Cache),
+    check("poststarthook/start-legacy-token-tracking-controller", About::Cache),
+    check("poststarthook/start-service-ip-repair-controllers", About::Cache),
+    check("poststarthook/rbac/bootstrap-roles", About::Cache),
+    check("poststarthook/scheduling/bootstrap-system-priority-classes", About::Cache),
+    check("poststarthook/bootstrap-controller", About::Cache),
+    check("poststarthook/start-kubernetes-service-cidr-controller", About::Cache),
+    check("poststarthook/storage-readiness", About::Cache),
+    check("poststarthook/start-kube-aggregator-informers", About::Cache),
+    check("poststarthook/apiservice-status-local-available-controller", About::Cache),
+    check("poststarthook/apiservice-status-remote-available-controller", About::Cache),
+    check("poststarthook/apiservice-registration-controller", About::Cache),
+    check("poststarthook/kube-apiserver-autoregistration", About::Cache),
+    check("autoregister-completion", About::Cache),
+    check("poststarthook/apiservice-openapi-controller", About::Cache),
+    ready("shutdown", About::Draining),
+];
+
+pub(crate) async fn serve(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
+    match path {
+        "/version" => Ok(negotiate::json_response(StatusCode::OK, &version())),
+        "/metrics" => Ok(metrics(server)),
+        "/metrics/slis" => Ok(metrics_response(server.metrics.checks())),
+        _ => health(server, path, call).await,
+    }
+}
+
+fn version() -> serde_json::Value {
+    json!({
+        "major": "1",
+        "minor": "36",
+        "gitVersion": skew::GIT_VERSION,
+        "gitCommit": option_env!("PINTLE_COMMIT").unwrap_or("unknown"),
+        "gitTreeState": "clean",
+        "buildDate": option_env!("PINTLE_BUILD_DATE").unwrap_or("1970-01-01T00:00:00Z"),
+        "goVersion": "none",
+        "compiler": "rustc",
+        "platform": format!("{}/{}", std::env::consts::OS, architecture()),
+    })
+}
+
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+fn metrics(server: &Server<'_>) -> Response {
+    let cache = &server.ctx.cache;
+    let objects = KINDS
+        .iter()
+        .filter(|kind| keys::slot(kind).and_then(keys::stored_kind) == Some(*kind))
+        .map(|kind| (pintle_api::status::qualified(kind.group(), kind.resource()), cache.count(kind)));
+    let registrations = server.ctx.aggregation.registrations(cache);
+    metrics_response(server.metrics.text(objects, registrations.availability(), cache.revision()))
+}
+
+fn metrics_response(text: String) -> Response {
+    negotiate::bytes_response(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
+}
+
+async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
+    let mut parts = path.trim_start_matches('/').splitn(2, '/');
+    let (group, only) = (parts.next().unwrap_or(""), parts.next());
+    let mut excluded: Vec<&str> = call.query.all("exclude").collect();
+    let mut report = String::new();
+    let (mut asked, mut failed) = (0, false);
+    let ready = group == "readyz";
+    let mut verdicts = Verdicts { server, ready, store: None };
+    let plugins = server.ctx.config.encryption.plugins();
+    let asked_for = |check: &&Check| (ready || !check.ready_only) && (check.about != About::Keys || plugins.is_some());
+    for check in CHECKS.iter().filter(asked_for) {
+        let name = check.name;
+        if only.is_some_and(|only| only != name) {
+            continue;
+        }
+        asked += 1;
+        if let Some(at) = excluded.iter().position(|one| *one == name) {
+            excluded.remove(at);
+            let _ = writeln!(report, "[+]{name} excluded: ok");
+            continue;
+        }
+        let verdict = verdicts.of(check.about).await;
+        server.metrics.checked(name, group, verdict.is_ok());
+        match verdict {
+            Ok(()) => {
+                let _ = writeln!(report, "[+]{name} ok");
+            }
+            Err(reason) => {
+                // The reason is only logged, because health endpoints are public.
+                tracing::debug!(check = name, reason, "health check failed");
+                let _ = writeln!(report, "[-]{name} failed: reason withheld");
+                failed = true;
+            }
+        }
+    }
+    if asked == 0 {
+        return Err(Status::no_such_path());
+    }
+    if !excluded.is_empty() {
+        excluded.sort_unstable();
+        let names: Vec<String> = excluded.iter().map(|name| format!("{name:?}")).collect();
+        let _ = writeln!(report, "warn: some health checks cannot be excluded: no matches for {}", names.join(","));
+    }
+    let _ = writeln!(report, "{group} check {}", if failed { "failed" } else { "passed" });
+    let code = if failed { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
+    let told = failed || call.query.get("verbose").is_some();
+    let text = if told { report } else { "ok".to_owned() };
+    let mut response = negotiate::bytes_response(code, "text/plain; charset=utf-8", text);
+    response.headers_mut().insert(http::header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    Ok(response)
+}
+
+/// Check results for one request, so that the store is queried only once.
+struct Verdicts<'a> {
+    server: &'a Server<'a>,
+    ready: bool,
+    store: Option<Result<(), String>>,
+}
+
+impl Verdicts<'_> {
+    async fn of(&mut self, about: About) -> Result<(), String> {
+        // Restarting a server helps neither a store without a leader nor a cache that is being filled.
+        if !self.ready {
+            return Ok(());
+        }
+        match about {
+            About::Process => Ok(()),
+            About::Cache if self.server.ctx.cache.is_ready() => Ok(()),
+            About::Cache => Err("the watch cache is being filled".to_owned()),
+            About::Keys => self.server.ctx.config.encryption.plugins().unwrap_or(Ok(())),
+            About::Draining if self.server.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
+            About::Draining => Ok(()),
+            About::Store => match &self.store {
+                Some(known) => known.clone(),
+                None => self.store.insert(store(self.server).await).clone(),
+            },
+        }
+    }
+}
+
+/// Succeeds if a linearizable read is possible.
+async fn store(server: &Server<'_>) -> Result<(), String> {
+    let barrier = pintle_base::clock::timeout(crate::limits::CACHE_WAIT, server.ctx.store.read_barrier()).await;
+    match barrier {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("timed out".to_owned()),
+    }
+}

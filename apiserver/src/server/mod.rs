@@ -1,0 +1,218 @@
+//! [`ApiServer`]: built on a store, started in a task group, and served over TLS or called in-process.
+
+mod collector;
+#[cfg(test)]
+mod tests;
+pub(crate) mod wiring;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use pintle_base::clock;
+use pintle_base::current::Current;
+use pintle_base::task::Group;
+use pintle_store::Store;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::aggregation::{self, Aggregation};
+use crate::auth::authn::x509::Expiring;
+use crate::auth::tokens::{Issuer, KeyError};
+use crate::config::Config;
+use crate::context::Ctx;
+use crate::endpoints::flow_control::Throttle;
+use crate::endpoints::handlers::{Handler, Identity};
+use crate::endpoints::metrics::Metrics;
+use crate::endpoints::mounts::{Mount, Mounts};
+use crate::endpoints::{discovery, edge, resource_metrics};
+use crate::hooks::Hooks;
+use crate::protocol::request::{self, Query};
+use crate::registry::Registry;
+use crate::storage::watch_cache::{self, Cache};
+use crate::types::{Body, Decision, UserInfo};
+use crate::{controllers, limits};
+pub use collector::Collector;
+use wiring::BuildError;
+
+/// Cheap to clone; clones are the same server.
+#[derive(Clone)]
+pub struct ApiServer {
+    handler: Arc<Handler>,
+    ca_pem: Arc<ArcSwap<String>>,
+    /// `None` if the server was built with custom hooks.
+    issuer: Option<Arc<Issuer>>,
+}
+
+impl ApiServer {
+    /// A server over `store` with authentication, authorization and admission in place. Call [`ApiServer::start`] next.
+    ///
+    /// # Errors
+    /// [`BuildError`] if keys or address ranges of the configuration cannot be used.
+    pub fn new(config: Config, store: Store) -> Result<Self, BuildError> {
+        let issuer = Arc::new(Issuer::new(&config.service_accounts).map_err(BuildError::Keys)?);
+        let server = Self { issuer: Some(Arc::clone(&issuer)), ..Self::bare(config, store) };
+        let hooks = wiring::hooks(&server.handler.ctx, issuer)?;
+        server.handler.ctx.registry.install(hooks);
+        Ok(server)
+    }
+
+    /// Creates a server with custom hooks, for tests of the layers below them.
+    pub fn with_hooks(config: Config, store: Store, hooks: Hooks) -> Self {
+        let server = Self::bare(config, store);
+        server.handler.ctx.registry.install(hooks);
+        server
+    }
+
+    fn bare(config: Config, store: Store) -> Self {
+        let ca_pem = Arc::new(ArcSwap::from_pointee(config.ca_pem.clone()));
+        let cache = Arc::new(Cache::new(config.encryption.clone()));
+        let registry = Registry::new(store.clone(), Arc::clone(&cache));
+        let ctx = Arc::new(Ctx { config, store, cache, registry, aggregation: Aggregation::default() });
+        let metrics = Metrics::default();
+        let handler = Handler {
+            ctx,
+            throttle: Throttle::new(metrics.flows.clone()),
+            metrics,
+            discovery: discovery::Documents::default(),
+            agents: resource_metrics::Agents::default(),
+            mounts: Mounts::default(),
+            expiring: Expiring::default(),
+            stop: CancellationToken::new(),
+        };
+        Self { handler: Arc::new(handler), ca_pem, issuer: None }
+    }
+
+    /// Starts the background tasks: the watch cache, the bootstrap controllers and the discovery of aggregated API
+    /// servers.
+    pub fn start(&self, group: &Group) {
+        self.start_cache(group);
+        let ctx = Arc::clone(&self.handler.ctx);
+        group.spawn_until_stopped("aggregation", async move {
+            aggregation::documents::refresh(&ctx.aggregation, &ctx.cache, &ctx.hooks().webhooks).await;
+        });
+        let ca_pem = Arc::clone(&self.ca_pem);
+        controllers::start(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
+    }
+
+    /// Replaces the published CA bundle and the service account keys, from the next request on.
+    ///
+    /// # Errors
+    /// [`KeyError`]; nothing changes then.
+    pub fn set_keys(&self, ca_pem: &str, signing_key_pem: &str, public_keys_pem: &[String]) -> Result<(), KeyError> {
+        self.issuer.iter().try_for_each(|issuer| issuer.set_keys(signing_key_pem, public_keys_pem))?;
+        self.ca_pem.store(Arc::new(ca_pem.to_owned()));
+        Ok(())
+    }
+
+    /// The store's keys whose values this server cannot decode or decrypt.
+    pub fn unreadable_keys(&self) -> Vec<String> {
+        self.handler.ctx.cache.unreadable_keys()
+    }
+
+    /// Starts the watch cache only.
+    pub fn start_cache(&self, group: &Group) {
+        let ctx = &self.handler.ctx;
+        let (cache, store) = (Arc::clone(&ctx.cache), ctx.store.clone());
+        group.spawn("watch-cache", watch_cache::feed::run(cache, store, limits::HISTORY_REVISIONS, group.token()));
+        let (handler, stopping) = (Arc::clone(&self.handler), group.token());
+        group.spawn("drain", async move {
+            stopping.cancelled().await;
+            handler.stop.cancel();
+            handler.mounts.clear();
+        });
+    }
+
+    /// Serves `listener` until the group of [`ApiServer::start`] stops, then drains.
+    ///
+    /// # Errors
+    /// If the listener breaks.
+    pub async fn serve(&self, listener: TcpListener, tls: edge::Tls) -> io::Result<()> {
+        edge::serve(Arc::clone(&self.handler), listener, tls, self.handler.stop.clone()).await
+    }
+
+    /// Like [`ApiServer::serve`], with custom timeouts.
+    #[cfg(test)]
+    pub(crate) async fn serve_within(
+        &self,
+        deadlines: edge::Deadlines,
+        listener: TcpListener,
+        tls: edge::Tls,
+    ) -> io::Result<()> {
+        let stop = self.handler.stop.clone();
+        edge::serve_within(deadlines, Arc::clone(&self.handler), listener, tls, stop).await
+    }
+
+    /// A service for callers in this process, who act as `user`. No sockets; watches stream.
+    pub fn local(&self, user: UserInfo) -> Local {
+        Local { handler: Arc::clone(&self.handler), user }
+    }
+
+    /// Serves `mount` at its path until the server stops.
+    pub fn mount(&self, mount: Mount) {
+        self.handler.mounts.add(mount);
+        if self.handler.stop.is_cancelled() {
+            self.handler.mounts.clear();
+        }
+    }
+
+    /// Whether `user` may `GET` this path, of a resource or not.
+    pub fn allows(&self, user: &UserInfo, path: &str) -> bool {
+        self.allows_method(user, &http::Method::GET, path)
+    }
+
+    /// Whether `user` may send `method` to this path.
+    pub fn allows_method(&self, user: &UserInfo, method: &http::Method, path: &str) -> bool {
+        let ctx = &self.handler.ctx;
+        let asked = request::resolve(&ctx.registry.kinds(), method, path, &Query::default());
+        asked.is_ok_and(|info| ctx.hooks().authz.authorize(user, &info) == Decision::Allow)
+    }
+
+    /// Returns a client for repeatedly collecting data from agents and peer servers.
+    pub fn collector(&self) -> Collector {
+        Collector::new(Arc::clone(&self.handler))
+    }
+
+    /// Returns the users who recently presented a client certificate that expires soon, with its expiry in Unix
+    /// seconds.
+    pub fn expiring_certificates(&self) -> Vec<(String, i64)> {
+        self.handler.expiring.at(clock::unix_seconds())
+    }
+
+    /// Returns the shared state, for the components that `cmd` runs next to the server.
+    pub fn ctx(&self) -> &Arc<Ctx> {
+        &self.handler.ctx
+    }
+}
+
+/// The service that in-process clients call. Authorization and admission apply as for any other client.
+#[derive(Clone)]
+pub struct Local {
+    handler: Arc<Handler>,
+    user: UserInfo,
+}
+
+impl<B> tower::Service<http::Request<B>> for Local
+where
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<axum::BoxError>,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        let mut request = request.map(Body::new);
+        request.extensions_mut().insert(Identity(self.user.clone()));
+        let handler = Arc::clone(&self.handler);
+        Box::pin(async move { Ok(handler.handle(request).await) })
+    }
+}

@@ -1,0 +1,272 @@
+//! The watch cache (upstream's cacher): the objects of every kind at one store revision, and their recent events.
+//!
+//! A single watch over the whole key space feeds all kinds ([`feed`]). Once the cache has reached the store's revision,
+//! any list from it is therefore consistent, even for a kind that has not changed. Reads are local and never block on
+//! the store; consistent reads call [`Cache::wait`] first.
+//!
+//! Invariant: a snapshot and the watcher registered with it have no gap and no overlap (I8).
+
+pub mod feed;
+mod object;
+mod packed;
+mod selected;
+mod state;
+pub mod text;
+mod unreadable;
+mod watcher;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use pintle_api::kinds::Kind;
+
+use crate::limits;
+use crate::storage::encryption::{Encryption, Sealed};
+use crate::storage::keys;
+pub use crate::storage::keys::Slot;
+pub use object::{DecodeError, Object};
+pub use state::{Change, Event, Input, Interest, Part, TooOld};
+use state::{KindState, State};
+pub use text::Text;
+use watcher::Queue;
+pub use watcher::{Next, Watcher};
+
+#[derive(Default)]
+pub struct Cache {
+    /// Decrypts stored values before they enter the cache.
+    pub(crate) encryption: Encryption,
+    state: RwLock<State>,
+    /// True if some objects cannot be decrypted on this server.
+    hides: AtomicBool,
+    unreadable: unreadable::Unreadable,
+    /// The revision of `state`; 0 while it is being filled.
+    revision: tokio::sync::watch::Sender<i64>,
+}
+
+/// Objects of one revision.
+pub struct Snapshot {
+    pub revision: i64,
+    pub objects: Vec<Arc<Object>>,
+}
+
+/// The cache did not reach the requested revision in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("revision {asked} not reached, cache is at {current}")]
+pub struct Behind {
+    pub asked: i64,
+    pub current: i64,
+}
+
+impl Cache {
+    pub fn new(encryption: Encryption) -> Self {
+        Self { encryption, ..Self::default() }
+    }
+
+    pub fn revision(&self) -> i64 {
+        *self.revision.borrow()
+    }
+
+    /// False until the first fill is complete.
+    pub fn is_ready(&self) -> bool {
+        self.revision() > 0
+    }
+
+    /// Waits until the cache holds everything up to `revision`.
+    ///
+    /// # Errors
+    /// [`Behind`] after `limit`.
+    pub async fn wait(&self, revision: i64, limit: Duration) -> Result<i64, Behind> {
+        let wanted = revision.max(1);
+        let mut watch = self.revision.subscribe();
+        let reached = pintle_base::clock::timeout(limit, watch.wait_for(|at| *at >= wanted)).await;
+        match reached {
+            Ok(Ok(at)) => Ok(*at),
+            _ => Err(Behind { asked: revision, current: self.revision() }),
+        }
+    }
+
+    /// Returns the cached object, which may be stale.
+    pub fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        let slot = keys::slot(kind)?;
+        self.state.read().kind(slot)?.objects.get(keys::local_key(namespace, name).as_str()).cloned()
+    }
+
+    /// Returns the cached objects of `namespace` (of all, if empty) in key order. They may be stale.
+    pub fn list(&self, kind: &Kind, namespace: &str) -> Vec<Arc<Object>> {
+        let interest = if namespace.is_empty() { Interest::All } else { Interest::Namespace(namespace.into()) };
+        self.snapshot(kind, &interest, None).map(|snapshot| snapshot.objects).unwrap_or_default()
+    }
+
+    /// Returns a counter that changes with every event of the kind, to invalidate derived indexes.
+    pub fn version(&self, kind: &Kind) -> u64 {
+        let Some(slot) = keys::slot(kind) else { return 0 };
+        self.state.read().kind(slot).map_or(0, |kind| kind.version)
+    }
+
+    /// Objects of `interest` after local key `after`. `None` for a kind that is not stored.
+    pub fn snapshot(&self, kind: &Kind, interest: &Interest, after: Option<&str>) -> Option<Snapshot> {
+        let slot = keys::slot(kind)?;
+        let state = self.state.read();
+        let objects = state.kind(slot).map(|kind| kind.objects(interest, after)).unwrap_or_default();
+        Some(Snapshot { revision: state.revision, objects })
+    }
+
+    /// The first `most` objects of `part` as they were at `revision`; `None` if the recent events do not reach back to it.
+    pub fn objects_at(&self, kind: &Kind, part: &Part<'_>, revision: i64, most: usize) -> Option<Vec<Arc<Object>>> {
+        self.at(kind, revision, |kind| kind.objects_at(part, revision, most))
+    }
+
+    /// Counts the objects of `part` at `revision`; `None` if the recent events do not reach back to it.
+    pub fn count_at(&self, kind: &Kind, part: &Part<'_>, revision: i64) -> Option<usize> {
+        self.at(kind, revision, |kind| kind.count_at(part, revision))
+    }
+
+    /// A revision since which the kind has not changed; that of its last change, if this server has seen one.
+    pub fn changed_at(&self, kind: &Kind) -> Option<i64> {
+        self.at(kind, 0, |kind| Some(kind.changed_at()))
+    }
+
+    fn at<T>(&self, kind: &Kind, revision: i64, read: impl FnOnce(&KindState) -> Option<T>) -> Option<T> {
+        let state = self.state.read();
+        read(state.kind(keys::slot(kind)?).filter(|_| revision <= state.revision)?)
+    }
+
+    /// Number of cached objects of a kind.
+    pub fn count(&self, kind: &Kind) -> usize {
+        keys::slot(kind).and_then(|slot| self.state.read().kind(slot).map(|kind| kind.objects.len())).unwrap_or(0)
+    }
+
+    /// Returns an object in `interest` that is stored but cannot be decrypted. Call this after a read, so that such an
+    /// object is not mistaken for absent.
+    pub fn sealed(&self, kind: &Kind, interest: &Interest) -> Option<Arc<Sealed>> {
+        if !self.hides.load(Ordering::Acquire) {
+            return None;
+        }
+        self.state.read().kind(keys::slot(kind)?)?.sealed(interest)
+    }
+
+    /// The store's keys whose values do not decode, or cannot be decrypted here.
+    pub(crate) fn unreadable_keys(&self) -> Vec<String> {
+        let undecryptable = self.all_sealed().1.into_iter().map(|sealed| sealed.key.to_string());
+        self.unreadable.keys().into_iter().chain(undecryptable).collect()
+    }
+
+    /// Returns an undecryptable object that governs other writes: a Namespace, ResourceQuota, LimitRange, admission
+    /// configuration or CRD.
+    pub fn sealed_rule(&self) -> Option<Arc<Sealed>> {
+        if !self.hides.load(Ordering::Acquire) {
+            return None;
+        }
+        let rules = |sealed: &&Arc<Sealed>| match keys::resource(sealed.key.as_bytes()) {
+            Some(("", resource)) => matches!(resource, "namespaces" | "resourcequotas" | "limitranges"),
+            Some((group, _)) => matches!(group, "admissionregistration.k8s.io" | "apiextensions.k8s.io"),
+            None => false,
+        };
+        self.state.read().sealed().find(rules).cloned()
+    }
+
+    /// A watcher of everything after `revision`.
+    ///
+    /// # Errors
+    /// [`TooOld`] if the events since then are no longer kept.
+    pub fn watch_after(self: &Arc<Self>, slot: Slot, interest: Interest, revision: i64) -> Result<Watcher, TooOld> {
+        let mut state = self.state.write();
+        let current = state.revision;
+        let Some(kind) = state.kind_mut(slot) else { return Err(TooOld { oldest: current }) };
+        let queue = Queue::starting_with(kind.since(revision, &interest)?);
+        kind.register(interest.clone(), Arc::clone(&queue));
+        Ok(Watcher { queue, cache: Arc::downgrade(self), slot, interest })
+    }
+
+    /// Returns the current objects and a watcher of all later events, under one lock so that no event falls between
+    /// them.
+    pub fn watch_from_now(self: &Arc<Self>, slot: Slot, interest: Interest) -> (Snapshot, Watcher) {
+        let mut state = self.state.write();
+        let revision = state.revision;
+        let queue = Queue::starting_with(Vec::new());
+        let mut objects = Vec::new();
+        match state.kind_mut(slot) {
+            Some(kind) => {
+                objects = kind.objects(&interest, None);
+                kind.register(interest.clone(), Arc::clone(&queue));
+            }
+            None => queue.end(),
+        }
+        (Snapshot { revision, objects }, Watcher { queue, cache: Arc::downgrade(self), slot, interest })
+    }
+
+    /// Creates a cache that holds `objects` and has no feed.
+    #[cfg(test)]
+    pub(crate) fn stuck(revision: i64, objects: Vec<Arc<Object>>) -> Arc<Self> {
+        let cache = Self::default();
+        cache.replace(State::filled(revision, objects));
+        cache.publish(revision);
+        Arc::new(cache)
+    }
+
+    /// Applies a write to such a cache.
+    #[cfg(test)]
+    pub(crate) fn hear(&self, kind: &Kind, key: &str, revision: i64, tree: serde_json::Value) {
+        let Some(slot) = keys::slot(kind) else { return };
+        let object = Ok(Object::from_tree(slot, key, revision, tree).ok().map(Arc::new));
+        self.apply(revision, vec![Input { slot, key: key.into(), revision, object }]);
+        self.publish(revision);
+    }
+
+    fn unregister(&self, slot: Slot, interest: &Interest, queue: &Arc<Queue>) {
+        if let Some(kind) = self.state.write().kind_mut(slot) {
+            kind.unregister(interest, queue);
+        }
+    }
+
+    fn replace(&self, mut state: State) {
+        let mut current = self.state.write();
+        self.hides.store(state.sealed().next().is_some(), Ordering::Release);
+        current.end_watchers();
+        std::mem::swap(&mut *current, &mut state);
+    }
+
+    fn apply(&self, revision: i64, inputs: Vec<Input>) {
+        let mut state = self.state.write();
+        if inputs.iter().any(|input| input.object.is_err()) {
+            self.hides.store(true, Ordering::Release);
+        }
+        state.apply(revision, inputs);
+    }
+
+    /// Returns the current revision and all objects that cannot be decrypted.
+    fn all_sealed(&self) -> (i64, Vec<Arc<Sealed>>) {
+        if !self.hides.load(Ordering::Acquire) {
+            return (0, Vec::new());
+        }
+        let state = self.state.read();
+        (state.revision, state.sealed().cloned().collect())
+    }
+
+    /// Inserts objects that have become decryptable.
+    fn reveal(&self, objects: Vec<Arc<Object>>) {
+        let mut state = self.state.write();
+        objects.into_iter().for_each(|object| state.reveal(object));
+        self.hides.store(state.sealed().next().is_some(), Ordering::Release);
+    }
+
+    /// Drops one batch of old events. Returns false if more remain.
+    fn age(&self) -> bool {
+        self.state.write().age(limits::AGED_AT_ONCE)
+    }
+
+    fn publish(&self, revision: i64) {
+        self.revision.send_if_modified(|at| {
+            let moved = *at != revision;
+            *at = revision;
+            moved
+        });
+    }
+
+    fn invalidate(&self) {
+        self.publish(0);
+        self.state.write().end_watchers();
+    }
+}

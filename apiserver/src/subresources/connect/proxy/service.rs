@@ -1,0 +1,84 @@
+//! This server's own connections to a Service's endpoints, for webhooks. They carry raw bytes, so the caller speaks TLS
+//! with the endpoint itself.
+//!
+//! If the endpoint's node has its session with another server, the connection is requested from that server ([`PATH`]).
+//! Only a client with a server's certificate may request one.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::future::BoxFuture;
+use http::StatusCode;
+use http::header::{CONNECTION, HeaderValue, UPGRADE};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use pintle_api::status::Status;
+use pintle_proto::node_v1::Open;
+use prost::Message;
+
+use super::backend::{self, Backend};
+use super::pipe::Pipe;
+use crate::auth::authn::x509;
+use crate::protocol::negotiate;
+use crate::protocol::request::Query;
+use crate::subresources::connect::{NodeStreams, forward};
+use crate::types::{Body, Request, Response};
+use crate::webhook::{Connection, Services};
+
+/// The path at which servers request connections from each other.
+pub(in crate::subresources::connect) const PATH: &str = "/pintle.server/connection";
+const PROTOCOL: HeaderValue = HeaderValue::from_static("pintle-bytes");
+
+impl Services for NodeStreams {
+    fn connect<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        port: u16,
+    ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
+        Box::pin(async move {
+            let backend = backend::of_port(&*self.live, namespace, name, port).await;
+            let connected = match backend {
+                Ok(backend) => connect(self, backend).await,
+                Err(status) => Err(status),
+            };
+            connected.map_err(|status| status.message)
+        })
+    }
+}
+
+async fn connect(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn Connection>, Status> {
+    let Some(peer) = node_streams.remote_holder(&backend.node, 0).await? else {
+        return Ok(Box::new(Pipe::new(node_streams.open(&backend.node, backend.open).await?)));
+    };
+    let open = URL_SAFE_NO_PAD.encode(backend.open.encode_to_vec());
+    let target = format!("{PATH}?node={}&open={open}", backend.node);
+    Ok(Box::new(forward::join_at(&node_streams.config, &peer, &target, PROTOCOL).await?))
+}
+
+/// Serves a peer's request for a connection to one of this server's nodes.
+pub(in crate::subresources::connect) async fn serve(node_streams: &NodeStreams, request: Request) -> Response {
+    let headers = request.headers().clone();
+    joined(node_streams, request).await.unwrap_or_else(|status| negotiate::status_for(&headers, &status))
+}
+
+async fn joined(node_streams: &NodeStreams, mut request: Request) -> Result<Response, Status> {
+    if !x509::is_of_server(request.extensions()) {
+        return Err(Status::no_such_path());
+    }
+    let query = Query::parse(request.uri().query());
+    let open = URL_SAFE_NO_PAD.decode(query.text("open")).ok().and_then(|bytes| Open::decode(&*bytes).ok());
+    let open = open.ok_or_else(|| Status::bad_request("the connection asked for cannot be read"))?;
+    let coming = request.extensions_mut().remove::<OnUpgrade>();
+    let coming = coming.ok_or_else(|| Status::bad_request("the connection is not of HTTP/1.1"))?;
+    let mut pipe = Pipe::new(node_streams.open(query.text("node"), open).await?);
+    tokio::spawn(async move {
+        let Ok(upgraded) = coming.await else { return };
+        if let Err(error) = tokio::io::copy_bidirectional(&mut TokioIo::new(upgraded), &mut pipe).await {
+            tracing::debug!(%error, "connection for another server broke");
+        }
+    });
+    let mut response = http::Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    response.headers_mut().extend([(CONNECTION, HeaderValue::from_static("Upgrade")), (UPGRADE, PROTOCOL)]);
+    Ok(response)
+}

@@ -1,0 +1,255 @@
+//! The gRPC service for node sessions, `pintle.node.v1.Node`, on the API port.
+//!
+//! The caller is already authenticated, and must be the node that it names.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::Stream;
+use pintle_base::clock;
+use pintle_base::error::Chain;
+use pintle_proto::node_v1::node_server::{Node, NodeServer};
+use pintle_proto::node_v1::{
+    AgentMessage, Frame, Hello, Refused, ServerMessage, Welcome, agent_message, server_message,
+};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::DropGuard;
+use tonic::{Request, Response, Status, Streaming};
+use tower::Service as _;
+
+use super::directory::Directory;
+use super::limits::{self, Pace};
+use super::{AgentStream, Sessions};
+use crate::auth::authz::node;
+use crate::storage::watch_cache::Cache;
+use crate::types::{Body, UserInfo};
+
+#[derive(Clone)]
+pub(crate) struct Service {
+    pub sessions: Sessions,
+    pub directory: Directory,
+    pub cache: Arc<Cache>,
+    pub server_name: String,
+    pub server_id: u64,
+    /// The group of the session tasks, which end with the server.
+    pub tasks: pintle_base::task::Group,
+}
+
+impl Service {
+    /// Handles one HTTP request to the service.
+    pub async fn call(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let mut server = NodeServer::new(self.clone())
+            .max_decoding_message_size(limits::FRAME_BYTES)
+            .max_encoding_message_size(limits::FRAME_BYTES);
+        match server.call(request.map(tonic::body::Body::new)).await {
+            Ok(response) => response.map(Body::new),
+            Err(never) => match never {},
+        }
+    }
+}
+
+/// A stream to an agent that ends its reading half when the agent hangs up.
+pub struct Messages {
+    inner: ReceiverStream<Result<ServerMessage, Status>>,
+    _reader: DropGuard,
+}
+
+impl Stream for Messages {
+    type Item = Result<ServerMessage, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.inner).poll_next(context)
+    }
+}
+
+#[tonic::async_trait]
+impl Node for Service {
+    type SessionStream = Messages;
+    type StreamStream = ReceiverStream<Result<Frame, Status>>;
+
+    async fn session(&self, request: Request<Streaming<AgentMessage>>) -> Result<Response<Messages>, Status> {
+        let node = caller(&request)?;
+        let mut inbound = request.into_inner();
+        let hello = hello(&mut inbound).await?;
+        if hello.node_name != node {
+            return Err(Status::permission_denied("the certificate is of another node"));
+        }
+        if let Some(conflict) = crate::skew::agent_conflict(&hello.agent_version, env!("CARGO_PKG_VERSION")) {
+            return Err(Status::failed_precondition(conflict));
+        }
+        let (messages, receiver) = mpsc::channel(limits::OPENS);
+        let pace = self.directory.detects_lost_sessions().await.then(|| super::pace(&self.cache));
+        let _ = messages.try_send(Ok(self.welcome(pace)));
+        let negotiated = Negotiated { pace, tells_life: hello.tells_life, messages: messages.downgrade() };
+        let Some(generation) = self.sessions.enter(&node, messages) else {
+            return Err(Status::resource_exhausted("this server has too many sessions"));
+        };
+        tracing::info!(node, version = %hello.agent_version, "node session begins");
+        let stop = self.tasks.token().child_token();
+        let guard = stop.clone().drop_guard();
+        let service = self.clone();
+        self.tasks.spawn("node-session", async move {
+            tokio::select! {
+                () = stop.cancelled() => (),
+                () = service.listen(&node, &mut inbound, negotiated) => (),
+            }
+            service.end(&node, generation).await;
+        });
+        Ok(Response::new(Messages { inner: ReceiverStream::new(receiver), _reader: guard }))
+    }
+
+    async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
+        let node = caller(&request)?;
+        let mut inbound = request.into_inner();
+        let first = clock::timeout(limits::HELLO_TIMEOUT, inbound.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("no first frame"))??;
+        let id = first.map(|frame| frame.stream_id).ok_or_else(|| Status::invalid_argument("no first frame"))?;
+        let waiting =
+            self.sessions.take_pending(&node, id).ok_or_else(|| Status::not_found("nobody waits for this stream"))?;
+        let (outbound, receiver) = mpsc::channel(limits::FRAMES);
+        if waiting.send(Ok(AgentStream { inbound, outbound })).is_err() {
+            return Err(Status::cancelled("the client has gone"));
+        }
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+/// The parameters negotiated with an agent.
+struct Negotiated {
+    /// `None` while some server would not notice the end of its session.
+    pace: Option<Pace>,
+    tells_life: bool,
+    /// Weak, so that the session ends when a newer one replaces it.
+    messages: mpsc::WeakSender<Result<ServerMessage, Status>>,
+}
+
+impl Service {
+    fn welcome(&self, pace: Option<Pace>) -> ServerMessage {
+        let lease_renew_seconds = pace.map_or(0, |pace| pace.lease_renew);
+        let welcome = Welcome { server_name: self.server_name.clone(), server_id: self.server_id, lease_renew_seconds };
+        ServerMessage { message: Some(server_message::Message::Welcome(welcome)) }
+    }
+
+    /// Sends a new welcome with the slower timing once the cluster has become large. A session never switches back.
+    fn slow_down(&self, negotiated: &mut Negotiated) {
+        let Some(pace) = (negotiated.pace == Some(Pace::USUAL)).then(|| super::pace(&self.cache)) else { return };
+        if pace != Pace::USUAL
+            && negotiated
+                .messages
+                .upgrade()
+                .is_some_and(|messages| messages.try_send(Ok(self.welcome(Some(pace)))).is_ok())
+        {
+            negotiated.pace = Some(pace);
+        }
+    }
+
+    /// Registers the session in the directory, then reads the agent's messages until it disconnects or times out.
+    async fn listen(&self, node: &str, inbound: &mut Streaming<AgentMessage>, mut negotiated: Negotiated) {
+        if let Err(error) = self.directory.enter(node).await {
+            tracing::warn!(node, error = %Chain(&error), "registering the session in the directory failed");
+        }
+        loop {
+            self.slow_down(&mut negotiated);
+            let timeout = negotiated.pace.unwrap_or_else(|| super::pace(&self.cache)).silence;
+            let next = match negotiated.tells_life {
+                true => clock::timeout(timeout, inbound.next()).await,
+                false => Ok(inbound.next().await),
+            };
+            match next {
+                Err(_) => {
+                    tracing::info!(node, silence = ?timeout, "node session fell silent");
+                    return;
+                }
+                Ok(Some(Ok(message))) => self.on_message(node, message),
+                Ok(Some(Err(status))) => {
+                    tracing::debug!(node, code = ?status.code(), "node session broke");
+                    return;
+                }
+                Ok(None) => return,
+            }
+        }
+    }
+
+    fn on_message(&self, node: &str, message: AgentMessage) {
+        if let Some(agent_message::Message::Refused(refused)) = message.message {
+            let Refused { stream_id, .. } = refused;
+            if let Some(waiting) = self.sessions.take_pending(node, stream_id) {
+                let _ = waiting.send(Err(refused));
+            }
+        }
+    }
+
+    async fn end(&self, node: &str, generation: u64) {
+        if !self.sessions.leave(node, generation) {
+            return; // a newer session of the node is here: its entry stays
+        }
+        tracing::info!(node, "node session ends");
+        let left = tokio::select! {
+            left = clock::timeout(limits::LEASE_RENEW, self.directory.leave(node)) => left,
+            // A stopping server removes all its entries at once.
+            () = self.tasks.stopping() => return,
+        };
+        if let Ok(Err(error)) = left {
+            tracing::debug!(node, error = %Chain(&error), "session not removed from the directory");
+        }
+    }
+}
+
+/// The node that calls.
+fn caller<T>(request: &Request<T>) -> Result<String, Status> {
+    let user = request.extensions().get::<UserInfo>();
+    let node = user.and_then(node::node_name).map(str::to_owned);
+    node.ok_or_else(|| Status::permission_denied("only node agents hold sessions"))
+}
+
+async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
+    let first = clock::timeout(limits::HELLO_TIMEOUT, inbound.message()).await;
+    let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
+    match first.and_then(|message| message.message) {
+        Some(agent_message::Message::Hello(hello)) => Ok(hello),
+        _ => Err(Status::invalid_argument("a session begins with a hello")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::storage::lister::NODES;
+
+    #[test]
+    fn an_agent_is_welcomed_again_once_when_the_cluster_becomes_large() {
+        crate::tests::with_store(async |store| {
+            let service = Service {
+                sessions: Sessions::default(),
+                directory: Directory::new(store, 1, ([127, 0, 0, 1], 1).into()),
+                cache: Cache::stuck(1, Vec::new()),
+                server_name: "s1".into(),
+                server_id: 1,
+                tasks: pintle_base::task::Group::new("sessions"),
+            };
+            let (messages, mut agent) = mpsc::channel(8);
+            let mut negotiated =
+                Negotiated { pace: Some(Pace::USUAL), tells_life: true, messages: messages.downgrade() };
+            let mut welcomes = Vec::new();
+            for nodes in 1..=503 {
+                service.cache.hear(
+                    NODES.kind().expect("nodes"),
+                    &nodes.to_string(),
+                    nodes + 1,
+                    json!({"metadata": {"name": "n"}}),
+                );
+                service.slow_down(&mut negotiated);
+                if let Ok(Ok(ServerMessage { message: Some(server_message::Message::Welcome(one)) })) = agent.try_recv()
+                {
+                    welcomes.push((nodes, one.lease_renew_seconds));
+                }
+            }
+            assert_eq!(welcomes, [(501, 30)]);
+        });
+    }
+}

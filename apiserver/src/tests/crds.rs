@@ -1,0 +1,369 @@
+//! Tests of custom resources, from creating the CRD to deleting it.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use pintle_api::status::Status;
+use pintle_api::table::Include;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::{DEADLINE, ask, check, eventually, harness, server_with};
+use crate::controllers::crd;
+use crate::endpoints::encode::Form;
+use crate::endpoints::watch::{self, WatchOptions};
+use crate::hooks::{self, Hooks};
+use crate::limits;
+use crate::protocol::negotiate::Accepted;
+use crate::registry::crd::DEFINITIONS as DEFINITION;
+use crate::registry::{ListOptions, WriteOptions, now};
+use crate::types::{Admit, Operation, Review};
+use crate::webhook::tests::Webhook;
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const MESSAGE: &[&str] = &["/reason", "/message"];
+
+/// A CRD for `plural` in `GROUP` with two versions, stored as `v1`.
+fn definition(group: &str, plural: &str, kind: &str) -> String {
+    let version = |name: &str, storage: bool| {
+        json!({
+            "name": name, "served": true, "storage": storage,
+            "subresources": { "status": {}, "scale": { "specReplicasPath": ".spec.count", "statusReplicasPath": ".status.count" } },
+            "selectableFields": [{ "jsonPath": ".spec.colour" }],
+            "additionalPrinterColumns": [{ "name": "Size", "type": "integer", "jsonPath": ".spec.size" }],
+            "schema": { "openAPIV3Schema": { "type": "object", "properties": {
+                "spec": { "type": "object", "properties": {
+                    "size": { "type": "integer", "maximum": 9, "default": 3 },
+                    "colour": { "type": "string" },
+                    "count": { "type": "integer" },
+                } },
+                "status": { "type": "object", "properties": {
+                    "seen": { "type": "boolean" },
+                    "count": { "type": "integer" },
+                } },
+            } } },
+        })
+    };
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": { "name": format!("{plural}.{group}") },
+        "spec": {
+            "group": group, "scope": "Namespaced", "names": { "plural": plural, "kind": kind },
+            "versions": [version("v1", true), version("v1beta1", false)],
+        },
+    })
+    .to_string()
+}
+
+/// Creates a CRD and waits until it is served.
+pub(super) fn define(group: &str, plural: &str, kind: &str) {
+    static KEEPER: Once = Once::new();
+    KEEPER.call_once(|| {
+        let harness = harness();
+        let (ctx, term) = (Arc::clone(harness.server.ctx()), harness.store.leadership().borrow().term);
+        harness.runtime.spawn(async move { crd::run(&ctx, term).await });
+    });
+    check(
+        &format!("POST {DEFINITIONS}"),
+        &definition(group, plural, kind),
+        &["/spec/names/listKind"],
+        &format!("201 {kind}List"),
+    );
+    eventually("the definition is established", || {
+        let conditions = ask(&format!("GET {DEFINITIONS}/{plural}.{group}"), "").json()["status"]["conditions"].clone();
+        let mut all = conditions.as_array().into_iter().flatten();
+        all.any(|one| (&one["type"], &one["status"]) == (&json!("Established"), &json!("True")))
+    });
+}
+
+#[test]
+fn a_custom_object_is_scaled_where_its_definition_says() {
+    define("scale.example.com", "racks", "Rack");
+    let at = "/apis/scale.example.com/v1/namespaces/a/racks";
+    check(&format!("POST {at}"), &thing("scale.example.com/v1", "Rack", "one", json!({})), &[], "201");
+    let missing = "500 Internal error occurred: the spec replicas field \".spec.count\" does not exist";
+    check(&format!("GET {at}/one/scale"), "", &["/message"], missing);
+    let scale = |replicas: i64| {
+        json!({ "apiVersion": "autoscaling/v1", "kind": "Scale", "spec": { "replicas": replicas } }).to_string()
+    };
+    check(
+        &format!("PATCH {at}/one/scale type=application/merge-patch+json"),
+        &scale(2),
+        &["/kind", "/spec/replicas"],
+        "200 Scale 2",
+    );
+    let apply = format!("PATCH {at}/one/scale?fieldManager=me&force=true type=application/apply-patch+yaml");
+    check(&apply, &scale(3), &["/spec/replicas"], "200 3");
+    check(&format!("GET {at}/one"), "", &["/spec"], r#"200 {"size":3,"count":3}"#);
+}
+
+/// Sets the conversion webhook and the storage version of a CRD.
+fn convert(name: &str, webhook: &Webhook, path: &str, storage: &str) {
+    let mut versions = ask(&format!("GET {DEFINITIONS}/{name}"), "").json()["spec"]["versions"].clone();
+    for version in versions.as_array_mut().expect("versions") {
+        version["storage"] = json!(version["name"] == storage);
+    }
+    let config = json!({ "clientConfig": webhook.at(path), "conversionReviewVersions": ["v1"] });
+    let spec = json!({ "versions": versions, "conversion": { "strategy": "Webhook", "webhook": config } });
+    let line = format!("PATCH {DEFINITIONS}/{name} type=application/merge-patch+json");
+    check(&line, &json!({ "spec": spec }).to_string(), &[], "200");
+}
+
+fn thing(version: &str, kind: &str, name: &str, spec: serde_json::Value) -> String {
+    json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name }, "spec": spec }).to_string()
+}
+
+#[test]
+fn a_custom_object_is_pruned_completed_checked_and_seen_in_every_version() {
+    define("life.example.com", "widgets", "Widget");
+    let at = "/apis/life.example.com/v1/namespaces/a/widgets";
+    let body = |name: &str, spec| thing("life.example.com/v1", "Widget", name, spec);
+    let made = check(
+        &format!("POST {at}"),
+        &body("one", json!({ "colour": "red", "shape": 1 })),
+        &["/spec", "/metadata/generation", "/status"],
+        r#"201 {"colour":"red","size":3} 1 -"#,
+    );
+    assert!(
+        made.headers.get("warning").is_some_and(|text| text.to_str().is_ok_and(|text| text.contains("spec.shape")))
+    );
+    check(
+        &format!("POST {at}"),
+        &body("two", json!({ "size": 10 })),
+        MESSAGE,
+        "422 Invalid Widget.life.example.com \"two\" is invalid: spec.size: Invalid value: 10: spec.size in body should be less than or equal to 9",
+    );
+    let strict = ask(&format!("POST {at}?fieldValidation=Strict"), &body("two", json!({ "shape": 1 })));
+    assert!(
+        strict.code == 400 && strict.at("/message").contains("unknown field \"spec.shape\""),
+        "{}",
+        strict.at("/message")
+    );
+
+    let other = "/apis/life.example.com/v1beta1/namespaces/a/widgets/one";
+    check(&format!("GET {other}"), "", &["/apiVersion", "/spec/size"], "200 life.example.com/v1beta1 3");
+    check(
+        &format!("PATCH {other} type=application/merge-patch+json"),
+        r#"{"spec":{"size":4},"status":{"seen":true}}"#,
+        &["/apiVersion", "/spec/size", "/metadata/generation", "/status"],
+        "200 life.example.com/v1beta1 4 2 -",
+    );
+    check(
+        &format!("PATCH {at}/one/status type=application/merge-patch+json"),
+        r#"{"spec":{"size":5},"status":{"seen":true}}"#,
+        &["/spec/size", "/status/seen", "/metadata/generation"],
+        "200 4 true 2",
+    );
+    check(
+        &format!("PATCH {at}/one type=application/strategic-merge-patch+json"),
+        "{}",
+        &["/reason"],
+        "415 UnsupportedMediaType",
+    );
+
+    let selected = |selector: &str| ask(&format!("GET {at}?fieldSelector={selector}"), "").at("/items/0/metadata/name");
+    assert_eq!((selected("spec.colour%3Dred").as_str(), selected("spec.colour%3Dblue").as_str()), ("one", "-"));
+    let table = ask(&format!("GET {at} accept=application/json;as=Table;v=v1;g=meta.k8s.io"), "");
+    assert_eq!(
+        (table.at("/columnDefinitions/1/name"), table.at("/rows/0/cells")),
+        ("Size".into(), r#"["one",4]"#.into())
+    );
+}
+
+#[test]
+fn a_definition_is_in_discovery_and_openapi_while_it_lives_and_takes_its_objects_along() {
+    define("end.example.com", "gadgets", "Gadget");
+    check("GET /apis/end.example.com", "", &["/preferredVersion/version"], "200 v1");
+    check(
+        "GET /apis/end.example.com/v1",
+        "",
+        &["/resources/0/name", "/resources/1/name", "/resources/2/name"],
+        "200 gadgets gadgets/scale gadgets/status",
+    );
+    let url = ask("GET /openapi/v3", "").json()["paths"]["apis/end.example.com/v1"]["serverRelativeURL"].clone();
+    let document = ask(&format!("GET {}", url.as_str().expect("listed")), "").json();
+    assert!(document["components"]["schemas"]["com.example.end.v1.Gadget"]["properties"]["spec"].is_object());
+
+    let at = "/apis/end.example.com/v1/namespaces/a/gadgets";
+    check(&format!("POST {at}"), &thing("end.example.com/v1", "Gadget", "one", json!({})), &["/kind"], "201 Gadget");
+    check(
+        &format!("DELETE {DEFINITIONS}/gadgets.end.example.com"),
+        "",
+        &["/metadata/finalizers/0"],
+        "200 customresourcecleanup.apiextensions.k8s.io",
+    );
+    eventually("the definition is gone", || ask(&format!("GET {DEFINITIONS}/gadgets.end.example.com"), "").code == 404);
+    check(&format!("GET {at}/one"), "", &[], "404");
+    check("GET /apis/end.example.com", "", &[], "404");
+    define("end.example.com", "gadgets", "Gadget");
+    check(&format!("GET {at}"), "", &["/items"], "200 []");
+}
+
+#[test]
+fn names_that_another_definition_has_are_not_given_twice() {
+    define("names.example.com", "birds", "Bird");
+    let second = definition("names.example.com", "others", "Bird");
+    check(&format!("POST {DEFINITIONS}"), &second, &["/kind"], "201 CustomResourceDefinition");
+    let condition = |wanted: &str| {
+        let found = ask(&format!("GET {DEFINITIONS}/others.names.example.com"), "").json();
+        let all = found["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        all.into_iter().find(|one| one["type"] == wanted).map(|one| one["reason"].clone())
+    };
+    eventually("the conflict is told", || condition("NamesAccepted") == Some(json!("ListKindConflict")));
+    check("GET /apis/names.example.com/v1/others", "", &[], "404");
+    ask(&format!("DELETE {DEFINITIONS}/birds.names.example.com"), "");
+    eventually("the names are free", || condition("Established") == Some(json!("InitialNamesAccepted")));
+}
+
+#[test]
+fn names_that_many_ask_for_at_once_are_given_once() {
+    define("rush.example.com", "firsts", "First");
+    std::thread::scope(|scope| {
+        for at in 0..8 {
+            let asked = definition("rush.example.com", &format!("others{at}"), "Same");
+            scope.spawn(move || check(&format!("POST {DEFINITIONS}"), &asked, &[], "201"));
+        }
+    });
+    let accepted = |at: usize| {
+        let found = ask(&format!("GET {DEFINITIONS}/others{at}.rush.example.com"), "").json();
+        let all = found["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        all.into_iter().find(|one| one["type"] == "NamesAccepted").map(|one| one["status"] == "True")
+    };
+    let all = || (0..8).map(accepted).collect::<Option<Vec<bool>>>();
+    eventually("all are judged", || all().is_some());
+    assert_eq!(all().into_iter().flatten().filter(|accepted| *accepted).count(), 1);
+}
+
+#[test]
+fn a_deleted_definition_whose_objects_nobody_converts_holds_up_no_other() {
+    let webhook = harness().runtime.block_on(Webhook::start(|_, _| async { (500, Vec::new()) }));
+    define("stuck.example.com", "anchors", "Anchor");
+    let at = "/apis/stuck.example.com/v1/namespaces/a/anchors";
+    check(&format!("POST {at}"), &thing("stuck.example.com/v1", "Anchor", "one", json!({})), &[], "201");
+    convert("anchors.stuck.example.com", &webhook, "/", "v1beta1");
+    check(&format!("DELETE {DEFINITIONS}/anchors.stuck.example.com"), "", &[], "200");
+    eventually("its end has begun", || webhook.connections.load(Ordering::Relaxed) > 0);
+    define("free.example.com", "boats", "Boat");
+
+    let line = format!("PATCH {DEFINITIONS}/anchors.stuck.example.com type=application/merge-patch+json");
+    check(&line, r#"{"spec":{"conversion":{"strategy":"None","webhook":null}}}"#, &[], "200");
+    eventually("it is gone", || ask(&format!("GET {DEFINITIONS}/anchors.stuck.example.com"), "").code == 404);
+}
+
+#[test]
+fn objects_are_selected_by_what_the_version_shows_that_is_asked_for() {
+    // The beta version shouts.
+    let webhook = harness().runtime.block_on(Webhook::start(|_, review| async move {
+        let wanted = review["request"]["desiredAPIVersion"].clone();
+        let mut objects = review["request"]["objects"].clone();
+        for object in objects.as_array_mut().expect("objects") {
+            let colour = object["spec"]["colour"].as_str().expect("colour").to_owned();
+            let is_beta = wanted == "shown.example.com/v1beta1";
+            let colour = if is_beta { colour.to_uppercase() } else { colour.to_lowercase() };
+            object["apiVersion"] = wanted.clone();
+            object["metadata"]["labels"] = json!({ "colour": colour });
+            object["spec"]["colour"] = json!(colour);
+        }
+        let response =
+            json!({ "uid": review["request"]["uid"], "convertedObjects": objects, "result": { "status": "Success" } });
+        let review =
+            json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response });
+        (200, review.to_string().into_bytes())
+    }));
+    define("shown.example.com", "flags", "Flag");
+    convert("flags.shown.example.com", &webhook, "/", "v1");
+    let served = || harness().server.ctx().registry.served();
+    let is_known = || served().by_name("flags.shown.example.com").is_some_and(|one| one.webhook.is_some());
+    eventually("the webhook is known", is_known);
+    let at = |version: &str| format!("/apis/shown.example.com/{version}/namespaces/a/flags");
+    for (name, colour) in [("a", "red"), ("b", "blue"), ("c", "red"), ("d", "red")] {
+        let mut body: serde_json::Value =
+            serde_json::from_str(&thing("shown.example.com/v1", "Flag", name, json!({ "colour": colour })))
+                .expect("flag");
+        body["metadata"]["labels"] = json!({ "colour": colour });
+        check(&format!("POST {}", at("v1")), &body.to_string(), &[], "201");
+    }
+    let names = |list: &serde_json::Value| -> String {
+        let items = list["items"].as_array().expect("items");
+        items.iter().map(|item| item["metadata"]["name"].as_str().expect("name")).collect()
+    };
+    for (version, query, want) in [
+        ("v1", "fieldSelector=spec.colour%3Dred", "acd"),
+        ("v1beta1", "fieldSelector=spec.colour%3Dred", ""),
+        ("v1beta1", "fieldSelector=spec.colour%3DRED", "acd"),
+        ("v1", "labelSelector=colour%3Dred", "acd"),
+        ("v1beta1", "labelSelector=colour%3DRED", "acd"),
+        ("v1beta1", "fieldSelector=metadata.name%3Db", "b"),
+    ] {
+        let list = ask(&format!("GET {}?{query}", at(version)), "").json();
+        assert_eq!(names(&list), want, "{version} {query}");
+    }
+    let line = format!("GET {}?fieldSelector=spec.colour%3DRED&limit=2", at("v1beta1"));
+    let first = ask(&line, "").json();
+    assert_eq!(names(&first), "ac");
+    let token = first["metadata"]["continue"].as_str().expect("another page");
+    let second = ask(&format!("{line}&continue={token}"), "").json();
+    assert_eq!((names(&second).as_str(), &second["metadata"]["continue"]), ("d", &json!(null)));
+    check(&format!("DELETE {}?fieldSelector=spec.colour%3DRED", at("v1beta1")), "", &[], "200");
+    assert_eq!(names(&ask(&format!("GET {}", at("v1")), "").json()), "b");
+    // Without a webhook, deleting the CRD deletes its objects.
+    let line = format!("PATCH {DEFINITIONS}/flags.shown.example.com type=application/merge-patch+json");
+    check(&line, r#"{"spec":{"conversion":{"strategy":"None","webhook":null}}}"#, &[], "200");
+}
+
+/// Lets nobody delete anything.
+struct Keeps;
+
+impl Admit for Keeps {
+    fn mutate<'a>(&'a self, _: &'a mut Review<'_>) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async { Ok(()) })
+    }
+    fn validate<'a>(&'a self, review: &'a Review<'_>) -> BoxFuture<'a, Result<Vec<String>, Status>> {
+        Box::pin(async move {
+            match review.operation {
+                Operation::Delete => Err(Status::bad_request("kept")),
+                _ => Ok(Vec::new()),
+            }
+        })
+    }
+}
+
+#[test]
+fn no_admission_keeps_the_objects_of_a_deleted_definition() {
+    define("kept.example.com", "stones", "Stone");
+    let at = "/apis/kept.example.com/v1/namespaces/a/stones";
+    check(&format!("POST {at}"), &thing("kept.example.com/v1", "Stone", "one", json!({})), &[], "201");
+    let server = server_with(Hooks { admission: Arc::new(Keeps), ..hooks::closed() });
+    let term = harness().store.leadership().borrow().term;
+    let (kind, options) = (DEFINITION.kind().expect("served"), WriteOptions::fenced(term));
+    let emptied = crd::empty(server.ctx(), kind, "stones.kept.example.com", &options);
+    assert!(harness().runtime.block_on(emptied).expect("emptied"));
+    check(&format!("GET {at}"), "", &["/items"], "200 []");
+}
+
+#[test]
+fn a_server_that_stops_does_not_wait_for_a_conversion_for_its_watches() {
+    let webhook = harness().runtime.block_on(Webhook::start(|_, _| std::future::pending()));
+    define("slow.example.com", "snails", "Snail");
+    convert("snails.slow.example.com", &webhook, "/", "v1");
+    let ctx = harness().server.ctx();
+    let is_slow = || ctx.registry.served().by_name("snails.slow.example.com").is_some_and(|one| one.webhook.is_some());
+    eventually("the webhook is known", is_slow);
+    let kinds = ctx.registry.kinds();
+    let kind = Arc::clone(kinds.by_resource("slow.example.com", "v1beta1", "snails").expect("served"));
+    let accepted = Accepted::of(&http::HeaderMap::new(), false).expect("anything");
+    let form = Form { kind: Arc::clone(&kind), accepted, include: Include::default(), now: now() };
+    let options = WatchOptions { send_initial: None, bookmarks: false, timeout: limits::WATCH_MIN };
+    let stop = CancellationToken::new();
+    let opened = watch::open(&ctx.registry, &ctx.cache, &kind, ListOptions::default(), options, form, stop.clone());
+    let stream = harness().runtime.block_on(opened).expect("opened");
+    let ended = harness().runtime.spawn(async move { Box::pin(stream).next().await.is_none() });
+    let body = thing("slow.example.com/v1", "Snail", "one", json!({}));
+    check("POST /apis/slow.example.com/v1/namespaces/a/snails", &body, &[], "201");
+    eventually("it is to be converted", || webhook.connections.load(Ordering::Relaxed) > 0);
+    stop.cancel();
+    let ended = harness().runtime.block_on(async { tokio::time::timeout(DEADLINE, ended).await });
+    assert!(ended.expect("in time").expect("no panic"), "nothing was sent");
+}
