@@ -1,6 +1,10 @@
-//! The layers of ARCHITECTURE.md, held over `cargo metadata`: who may import whom. The table is the documentation.
+//! Enforces the layers of ARCHITECTURE.md: between crates by `cargo metadata`, and within a crate by its source. The
+//! tables are the documentation.
+
+mod imports;
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::process::Command;
 
 /// Each crate and the crates of ours that it may depend on, lowest layer first.
@@ -79,6 +83,59 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pintle-fuzz", &["pintle-jepsen", "pintle-store", "pintle-raft", "pintle-cel", "pintle-custom"]),
 ];
 
+/// A crate's folder and its modules, lowest layer first. A module may import only those before it.
+///
+/// Submodules may be listed to order a folder within; the folder itself then follows them.
+const MODULE_LAYERS: &[(&str, &[&str])] = &[(
+    "apiserver",
+    &[
+        "limits",
+        "skew",
+        "config_file",
+        "types",
+        "protocol",
+        "webhook",
+        "hooks",
+        "storage::keys",
+        "storage::encryption",
+        "storage::transaction",
+        "storage::watch_cache",
+        "storage::lister",
+        "storage",
+        "auth::audit",
+        "auth::tokens",
+        "auth::authz",
+        "auth::authn",
+        "auth",
+        "config",
+        "registry",
+        "admission",
+        "subresources::conditions",
+        "subresources::binding",
+        "subresources::eviction",
+        "subresources::reviews",
+        "subresources::node_session",
+        "subresources::connect",
+        "subresources",
+        "aggregation",
+        "context",
+        "endpoints::call",
+        "endpoints::encode",
+        "endpoints::mounts",
+        "endpoints::flow_control",
+        "endpoints::metrics",
+        "endpoints::watch",
+        "endpoints::resource_metrics",
+        "endpoints::discovery",
+        "endpoints::health",
+        "endpoints::handlers",
+        "endpoints::edge",
+        "endpoints",
+        "controllers",
+        "server",
+    ],
+)];
+
 /// Libraries that one crate alone may see.
 const CONFINED: &[(&str, &[&str])] = &[
     ("openraft", &["pintle-raft"]),
@@ -116,6 +173,16 @@ fn imports_only_point_downwards() {
         for dependency in ours {
             assert!(allowed.contains(&dependency.as_str()), "{name} must not import {dependency}");
         }
+    }
+}
+
+#[test]
+fn imports_within_a_crate_only_point_downwards() {
+    for (folder, layers) in MODULE_LAYERS {
+        let read =
+            |file: &str| fs::read_to_string(format!("{}/../{folder}/src/{file}", env!("CARGO_MANIFEST_DIR"))).ok();
+        let violations = imports::violations(layers, &read);
+        assert!(violations.is_empty(), "in {folder}/src:\n{}", violations.join("\n"));
     }
 }
 
