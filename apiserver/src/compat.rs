@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pintle_base::task::Group;
 use rustls::server::danger::ClientCertVerifier;
 
+use crate::auth::audit::{Audit, Options, Sink, StartError};
 use crate::endpoints::edge::ClientCertificates;
 use crate::webhook::Receiver;
 
@@ -41,14 +43,22 @@ pub mod types {
 
 /// The modules that were at the crate root.
 pub mod modules {
-    pub use crate::auth::{audit, authz, tokens};
+    pub use crate::auth::{authz, tokens};
     pub use crate::endpoints::{discovery, edge, handlers, mounts, resource_metrics as usage, watch};
     pub use crate::protocol::{negotiate, request};
     pub use crate::storage::encryption;
     pub use crate::{types as contract, types as terms};
 
+    pub mod audit {
+        pub use crate::auth::audit::{Audit, Options, Sink as Keep, StartError, annotate};
+    }
+
     pub mod authn {
-        pub use crate::auth::authn::{Authenticator, external as outside};
+        pub use crate::auth::authn::Authenticator;
+
+        pub mod outside {
+            pub use crate::auth::authn::external::{ExternalAuthenticator as Outside, Options, StartError};
+        }
     }
 
     pub mod bootstrap {
@@ -102,6 +112,14 @@ pub mod modules {
     }
 
     pub mod services {}
+}
+
+// Not deprecated, because `cmd` calls it.
+impl Audit {
+    #[doc(hidden)]
+    pub fn start_keeping(options: &Options, keep: Option<Sink>, group: &Group) -> Result<Self, StartError> {
+        Self::start_with_sink(options, keep, group)
+    }
 }
 
 impl ClientCertificates {

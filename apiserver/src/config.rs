@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pintle_base::current::Current;
 
 use crate::auth::audit::Audit;
-use crate::auth::authn::external::Outside;
+use crate::auth::authn::external::ExternalAuthenticator;
 use crate::storage::encryption::Encryption;
 use crate::types::{PeerServer, ServiceAccountConfig};
 
@@ -30,7 +30,7 @@ pub struct Config {
     pub ca_pem: String,
     pub service_accounts: ServiceAccountConfig,
     /// External authenticators: OIDC issuers and the token webhook.
-    pub outside: Outside,
+    pub outside: ExternalAuthenticator,
     /// Audit policy and backends.
     pub audit: Audit,
     /// Encryption at rest.

@@ -101,7 +101,7 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
     use crate::types::UserInfo;
 
@@ -136,7 +136,7 @@ mod tests {
         ] {
             let mut object = csr(organization, Value::Null);
             object["spec"]["signerName"] = signer.into();
-            let result = check(&chain(Fixed::default()), &creation(kind, &object, &user));
+            let result = check(&chain(FakeLister::default()), &creation(kind, &object, &user));
             let why = format!("use of {signer} signer with {organization} group is not allowed");
             let text = format!("certificatesigningrequests.certificates.k8s.io \"c\" is forbidden: {why}");
             assert_eq!(result.err().map(|status| status.message.clone()), (!want).then_some(text));
@@ -148,7 +148,7 @@ mod tests {
         let (user, kind) = (UserInfo::internal(), kind(GROUP, "certificatesigningrequests"));
         let mut object = csr("dev", Value::Null);
         object["spec"]["request"] = request_of("system:pintle:server:s1", "dev");
-        let refused = check(&chain(Fixed::default()), &creation(kind, &object, &user)).expect_err("refused");
+        let refused = check(&chain(FakeLister::default()), &creation(kind, &object, &user)).expect_err("refused");
         assert_eq!(refused.code, 403, "{refused}");
     }
 
@@ -163,7 +163,7 @@ mod tests {
             review.operation = Operation::Update;
             review.subresource = subresource;
             review.old = Some(Arc::new(old.clone()));
-            assert_eq!(check(&chain(Fixed::default()), &review).is_ok(), want, "{subresource}");
+            assert_eq!(check(&chain(FakeLister::default()), &review).is_ok(), want, "{subresource}");
         }
     }
 
@@ -176,16 +176,16 @@ mod tests {
         for request in [base64.encode(two), base64.encode("nonsense"), "***".to_owned(), String::new()] {
             let mut object = csr("dev", Value::Null);
             object["spec"]["request"] = request.into();
-            let refused = check(&chain(Fixed::default()), &creation(kind, &object, &user)).expect_err("refused");
+            let refused = check(&chain(FakeLister::default()), &creation(kind, &object, &user)).expect_err("refused");
             assert_eq!(refused.code, 422);
         }
     }
 
     #[test]
     fn approval_needs_the_signers_verb() {
-        let live = || {
+        let lister = || {
             let rules = json!([{"verbs": ["approve"], "apiGroups": [GROUP], "resources": ["signers"], "resourceNames": ["kubernetes.io/*"]}]);
-            Fixed::default().with(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": rules})).with(
+            FakeLister::default().with(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": rules})).with(
                 CLUSTER_ROLE_BINDINGS,
                 json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
                        "subjects": [{"kind": "User", "name": "ann"}]}),
@@ -198,7 +198,7 @@ mod tests {
             review.operation = Operation::Update;
             review.subresource = subresource;
             review.old = Some(Arc::new(csr("dev", json!({}))));
-            assert_eq!(check(&chain(live()), &review).is_ok(), want, "{name} {subresource}");
+            assert_eq!(check(&chain(lister()), &review).is_ok(), want, "{name} {subresource}");
         }
     }
 }

@@ -9,7 +9,7 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use super::{Chain, child};
-use crate::storage::lister::{INGRESS_CLASSES, Res, STORAGE_CLASSES, name_of, text};
+use crate::storage::lister::{GroupResource, INGRESS_CLASSES, STORAGE_CLASSES, name_of, text};
 use crate::types::Review;
 
 const STORAGE_DEFAULT: &[&str] =
@@ -17,16 +17,23 @@ const STORAGE_DEFAULT: &[&str] =
 const INGRESS_DEFAULT: &[&str] = &["ingressclass.kubernetes.io/is-default-class"];
 
 /// Returns the newest class that is marked as the default.
-fn default_class(chain: &Chain, classes: Res, annotations: &[&str]) -> Option<Arc<Value>> {
+fn default_class(chain: &Chain, classes: GroupResource, annotations: &[&str]) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| annotations.iter().any(|key| Meta::of(class).annotation(key) == Some("true"));
     let age = |class: &Arc<Value>| {
         (Reverse(text(class, "/metadata/creationTimestamp").to_owned()), name_of(class).to_owned())
     };
-    chain.live.list(classes, None).into_iter().filter(is_default).min_by_key(age)
+    chain.lister.list(classes, None).into_iter().filter(is_default).min_by_key(age)
 }
 
 /// Sets `field` of the spec to the default class, unless the object names a class there or in the legacy annotation.
-fn complete(chain: &Chain, review: &mut Review<'_>, field: &str, old_way: &str, classes: Res, annotations: &[&str]) {
+fn complete(
+    chain: &Chain,
+    review: &mut Review<'_>,
+    field: &str,
+    old_way: &str,
+    classes: GroupResource,
+    annotations: &[&str],
+) {
     let named = review.object.get("spec").and_then(|spec| spec.get(field)).is_some_and(|class| !class.is_null());
     if !review.subresource.is_empty() || named || Meta::of(&review.object).annotation(old_way).is_some() {
         return;
@@ -70,20 +77,20 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
-    fn completed(live: Fixed, of: (&str, &str), object: Value) -> Value {
+    fn completed(lister: FakeLister, of: (&str, &str), object: Value) -> Value {
         let user = UserInfo::internal();
         let mut review = creation(kind(of.0, of.1), &object, &user);
         let step = if of.1 == "ingresses" { complete_ingress } else { complete_claim };
-        step(&chain(live), &mut review).expect("admitted");
+        step(&chain(lister), &mut review).expect("admitted");
         review.object["spec"].clone()
     }
 
     #[test]
     fn the_newest_default_class_is_taken() {
-        let live = || {
+        let lister = || {
             let class = |name: &str, day: &str, default: &str| {
                 json!({"metadata": {"name": name, "creationTimestamp": format!("2026-01-{day}T00:00:00Z"),
                     "annotations": {"storageclass.kubernetes.io/is-default-class": default}}})
@@ -94,26 +101,26 @@ mod tests {
                 class("a", "02", "true"),
                 class("no", "03", "false"),
             ];
-            all.into_iter().fold(Fixed::default(), |live, class| live.with(STORAGE_CLASSES, class))
+            all.into_iter().fold(FakeLister::default(), |lister, class| lister.with(STORAGE_CLASSES, class))
         };
         let claims = ("", "persistentvolumeclaims");
-        assert_eq!(completed(live(), claims, json!({"spec": {}})), json!({"storageClassName": "a"}));
+        assert_eq!(completed(lister(), claims, json!({"spec": {}})), json!({"storageClassName": "a"}));
         let none = json!({"storageClassName": ""});
-        assert_eq!(completed(live(), claims, json!({"spec": none})), none, "the empty name is a wish");
-        assert_eq!(completed(Fixed::default(), claims, json!({"spec": {}})), json!({}));
+        assert_eq!(completed(lister(), claims, json!({"spec": none})), none, "the empty name is a wish");
+        assert_eq!(completed(FakeLister::default(), claims, json!({"spec": {}})), json!({}));
         let ingresses = ("networking.k8s.io", "ingresses");
         let class = json!({"metadata": {"name": "web", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}}});
-        let live = || Fixed::default().with(INGRESS_CLASSES, class.clone());
-        assert_eq!(completed(live(), ingresses, json!({"spec": {}})), json!({"ingressClassName": "web"}));
+        let lister = || FakeLister::default().with(INGRESS_CLASSES, class.clone());
+        assert_eq!(completed(lister(), ingresses, json!({"spec": {}})), json!({"ingressClassName": "web"}));
         let old = json!({"metadata": {"annotations": {"kubernetes.io/ingress.class": "x"}}, "spec": {}});
-        assert_eq!(completed(live(), ingresses, old), json!({}));
+        assert_eq!(completed(lister(), ingresses, old), json!({}));
     }
 
     #[test]
     fn volumes_are_protected_once() {
         let (claim, user) = (json!({"metadata": {"name": "c"}}), UserInfo::internal());
         let mut review = creation(kind("", "persistentvolumeclaims"), &claim, &user);
-        let chain = chain(Fixed::default());
+        let chain = chain(FakeLister::default());
         protect(&chain, &mut review).expect("admitted");
         protect(&chain, &mut review).expect("admitted");
         assert_eq!(review.object["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));

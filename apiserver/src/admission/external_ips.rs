@@ -60,7 +60,7 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::{Admit, Operation, UserInfo};
 
     fn service(addresses: &[&str]) -> Value {
@@ -69,7 +69,7 @@ mod tests {
 
     async fn run(allowed: &[&str], new: &[&str], old: Option<&[&str]>) -> Result<(), Status> {
         let ranges: Vec<String> = allowed.iter().map(|range| (*range).to_owned()).collect();
-        let chain = Chain { external_ips: Allowed::new(&ranges).expect("ranges"), ..chain(Fixed::default()) };
+        let chain = Chain { external_ips: Allowed::new(&ranges).expect("ranges"), ..chain(FakeLister::default()) };
         let user = UserInfo { name: "edit".into(), ..UserInfo::default() };
         let object = service(new);
         let mut review = creation(kind("", "services"), &object, &user);

@@ -9,7 +9,7 @@ use crate::auth::authz::node::is_own_ingress;
 use crate::types::Review;
 
 pub(super) fn warnings(chain: &Chain, review: &Review<'_>) -> Vec<String> {
-    if !review.subresource.is_empty() || !is_own_ingress(&*chain.live, &review.object) {
+    if !review.subresource.is_empty() || !is_own_ingress(&*chain.lister, &review.object) {
         return Vec::new();
     }
     let annotations = tree::entries(&review.object, "/metadata/annotations");
@@ -24,14 +24,14 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use crate::storage::lister::INGRESS_CLASSES;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::{Admit, UserInfo};
 
     #[tokio::test]
     async fn only_a_restricted_ingress_of_our_class_gets_a_warning() {
         let class = |name, controller| json!({"metadata": {"name": name}, "spec": {"controller": controller}});
-        let live = Fixed::default().with(INGRESS_CLASSES, class("pintle", CONTROLLER));
-        let chain = chain(live.with(INGRESS_CLASSES, class("nginx", "k8s.io/ingress-nginx")));
+        let lister = FakeLister::default().with(INGRESS_CLASSES, class("pintle", CONTROLLER));
+        let chain = chain(lister.with(INGRESS_CLASSES, class("nginx", "k8s.io/ingress-nginx")));
         let user = UserInfo::internal();
         for (class, name, count) in [("pintle", "auth-url", 1), ("nginx", "auth-url", 0), ("pintle", "app-root", 0)] {
             let key = format!("nginx.ingress.kubernetes.io/{name}");

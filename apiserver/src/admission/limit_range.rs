@@ -25,7 +25,7 @@ fn ranges(chain: &Chain, review: &Review<'_>) -> Vec<Arc<Value>> {
     if !concerned || review.old.as_deref().is_some_and(is_terminating) {
         return Vec::new();
     }
-    chain.live.list(LIMIT_RANGES, Some(review.namespace))
+    chain.lister.list(LIMIT_RANGES, Some(review.namespace))
 }
 
 /// The limits of one type in a range.
@@ -182,13 +182,13 @@ impl Requirements {
 mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
     /// Applies a LimitRange with one item, and returns the spec and annotation, or the denial.
     fn admitted(resource: &str, limit: Value, spec: Value) -> Result<(Value, String), String> {
         let range = json!({"metadata": {"namespace": "a", "name": "r"}, "spec": {"limits": [limit]}});
-        let chain = chain(Fixed::default().with(LIMIT_RANGES, range));
+        let chain = chain(FakeLister::default().with(LIMIT_RANGES, range));
         let (object, user) = (json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec}), UserInfo::internal());
         let mut review = creation(kind("", resource), &object, &user);
         if resource == "pods" {

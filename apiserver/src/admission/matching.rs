@@ -218,7 +218,7 @@ impl Selection {
         if is_namespace(review) && written {
             return Ok(selector.matches(&review.object));
         }
-        let found = get_or_fresh(&*chain.live, NAMESPACES, "", name).await;
+        let found = get_or_fresh(&*chain.lister, NAMESPACES, "", name).await;
         found.map(|found| selector.matches(&found)).ok_or_else(|| Status::not_found("", "namespaces", name))
     }
 }

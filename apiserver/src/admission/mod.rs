@@ -41,11 +41,11 @@ use pintle_api::tree;
 use serde_json::{Map, Value};
 
 use crate::auth::authz::{Authorizer, escalation, rbac};
-use crate::storage::lister::{Live, name_of, text};
+use crate::storage::lister::{Lister, name_of, text};
 use crate::types::{Admit, Extra, Operation, Review};
 
 pub struct Chain {
-    pub(crate) live: Arc<dyn Live>,
+    pub(crate) lister: Arc<dyn Lister>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) ranges: service_allocator::Ranges,
     pub(crate) claims: Arc<dyn service_allocator::Claims>,
@@ -288,23 +288,23 @@ pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
     pub(crate) fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
         by_resource(group, "v1", resource).expect("served")
     }
 
-    pub(crate) fn chain(live: Fixed) -> Chain {
-        let live: Arc<dyn Live> = Arc::new(live);
+    pub(crate) fn chain(lister: FakeLister) -> Chain {
+        let lister: Arc<dyn Lister> = Arc::new(lister);
         let ranges = service_allocator::Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges");
         let claims = Arc::new(service_allocator::tests::Held::default());
         let external_ips = external_ips::Allowed::default();
-        let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
+        let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
         let (quotas, webhooks) = Default::default();
         let versions = Arc::new(matching::tests::Renamed::default());
         let policies = policies::Policies::new(Arc::new(policies::tests::Kept::default()));
-        Chain { authorizer, live, ranges, claims, external_ips, quotas, versions, policies, webhooks }
+        Chain { authorizer, lister, ranges, claims, external_ips, quotas, versions, policies, webhooks }
     }
 
     /// A create of `object` by `user`, not yet run.
@@ -314,10 +314,10 @@ pub(crate) mod tests {
     }
 
     /// Runs the whole chain on a create and returns the object as it would be stored.
-    pub(super) async fn create(live: Fixed, kind: &Arc<Kind>, object: Value) -> Result<Value, Status> {
+    pub(super) async fn create(lister: FakeLister, kind: &Arc<Kind>, object: Value) -> Result<Value, Status> {
         let user = UserInfo::internal();
         let mut review = creation(kind, &object, &user);
-        let chain = chain(live);
+        let chain = chain(lister);
         chain.mutate(&mut review).await?;
         chain.allocate(&mut review).await?;
         chain.validate(&review).await?;

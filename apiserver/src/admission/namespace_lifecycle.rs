@@ -19,7 +19,7 @@ pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), 
         return Err(forbidden(review, "this namespace may not be deleted"));
     }
     if review.operation == Operation::Create && goes_into_namespace(review) {
-        let namespace = get_or_fresh(&*chain.live, NAMESPACES, "", review.namespace).await;
+        let namespace = get_or_fresh(&*chain.lister, NAMESPACES, "", review.namespace).await;
         check(review, namespace)?;
     }
     Ok(())
@@ -43,9 +43,9 @@ pub(super) async fn hold(chain: &Chain, review: &mut Review<'_>) -> Result<(), S
     }
     let name = review.namespace;
     let namespace = match review.attempt {
-        0 => get_or_fresh(&*chain.live, NAMESPACES, "", name).await,
+        0 => get_or_fresh(&*chain.lister, NAMESPACES, "", name).await,
         // If the store does not respond, use the cache. The transaction checks the revision anyway.
-        _ => chain.live.fresh(NAMESPACES, "", name).await.or_else(|| chain.live.get(NAMESPACES, "", name)),
+        _ => chain.lister.fresh(NAMESPACES, "", name).await.or_else(|| chain.lister.get(NAMESPACES, "", name)),
     };
     let namespace = check(review, namespace)?;
     if let (Some(kind), Ok(revision)) = (NAMESPACES.kind(), text(&namespace, "/metadata/resourceVersion").parse()) {
@@ -78,15 +78,15 @@ mod tests {
 
     use super::super::tests::{chain, create, creation, kind};
     use crate::storage::lister::NAMESPACES;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::{Admit, Operation, UserInfo};
 
     fn config(namespace: &str) -> Value {
         json!({"metadata": {"namespace": namespace, "name": "c"}})
     }
 
-    fn live() -> Fixed {
-        Fixed::default().with(NAMESPACES, json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}})).with(
+    fn lister() -> FakeLister {
+        FakeLister::default().with(NAMESPACES, json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}})).with(
             NAMESPACES,
             json!({"metadata": {"name": "dying", "deletionTimestamp": "2026-01-01T00:00:00Z"}, "status": {"phase": "Terminating"}}),
         )
@@ -95,10 +95,10 @@ mod tests {
     #[tokio::test]
     async fn objects_need_a_live_namespace() {
         let kind = kind("", "configmaps");
-        assert!(create(live(), kind, config("a")).await.is_ok());
-        let missing = create(live(), kind, config("none")).await.expect_err("missing");
+        assert!(create(lister(), kind, config("a")).await.is_ok());
+        let missing = create(lister(), kind, config("none")).await.expect_err("missing");
         assert_eq!((missing.http_code(), missing.message.as_str()), (404, r#"namespaces "none" not found"#));
-        let dying = create(live(), kind, config("dying")).await.expect_err("terminating");
+        let dying = create(lister(), kind, config("dying")).await.expect_err("terminating");
         assert_eq!(
             dying.message,
             r#"configmaps "c" is forbidden: unable to create new content in namespace dying because it is being terminated"#
@@ -115,7 +115,7 @@ mod tests {
             let object = json!({"metadata": {"name": name}});
             let mut review = creation(kind("", "namespaces"), &object, &user);
             review.operation = Operation::Delete;
-            assert_eq!(chain(live()).mutate(&mut review).await.is_ok(), want, "{name}");
+            assert_eq!(chain(lister()).mutate(&mut review).await.is_ok(), want, "{name}");
         }
     }
 }

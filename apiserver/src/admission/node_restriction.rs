@@ -89,10 +89,10 @@ async fn check_owner(chain: &Chain, node: &str, review: &Review<'_>) -> Result<(
     let given = text(owner, "/uid");
     let is_it = |object: &Value| uid_of(object) == given;
     // The cache may still hold a Node that was deleted and registered again since.
-    if chain.live.get(NODES, "", node).is_some_and(|object| is_it(&object)) {
+    if chain.lister.get(NODES, "", node).is_some_and(|object| is_it(&object)) {
         return Ok(());
     }
-    match chain.live.fresh(NODES, "", node).await {
+    match chain.lister.fresh(NODES, "", node).await {
         Some(object) if is_it(&object) => Ok(()),
         Some(object) => {
             let why = format!("node {node} UID mismatch: expected {} got {given}", uid_of(&object));
@@ -124,7 +124,7 @@ fn check_pod_delete(node: &str, review: &Review<'_>) -> Result<(), Status> {
 }
 
 async fn check_eviction(chain: &Chain, node: &str, review: &Review<'_>) -> Result<(), Status> {
-    let pod = get_or_fresh(&*chain.live, PODS, review.namespace, review.name).await;
+    let pod = get_or_fresh(&*chain.lister, PODS, review.namespace, review.name).await;
     match pod {
         None => Err(Status::not_found("", "pods", review.name)),
         Some(pod) if bound_to(&pod, node) => Ok(()),
@@ -187,7 +187,7 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
     fn run(resource: &str, subresource: &'static str, object: Value, old: Option<Value>) -> Result<(), Status> {
@@ -212,7 +212,7 @@ mod tests {
 
     fn admitted(review: &mut Review<'_>) -> Result<(), Status> {
         let registered = json!({"metadata": {"name": "n1", "uid": "u1"}});
-        futures::executor::block_on(admit(&chain(Fixed::default().with(NODES, registered)), review))
+        futures::executor::block_on(admit(&chain(FakeLister::default().with(NODES, registered)), review))
     }
 
     fn owner(name: &str, uid: &str) -> Value {
@@ -264,7 +264,7 @@ mod tests {
             };
             let name = if pod.pointer("/spec/volumes/0/ephemeral").is_some() { "p-x" } else { "x" };
             let action = Action { verb: "get", resource, namespace: "a", name, ..Action::default() };
-            assert!(node::allows(&Fixed::default().with(PODS, pod.clone()), "n1", &action), "{pod}");
+            assert!(node::allows(&FakeLister::default().with(PODS, pod.clone()), "n1", &action), "{pod}");
             let refused = run("pods", "", pod.clone(), None).expect_err("refused");
             let why = format!(r#"pods "p" is forbidden: node "n1" can not create pods that reference {what}"#);
             assert_eq!(refused.message, why, "{pod}");

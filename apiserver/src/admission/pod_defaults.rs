@@ -47,7 +47,8 @@ pub(super) fn copy_topology_labels(chain: &Chain, review: &mut Review<'_>) -> Re
         "binding" if text(&review.object, "/target/kind") == "Node" => text(&review.object, "/target/name"),
         _ => "",
     };
-    let Some(node) = Some(node).filter(|node| !node.is_empty()).and_then(|node| chain.live.get(NODES, "", node)) else {
+    let Some(node) = Some(node).filter(|node| !node.is_empty()).and_then(|node| chain.lister.get(NODES, "", node))
+    else {
         return Ok(());
     };
     for key in TOPOLOGY {
@@ -72,13 +73,13 @@ pub(super) fn taint_new_node(_: &Chain, review: &mut Review<'_>) -> Result<(), S
 mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
     fn tolerations(given: Value) -> Value {
         let (pod, user) = (json!({"spec": {"tolerations": given}}), UserInfo::internal());
         let mut review = creation(kind("", "pods"), &pod, &user);
-        tolerate_failing_node(&chain(Fixed::default()), &mut review).expect("admitted");
+        tolerate_failing_node(&chain(FakeLister::default()), &mut review).expect("admitted");
         review.object["spec"]["tolerations"].clone()
     }
 
@@ -100,7 +101,7 @@ mod tests {
     fn a_pod_knows_where_it_runs() {
         let place = json!({"topology.kubernetes.io/zone": "z1"});
         let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "z1", "other": "x"}}});
-        let (chain, user) = (chain(Fixed::default().with(NODES, node)), UserInfo::internal());
+        let (chain, user) = (chain(FakeLister::default().with(NODES, node)), UserInfo::internal());
         for (subresource, body, want) in [
             ("", json!({"metadata": {}, "spec": {"nodeName": "n"}}), &place),
             ("", json!({"metadata": {}, "spec": {}}), &Value::Null),
@@ -118,7 +119,7 @@ mod tests {
     fn a_new_node_is_tainted_once() {
         let (node, user) = (json!({"metadata": {"name": "n"}}), UserInfo::internal());
         let mut review = creation(kind("", "nodes"), &node, &user);
-        let chain = chain(Fixed::default());
+        let chain = chain(FakeLister::default());
         taint_new_node(&chain, &mut review).expect("admitted");
         taint_new_node(&chain, &mut review).expect("admitted");
         assert_eq!(review.object["spec"]["taints"], json!([{"key": NOT_READY, "effect": "NoSchedule"}]));

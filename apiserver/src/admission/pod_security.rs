@@ -42,7 +42,7 @@ pub(super) async fn check(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
         (_, _, "") if template(group, resource).is_some() => (),
         _ => return Ok(Vec::new()),
     }
-    let namespace = get_or_fresh(&*chain.live, NAMESPACES, "", review.namespace).await;
+    let namespace = get_or_fresh(&*chain.lister, NAMESPACES, "", review.namespace).await;
     let namespace =
         namespace.ok_or_else(|| Status::internal(format!("failed to lookup namespace {:?}", review.namespace)))?;
     let (policy, _) = Policy::of(&namespace);
@@ -111,7 +111,7 @@ fn check_namespace(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, St
     if new.level == Level::Privileged || relaxed {
         return Ok(Vec::new());
     }
-    let pods = chain.live.list(PODS, Some(name_of(&review.object)));
+    let pods = chain.lister.list(PODS, Some(name_of(&review.object)));
     Ok(existing(pods.iter().map(|pod| &**pod).collect(), new, name_of(&review.object)))
 }
 
@@ -169,15 +169,15 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
     fn namespace(labels: Value) -> Value {
         json!({"metadata": {"name": "a", "labels": labels}})
     }
 
-    fn live(labels: Value) -> Fixed {
-        Fixed::default().with(NAMESPACES, namespace(labels))
+    fn lister(labels: Value) -> FakeLister {
+        FakeLister::default().with(NAMESPACES, namespace(labels))
     }
 
     fn pod(name: &str, privileged: bool) -> Value {
@@ -185,32 +185,37 @@ mod tests {
             "spec": {"containers": [{"name": "c", "image": "i", "securityContext": {"privileged": privileged}}]}})
     }
 
-    async fn said(live: Fixed, of: (&str, &str), object: &Value, old: Option<Value>) -> Result<Vec<String>, String> {
+    async fn said(
+        lister: FakeLister,
+        of: (&str, &str),
+        object: &Value,
+        old: Option<Value>,
+    ) -> Result<Vec<String>, String> {
         let user = UserInfo::internal();
         let mut review = creation(kind(of.0, of.1), object, &user);
         if let Some(old) = old {
             review.operation = Operation::Update;
             review.old = Some(Arc::new(old));
         }
-        check(&chain(live), &review).await.map_err(|status| status.message)
+        check(&chain(lister), &review).await.map_err(|status| status.message)
     }
 
     #[tokio::test]
     async fn pods_beyond_the_level_are_refused_and_templates_warned_of() {
         let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
         let fault = r#"privileged (container "c" must not set securityContext.privileged=true)"#;
-        let refused = said(live(labels.clone()), ("", "pods"), &pod("p", true), None).await.expect_err("refused");
+        let refused = said(lister(labels.clone()), ("", "pods"), &pod("p", true), None).await.expect_err("refused");
         assert_eq!(refused, format!(r#"pods "p" is forbidden: violates PodSecurity "baseline:latest": {fault}"#));
-        assert_eq!(said(live(labels.clone()), ("", "pods"), &pod("p", false), None).await, Ok(vec![]));
+        assert_eq!(said(lister(labels.clone()), ("", "pods"), &pod("p", false), None).await, Ok(vec![]));
         let deployment = json!({"metadata": {"name": "d", "namespace": "a"}, "spec": {"template": pod("", true)}});
         let want = format!(r#"would violate PodSecurity "baseline:latest": {fault}"#);
-        assert_eq!(said(live(labels), ("apps", "deployments"), &deployment, None).await, Ok(vec![want]));
-        assert_eq!(said(live(json!({})), ("", "pods"), &pod("p", true), None).await, Ok(vec![]));
+        assert_eq!(said(lister(labels), ("apps", "deployments"), &deployment, None).await, Ok(vec![want]));
+        assert_eq!(said(lister(json!({})), ("", "pods"), &pod("p", true), None).await, Ok(vec![]));
     }
 
     #[tokio::test]
     async fn an_update_is_judged_by_what_it_brings() {
-        let labels = || live(json!({"pod-security.kubernetes.io/enforce": "baseline"}));
+        let labels = || lister(json!({"pod-security.kubernetes.io/enforce": "baseline"}));
         let mut labelled = pod("p", true);
         labelled["metadata"]["labels"] = json!({"x": "y"});
         assert_eq!(said(labels(), ("", "pods"), &labelled, Some(pod("p", true))).await, Ok(vec![]));
@@ -222,7 +227,8 @@ mod tests {
     #[tokio::test]
     async fn a_stricter_namespace_warns_of_its_pods() {
         let strict = namespace(json!({"pod-security.kubernetes.io/enforce": "baseline"}));
-        let pods = || live(json!({})).with(PODS, pod("b", true)).with(PODS, pod("a", true)).with(PODS, pod("c", false));
+        let pods =
+            || lister(json!({})).with(PODS, pod("b", true)).with(PODS, pod("a", true)).with(PODS, pod("c", false));
         let update = |new: Value, old: Value| async move { said(pods(), ("", "namespaces"), &new, Some(old)).await };
         let want = [
             r#"existing pods in namespace "a" violate the new PodSecurity enforce level "baseline:latest""#,

@@ -41,8 +41,8 @@ pub(super) async fn admit_pod(chain: &Chain, review: &mut Review<'_>) -> Result<
 /// The class the pod names, or the default one. `None`: there is no default.
 async fn class_of(chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<Value>>, Status> {
     match text(&review.object, "/spec/priorityClassName") {
-        "" => Ok(chain.live.find(PRIORITY_CLASSES, None, &mut |class| is_default(class))),
-        name => match get_or_fresh(&*chain.live, PRIORITY_CLASSES, "", name).await {
+        "" => Ok(chain.lister.find(PRIORITY_CLASSES, None, &mut |class| is_default(class))),
+        name => match get_or_fresh(&*chain.lister, PRIORITY_CLASSES, "", name).await {
             Some(class) => Ok(Some(class)),
             None => Err(forbidden(review, &format!("no PriorityClass with name {name} was found"))),
         },
@@ -95,7 +95,7 @@ pub(super) fn check_class(chain: &Chain, review: &Review<'_>) -> Result<(), Stat
         return Ok(());
     }
     let other =
-        chain.live.find(PRIORITY_CLASSES, None, &mut |class| is_default(class) && name_of(class) != review.name);
+        chain.lister.find(PRIORITY_CLASSES, None, &mut |class| is_default(class) && name_of(class) != review.name);
     match other {
         None => Ok(()),
         Some(other) => {
@@ -114,38 +114,38 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
-    fn live() -> Fixed {
-        Fixed::default()
+    fn lister() -> FakeLister {
+        FakeLister::default()
             .with(PRIORITY_CLASSES, json!({"metadata": {"name": "high"}, "value": 1000, "preemptionPolicy": "Never"}))
     }
 
-    async fn admitted(live: Fixed, spec: Value) -> Result<Value, Status> {
+    async fn admitted(lister: FakeLister, spec: Value) -> Result<Value, Status> {
         let (pod, user) = (json!({"metadata": {"name": "p"}, "spec": spec}), UserInfo::internal());
         let mut review = creation(kind("", "pods"), &pod, &user);
-        admit_pod(&chain(live), &mut review).await?;
+        admit_pod(&chain(lister), &mut review).await?;
         Ok(review.object["spec"].clone())
     }
 
     #[tokio::test]
     async fn names_become_numbers() {
-        let spec = admitted(live(), json!({"priorityClassName": "high"})).await.expect("admitted");
+        let spec = admitted(lister(), json!({"priorityClassName": "high"})).await.expect("admitted");
         assert_eq!(spec, json!({"priorityClassName": "high", "priority": 1000, "preemptionPolicy": "Never"}));
-        let spec = admitted(live(), json!({})).await.expect("admitted");
+        let spec = admitted(lister(), json!({})).await.expect("admitted");
         assert_eq!(spec, json!({"priority": 0, "preemptionPolicy": PREEMPT}));
         let default = json!({"metadata": {"name": "usual"}, "value": 7, "globalDefault": true});
-        let spec = admitted(live().with(PRIORITY_CLASSES, default), json!({})).await.expect("admitted");
+        let spec = admitted(lister().with(PRIORITY_CLASSES, default), json!({})).await.expect("admitted");
         assert_eq!(spec["priorityClassName"], "usual");
     }
 
     #[tokio::test]
     async fn unknown_classes_and_invented_numbers_are_refused() {
-        let unknown = admitted(live(), json!({"priorityClassName": "none"})).await.expect_err("unknown");
+        let unknown = admitted(lister(), json!({"priorityClassName": "none"})).await.expect_err("unknown");
         assert_eq!(unknown.message, r#"pods "p" is forbidden: no PriorityClass with name none was found"#);
-        assert!(admitted(live(), json!({"priority": 5})).await.is_err());
-        assert!(admitted(live(), json!({"priorityClassName": "high", "preemptionPolicy": PREEMPT})).await.is_err());
-        assert!(admitted(live(), json!({"priorityClassName": "high", "priority": 1000})).await.is_ok());
+        assert!(admitted(lister(), json!({"priority": 5})).await.is_err());
+        assert!(admitted(lister(), json!({"priorityClassName": "high", "preemptionPolicy": PREEMPT})).await.is_err());
+        assert!(admitted(lister(), json!({"priorityClassName": "high", "priority": 1000})).await.is_ok());
     }
 }

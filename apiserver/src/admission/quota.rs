@@ -41,24 +41,24 @@ impl Turns {
 
 pub(super) async fn charge(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let namespace = review.namespace;
-    if namespace.is_empty() || chain.live.list(QUOTAS, Some(namespace)).is_empty() && review.attempt == 0 {
+    if namespace.is_empty() || chain.lister.list(QUOTAS, Some(namespace)).is_empty() && review.attempt == 0 {
         return Ok(());
     }
     if !change(review).is_charged() {
         return Ok(());
     }
     if review.attempt > 0 {
-        chain.live.catch_up(None).await;
+        chain.lister.catch_up(None).await;
     } else if !review.dry_run {
         let turn = chain.quotas.of(namespace).await;
-        chain.live.catch_up(Some(*turn)).await;
+        chain.lister.catch_up(Some(*turn)).await;
         review.turn = Some(turn);
     }
-    let quotas = chain.live.list(QUOTAS, Some(namespace));
+    let quotas = chain.lister.list(QUOTAS, Some(namespace));
     let trees: Vec<&Value> = quotas.iter().map(|quota| &**quota).collect();
     let costs = charged(&trees, &change(review), now()).map_err(|why| forbidden(review, &why))?;
     for (at, used) in costs {
-        let managers = chain.live.managers(QUOTAS, namespace, name_of(trees[at]));
+        let managers = chain.lister.managers(QUOTAS, namespace, name_of(trees[at]));
         review.extra.push(replaced(trees[at], &managers, namespace, &used.to_value())?);
     }
     Ok(())
@@ -87,12 +87,12 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
-    fn live(used: &str) -> Fixed {
+    fn lister(used: &str) -> FakeLister {
         let hard = json!({"secrets": "2"});
-        Fixed::default().with(
+        FakeLister::default().with(
             QUOTAS,
             json!({"metadata": {"namespace": "a", "name": "q", "resourceVersion": "7"}, "spec": {"hard": hard},
                    "status": {"hard": hard, "used": {"secrets": used}}}),
@@ -102,7 +102,7 @@ mod tests {
     async fn charge_secret(namespace: &str, used: &str) -> Result<Vec<Extra>, String> {
         let (object, user) = (json!({"metadata": {"namespace": namespace, "name": "s"}}), UserInfo::internal());
         let mut review = creation(kind("", "secrets"), &object, &user);
-        charge(&chain(live(used)), &mut review).await.map_err(|status| status.message)?;
+        charge(&chain(lister(used)), &mut review).await.map_err(|status| status.message)?;
         assert_eq!(review.turn.is_some(), namespace == "a");
         Ok(review.extra)
     }

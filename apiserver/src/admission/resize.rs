@@ -22,7 +22,7 @@ pub(super) fn check_claim(chain: &Chain, review: &Review<'_>) -> Result<(), Stat
     }
     let class = storage_class(old);
     let class = (!class.is_empty() && class == storage_class(&review.object))
-        .then(|| chain.live.get(STORAGE_CLASSES, "", class))
+        .then(|| chain.lister.get(STORAGE_CLASSES, "", class))
         .flatten();
     if class.is_some_and(|class| tree::flag(&class, "/allowVolumeExpansion")) {
         return Ok(());
@@ -38,7 +38,7 @@ pub(super) fn check_pod(chain: &Chain, review: &Review<'_>) -> Result<(), Status
     if review.subresource != "resize" || name.is_empty() || same {
         return Ok(());
     }
-    let Some(node) = chain.live.get(NODES, "", name) else {
+    let Some(node) = chain.lister.get(NODES, "", name) else {
         return Err(forbidden(review, &format!("node {name:?} not found")));
     };
     let system = Meta::of(&node).label("kubernetes.io/os").unwrap_or("linux");
@@ -77,10 +77,10 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::{Operation, UserInfo};
 
-    fn update(live: Fixed, resource: &str, new: &Value, old: &Value) -> Result<(), String> {
+    fn update(lister: FakeLister, resource: &str, new: &Value, old: &Value) -> Result<(), String> {
         let user = UserInfo::internal();
         let mut review = creation(kind("", resource), new, &user);
         review.operation = Operation::Update;
@@ -92,7 +92,7 @@ mod tests {
             }
             _ => check_claim,
         };
-        check(&chain(live), &review).map_err(|status| status.message)
+        check(&chain(lister), &review).map_err(|status| status.message)
     }
 
     #[test]
@@ -101,11 +101,12 @@ mod tests {
             json!({"metadata": {"name": "c"}, "status": {"phase": phase},
                 "spec": {"storageClassName": "s", "resources": {"requests": {"storage": size}}}})
         };
-        let live = |allowed: bool| {
-            Fixed::default().with(STORAGE_CLASSES, json!({"metadata": {"name": "s"}, "allowVolumeExpansion": allowed}))
+        let lister = |allowed: bool| {
+            FakeLister::default()
+                .with(STORAGE_CLASSES, json!({"metadata": {"name": "s"}, "allowVolumeExpansion": allowed}))
         };
         let grow = |allowed, phase| {
-            update(live(allowed), "persistentvolumeclaims", &claim("2Gi", phase), &claim("1Gi", phase))
+            update(lister(allowed), "persistentvolumeclaims", &claim("2Gi", phase), &claim("1Gi", phase))
         };
         assert_eq!(grow(true, "Bound"), Ok(()));
         assert!(grow(false, "Bound").expect_err("refused").ends_with("must support resize"));
@@ -115,7 +116,7 @@ mod tests {
                 .ends_with("Only bound persistent volume claims can be expanded")
         );
         let same = claim("1Gi", "Pending");
-        assert_eq!(update(live(false), "persistentvolumeclaims", &same, &same), Ok(()));
+        assert_eq!(update(lister(false), "persistentvolumeclaims", &same, &same), Ok(()));
     }
 
     #[test]
@@ -125,7 +126,8 @@ mod tests {
                 "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}})
         };
         let node = json!({"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "2", "memory": "1Gi"}}});
-        let grow = |cpu: &str| update(Fixed::default().with(NODES, node.clone()), "pods", &pod(cpu, 2), &pod("1", 1));
+        let grow =
+            |cpu: &str| update(FakeLister::default().with(NODES, node.clone()), "pods", &pod(cpu, 2), &pod("1", 1));
         assert_eq!(grow("2"), Ok(()));
         let why = "node didn't have enough allocatable resources: cpu, requested: 3000, allocatable: 2000";
         assert_eq!(grow("3"), Err(format!(r#"pods "p" is forbidden: {why}"#)));

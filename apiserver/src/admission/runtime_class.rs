@@ -16,7 +16,7 @@ async fn class_of(chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<Value
     let Some(name) = tree::at(&review.object, "/spec/runtimeClassName").and_then(Value::as_str) else {
         return Ok(None);
     };
-    match get_or_fresh(&*chain.live, RUNTIME_CLASSES, "", name).await {
+    match get_or_fresh(&*chain.lister, RUNTIME_CLASSES, "", name).await {
         Some(class) => Ok(Some(class)),
         None => Err(forbidden(review, &format!("pod rejected: RuntimeClass {name:?} not found"))),
     }
@@ -119,13 +119,13 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
     async fn admitted(spec: Value) -> Result<Value, String> {
         let class = json!({"metadata": {"name": "vm"}, "handler": "kata", "overhead": {"podFixed": {"cpu": "10m"}},
             "scheduling": {"nodeSelector": {"vm": "yes"}, "tolerations": [{"key": "vm", "operator": "Exists"}]}});
-        let chain = chain(Fixed::default().with(RUNTIME_CLASSES, class));
+        let chain = chain(FakeLister::default().with(RUNTIME_CLASSES, class));
         let (pod, user) = (json!({"metadata": {"name": "p"}, "spec": spec}), UserInfo::internal());
         let mut review = creation(kind("", "pods"), &pod, &user);
         complete(&chain, &mut review).await.map_err(|status| status.message)?;

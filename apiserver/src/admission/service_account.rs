@@ -73,8 +73,8 @@ async fn find(chain: &Chain, namespace: &str, name: &str) -> Option<Arc<Value>> 
     let tries = if name == DEFAULT { DEFAULT_TRIES } else { 1 };
     for attempt in 1..=tries {
         let account = match attempt {
-            1 => get_or_fresh(&*chain.live, SERVICE_ACCOUNTS, namespace, name).await,
-            _ => chain.live.get(SERVICE_ACCOUNTS, namespace, name),
+            1 => get_or_fresh(&*chain.lister, SERVICE_ACCOUNTS, namespace, name).await,
+            _ => chain.lister.get(SERVICE_ACCOUNTS, namespace, name),
         };
         if account.is_some() || attempt == tries {
             return account;
@@ -160,15 +160,15 @@ fn volume(name: &str) -> Value {
 mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::UserInfo;
 
-    fn live() -> Fixed {
+    fn lister() -> FakeLister {
         let account = |name: &str, automount: Option<bool>| {
             json!({"metadata": {"namespace": "a", "name": name}, "automountServiceAccountToken": automount,
                    "imagePullSecrets": [{"name": "registry"}]})
         };
-        Fixed::default()
+        FakeLister::default()
             .with(SERVICE_ACCOUNTS, account("default", None))
             .with(SERVICE_ACCOUNTS, account("quiet", Some(false)))
     }
@@ -176,7 +176,7 @@ mod tests {
     async fn admitted(spec: Value) -> Result<Value, Status> {
         let (pod, user) = (json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec}), UserInfo::internal());
         let mut review = creation(kind("", "pods"), &pod, &user);
-        admit(&chain(live()), &mut review).await?;
+        admit(&chain(lister()), &mut review).await?;
         Ok(review.object["spec"].clone())
     }
 
@@ -223,7 +223,7 @@ mod tests {
             let annotations = json!({"kubernetes.io/config.mirror": "x"});
             let metadata = json!({"namespace": "a", "name": "p", "annotations": annotations});
             let (pod, user) = (json!({"metadata": metadata, "spec": spec}), UserInfo::internal());
-            admit(&chain(live()), &mut creation(kind("", "pods"), &pod, &user)).await
+            admit(&chain(lister()), &mut creation(kind("", "pods"), &pod, &user)).await
         };
         for (reference, spec) in references::tests::examples() {
             let want = match reference {

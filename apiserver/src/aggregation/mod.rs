@@ -22,7 +22,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::storage::lister::Res;
+use crate::storage::lister::GroupResource;
 use crate::storage::watch_cache::Cache;
 use crate::types::RequestInfo;
 use catalog::Catalog;
@@ -30,7 +30,7 @@ use documents::Documents;
 use registrations::{Registrations, Route};
 
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
-pub(crate) const API_SERVICES: Res = Res(GROUP, "apiservices");
+pub(crate) const API_SERVICES: GroupResource = GroupResource(GROUP, "apiservices");
 
 /// This server's state of the aggregation layer.
 #[derive(Default)]

@@ -23,12 +23,12 @@ use crate::aggregation::{API_SERVICES, client, limits};
 use crate::context::Ctx;
 use crate::registry::WriteOptions;
 use crate::storage::keys;
-use crate::storage::lister::{Cached, Live, Res, SERVICES};
+use crate::storage::lister::{CacheLister, GroupResource, Lister, SERVICES};
 use crate::storage::watch_cache::{Interest, Next, Object};
 use crate::subresources::conditions::set_condition;
 use crate::webhook::Target;
 
-const SLICES: Res = Res("discovery.k8s.io", "endpointslices");
+const SLICES: GroupResource = GroupResource("discovery.k8s.io", "endpointslices");
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 /// Counts transitions to unavailable, under the name that upstream's alerts read.
@@ -102,7 +102,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
 /// Returns the routes whose availability `object` may affect.
 fn concerned<'a>(
     registrations: &'a Registrations,
-    res: Res,
+    res: GroupResource,
     object: &'a Object,
 ) -> impl Iterator<Item = &'a Arc<Route>> + use<'a> {
     let name = match res {
@@ -131,12 +131,12 @@ async fn sync(ctx: &Ctx, term: u64, name: &str) -> bool {
 }
 
 async fn check_availability(ctx: &Ctx, route: &Route) -> (bool, Finding) {
-    let live = Cached::new(Arc::clone(&ctx.cache), ctx.store.clone());
+    let lister = CacheLister::new(Arc::clone(&ctx.cache), ctx.store.clone());
     let target = match &route.target {
         Ok(target) => target,
         Err(why) => return (false, ("FailedDiscoveryCheck", why.clone())),
     };
-    if let Some(endpoint_problem) = endpoint_problem(&live, target) {
+    if let Some(endpoint_problem) = endpoint_problem(&lister, target) {
         return (false, endpoint_problem);
     }
     let path = format!("/apis/{}/{}", route.group, route.version);
@@ -156,9 +156,9 @@ async fn check_availability(ctx: &Ctx, route: &Route) -> (bool, Finding) {
 }
 
 /// Returns the reason why the Service has no usable endpoints, judging only by API objects.
-fn endpoint_problem(live: &dyn Live, target: &Target) -> Option<Finding> {
+fn endpoint_problem(lister: &dyn Lister, target: &Target) -> Option<Finding> {
     let (namespace, name) = target.service.as_ref()?;
-    let Some(service) = live.get(SERVICES, namespace, name) else {
+    let Some(service) = lister.get(SERVICES, namespace, name) else {
         return Some(("ServiceNotFound", format!("service/{name} in {namespace:?} is not present")));
     };
     if !matches!(tree::text(&service, "/spec/type"), "" | "ClusterIP") {
@@ -169,7 +169,7 @@ fn endpoint_problem(live: &dyn Live, target: &Target) -> Option<Finding> {
     let Some(found) = found else {
         return Some(("ServicePortError", format!("service/{name} in {namespace:?} is not listening on port {port}")));
     };
-    let mut slices = live.list(SLICES, Some(namespace));
+    let mut slices = lister.list(SLICES, Some(namespace));
     slices.retain(|slice| Meta::of(slice).label(SERVICE_LABEL) == Some(name.as_str()));
     if slices.is_empty() {
         return Some(("EndpointsNotFound", format!("cannot find endpointslices for service/{name} in {namespace:?}")));
@@ -228,30 +228,30 @@ async fn write_condition(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
     #[test]
     fn what_is_missing_is_named_as_upstream_does() {
         let spec = json!({"service": {"namespace": "a", "name": "api", "port": 443}});
         let target = Target::of_api_service(&spec).expect("a target");
-        let found = |live: &Fixed| {
-            endpoint_problem(live, &target).map_or_else(String::new, |(reason, why)| format!("{reason}: {why}"))
+        let found = |lister: &FakeLister| {
+            endpoint_problem(lister, &target).map_or_else(String::new, |(reason, why)| format!("{reason}: {why}"))
         };
         let service = |port: u16| json!({"metadata": {"name": "api", "namespace": "a"}, "spec": {"type": "ClusterIP", "ports": [{"name": "https", "port": port}]}});
         let slice = |ready: bool| {
             json!({"metadata": {"name": "api-1", "namespace": "a", "labels": {SERVICE_LABEL: "api"}},
                 "ports": [{"name": "https", "port": 8443}], "endpoints": [{"addresses": ["10.1.0.5"], "conditions": {"ready": ready}}]})
         };
-        assert_eq!(found(&Fixed::default()), r#"ServiceNotFound: service/api in "a" is not present"#);
-        let live = Fixed::default().with(SERVICES, service(80));
-        assert_eq!(found(&live), r#"ServicePortError: service/api in "a" is not listening on port 443"#);
-        let live = Fixed::default().with(SERVICES, service(443));
-        assert_eq!(found(&live), r#"EndpointsNotFound: cannot find endpointslices for service/api in "a""#);
-        live.put(SLICES, slice(false));
+        assert_eq!(found(&FakeLister::default()), r#"ServiceNotFound: service/api in "a" is not present"#);
+        let lister = FakeLister::default().with(SERVICES, service(80));
+        assert_eq!(found(&lister), r#"ServicePortError: service/api in "a" is not listening on port 443"#);
+        let lister = FakeLister::default().with(SERVICES, service(443));
+        assert_eq!(found(&lister), r#"EndpointsNotFound: cannot find endpointslices for service/api in "a""#);
+        lister.put(SLICES, slice(false));
         let missing =
             r#"MissingEndpoints: endpointslices for service/api in "a" have no addresses with port name "https""#;
-        assert_eq!(found(&live), missing);
-        live.put(SLICES, slice(true));
-        assert_eq!(found(&live), "");
+        assert_eq!(found(&lister), missing);
+        lister.put(SLICES, slice(true));
+        assert_eq!(found(&lister), "");
     }
 }

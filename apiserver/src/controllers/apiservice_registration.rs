@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::aggregation::{API_SERVICES, GROUP, priorities};
 use crate::context::Ctx;
-use crate::registry::crd::DEFINITIONS;
+use crate::registry::crd::CRDS;
 use crate::registry::{DeleteOptions, WriteOptions, now};
 use crate::storage::keys;
 use crate::storage::watch_cache::{Interest, Next, Watcher};
@@ -58,7 +58,7 @@ pub(crate) async fn run(ctx: &Ctx, term: u64) {
 /// Watches APIServices and CRDs until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64, is_start: &mut bool) -> Result<(), Status> {
     let (Some(kind), options) = (API_SERVICES.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
-    let slots = [Some(kind), DEFINITIONS.kind()].map(|kind| kind.and_then(|kind| keys::slot(kind)));
+    let slots = [Some(kind), CRDS.kind()].map(|kind| kind.and_then(|kind| keys::slot(kind)));
     let [Some(services), Some(definitions)] = slots else { return Ok(()) };
     ctx.registry.catch_up().await?;
     let watch = |slot| ctx.cache.watch_from_now(slot, Interest::All).1;

@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 
 use crate::context::Ctx;
 use crate::limits;
-use crate::registry::crd::{CLEANUP, DEFINITIONS};
+use crate::registry::crd::{CLEANUP, CRDS};
 use crate::registry::{DeleteOptions, ListOptions, WriteOptions, now};
 use crate::storage::keys;
 use crate::storage::watch_cache::{Interest, Next};
@@ -51,7 +51,7 @@ pub(crate) async fn run(ctx: &Ctx, term: u64) {
 
 /// Watches the CRDs until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
-    let (Some(kind), options) = (DEFINITIONS.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
+    let (Some(kind), options) = (CRDS.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
     let Some(slot) = keys::slot(kind) else { return Ok(()) };
     ctx.registry.catch_up().await?;
     let (present, watcher) = ctx.cache.watch_from_now(slot, Interest::All);

@@ -21,11 +21,11 @@ use serde_json::Value;
 
 use crate::context::Ctx;
 use crate::registry::WriteOptions;
-use crate::storage::lister::Res;
+use crate::storage::lister::GroupResource;
 use crate::subresources::node_session::directory::{Directory, SESSIONS, SESSIONS_END};
 use crate::subresources::node_session::limits;
 
-const LEASES: Res = Res("coordination.k8s.io", "leases");
+const LEASES: GroupResource = GroupResource("coordination.k8s.io", "leases");
 const NAMESPACE: &str = "kube-node-lease";
 
 #[derive(Debug, thiserror::Error)]

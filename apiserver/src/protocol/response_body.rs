@@ -12,15 +12,15 @@ use crate::types::{Body, Response};
 
 /// Keeps `guard` until the body of `response` has been handed over or is dropped.
 pub(crate) fn until_end_of(response: Response, guard: impl Send + Unpin + 'static) -> Response {
-    response.map(|body| Body::new(Held { body, _guard: guard }))
+    response.map(|body| Body::new(Guarded { body, _guard: guard }))
 }
 
-struct Held<G> {
+struct Guarded<G> {
     body: Body,
     _guard: G,
 }
 
-impl<G: Unpin> http_body::Body for Held<G> {
+impl<G: Unpin> http_body::Body for Guarded<G> {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -18,7 +18,7 @@ use super::{
     warnings_of,
 };
 use crate::limits;
-use crate::registry::crd::is_definition;
+use crate::registry::crd::is_crd;
 use crate::storage::keys;
 use crate::storage::transaction::{Refused, Write};
 use crate::storage::watch_cache::Object;
@@ -192,7 +192,7 @@ fn check_new(kind: &Arc<Kind>, object: &Value) -> Vec<FieldError> {
     if Meta::of(object).name().is_empty() {
         return vec![FieldError::required(&metadata_path("name"), "name or generateName is required")];
     }
-    match is_definition(kind) {
+    match is_crd(kind) {
         true => pintle_custom::validate::create(object),
         false => validate::create(kind, object),
     }

@@ -234,7 +234,7 @@ fn plan(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions, now: Timestamp) -> S
     {
         tree::set(status, "phase", "Terminating");
     }
-    if crd::is_definition(kind) {
+    if crd::is_crd(kind) {
         strategy::mark_crd_terminating(&mut tree, now);
     }
     if tree == *old { Step::Nothing } else { Step::Mark(tree) }
@@ -245,7 +245,7 @@ fn finalizers(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions) -> Vec<String>
     let mut before: Vec<String> = Meta::of(old).finalizers().map(str::to_owned).collect();
     // The cleanup finalizer holds a CRD until its custom resources are deleted. Only the first delete adds it, or the
     // CRD might never go away.
-    if crd::is_definition(kind) && !Meta::of(old).is_deleting() {
+    if crd::is_crd(kind) && !Meta::of(old).is_deleting() {
         before.push(crd::CLEANUP.to_owned());
     }
     let has = |name: &str| before.iter().any(|finalizer| finalizer == name);

@@ -40,7 +40,7 @@ use crate::storage::watch_cache::{self, Cache, Interest, Object, Slot};
 use crate::types::{Admit, Decision, Operation, RequestInfo, Review, UserInfo};
 
 pub use crate::types::{DeleteOptions, Propagation};
-use crd::{Definitions, Served};
+use crd::{CrdCache, ServedCrds};
 pub use delete::Deleted;
 pub(crate) use managed_fields::{Changed, Writer};
 pub use options::WriteOptions;
@@ -61,7 +61,7 @@ struct Inner {
     storage: Storage,
     store: Store,
     cache: Arc<Cache>,
-    definitions: Definitions,
+    definitions: CrdCache,
     hooks: OnceLock<Hooks>,
 }
 
@@ -79,13 +79,7 @@ impl Registry {
     pub(crate) fn new(store: Store, cache: Arc<Cache>) -> Self {
         let storage = Storage::new(store.clone(), cache.encryption.clone());
         Self {
-            inner: Arc::new(Inner {
-                storage,
-                store,
-                cache,
-                definitions: Definitions::default(),
-                hooks: OnceLock::new(),
-            }),
+            inner: Arc::new(Inner { storage, store, cache, definitions: CrdCache::default(), hooks: OnceLock::new() }),
         }
     }
 
@@ -108,7 +102,7 @@ impl Registry {
     }
 
     /// Returns the CRDs that are currently served.
-    pub(crate) fn served(&self) -> Arc<Served> {
+    pub(crate) fn served(&self) -> Arc<ServedCrds> {
         self.inner.definitions.served(&self.inner.cache)
     }
 
@@ -261,7 +255,7 @@ fn check_identity(object: &Value, namespace: &str, name: &str) -> Result<(), Sta
 /// Returns the API warnings for a written object.
 fn warnings_of(kind: &Kind, object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = warnings::of_write(kind, object, old);
-    if crd::is_definition(kind) {
+    if crd::is_crd(kind) {
         warnings.extend(pintle_custom::warnings::of_definition(object, old));
     }
     if kind.rules().is_some() {

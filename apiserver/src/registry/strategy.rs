@@ -8,7 +8,7 @@ use pintle_api::{strategy, tree};
 use pintle_base::{clock, rng};
 use serde_json::{Value, json};
 
-use crate::registry::crd::is_definition;
+use crate::registry::crd::is_crd;
 use crate::types::UserInfo;
 
 const SIGNING_REQUEST: (&str, &str) = ("certificates.k8s.io", "CertificateSigningRequest");
@@ -65,7 +65,7 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
     if kind.is("apiregistration.k8s.io", "APIService") {
         strategy::local_condition(object, now());
     }
-    if is_definition(kind) {
+    if is_crd(kind) {
         pintle_custom::prepare_create(object);
     }
 }
@@ -108,7 +108,7 @@ pub fn before_update(kind: &Kind, subresource: &str, object: &mut Value, old: &V
         // A scale changes the spec, so it is an update of the main resource.
         "" | "scale" => {
             strategy::prepare_for_update(kind, object, old);
-            if is_definition(kind) {
+            if is_crd(kind) {
                 pintle_custom::prepare_update(object, old);
             }
         }

@@ -24,7 +24,7 @@ use super::{
     stored_slot, strategy, warnings_of,
 };
 use crate::limits;
-use crate::registry::crd::is_definition;
+use crate::registry::crd::is_crd;
 use crate::storage::keys;
 use crate::storage::transaction::{Refused, Write};
 use crate::storage::watch_cache::Object;
@@ -345,8 +345,8 @@ fn check_version(kind: &Kind, name: &str, object: &Value, old: &Value) -> Result
 /// Runs the validation for the subresource that is written.
 fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> Vec<FieldError> {
     match subresource {
-        "status" if is_definition(kind) => pintle_custom::validate::update_status(new, old),
-        _ if is_definition(kind) => pintle_custom::validate::update(new, old),
+        "status" if is_crd(kind) => pintle_custom::validate::update_status(new, old),
+        _ if is_crd(kind) => pintle_custom::validate::update(new, old),
         "status" => validate::update_status(kind, new, old),
         "approval" => validate::certificate_approval(kind, new, old),
         "ephemeralcontainers" => validate::pod_ephemeral_containers(new, old),

@@ -14,7 +14,7 @@ use crate::auth::authz::Authorizer;
 use crate::auth::tokens::{Issuer, KeyError};
 use crate::context::Ctx;
 use crate::hooks::Hooks;
-use crate::storage::lister::{Cached, Live};
+use crate::storage::lister::{CacheLister, Lister};
 use crate::subresources::connect::NodeStreams;
 use crate::subresources::node_session::directory::Directory;
 use crate::subresources::node_session::{Service, Sessions};
@@ -39,20 +39,20 @@ pub enum BuildError {
 pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildError> {
     let config = &ctx.config;
     let ranges = Ranges::new(&config.service_cidr, config.node_ports.clone()).map_err(BuildError::Ranges)?;
-    let live: Arc<dyn Live> = Arc::new(Cached::new(Arc::clone(&ctx.cache), ctx.store.clone()));
-    let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
+    let lister: Arc<dyn Lister> = Arc::new(CacheLister::new(Arc::clone(&ctx.cache), ctx.store.clone()));
+    let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
     let authenticator = Arc::new(Authenticator {
         issuer: Arc::clone(&issuer),
-        live: Arc::clone(&live),
+        lister: Arc::clone(&lister),
         authorizer: Arc::clone(&authorizer),
-        outside: config.outside.clone(),
+        external: config.outside.clone(),
     });
-    let node_streams = Arc::new(node_streams(ctx, Arc::clone(&live), issuer, Arc::clone(&authorizer)));
+    let node_streams = Arc::new(node_streams(ctx, Arc::clone(&lister), issuer, Arc::clone(&authorizer)));
     let webhooks = webhook::Client::new(Arc::clone(&node_streams) as _, config.peer_tls.clone());
     let claims = Arc::new(repair::Stored(ctx.store.clone()));
     let external_ips = external_ips::Allowed::new(&config.external_ip_ranges).map_err(BuildError::ExternalIps)?;
     let admission = Admission {
-        live: Arc::clone(&live),
+        lister: Arc::clone(&lister),
         authorizer: Arc::clone(&authorizer),
         ranges,
         claims,
@@ -65,7 +65,7 @@ pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildE
     let virtuals = VirtualResources {
         authenticator: Arc::clone(&authenticator),
         authorizer: Arc::clone(&authorizer),
-        live: Arc::clone(&live),
+        lister: Arc::clone(&lister),
         registry: ctx.registry.clone(),
     };
     Ok(Hooks {
@@ -78,7 +78,12 @@ pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildE
     })
 }
 
-fn node_streams(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, authorizer: Arc<Authorizer>) -> NodeStreams {
+fn node_streams(
+    ctx: &Arc<Ctx>,
+    lister: Arc<dyn Lister>,
+    issuer: Arc<Issuer>,
+    authorizer: Arc<Authorizer>,
+) -> NodeStreams {
     let config = ctx.config.clone();
     let sessions = Sessions::default();
     let directory = Directory::new(ctx.store.clone(), config.server_id, config.advertise);
@@ -90,5 +95,5 @@ fn node_streams(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, author
         server_id: config.server_id,
         tasks: Group::new("node-sessions"),
     };
-    NodeStreams { config, live, sessions, directory, service, issuer, authorizer }
+    NodeStreams { config, lister, sessions, directory, service, issuer, authorizer }
 }

@@ -1,7 +1,8 @@
 //! The read-only view of the cluster for authentication, authorization and admission, like upstream's listers.
 //!
-//! It is a narrow trait over the watch cache ([`Cached`]), so that their rules can be tested without a store. Objects
-//! may be a few milliseconds stale. Where a stale "not found" would be wrong, [`Live::fresh`] makes a consistent read.
+//! It is a narrow trait over the watch cache ([`CacheLister`]), so that their rules can be tested without a store.
+//! Objects may be a few milliseconds stale. Where a stale "not found" would be wrong, [`Lister::fresh`] makes a
+//! consistent read.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -18,43 +19,49 @@ use crate::storage::watch_cache::{Cache, Interest, Object};
 
 /// A kind as the cache knows it: group and plural name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Res(pub &'static str, pub &'static str);
+pub(crate) struct GroupResource(pub &'static str, pub &'static str);
 
-pub(crate) const PODS: Res = Res("", "pods");
-pub(crate) const NODES: Res = Res("", "nodes");
-pub(crate) const SECRETS: Res = Res("", "secrets");
-pub(crate) const SERVICES: Res = Res("", "services");
-pub(crate) const NAMESPACES: Res = Res("", "namespaces");
-pub(crate) const SERVICE_ACCOUNTS: Res = Res("", "serviceaccounts");
-pub(crate) const CLAIMS: Res = Res("", "persistentvolumeclaims");
-pub(crate) const VOLUMES: Res = Res("", "persistentvolumes");
-pub(crate) const QUOTAS: Res = Res("", "resourcequotas");
-pub(crate) const LIMIT_RANGES: Res = Res("", "limitranges");
-pub(crate) const STORAGE_CLASSES: Res = Res("storage.k8s.io", "storageclasses");
-pub(crate) const INGRESSES: Res = Res("networking.k8s.io", "ingresses");
-pub(crate) const INGRESS_CLASSES: Res = Res("networking.k8s.io", "ingressclasses");
-pub(crate) const SERVICE_RANGES: Res = Res("networking.k8s.io", "servicecidrs");
-pub(crate) const IP_ADDRESSES: Res = Res("networking.k8s.io", "ipaddresses");
-pub(crate) const RUNTIME_CLASSES: Res = Res("node.k8s.io", "runtimeclasses");
-pub(crate) const PRIORITY_CLASSES: Res = Res("scheduling.k8s.io", "priorityclasses");
-pub(crate) const DISRUPTION_BUDGETS: Res = Res("policy", "poddisruptionbudgets");
-pub(crate) const ROLES: Res = Res("rbac.authorization.k8s.io", "roles");
-pub(crate) const ROLE_BINDINGS: Res = Res("rbac.authorization.k8s.io", "rolebindings");
-pub(crate) const CLUSTER_ROLES: Res = Res("rbac.authorization.k8s.io", "clusterroles");
-pub(crate) const CLUSTER_ROLE_BINDINGS: Res = Res("rbac.authorization.k8s.io", "clusterrolebindings");
+pub(crate) const PODS: GroupResource = GroupResource("", "pods");
+pub(crate) const NODES: GroupResource = GroupResource("", "nodes");
+pub(crate) const SECRETS: GroupResource = GroupResource("", "secrets");
+pub(crate) const SERVICES: GroupResource = GroupResource("", "services");
+pub(crate) const NAMESPACES: GroupResource = GroupResource("", "namespaces");
+pub(crate) const SERVICE_ACCOUNTS: GroupResource = GroupResource("", "serviceaccounts");
+pub(crate) const CLAIMS: GroupResource = GroupResource("", "persistentvolumeclaims");
+pub(crate) const VOLUMES: GroupResource = GroupResource("", "persistentvolumes");
+pub(crate) const QUOTAS: GroupResource = GroupResource("", "resourcequotas");
+pub(crate) const LIMIT_RANGES: GroupResource = GroupResource("", "limitranges");
+pub(crate) const STORAGE_CLASSES: GroupResource = GroupResource("storage.k8s.io", "storageclasses");
+pub(crate) const INGRESSES: GroupResource = GroupResource("networking.k8s.io", "ingresses");
+pub(crate) const INGRESS_CLASSES: GroupResource = GroupResource("networking.k8s.io", "ingressclasses");
+pub(crate) const SERVICE_RANGES: GroupResource = GroupResource("networking.k8s.io", "servicecidrs");
+pub(crate) const IP_ADDRESSES: GroupResource = GroupResource("networking.k8s.io", "ipaddresses");
+pub(crate) const RUNTIME_CLASSES: GroupResource = GroupResource("node.k8s.io", "runtimeclasses");
+pub(crate) const PRIORITY_CLASSES: GroupResource = GroupResource("scheduling.k8s.io", "priorityclasses");
+pub(crate) const DISRUPTION_BUDGETS: GroupResource = GroupResource("policy", "poddisruptionbudgets");
+pub(crate) const ROLES: GroupResource = GroupResource("rbac.authorization.k8s.io", "roles");
+pub(crate) const ROLE_BINDINGS: GroupResource = GroupResource("rbac.authorization.k8s.io", "rolebindings");
+pub(crate) const CLUSTER_ROLES: GroupResource = GroupResource("rbac.authorization.k8s.io", "clusterroles");
+pub(crate) const CLUSTER_ROLE_BINDINGS: GroupResource =
+    GroupResource("rbac.authorization.k8s.io", "clusterrolebindings");
 
-pub(crate) trait Live: Send + Sync {
+pub(crate) trait Lister: Send + Sync {
     /// The object as the cache has it. `namespace` is empty for cluster-scoped kinds.
-    fn get(&self, res: Res, namespace: &str, name: &str) -> Option<Arc<Value>>;
+    fn get(&self, res: GroupResource, namespace: &str, name: &str) -> Option<Arc<Value>>;
 
     /// The first object, in any order, that passes `test`. `None` for `namespace` means all.
-    fn find(&self, res: Res, namespace: Option<&str>, test: &mut dyn FnMut(&Value) -> bool) -> Option<Arc<Value>>;
+    fn find(
+        &self,
+        res: GroupResource,
+        namespace: Option<&str>,
+        test: &mut dyn FnMut(&Value) -> bool,
+    ) -> Option<Arc<Value>>;
 
     /// All objects of the kind, in any order.
-    fn list(&self, res: Res, namespace: Option<&str>) -> Vec<Arc<Value>>;
+    fn list(&self, res: GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
     /// Returns the JSON of an object's `managedFields`, for callers that rewrite the object.
-    fn managers(&self, _: Res, _: &str, _: &str) -> String {
+    fn managers(&self, _: GroupResource, _: &str, _: &str) -> String {
         String::new()
     }
 
@@ -63,10 +70,10 @@ pub(crate) trait Live: Send + Sync {
     fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool;
 
     /// A number that differs whenever an object of the kind has changed.
-    fn version(&self, res: Res) -> u64;
+    fn version(&self, res: GroupResource) -> u64;
 
     /// Reads the object consistently, at the cost of a ReadIndex round.
-    fn fresh<'a>(&'a self, res: Res, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Option<Arc<Value>>>;
+    fn fresh<'a>(&'a self, res: GroupResource, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Option<Arc<Value>>>;
 
     /// Waits, with a timeout, until the cache has reached `revision`, or the store's current revision if that is
     /// `None`.
@@ -74,7 +81,7 @@ pub(crate) trait Live: Send + Sync {
 }
 
 /// The watch cache of this server, with the store behind it.
-pub(crate) struct Cached {
+pub(crate) struct CacheLister {
     cache: Arc<Cache>,
     store: Store,
     recent: Recent,
@@ -104,36 +111,41 @@ impl Recent {
     }
 }
 
-impl Res {
+impl GroupResource {
     pub(crate) fn kind(self) -> Option<&'static Arc<Kind>> {
         kinds::by_resource(self.0, "v1", self.1)
     }
 }
 
-impl Cached {
+impl CacheLister {
     pub(crate) fn new(cache: Arc<Cache>, store: Store) -> Self {
         Self { cache, store, recent: Recent(std::array::from_fn(|_| Mutex::default())) }
     }
 
-    fn objects(&self, res: Res, namespace: Option<&str>) -> Vec<Arc<Object>> {
+    fn objects(&self, res: GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {
         res.kind().map(|kind| self.cache.list(kind, namespace.unwrap_or(""))).unwrap_or_default()
     }
 }
 
-impl Live for Cached {
-    fn get(&self, res: Res, namespace: &str, name: &str) -> Option<Arc<Value>> {
+impl Lister for CacheLister {
+    fn get(&self, res: GroupResource, namespace: &str, name: &str) -> Option<Arc<Value>> {
         Some(self.recent.tree(&*self.cache.get(res.kind()?, namespace, name)?))
     }
 
-    fn find(&self, res: Res, namespace: Option<&str>, test: &mut dyn FnMut(&Value) -> bool) -> Option<Arc<Value>> {
+    fn find(
+        &self,
+        res: GroupResource,
+        namespace: Option<&str>,
+        test: &mut dyn FnMut(&Value) -> bool,
+    ) -> Option<Arc<Value>> {
         self.objects(res, namespace).iter().map(|object| self.recent.tree(object)).find(|object| test(object))
     }
 
-    fn list(&self, res: Res, namespace: Option<&str>) -> Vec<Arc<Value>> {
+    fn list(&self, res: GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
         self.objects(res, namespace).iter().map(|object| object.tree()).collect()
     }
 
-    fn managers(&self, res: Res, namespace: &str, name: &str) -> String {
+    fn managers(&self, res: GroupResource, namespace: &str, name: &str) -> String {
         let object = res.kind().and_then(|kind| self.cache.get(kind, namespace, name));
         object.map(|object| object.managers_text().into_owned()).unwrap_or_default()
     }
@@ -146,11 +158,11 @@ impl Live for Cached {
         pods.iter().any(|pod| asked(pod) && holds(&pod.text(false), mention.as_bytes()) && test(&pod.tree()))
     }
 
-    fn version(&self, res: Res) -> u64 {
+    fn version(&self, res: GroupResource) -> u64 {
         res.kind().map_or(0, |kind| self.cache.version(kind))
     }
 
-    fn fresh<'a>(&'a self, res: Res, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Option<Arc<Value>>> {
+    fn fresh<'a>(&'a self, res: GroupResource, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Option<Arc<Value>>> {
         Box::pin(async move {
             let revision = self.store.read_barrier().await.ok()?;
             self.cache.wait(revision, limits::CACHE_WAIT).await.ok()?;
@@ -175,10 +187,15 @@ fn holds(text: &[u8], part: &[u8]) -> bool {
 }
 
 /// Reads from the cache, and consistently on a miss. Use it for objects that may have just been created.
-pub(crate) async fn get_or_fresh(live: &dyn Live, res: Res, namespace: &str, name: &str) -> Option<Arc<Value>> {
-    match live.get(res, namespace, name) {
+pub(crate) async fn get_or_fresh(
+    lister: &dyn Lister,
+    res: GroupResource,
+    namespace: &str,
+    name: &str,
+) -> Option<Arc<Value>> {
+    match lister.get(res, namespace, name) {
         Some(object) => Some(object),
-        None => live.fresh(res, namespace, name).await,
+        None => lister.fresh(res, namespace, name).await,
     }
 }
 
@@ -218,42 +235,47 @@ pub(crate) mod tests {
 
     /// A handful of objects held in memory, for tests of the rules above it.
     #[derive(Default)]
-    pub(crate) struct Fixed {
-        objects: RwLock<Vec<(Res, Arc<Value>)>>,
+    pub(crate) struct FakeLister {
+        objects: RwLock<Vec<(GroupResource, Arc<Value>)>>,
         version: AtomicU64,
     }
 
-    impl Fixed {
-        pub(crate) fn with(self, res: Res, object: Value) -> Self {
+    impl FakeLister {
+        pub(crate) fn with(self, res: GroupResource, object: Value) -> Self {
             self.put(res, object);
             self
         }
 
-        pub(crate) fn put(&self, res: Res, object: Value) {
+        pub(crate) fn put(&self, res: GroupResource, object: Value) {
             self.objects.write().push((res, Arc::new(object)));
             self.version.fetch_add(1, Ordering::Relaxed);
         }
 
         /// Replaces the object of the same name.
-        pub(crate) fn replace(&self, res: Res, object: Value) {
+        pub(crate) fn replace(&self, res: GroupResource, object: Value) {
             self.objects.write().retain(|(of, old)| *of != res || name_of(old) != name_of(&object));
             self.put(res, object);
         }
     }
 
-    impl Live for Fixed {
-        fn get(&self, res: Res, namespace: &str, name: &str) -> Option<Arc<Value>> {
+    impl Lister for FakeLister {
+        fn get(&self, res: GroupResource, namespace: &str, name: &str) -> Option<Arc<Value>> {
             self.find(res, None, &mut |object| name_of(object) == name && namespace_of(object) == namespace)
         }
 
-        fn find(&self, res: Res, namespace: Option<&str>, test: &mut dyn FnMut(&Value) -> bool) -> Option<Arc<Value>> {
+        fn find(
+            &self,
+            res: GroupResource,
+            namespace: Option<&str>,
+            test: &mut dyn FnMut(&Value) -> bool,
+        ) -> Option<Arc<Value>> {
             let objects = self.objects.read();
             let here = |object: &Value| namespace.is_none_or(|wanted| namespace_of(object) == wanted);
             let mut found = objects.iter().filter(|(kind, object)| *kind == res && here(object));
             found.find(|(_, object)| test(object)).map(|(_, object)| Arc::clone(object))
         }
 
-        fn list(&self, res: Res, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        fn list(&self, res: GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
             let objects = self.objects.read();
             let here = |object: &Value| namespace.is_none_or(|wanted| namespace_of(object) == wanted);
             let found = objects.iter().filter(|(kind, object)| *kind == res && here(object));
@@ -265,11 +287,16 @@ pub(crate) mod tests {
             self.list(PODS, namespace).iter().any(|pod| here(pod) && test(pod))
         }
 
-        fn version(&self, _: Res) -> u64 {
+        fn version(&self, _: GroupResource) -> u64 {
             self.version.load(Ordering::Relaxed)
         }
 
-        fn fresh<'a>(&'a self, res: Res, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Option<Arc<Value>>> {
+        fn fresh<'a>(
+            &'a self,
+            res: GroupResource,
+            namespace: &'a str,
+            name: &'a str,
+        ) -> BoxFuture<'a, Option<Arc<Value>>> {
             Box::pin(async move { self.get(res, namespace, name) })
         }
 

@@ -12,7 +12,7 @@ use pintle_base::clock;
 use serde_json::{Value, json};
 
 use crate::registry::{Registry, WriteOptions};
-use crate::storage::lister::{Live, NODES, PODS, items, name_of, namespace_of, text, uid_of};
+use crate::storage::lister::{Lister, NODES, PODS, items, name_of, namespace_of, text, uid_of};
 use crate::subresources::conditions::set_condition;
 use crate::types::VirtualCall;
 
@@ -22,7 +22,7 @@ const SUBRESOURCE: &str = "binding";
 
 pub(crate) async fn bind(
     registry: &Registry,
-    live: &dyn Live,
+    lister: &dyn Lister,
     call: VirtualCall,
 ) -> Result<(StatusCode, Value), Status> {
     let binding = &call.body;
@@ -30,7 +30,7 @@ pub(crate) async fn bind(
     let name = if info.resource == "bindings" { name_of(binding) } else { info.name.as_str() };
     check(binding, name, &info.namespace)?;
     let node = text(binding, "/target/name");
-    if live.get(NODES, "", node).is_none() {
+    if lister.get(NODES, "", node).is_none() {
         // Upstream accepts it: the node may register later. The pod then waits for it.
         tracing::debug!(node, pod = name, "pod bound to a node that is not known");
     }

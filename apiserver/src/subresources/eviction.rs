@@ -17,7 +17,7 @@ use pintle_base::{clock, rng};
 use serde_json::{Value, json};
 
 use crate::registry::{DeleteOptions, Propagation, Registry, WriteOptions};
-use crate::storage::lister::{DISRUPTION_BUDGETS, Live, PODS, items, name_of, text, uid_of};
+use crate::storage::lister::{DISRUPTION_BUDGETS, Lister, PODS, items, name_of, text, uid_of};
 use crate::subresources::conditions::set_condition;
 use crate::types::VirtualCall;
 
@@ -33,7 +33,7 @@ const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption
 
 pub(crate) async fn evict(
     registry: &Registry,
-    live: &dyn Live,
+    lister: &dyn Lister,
     call: VirtualCall,
 ) -> Result<(StatusCode, Value), Status> {
     let (namespace, name) = (call.info.namespace.as_str(), call.info.name.as_str());
@@ -47,7 +47,7 @@ pub(crate) async fn evict(
         // This is a consistent read, so the PDBs read from the cache afterwards are at least as new.
         let pod = registry.get(kind, namespace, name).await?.tree();
         let how = for_pod(&delete_options, &pod)?;
-        let justification = evaluate(registry, live, &call, &pod, how.dry_run).await?;
+        let justification = evaluate(registry, lister, &call, &pod, how.dry_run).await?;
         let seen = text(&pod, "/metadata/resourceVersion").to_owned();
         let version = how.resource_version.clone().or_else(|| justification.only_as_seen().then_some(seen));
         match (mark_and_delete(registry, &call, &pod, how, version).await, justification) {
@@ -89,7 +89,7 @@ impl Justification {
 
 async fn evaluate(
     registry: &Registry,
-    live: &dyn Live,
+    lister: &dyn Lister,
     call: &VirtualCall,
     pod: &Arc<Value>,
     dry_run: bool,
@@ -97,7 +97,7 @@ async fn evaluate(
     if let Some(justification) = without_budget(pod) {
         return Ok(justification);
     }
-    let budgets = live.list(DISRUPTION_BUDGETS, Some(&call.info.namespace));
+    let budgets = lister.list(DISRUPTION_BUDGETS, Some(&call.info.namespace));
     let mut selecting = budgets.iter().filter(|budget| selects(budget, pod));
     let Some(budget) = selecting.next() else { return Ok(Justification::Granted) };
     if selecting.next().is_some() {

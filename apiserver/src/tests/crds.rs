@@ -17,7 +17,7 @@ use crate::endpoints::watch::{self, WatchOptions};
 use crate::hooks::{self, Hooks};
 use crate::limits;
 use crate::protocol::negotiate::Accepted;
-use crate::registry::crd::DEFINITIONS as DEFINITION;
+use crate::registry::crd::CRDS as DEFINITION;
 use crate::registry::{ListOptions, WriteOptions, now};
 use crate::types::{Admit, Operation, Review};
 use crate::webhook::tests::Webhook;

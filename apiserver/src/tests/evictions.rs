@@ -4,7 +4,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::{ask, check, harness};
-use crate::storage::lister::Cached;
+use crate::storage::lister::CacheLister;
 use crate::subresources::eviction::evict;
 use crate::types::{RequestInfo, UserInfo, VirtualCall};
 
@@ -41,15 +41,15 @@ fn allow(namespace: &str, name: &str, allowed: i64) {
 fn evict_all(namespace: &str, names: &[&str]) -> Vec<u16> {
     let harness = harness();
     let ctx = harness.server.ctx();
-    let live = Cached::new(ctx.cache.clone(), harness.store.clone());
+    let lister = CacheLister::new(ctx.cache.clone(), harness.store.clone());
     let one = |name: &&str| {
         let info = RequestInfo { namespace: namespace.into(), name: (*name).into(), ..RequestInfo::default() };
         let kind = pintle_api::kinds::by_gvk("", "v1", "Pod").expect("served").clone();
         let (user, body) = (UserInfo::internal(), Value::Null);
         let call = VirtualCall { kind, user, info, dry_run: false, body, fence: None };
-        let (registry, live) = (&ctx.registry, &live);
+        let (registry, lister) = (&ctx.registry, &lister);
         async move {
-            match evict(registry, live, call).await {
+            match evict(registry, lister, call).await {
                 Ok((code, _)) => code.as_u16(),
                 Err(status) => status.http_code(),
             }

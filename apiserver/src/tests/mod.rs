@@ -38,7 +38,7 @@ use crate::admission::service_allocator::{Ranges, repair};
 use crate::auth::authz::Authorizer;
 use crate::config::Config;
 use crate::hooks::{self, Hooks};
-use crate::storage::lister::{Cached, Live};
+use crate::storage::lister::{CacheLister, Lister};
 use crate::types::{Body, ServiceAccountConfig, UserInfo};
 
 /// Timeout of every wait in a test.
@@ -107,10 +107,11 @@ fn server_with(hooks: Hooks) -> ApiServer {
 fn admitting() -> ApiServer {
     let harness = harness();
     let registry = Arc::new(harness.server.ctx().registry.clone());
-    let live: Arc<dyn Live> = Arc::new(Cached::new(Arc::clone(&harness.server.ctx().cache), harness.store.clone()));
+    let lister: Arc<dyn Lister> =
+        Arc::new(CacheLister::new(Arc::clone(&harness.server.ctx().cache), harness.store.clone()));
     let admission = Chain {
-        authorizer: Arc::new(Authorizer::new(Arc::clone(&live))),
-        live,
+        authorizer: Arc::new(Authorizer::new(Arc::clone(&lister))),
+        lister,
         ranges: Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges"),
         claims: Arc::new(repair::Stored(harness.store.clone())),
         external_ips: Default::default(),

@@ -47,9 +47,9 @@ struct Inner {
 }
 
 /// A resolver that reaches no Services.
-struct Outside;
+struct NoServices;
 
-impl Services for Outside {
+impl Services for NoServices {
     fn connect<'a>(&'a self, _: &'a str, name: &'a str, _: u16) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(std::future::ready(Err(format!("service {name:?} cannot be reached from here"))))
     }
@@ -88,8 +88,8 @@ impl Client {
     }
 
     /// A client for servers outside the cluster only.
-    pub(crate) fn outside() -> Self {
-        Self::new(Arc::new(Outside), None)
+    pub(crate) fn external() -> Self {
+        Self::new(Arc::new(NoServices), None)
     }
 
     /// Posts `body` to the `url` or `service` in `client_config`, verified by its `caBundle`, and returns the JSON

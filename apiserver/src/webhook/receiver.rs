@@ -24,7 +24,7 @@ impl Receiver {
         let target = Target::of_administrator(url, bundle, Credentials::default())?;
         let path = url.parse::<http::Uri>().ok().and_then(|url| url.into_parts().path_and_query);
         let path = path.map(|path| format!("/{}", path.as_str().trim_start_matches('/')));
-        Ok(Self { client: Client::outside(), target, path: path.unwrap_or_else(|| "/".to_owned()) })
+        Ok(Self { client: Client::external(), target, path: path.unwrap_or_else(|| "/".to_owned()) })
     }
 
     /// Posts a JSON document.

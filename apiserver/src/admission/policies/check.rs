@@ -62,7 +62,7 @@ pub(in crate::admission) fn check_binding(chain: &Chain, review: &Review<'_>) ->
     }
     let policies = if review.kind.kind().starts_with("Mutating") { MUTATING } else { VALIDATING };
     let policy_name = text(new, "/spec/policyName");
-    let policy = chain.live.get(policies, "", policy_name);
+    let policy = chain.lister.get(policies, "", policy_name);
     let kind = policy.as_deref().and_then(|policy| policy.pointer("/spec/paramKind")).filter(|kind| kind.is_object());
     let of =
         kind.map_or_else(Resource::any, |kind| Resource::of(chain, text(kind, "/apiVersion"), text(kind, "/kind")));

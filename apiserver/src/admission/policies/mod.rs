@@ -25,7 +25,7 @@ use serde_json::Value;
 
 use super::derived::Derived;
 use super::{ADMISSION, Chain};
-use crate::storage::lister::{Live, NAMESPACES, Res, get_or_fresh};
+use crate::storage::lister::{GroupResource, Lister, NAMESPACES, get_or_fresh};
 use crate::types::Review;
 use policy::{Active, active};
 
@@ -34,10 +34,10 @@ pub(super) use mutating::mutate;
 pub(crate) use parameters::Parameters;
 pub(super) use validating::validate;
 
-pub(crate) const MUTATING: Res = Res(ADMISSION, "mutatingadmissionpolicies");
-pub(crate) const MUTATING_BINDINGS: Res = Res(ADMISSION, "mutatingadmissionpolicybindings");
-pub(crate) const VALIDATING: Res = Res(ADMISSION, "validatingadmissionpolicies");
-pub(crate) const VALIDATING_BINDINGS: Res = Res(ADMISSION, "validatingadmissionpolicybindings");
+pub(crate) const MUTATING: GroupResource = GroupResource(ADMISSION, "mutatingadmissionpolicies");
+pub(crate) const MUTATING_BINDINGS: GroupResource = GroupResource(ADMISSION, "mutatingadmissionpolicybindings");
+pub(crate) const VALIDATING: GroupResource = GroupResource(ADMISSION, "validatingadmissionpolicies");
+pub(crate) const VALIDATING_BINDINGS: GroupResource = GroupResource(ADMISSION, "validatingadmissionpolicybindings");
 
 /// The policies of the cluster that have a binding, by name.
 pub(crate) struct Policies {
@@ -55,12 +55,12 @@ impl Policies {
         }
     }
 
-    fn mutating(&self, live: &dyn Live) -> Arc<Vec<Active>> {
-        self.mutating.get(live, |last| active(live, MUTATING, MUTATING_BINDINGS, last))
+    fn mutating(&self, lister: &dyn Lister) -> Arc<Vec<Active>> {
+        self.mutating.get(lister, |last| active(lister, MUTATING, MUTATING_BINDINGS, last))
     }
 
-    fn validating(&self, live: &dyn Live) -> Arc<Vec<Active>> {
-        self.validating.get(live, |last| active(live, VALIDATING, VALIDATING_BINDINGS, last))
+    fn validating(&self, lister: &dyn Lister) -> Arc<Vec<Active>> {
+        self.validating.get(lister, |last| active(lister, VALIDATING, VALIDATING_BINDINGS, last))
     }
 }
 
@@ -81,6 +81,6 @@ async fn namespace_of(chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<V
     if review.namespace.is_empty() || review.kind.is("", "Namespace") {
         return Ok(None);
     }
-    let found = get_or_fresh(&*chain.live, NAMESPACES, "", review.namespace).await;
+    let found = get_or_fresh(&*chain.lister, NAMESPACES, "", review.namespace).await;
     found.map(Some).ok_or_else(|| Status::not_found("", "namespaces", review.namespace))
 }

@@ -38,7 +38,7 @@ impl From<Status> for MutationError {
 }
 
 pub(in crate::admission) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
-    let policies = chain.policies.mutating(&*chain.live);
+    let policies = chain.policies.mutating(&*chain.lister);
     if policies.is_empty() || is_exempt(review) || review.operation == Operation::Delete {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::parameters::Reference;
 use crate::admission::expressions::{BOOL, Expression};
 use crate::admission::matching::Selection;
-use crate::storage::lister::{Live, Res, name_of, text};
+use crate::storage::lister::{GroupResource, Lister, name_of, text};
 
 /// A policy with its bindings.
 pub(super) struct Active {
@@ -62,10 +62,15 @@ pub(super) struct Binding {
 }
 
 /// Returns all policies of a kind that have bindings, sorted by name. Unchanged ones are reused from `last`.
-pub(super) fn active(live: &dyn Live, policies: Res, bindings: Res, last: &[Active]) -> Vec<Active> {
-    let mut bindings = live.list(bindings, None);
+pub(super) fn active(
+    lister: &dyn Lister,
+    policies: GroupResource,
+    bindings: GroupResource,
+    last: &[Active],
+) -> Vec<Active> {
+    let mut bindings = lister.list(bindings, None);
     bindings.sort_by(|left, right| name_of(left).cmp(name_of(right)));
-    let mut policies = live.list(policies, None);
+    let mut policies = lister.list(policies, None);
     policies.sort_by(|left, right| name_of(left).cmp(name_of(right)));
     let mut bound: HashMap<&str, Vec<Binding>> = HashMap::new();
     for binding in &bindings {

@@ -9,7 +9,7 @@ use super::*;
 use crate::admission::tests::{chain, config_map, kind, outcome, write};
 use crate::auth::audit;
 use crate::registry::ListOptions;
-use crate::storage::lister::tests::Fixed;
+use crate::storage::lister::tests::FakeLister;
 use crate::types::{Admit, Operation, UserInfo};
 
 /// Objects that policies can have as parameters.
@@ -53,24 +53,24 @@ fn validating(expression: &str, change: Value) -> Value {
     merged(policy(json!({"validations": [{"expression": expression}]})), &change)
 }
 
-fn stored(res: Res, name: &str, spec: &Value) -> Value {
+fn stored(res: GroupResource, name: &str, spec: &Value) -> Value {
     let mut object = json!({"metadata": {"name": name}, "spec": spec});
     defaults::apply(kind(res.0, res.1), &mut object);
     object
 }
 
 /// A namespace, and these policies with a binding each: `p0` and `b0`, `p1` and `b1`.
-fn objects(of: [Res; 2], all: &[(Value, Value)]) -> Fixed {
-    let mut live = Fixed::default()
+fn objects(of: [GroupResource; 2], all: &[(Value, Value)]) -> FakeLister {
+    let mut lister = FakeLister::default()
         .with(NAMESPACES, json!({"metadata": {"name": "a", "labels": {"team": "red"}}, "status": {"phase": "Active"}}));
     for (at, (policy, binding)) in all.iter().enumerate() {
         let policy_name = format!("p{at}");
         let binding = merged(json!({"policyName": policy_name, "validationActions": ["Deny"]}), binding);
         for (res, name, spec) in [(of[0], policy_name, policy), (of[1], format!("b{at}"), &binding)] {
-            live = live.with(res, stored(res, &name, spec));
+            lister = lister.with(res, stored(res, &name, spec));
         }
     }
-    live
+    lister
 }
 
 fn denying(policy: Value, binding: Value) -> Chain {
@@ -319,9 +319,9 @@ async fn parameters_may_be_custom_objects() {
 
 #[tokio::test]
 async fn a_policy_against_everything_can_be_removed_and_changes_count_at_once() {
-    let live = Arc::new(objects([VALIDATING, VALIDATING_BINDINGS], &[(validating("false", json!({})), json!({}))]));
-    let mut chain = chain(Fixed::default());
-    chain.live = Arc::clone(&live) as _;
+    let lister = Arc::new(objects([VALIDATING, VALIDATING_BINDINGS], &[(validating("false", json!({})), json!({}))]));
+    let mut chain = chain(FakeLister::default());
+    chain.lister = Arc::clone(&lister) as _;
     let user = UserInfo::internal();
     for res in [VALIDATING, VALIDATING_BINDINGS, MUTATING, MUTATING_BINDINGS] {
         let old = Some(Arc::new(json!({"metadata": {"name": "p0"}})));
@@ -332,11 +332,11 @@ async fn a_policy_against_everything_can_be_removed_and_changes_count_at_once() 
     let hook = Review::new(Operation::Create, webhooks, ("", "w", ""), &user, json!({"metadata": {"name": "w"}}), None);
     assert!(chain.validate(&hook).await.is_err(), "configurations of webhooks are judged");
     assert_eq!(create(&chain).await, denied("failed expression: false"));
-    live.replace(VALIDATING, stored(VALIDATING, "p0", &validating("true", json!({}))));
-    let held = Arc::clone(&chain.policies.validating(&*chain.live)[0].policy);
+    lister.replace(VALIDATING, stored(VALIDATING, "p0", &validating("true", json!({}))));
+    let held = Arc::clone(&chain.policies.validating(&*chain.lister)[0].policy);
     assert_eq!(create(&chain).await, PASSED);
-    live.put(VALIDATING_BINDINGS, stored(VALIDATING_BINDINGS, "b1", &json!({"policyName": "p0"})));
-    let active = chain.policies.validating(&*chain.live);
+    lister.put(VALIDATING_BINDINGS, stored(VALIDATING_BINDINGS, "b1", &json!({"policyName": "p0"})));
+    let active = chain.policies.validating(&*chain.lister);
     assert!(active[0].bindings.len() == 2 && Arc::ptr_eq(&held, &active[0].policy), "compiled again");
 }
 
@@ -405,8 +405,8 @@ async fn a_policy_may_see_what_later_ones_did() {
 
 #[test]
 fn policies_whose_expressions_do_not_compile_are_refused() {
-    let chain = chain(Fixed::default());
-    let check = |res: Res, spec: Value, old: Option<Value>| {
+    let chain = chain(FakeLister::default());
+    let check = |res: GroupResource, spec: Value, old: Option<Value>| {
         let user = UserInfo::internal();
         let object = json!({"metadata": {"name": "p"}, "spec": spec});
         let old = old.map(|spec| Arc::new(json!({"metadata": {"name": "p"}, "spec": spec})));
@@ -468,7 +468,7 @@ fn nobody_reads_parameters_by_a_policy_who_may_not_read_them() {
     let ann = UserInfo { name: "ann".into(), groups: vec!["dev".into()], ..UserInfo::default() };
     let spec =
         json!({"policyName": "p0", "paramRef": {"name": "s", "namespace": "a", "parameterNotFoundAction": "Deny"}});
-    let review = |user, res: Res, spec: Value| {
+    let review = |user, res: GroupResource, spec: Value| {
         Review::new(
             Operation::Create,
             kind(res.0, res.1),

@@ -48,7 +48,7 @@ struct Verdict {
 }
 
 pub(in crate::admission) async fn validate(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
-    let policies = chain.policies.validating(&*chain.live);
+    let policies = chain.policies.validating(&*chain.lister);
     if policies.is_empty() || is_exempt(review) {
         return Ok(Vec::new());
     }

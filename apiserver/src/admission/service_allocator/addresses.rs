@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::ranges::Network;
 use crate::registry::{encode_stored, now};
 use crate::storage::keys;
-use crate::storage::lister::{IP_ADDRESSES, Live, SERVICE_RANGES, is_terminating, items};
+use crate::storage::lister::{IP_ADDRESSES, Lister, SERVICE_RANGES, is_terminating, items};
 use crate::types::Extra;
 
 pub(crate) const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
@@ -46,9 +46,9 @@ pub(super) fn key(ip: &str) -> Bytes {
 
 /// Returns the networks of ready, non-terminating ServiceCIDRs other than the `configured` ones, each with a guard that
 /// its object is unchanged.
-pub(super) fn further(live: &dyn Live, configured: &[Network]) -> Vec<(Network, Extra)> {
+pub(super) fn further(lister: &dyn Lister, configured: &[Network]) -> Vec<(Network, Extra)> {
     let Some(kind) = SERVICE_RANGES.kind() else { return Vec::new() };
-    let mut all = live.list(SERVICE_RANGES, None);
+    let mut all = lister.list(SERVICE_RANGES, None);
     all.retain(|range| !is_terminating(range) && is_ready(range));
     all.sort_by(|one, other| Meta::of(one).name().cmp(Meta::of(other).name()));
     let guarded = |range: &std::sync::Arc<Value>| {
@@ -70,7 +70,7 @@ fn is_ready(range: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
     #[test]
     fn further_networks_are_those_of_ranges_that_stay() {
@@ -79,14 +79,14 @@ mod tests {
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
             json!({"metadata": metadata, "spec": {"cidrs": cidrs}, "status": status})
         };
-        let live = Fixed::default()
+        let lister = FakeLister::default()
             .with(SERVICE_RANGES, range("b", json!(["10.2.0.0/24", "fd00::/64"]), Value::Null, "True"))
             .with(SERVICE_RANGES, range("a", json!(["10.1.0.0/24"]), Value::Null, "True"))
             .with(SERVICE_RANGES, range("goes", json!(["10.3.0.0/24"]), json!("2026-01-01T00:00:00Z"), "True"))
             .with(SERVICE_RANGES, range("waits", json!(["10.4.0.0/24"]), Value::Null, "False"));
         let configured = Network::parse("10.96.0.0/16").expect("network");
-        let live = live.with(SERVICE_RANGES, range("kubernetes", json!(["10.96.0.0/16"]), Value::Null, "True"));
-        let found = further(&live, &[configured]);
+        let lister = lister.with(SERVICE_RANGES, range("kubernetes", json!(["10.96.0.0/16"]), Value::Null, "True"));
+        let found = further(&lister, &[configured]);
         let names: Vec<String> = found.iter().map(|(network, _)| network.to_string()).collect();
         assert_eq!(names, ["10.1.0.0/24", "10.2.0.0/24", "fd00::/64"]);
         assert!(matches!(&found[0].1, Extra::Unchanged { key, revision: 7 } if key.ends_with(b"servicecidrs/a")));

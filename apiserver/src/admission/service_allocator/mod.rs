@@ -53,11 +53,11 @@ pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(
         true => (taken_addresses(chain).await?, chain.claims.held(keys::NODE_PORTS).await?),
         false => Default::default(),
     };
-    let mut further = addresses::further(&*chain.live, &chain.ranges.networks);
+    let mut further = addresses::further(&*chain.lister, &chain.ranges.networks);
     if look && !further.is_empty() {
         // The conflict may have been a ServiceCIDR that changed.
-        chain.live.catch_up(None).await;
-        further = addresses::further(&*chain.live, &chain.ranges.networks);
+        chain.lister.catch_up(None).await;
+        further = addresses::further(&*chain.lister, &chain.ranges.networks);
     }
     let (more, guards): (Vec<_>, Vec<_>) = further.into_iter().unzip();
     let picker =
@@ -108,7 +108,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::admission::Chain;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::{Operation, UserInfo};
 
     /// Allocation keys in memory. As in the store, a write gets all of its keys or none.
@@ -144,7 +144,7 @@ pub(crate) mod tests {
 
     fn chain(held: &Held, cidr: &str, ports: std::ops::RangeInclusive<u16>) -> Chain {
         let ranges = Ranges::new(cidr, ports).expect("ranges");
-        Chain { ranges, claims: Arc::new(held.clone()), ..crate::admission::tests::chain(Fixed::default()) }
+        Chain { ranges, claims: Arc::new(held.clone()), ..crate::admission::tests::chain(FakeLister::default()) }
     }
 
     /// Writes a Service as the registry does: prepares it, then repeats the allocation on conflict.

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::admission::expressions::{BOOL, Expression, OF_WEBHOOKS};
 use crate::admission::matching::Selection;
-use crate::storage::lister::{Live, Res, name_of, text};
+use crate::storage::lister::{GroupResource, Lister, name_of, text};
 
 /// Maximum and default timeout of a webhook, in seconds.
 const TIMEOUT_MAX: i64 = 30;
@@ -29,8 +29,8 @@ pub(super) struct Hook {
 
 impl Hook {
     /// Returns all webhooks of one kind of configuration, ordered by configuration name.
-    pub fn all(live: &dyn Live, res: Res) -> Vec<Self> {
-        let mut configurations = live.list(res, None);
+    pub fn all(lister: &dyn Lister, res: GroupResource) -> Vec<Self> {
+        let mut configurations = lister.list(res, None);
         configurations.sort_by(|left, right| name_of(left).cmp(name_of(right)));
         let hooks = |configuration: &Value| -> Vec<Self> {
             tree::list(configuration, "/webhooks").iter().map(|hook| Self::read(configuration, hook)).collect()

@@ -24,14 +24,14 @@ use super::expressions::{BOOL, Expression, Inputs, OF_WEBHOOKS, all_hold};
 use super::matching::is_exempt;
 use super::{ADMISSION, Chain, forbidden};
 use crate::auth::audit;
-use crate::storage::lister::{Live, Res, name_of};
+use crate::storage::lister::{GroupResource, Lister, name_of};
 use crate::types::Review;
 use crate::webhook::Client;
 use dispatch::Failure;
 use hook::Hook;
 
-pub(crate) const MUTATING: Res = Res(ADMISSION, "mutatingwebhookconfigurations");
-pub(crate) const VALIDATING: Res = Res(ADMISSION, "validatingwebhookconfigurations");
+pub(crate) const MUTATING: GroupResource = GroupResource(ADMISSION, "mutatingwebhookconfigurations");
+pub(crate) const VALIDATING: GroupResource = GroupResource(ADMISSION, "validatingwebhookconfigurations");
 
 /// The webhooks of the cluster.
 pub(crate) struct Webhooks {
@@ -45,12 +45,12 @@ impl Webhooks {
         Self { client, mutating: Derived::new([MUTATING]), validating: Derived::new([VALIDATING]) }
     }
 
-    fn mutating(&self, live: &dyn Live) -> Arc<Vec<Hook>> {
-        self.mutating.get(live, |_| Hook::all(live, MUTATING))
+    fn mutating(&self, lister: &dyn Lister) -> Arc<Vec<Hook>> {
+        self.mutating.get(lister, |_| Hook::all(lister, MUTATING))
     }
 
-    fn validating(&self, live: &dyn Live) -> Arc<Vec<Hook>> {
-        self.validating.get(live, |_| Hook::all(live, VALIDATING))
+    fn validating(&self, lister: &dyn Lister) -> Arc<Vec<Hook>> {
+        self.validating.get(lister, |_| Hook::all(lister, VALIDATING))
     }
 }
 
@@ -80,7 +80,7 @@ async fn form(chain: &Chain, review: &Review<'_>, hook: &Hook) -> Result<Option<
 }
 
 pub(super) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
-    let hooks = chain.webhooks.mutating(&*chain.live);
+    let hooks = chain.webhooks.mutating(&*chain.lister);
     if hooks.is_empty() || is_exempt(review) {
         return Ok(());
     }
@@ -120,7 +120,7 @@ pub(super) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(),
 }
 
 pub(super) async fn validate(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
-    let hooks = chain.webhooks.validating(&*chain.live);
+    let hooks = chain.webhooks.validating(&*chain.lister);
     if hooks.is_empty() || is_exempt(review) {
         return Ok(Vec::new());
     }

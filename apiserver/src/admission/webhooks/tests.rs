@@ -9,7 +9,7 @@ use super::*;
 use crate::admission::matching::tests::Renamed;
 use crate::admission::tests::{chain, config_map, kind, outcome, write};
 use crate::storage::lister::NAMESPACES;
-use crate::storage::lister::tests::Fixed;
+use crate::storage::lister::tests::FakeLister;
 use crate::types::{Admit, Operation, UserInfo};
 use crate::webhook::tests::{Answer, Webhook};
 
@@ -62,15 +62,15 @@ fn hook(name: &str, client_config: Value, change: Value) -> Value {
 }
 
 /// A cluster with namespace `a` and these webhooks, each in a configuration of its own.
-fn cluster(res: Res, hooks: &[Value]) -> Chain {
-    let mut live = Fixed::default()
+fn cluster(res: GroupResource, hooks: &[Value]) -> Chain {
+    let mut lister = FakeLister::default()
         .with(NAMESPACES, json!({"metadata": {"name": "a", "labels": {"team": "red"}}, "status": {"phase": "Active"}}));
     for (at, hook) in hooks.iter().enumerate() {
         let mut configuration = json!({"metadata": {"name": format!("c{at}")}, "webhooks": [hook]});
         defaults::apply(kind(res.0, res.1), &mut configuration);
-        live = live.with(res, configuration);
+        lister = lister.with(res, configuration);
     }
-    chain(live)
+    chain(lister)
 }
 
 async fn create(chain: &Chain, dry_run: bool) -> String {
@@ -234,7 +234,7 @@ fn conditions_that_do_not_compile_are_refused() {
             json!({"metadata": {"name": "c"}, "webhooks": [{"matchConditions": [{"name": "x", "expression": text}]}]});
         let user = UserInfo::internal();
         let review = Review::new(Operation::Create, kind(ADMISSION, VALIDATING.1), ("", "c", ""), &user, object, None);
-        check_conditions(&chain(Fixed::default()), &review).map_err(|status| status.message)
+        check_conditions(&chain(FakeLister::default()), &review).map_err(|status| status.message)
     };
     assert_eq!(check("object.metadata.name == 'a'"), Ok(()));
     let start = "ValidatingWebhookConfiguration.admissionregistration.k8s.io \"c\" is invalid: \

@@ -37,7 +37,7 @@ use backend::Backend;
 use event::{Event, ObjectRef};
 pub use options::Options;
 use policy::{Level, Policy, Stage};
-pub use sink::Keep;
+pub use sink::Sink;
 
 /// The header with a request's audit ID, chosen by the client or else by the server.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -78,14 +78,14 @@ impl Audit {
     /// # Errors
     /// [`StartError`] if a file or flag is invalid.
     pub fn start(options: &Options, group: &Group) -> Result<Self, StartError> {
-        Self::start_keeping(options, None, group)
+        Self::start_with_sink(options, None, group)
     }
 
-    /// Like [`Audit::start`], and also sends the events to `keep`.
+    /// Like [`Audit::start`], and also sends the events to `sink`.
     ///
     /// # Errors
     /// As [`Audit::start`].
-    pub fn start_keeping(options: &Options, keep: Option<Keep>, group: &Group) -> Result<Self, StartError> {
+    pub fn start_with_sink(options: &Options, sink: Option<Sink>, group: &Group) -> Result<Self, StartError> {
         let Some(path) = &options.audit_policy_file else { return Ok(Self::default()) };
         let text = Text::read(path)?;
         let policy: Policy = text.document(policy::KIND, &policy::VERSIONS)?;
@@ -104,14 +104,15 @@ impl Audit {
         }
         if let Some(path) = &options.audit_webhook_config_file {
             let (queue_options, sending) = options.webhook().map_err(StartError::Flag)?;
-            let webhook = webhook::Webhook { client: Client::outside(), target: Target::of_kubeconfig(path)?, sending };
+            let webhook =
+                webhook::Webhook { client: Client::external(), target: Target::of_kubeconfig(path)?, sending };
             let (backend, entries) = Backend::new("webhook", queue_options);
             group.spawn("audit-webhook", webhook::run(webhook, entries, group.token()));
             backends.push(backend);
         }
-        if let Some(keep) = keep {
+        if let Some(sink) = sink {
             let (backend, entries) = Backend::new("kept", sink::QUEUE_OPTIONS);
-            group.spawn("audit-kept", sink::run(keep, entries, group.token()));
+            group.spawn("audit-kept", sink::run(sink, entries, group.token()));
             backends.push(backend);
         }
         Ok(Self { inner: (!backends.is_empty()).then(|| Arc::new(Inner { policy, backends })) })

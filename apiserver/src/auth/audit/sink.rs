@@ -14,7 +14,7 @@ use super::backend::{Entry, next};
 use super::options::{Mode, QueueOptions};
 
 /// Stores events as JSON, each with its time in nanoseconds since 1970. It may block.
-pub type Keep = Arc<dyn Fn(&[(i64, Bytes)]) -> io::Result<()> + Send + Sync>;
+pub type Sink = Arc<dyn Fn(&[(i64, Bytes)]) -> io::Result<()> + Send + Sync>;
 
 /// The sizes are upstream's defaults for a backend that batches and truncates.
 pub(super) const QUEUE_OPTIONS: QueueOptions =
@@ -23,7 +23,7 @@ pub(super) const QUEUE_OPTIONS: QueueOptions =
 const GATHER: Duration = Duration::from_secs(1);
 const GATHER_BYTES: usize = 1 << 20;
 
-pub(super) async fn run(keep: Keep, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
+pub(super) async fn run(sink: Sink, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let mut is_failing = false;
     while let Some(first) = next(&mut entries, &stop).await {
         let (deadline, mut bytes, mut events) = (clock::now() + GATHER, 0, Vec::new());
@@ -34,11 +34,11 @@ pub(super) async fn run(keep: Keep, mut entries: mpsc::Receiver<Entry>, stop: Ca
             let left = deadline.saturating_duration_since(clock::now());
             entry = if bytes < GATHER_BYTES { clock::timeout(left, entries.recv()).await.ok().flatten() } else { None };
         }
-        let keep = Arc::clone(&keep);
-        let kept = tokio::task::spawn_blocking(move || keep(&events)).await.map_err(io::Error::other).flatten();
-        if let (Err(error), false) = (&kept, is_failing) {
+        let sink = Arc::clone(&sink);
+        let stored = tokio::task::spawn_blocking(move || sink(&events)).await.map_err(io::Error::other).flatten();
+        if let (Err(error), false) = (&stored, is_failing) {
             tracing::error!(%error, backend = "kept", "audit events are lost");
         }
-        is_failing = kept.is_err();
+        is_failing = stored.is_err();
     }
 }

@@ -8,7 +8,7 @@ use pintle_api::tokens::bootstrap::{self, EXPIRATION, NAMESPACE, SECRET_TYPE};
 use subtle::ConstantTimeEq;
 
 use super::{RefusedToken, authenticated, secret_data as data};
-use crate::storage::lister::{Live, SECRETS, is_terminating, text};
+use crate::storage::lister::{Lister, SECRETS, is_terminating, text};
 use crate::types::UserInfo;
 
 pub(crate) const BOOTSTRAPPERS: &str = "system:bootstrappers";
@@ -24,9 +24,9 @@ pub(crate) fn split(token: &str) -> Option<(&str, &str)> {
     (id.len() == ID_LENGTH && secret.len() == SECRET_LENGTH && plain(id) && plain(secret)).then_some((id, secret))
 }
 
-pub(crate) fn identify(live: &dyn Live, id: &str, secret: &str, now: i64) -> Result<UserInfo, RefusedToken> {
+pub(crate) fn identify(lister: &dyn Lister, id: &str, secret: &str, now: i64) -> Result<UserInfo, RefusedToken> {
     let refuse = |why: &'static str| RefusedToken::Bootstrap { id: id.to_owned(), why };
-    let object = live.get(SECRETS, NAMESPACE, &format!("bootstrap-token-{id}")).ok_or_else(|| refuse("unknown"))?;
+    let object = lister.get(SECRETS, NAMESPACE, &format!("bootstrap-token-{id}")).ok_or_else(|| refuse("unknown"))?;
     if is_terminating(&object) || text(&object, "/type") != SECRET_TYPE {
         return Err(refuse("not a live bootstrap token secret"));
     }
@@ -70,11 +70,11 @@ pub(super) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
     const NOW: i64 = 1_800_000_000;
 
-    pub(crate) fn live(changes: &[(&str, &str)]) -> Fixed {
+    pub(crate) fn lister(changes: &[(&str, &str)]) -> FakeLister {
         let mut fields = vec![
             ("token-id", "abcdef"),
             ("token-secret", "0123456789abcdef"),
@@ -85,7 +85,7 @@ pub(super) mod tests {
         fields.extend(changes);
         let data: serde_json::Map<String, Value> =
             fields.into_iter().map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into())).collect();
-        Fixed::default().with(
+        FakeLister::default().with(
             SECRETS,
             json!({"metadata": {"namespace": NAMESPACE, "name": "bootstrap-token-abcdef"}, "type": SECRET_TYPE, "data": data}),
         )
@@ -93,17 +93,19 @@ pub(super) mod tests {
 
     #[test]
     fn a_good_token_is_a_bootstrapper() {
-        let user = identify(&live(&[]), "abcdef", "0123456789abcdef", NOW).expect("accepted");
+        let user = identify(&lister(&[]), "abcdef", "0123456789abcdef", NOW).expect("accepted");
         assert_eq!(user.name, "system:bootstrap:abcdef");
         assert_eq!(user.groups, ["system:bootstrappers", "system:bootstrappers:pintle", "system:authenticated"]);
-        assert!(identify(&live(&[("expiration", "2027-01-15T08:00:01Z")]), "abcdef", "0123456789abcdef", NOW).is_ok());
+        assert!(
+            identify(&lister(&[("expiration", "2027-01-15T08:00:01Z")]), "abcdef", "0123456789abcdef", NOW).is_ok()
+        );
     }
 
     #[test]
     fn everything_else_is_refused() {
         let secret = "0123456789abcdef";
-        assert!(identify(&live(&[]), "abcdef", "0123456789abcdeg", NOW).is_err());
-        assert!(identify(&live(&[]), "zzzzzz", secret, NOW).is_err());
+        assert!(identify(&lister(&[]), "abcdef", "0123456789abcdeg", NOW).is_err());
+        assert!(identify(&lister(&[]), "zzzzzz", secret, NOW).is_err());
         for change in [
             ("expiration", "2027-01-15T08:00:00Z"),
             ("expiration", "never"),
@@ -112,7 +114,7 @@ pub(super) mod tests {
             ("auth-extra-groups", "system:bootstrappers:"),
             ("token-id", "ghijkl"),
         ] {
-            assert!(identify(&live(&[change]), "abcdef", secret, NOW).is_err(), "{change:?}");
+            assert!(identify(&lister(&[change]), "abcdef", secret, NOW).is_err(), "{change:?}");
         }
     }
 

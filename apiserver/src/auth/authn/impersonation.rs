@@ -119,7 +119,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
 
     /// `ann` may be `bob`, any service account, and group `dev`.
@@ -129,12 +129,13 @@ mod tests {
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]},
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"], "resourceNames": ["dev"]},
             {"verbs": ["impersonate"], "apiGroups": [AUTHENTICATION], "resources": ["userextras/scope"], "resourceNames": ["a"]}]);
-        let live = Fixed::default().with(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": rules})).with(
-            CLUSTER_ROLE_BINDINGS,
-            json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
+        let lister =
+            FakeLister::default().with(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": rules})).with(
+                CLUSTER_ROLE_BINDINGS,
+                json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
                        "subjects": [{"kind": "User", "name": "ann"}]}),
-        );
-        Authorizer::new(Arc::new(live))
+            );
+        Authorizer::new(Arc::new(lister))
     }
 
     fn ask(asker: &str, lines: &[(&'static str, &str)]) -> Result<UserInfo, Status> {

@@ -10,24 +10,24 @@ use subtle::ConstantTimeEq;
 use super::service_account::account_identity;
 use super::{RefusedToken, TokenUser, secret_data};
 use crate::auth::tokens::Issuer;
-use crate::storage::lister::{Live, Res, SECRETS, SERVICE_ACCOUNTS, is_terminating, text, uid_of};
+use crate::storage::lister::{GroupResource, Lister, SECRETS, SERVICE_ACCOUNTS, is_terminating, text, uid_of};
 
 pub(crate) async fn identify(
     issuer: &Issuer,
-    live: &dyn Live,
+    lister: &dyn Lister,
     token: &str,
     audiences: &[String],
 ) -> Result<TokenUser, RefusedToken> {
     let (claims, audiences) = issuer.check_legacy(token, audiences)?;
     let in_secret = |secret: &Value| holds(secret, token);
-    if let Err(why) = check_object(live, SECRETS, &claims.namespace, &claims.secret, &in_secret).await {
+    if let Err(why) = check_object(lister, SECRETS, &claims.namespace, &claims.secret, &in_secret).await {
         return Err(RefusedToken::Legacy { secret: claims.secret, why });
     }
     let the_same = |account: &Value| {
         let same = uid_of(account) == claims.account_uid && !is_terminating(account);
         if same { Ok(()) } else { Err("replaced or being deleted") }
     };
-    if check_object(live, SERVICE_ACCOUNTS, &claims.namespace, &claims.account, &the_same).await.is_err() {
+    if check_object(lister, SERVICE_ACCOUNTS, &claims.namespace, &claims.account, &the_same).await.is_err() {
         return Err(RefusedToken::Gone { what: "service account", name: claims.account });
     }
     let mut user = account_identity(&claims.namespace, &claims.account);
@@ -53,16 +53,16 @@ fn holds(secret: &Value, token: &str) -> Result<(), &'static str> {
 /// Checks the cached object, and if that fails, the current one, which may have just been written. The signature is
 /// already verified, so unauthenticated clients cannot put load on the store.
 async fn check_object(
-    live: &dyn Live,
-    res: Res,
+    lister: &dyn Lister,
+    res: GroupResource,
     namespace: &str,
     name: &str,
     check: &(dyn Fn(&Value) -> Result<(), &'static str> + Sync),
 ) -> Result<(), &'static str> {
-    if live.get(res, namespace, name).is_some_and(|object| check(&object).is_ok()) {
+    if lister.get(res, namespace, name).is_some_and(|object| check(&object).is_ok()) {
         return Ok(());
     }
-    match live.fresh(res, namespace, name).await {
+    match lister.fresh(res, namespace, name).await {
         Some(object) => check(&object),
         None => Err("unknown"),
     }
@@ -81,7 +81,7 @@ mod tests {
     use crate::auth::authn::Authenticator;
     use crate::auth::authz::Authorizer;
     use crate::auth::tokens::tests::{claims, fresh_pem, issuer_with};
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
     /// A cluster's issuer, and the key of the controller that fills Secrets.
     fn made() -> (Issuer, jwt::Keys) {
@@ -104,14 +104,14 @@ mod tests {
     }
 
     /// Authenticates the token of `claims` against the cluster that `build` creates.
-    async fn ask(claims: &legacy::Claims, build: impl FnOnce(&str) -> Fixed) -> Result<TokenUser, RefusedToken> {
+    async fn ask(claims: &legacy::Claims, build: impl FnOnce(&str) -> FakeLister) -> Result<TokenUser, RefusedToken> {
         let (issuer, keys) = made();
         let token = keys.sign(claims).expect("sign");
         identify(&issuer, &build(&token), &token, &issuer.audiences).await
     }
 
-    fn good(token: &str) -> Fixed {
-        Fixed::default().with(SECRETS, secret(token)).with(SERVICE_ACCOUNTS, account("sa-uid"))
+    fn good(token: &str) -> FakeLister {
+        FakeLister::default().with(SECRETS, secret(token)).with(SERVICE_ACCOUNTS, account("sa-uid"))
     }
 
     #[tokio::test]
@@ -124,7 +124,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_its_secret_a_token_is_refused() {
-        let gone = |_: &str| Fixed::default().with(SERVICE_ACCOUNTS, account("sa-uid"));
+        let gone = |_: &str| FakeLister::default().with(SERVICE_ACCOUNTS, account("sa-uid"));
         assert!(matches!(ask(&of_bot(), gone).await, Err(RefusedToken::Legacy { why: "unknown", .. })));
         let changes: [(&str, Value); 4] = [
             ("/metadata/deletionTimestamp", json!("2027-01-15T07:59:59Z")),
@@ -137,7 +137,7 @@ mod tests {
                 let mut object = secret(token);
                 let (parent, field) = pointer.rsplit_once('/').expect("pointer");
                 object.pointer_mut(parent).expect("parent")[field] = value.clone();
-                Fixed::default().with(SECRETS, object).with(SERVICE_ACCOUNTS, account("sa-uid"))
+                FakeLister::default().with(SECRETS, object).with(SERVICE_ACCOUNTS, account("sa-uid"))
             };
             assert!(matches!(ask(&of_bot(), build).await, Err(RefusedToken::Legacy { .. })), "{pointer}");
         }
@@ -149,9 +149,9 @@ mod tests {
         deleted["metadata"]["deletionTimestamp"] = json!("2027-01-15T07:59:59Z");
         for accounts in [vec![], vec![account("other")], vec![deleted]] {
             let build = |token: &str| {
-                let live = Fixed::default().with(SECRETS, secret(token));
-                accounts.iter().for_each(|account| live.put(SERVICE_ACCOUNTS, account.clone()));
-                live
+                let lister = FakeLister::default().with(SECRETS, secret(token));
+                accounts.iter().for_each(|account| lister.put(SERVICE_ACCOUNTS, account.clone()));
+                lister
             };
             assert!(matches!(ask(&of_bot(), build).await, Err(RefusedToken::Gone { .. })), "{accounts:?}");
         }
@@ -173,11 +173,12 @@ mod tests {
     async fn the_authenticator_tells_the_kinds_of_tokens_apart() {
         let (issuer, keys) = made();
         let token = keys.sign(&of_bot()).expect("sign");
-        let live: Arc<dyn Live> = Arc::new(good(&token));
+        let lister: Arc<dyn Lister> = Arc::new(good(&token));
         let bound = crate::auth::tokens::Claims { nbf: 0, exp: i64::MAX, ..claims(&issuer) };
         let bound = issuer.sign(&bound).expect("sign");
-        let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
-        let authenticator = Authenticator { issuer: Arc::new(issuer), live, authorizer, outside: Default::default() };
+        let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
+        let authenticator =
+            Authenticator { issuer: Arc::new(issuer), lister, authorizer, external: Default::default() };
         for token in [token, bound] {
             let found = authenticator.token(&token, &["api".to_owned()]).await.expect("accepted");
             assert_eq!(found.user.name, "system:serviceaccount:a:bot");

@@ -30,9 +30,9 @@ use serde_json::Value;
 use crate::auth::audit;
 use crate::auth::authz::{Authorizer, SERVERS};
 use crate::auth::tokens::{Form, Issuer};
-use crate::storage::lister::Live;
+use crate::storage::lister::Lister;
 use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, UserInfo};
-use external::Outside;
+use external::ExternalAuthenticator;
 
 /// Sub-protocol in which browsers carry a bearer token, as they cannot set headers on a WebSocket.
 pub(crate) const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
@@ -54,7 +54,7 @@ pub(crate) enum RefusedToken {
     #[error("bootstrap token {id:?}: {why}")]
     Bootstrap { id: String, why: &'static str },
     #[error("token of {who}: {why}")]
-    Outside { who: String, why: String },
+    External { who: String, why: String },
 }
 
 /// The user of a token, and the requested audiences that it is valid for.
@@ -66,9 +66,9 @@ pub(crate) struct TokenUser {
 
 pub struct Authenticator {
     pub(crate) issuer: Arc<Issuer>,
-    pub(crate) live: Arc<dyn Live>,
+    pub(crate) lister: Arc<dyn Lister>,
     pub(crate) authorizer: Arc<Authorizer>,
-    pub(crate) outside: Outside,
+    pub(crate) external: ExternalAuthenticator,
 }
 
 impl Authenticator {
@@ -88,7 +88,7 @@ impl Authenticator {
             }
             None => self.bearer(&parts.headers).await?,
         };
-        if shown.is_none() && !self.outside.allows_anonymous(parts.uri.path()) {
+        if shown.is_none() && !self.external.allows_anonymous(parts.uri.path()) {
             return Err(Status::unauthorized());
         }
         if !impersonation::asked(&parts.headers) {
@@ -115,17 +115,17 @@ impl Authenticator {
         let now = clock::unix_seconds();
         match self.issuer.form(token) {
             Some(Form::Bound) => {
-                return service_account::identify(&self.issuer, &*self.live, token, audiences, now).await;
+                return service_account::identify(&self.issuer, &*self.lister, token, audiences, now).await;
             }
-            Some(Form::Legacy) => return legacy_token::identify(&self.issuer, &*self.live, token, audiences).await,
+            Some(Form::Legacy) => return legacy_token::identify(&self.issuer, &*self.lister, token, audiences).await,
             None => (),
         }
         let Some((id, secret)) = bootstrap_token::split(token) else {
-            return self.outside.identify(token, audiences, &self.issuer.audiences).await;
+            return self.external.identify(token, audiences, &self.issuer.audiences).await;
         };
         // A bootstrap token has no audience, and is valid only for this API server.
         let audiences = self.issuer.own_among(audiences)?;
-        let user = bootstrap_token::identify(&*self.live, id, secret, now)?;
+        let user = bootstrap_token::identify(&*self.lister, id, secret, now)?;
         Ok(TokenUser { user, audiences })
     }
 }
@@ -195,10 +195,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_bootstrap_token_is_good_for_this_api_only() {
-        let live: Arc<dyn Live> = Arc::new(bootstrap_token::tests::live(&[]));
+        let lister: Arc<dyn Lister> = Arc::new(bootstrap_token::tests::lister(&[]));
         let issuer = Arc::new(crate::auth::tokens::tests::issuer());
-        let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
-        let authenticator = Authenticator { authorizer, live, issuer, outside: Outside::default() };
+        let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
+        let authenticator = Authenticator { authorizer, lister, issuer, external: Default::default() };
         let ask = async |audiences: &[&str]| {
             let audiences: Vec<String> = audiences.iter().map(|one| (*one).to_owned()).collect();
             authenticator.token("abcdef.0123456789abcdef", &audiences).await.map(|found| found.audiences).ok()

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{RefusedToken, TokenUser, authenticated};
 use crate::auth::tokens::{Claims, Issuer, ObjectRef, account_user};
-use crate::storage::lister::{Live, NODES, PODS, Res, SECRETS, SERVICE_ACCOUNTS, text, uid_of};
+use crate::storage::lister::{GroupResource, Lister, NODES, PODS, SECRETS, SERVICE_ACCOUNTS, text, uid_of};
 use crate::types::UserInfo;
 
 /// A token works this long past the deletion time of what it is bound to, so that a pod can shut down cleanly.
@@ -13,7 +13,7 @@ const DELETED_LEEWAY_SECONDS: i64 = 60;
 
 pub(crate) async fn identify(
     issuer: &Issuer,
-    live: &dyn Live,
+    lister: &dyn Lister,
     token: &str,
     audiences: &[String],
     now: i64,
@@ -28,26 +28,26 @@ pub(crate) async fn identify(
     let node = ("node", NODES, "", k.node.as_ref().filter(|_| !bound_elsewhere));
     for (what, res, namespace, reference) in [account, pod, secret, node] {
         if let Some(reference) = reference {
-            must_live(live, what, res, namespace, reference, now).await?;
+            must_live(lister, what, res, namespace, reference, now).await?;
         }
     }
     Ok(TokenUser { user: user_of(&claims), audiences })
 }
 
 async fn must_live(
-    live: &dyn Live,
+    lister: &dyn Lister,
     what: &'static str,
-    res: Res,
+    res: GroupResource,
     namespace: &str,
     reference: &ObjectRef,
     now: i64,
 ) -> Result<(), RefusedToken> {
     let gone = || RefusedToken::Gone { what, name: reference.name.clone() };
     let matches = |object: &Value| uid_of(object) == reference.uid && !is_gone(object, now);
-    match live.get(res, namespace, &reference.name) {
+    match lister.get(res, namespace, &reference.name) {
         Some(object) if matches(&object) => Ok(()),
         // The cache may be stale, so check once with a consistent read.
-        _ => match live.fresh(res, namespace, &reference.name).await {
+        _ => match lister.fresh(res, namespace, &reference.name).await {
             Some(object) if matches(&object) => Ok(()),
             _ => Err(gone()),
         },
@@ -96,19 +96,19 @@ mod tests {
 
     use super::*;
     use crate::auth::tokens::tests::{NOW, claims, issuer};
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
-    async fn ask(live: &Fixed, change: impl FnOnce(&mut Claims)) -> Result<UserInfo, RefusedToken> {
+    async fn ask(lister: &FakeLister, change: impl FnOnce(&mut Claims)) -> Result<UserInfo, RefusedToken> {
         let issuer = issuer();
         let mut claims = claims(&issuer);
         change(&mut claims);
         let token = issuer.sign(&claims).expect("sign");
-        identify(&issuer, live, &token, &issuer.audiences, NOW).await.map(|found| found.user)
+        identify(&issuer, lister, &token, &issuer.audiences, NOW).await.map(|found| found.user)
     }
 
-    fn account(uid: &str, deleted: Option<&str>) -> Fixed {
+    fn account(uid: &str, deleted: Option<&str>) -> FakeLister {
         let meta = json!({"namespace": "a", "name": "bot", "uid": uid, "deletionTimestamp": deleted});
-        Fixed::default().with(SERVICE_ACCOUNTS, json!({"metadata": meta}))
+        FakeLister::default().with(SERVICE_ACCOUNTS, json!({"metadata": meta}))
     }
 
     fn with_pod(claims: &mut Claims) {
@@ -126,11 +126,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_gone_replaced_or_deleted_account_is_refused() {
-        let gone = Fixed::default();
+        let gone = FakeLister::default();
         let deleted_long_ago = account("sa-uid", Some("2027-01-15T07:50:00Z"));
         let broken_time = account("sa-uid", Some("yesterday"));
-        for live in [gone, account("other", None), deleted_long_ago, broken_time] {
-            assert!(matches!(ask(&live, |_| ()).await, Err(RefusedToken::Gone { .. })));
+        for lister in [gone, account("other", None), deleted_long_ago, broken_time] {
+            assert!(matches!(ask(&lister, |_| ()).await, Err(RefusedToken::Gone { .. })));
         }
         assert!(ask(&account("sa-uid", Some("2027-01-15T07:59:30Z")), |_| ()).await.is_ok());
     }

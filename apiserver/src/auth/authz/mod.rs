@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use pintle_api::status::Status;
 
 use crate::auth::audit;
-use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Live, ROLE_BINDINGS, ROLES};
+use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Lister, ROLE_BINDINGS, ROLES};
 use crate::types::Authorize;
 pub use crate::types::SERVERS;
 use crate::types::{Decision, MASTERS, RequestInfo, UserInfo};
@@ -32,14 +32,14 @@ type Versions = [u64; 4];
 
 /// The authorizer of a server. Cheap to share.
 pub struct Authorizer {
-    live: Arc<dyn Live>,
+    lister: Arc<dyn Lister>,
     index: ArcSwap<(Option<Versions>, Index)>,
     building: Mutex<()>,
 }
 
 impl Authorizer {
-    pub(crate) fn new(live: Arc<dyn Live>) -> Self {
-        Self { live, index: ArcSwap::from_pointee((None, Index::default())), building: Mutex::new(()) }
+    pub(crate) fn new(lister: Arc<dyn Lister>) -> Self {
+        Self { lister, index: ArcSwap::from_pointee((None, Index::default())), building: Mutex::new(()) }
     }
 
     /// Decides and says why, in the words of upstream's `SubjectAccessReview.status.reason`.
@@ -48,7 +48,7 @@ impl Authorizer {
             return Verdict { allowed: true, reason: String::new() };
         }
         if let Some(node) = node::node_name(user)
-            && node::allows(&*self.live, node, action)
+            && node::allows(&*self.lister, node, action)
         {
             return Verdict { allowed: true, reason: String::new() };
         }
@@ -79,7 +79,7 @@ impl Authorizer {
         if held.0 == now {
             return held;
         }
-        let list = |res| self.live.list(res, None);
+        let list = |res| self.lister.list(res, None);
         let index =
             Index::build(&list(CLUSTER_ROLES), &list(ROLES), &list(CLUSTER_ROLE_BINDINGS), &list(ROLE_BINDINGS));
         let built = Arc::new((now, index));
@@ -88,7 +88,7 @@ impl Authorizer {
     }
 
     fn versions(&self) -> Versions {
-        [CLUSTER_ROLES, ROLES, CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS].map(|res| self.live.version(res))
+        [CLUSTER_ROLES, ROLES, CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS].map(|res| self.lister.version(res))
     }
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn forbidden(user: &UserInfo, action: &Action<'_>, reason: &str) -> S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use serde_json::json;
 
     fn user(name: &str, groups: &[&str]) -> UserInfo {
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn without_any_binding_only_masters_and_servers_come_in() {
-        let authorizer = Authorizer::new(Arc::new(Fixed::default()));
+        let authorizer = Authorizer::new(Arc::new(FakeLister::default()));
         let ask = info("get", "pods", "default");
         assert_eq!(
             authorizer.authorize(&user("ann", &["system:authenticated"]), &ask),
@@ -203,13 +203,13 @@ mod tests {
 
     #[test]
     fn a_new_binding_counts_as_soon_as_the_cache_has_it() {
-        let live = Arc::new(Fixed::default());
-        let authorizer = Authorizer::new(live.clone());
+        let lister = Arc::new(FakeLister::default());
+        let authorizer = Authorizer::new(lister.clone());
         let ask = info("list", "pods", "default");
         let ann = user("ann", &[]);
         assert_ne!(authorizer.authorize(&ann, &ask), Decision::Allow);
-        live.put(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": [{"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]}]}));
-        live.put(
+        lister.put(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": [{"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]}]}));
+        lister.put(
             CLUSTER_ROLE_BINDINGS,
             json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
             "subjects": [{"kind": "User", "name": "ann"}]}),

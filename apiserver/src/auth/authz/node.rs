@@ -13,7 +13,9 @@ use pintle_api::selector::Fields;
 
 use super::references::{self, Reference};
 use super::rules::Action;
-use crate::storage::lister::{CLAIMS, INGRESS_CLASSES, INGRESSES, Live, PODS, SERVICES, VOLUMES, items, name_of, text};
+use crate::storage::lister::{
+    CLAIMS, INGRESS_CLASSES, INGRESSES, Lister, PODS, SERVICES, VOLUMES, items, name_of, text,
+};
 use crate::types::{NODE_SERVICE_PREFIX, UserInfo};
 
 pub(crate) const NODES_GROUP: &str = "system:nodes";
@@ -104,14 +106,14 @@ pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
 }
 
 /// True if the table allows `action` to the agent of `node`.
-pub(crate) fn allows(live: &dyn Live, node: &str, action: &Action<'_>) -> bool {
+pub(crate) fn allows(lister: &dyn Lister, node: &str, action: &Action<'_>) -> bool {
     if let Some(path) = action.path {
         return path.starts_with(NODE_SERVICE_PREFIX);
     }
     let rows = TABLE.iter().filter(|(group, entry, verbs, _)| {
         *group == action.group && names(entry, action) && verbs.contains(&action.verb)
     });
-    rows.map(|row| row.3).any(|scope| in_scope(live, scope, node, action))
+    rows.map(|row| row.3).any(|scope| in_scope(lister, scope, node, action))
 }
 
 fn names(entry: &str, action: &Action<'_>) -> bool {
@@ -121,7 +123,7 @@ fn names(entry: &str, action: &Action<'_>) -> bool {
     }
 }
 
-fn in_scope(live: &dyn Live, scope: Scope, node: &str, action: &Action<'_>) -> bool {
+fn in_scope(lister: &dyn Lister, scope: Scope, node: &str, action: &Action<'_>) -> bool {
     match scope {
         Scope::Any => true,
         Scope::OwnName => action.name == node || (action.verb == "create" && action.name.is_empty()),
@@ -129,21 +131,21 @@ fn in_scope(live: &dyn Live, scope: Scope, node: &str, action: &Action<'_>) -> b
             action.namespace == LEASE_NAMESPACE
                 && (action.name == node || (action.verb == "create" && action.name.is_empty()))
         }
-        Scope::OwnPod => live.get(PODS, action.namespace, action.name).is_some_and(|pod| bound_to(&pod, node)),
+        Scope::OwnPod => lister.get(PODS, action.namespace, action.name).is_some_and(|pod| bound_to(&pod, node)),
         Scope::SelectedPods => selects_pods_of(node, action.field_selector),
         Scope::Referenced(reference) => {
             !action.name.is_empty()
                 && !action.namespace.is_empty()
-                && live.pod_on(node, Some(action.namespace), reference.mention(action.name), &|pod| {
+                && lister.pod_on(node, Some(action.namespace), reference.mention(action.name), &|pod| {
                     refers(pod, reference, action.name)
                 })
         }
-        Scope::ClaimedVolume => claimed(live, node, action.name),
+        Scope::ClaimedVolume => claimed(lister, node, action.name),
         Scope::VolumeSecret => {
             !action.name.is_empty()
-                && live.pod_on(node, None, "", &|pod| opens(live, pod, action.namespace, action.name))
+                && lister.pod_on(node, None, "", &|pod| opens(lister, pod, action.namespace, action.name))
         }
-        Scope::Certificate => !action.name.is_empty() && certifies(live, action.namespace, action.name),
+        Scope::Certificate => !action.name.is_empty() && certifies(lister, action.namespace, action.name),
     }
 }
 
@@ -151,23 +153,23 @@ pub(crate) fn bound_to(pod: &Value, node: &str) -> bool {
     text(pod, "/spec/nodeName") == node
 }
 
-fn claimed(live: &dyn Live, node: &str, volume: &str) -> bool {
-    let Some(volume) = live.get(VOLUMES, "", volume) else { return false };
+fn claimed(lister: &dyn Lister, node: &str, volume: &str) -> bool {
+    let Some(volume) = lister.get(VOLUMES, "", volume) else { return false };
     let (namespace, claim) = (text(&volume, "/spec/claimRef/namespace"), text(&volume, "/spec/claimRef/name"));
-    let bound = live.get(CLAIMS, namespace, claim).is_some_and(|c| text(&c, "/spec/volumeName") == name_of(&volume));
-    bound && live.pod_on(node, Some(namespace), "", &|pod| refers(pod, Reference::Claim, claim))
+    let bound = lister.get(CLAIMS, namespace, claim).is_some_and(|c| text(&c, "/spec/volumeName") == name_of(&volume));
+    bound && lister.pod_on(node, Some(namespace), "", &|pod| refers(pod, Reference::Claim, claim))
 }
 
 /// The secrets that a node needs for a volume. Those for attaching it are not among them.
 const VOLUME_SECRETS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
 /// Returns true if the PersistentVolume of one of the pod's PVCs references the Secret.
-fn opens(live: &dyn Live, pod: &Value, namespace: &str, secret: &str) -> bool {
+fn opens(lister: &dyn Lister, pod: &Value, namespace: &str, secret: &str) -> bool {
     let claims = references::of(pod).filter(|(what, _)| *what == Reference::Claim);
     let of_pod = text(pod, "/metadata/namespace");
     let mut volumes = claims.filter_map(|(_, claim)| {
-        let claim = live.get(CLAIMS, of_pod, &claim)?;
-        let volume = live.get(VOLUMES, "", text(&claim, "/spec/volumeName"))?;
+        let claim = lister.get(CLAIMS, of_pod, &claim)?;
+        let volume = lister.get(VOLUMES, "", text(&claim, "/spec/volumeName"))?;
         // A PVC may name a volume that is bound to another PVC.
         let is_bound = text(&volume, "/spec/claimRef/namespace") == of_pod
             && text(&volume, "/spec/claimRef/name") == name_of(&claim);
@@ -182,19 +184,19 @@ fn opens(live: &dyn Live, pod: &Value, namespace: &str, secret: &str) -> bool {
 }
 
 /// True if the class of the Ingress names pintle as its controller.
-pub(crate) fn is_own_ingress(live: &dyn Live, ingress: &Value) -> bool {
+pub(crate) fn is_own_ingress(lister: &dyn Lister, ingress: &Value) -> bool {
     let old = Meta::of(ingress).annotation(ingress::OLD_CLASS);
     let class = ingress::class_of(Some(text(ingress, "/spec/ingressClassName")), old);
-    let class = class.and_then(|class| live.get(INGRESS_CLASSES, "", class));
+    let class = class.and_then(|class| lister.get(INGRESS_CLASSES, "", class));
     class.is_some_and(|class| text(&class, "/spec/controller") == ingress::CONTROLLER)
 }
 
 /// Returns true if the Secret is referenced by an Ingress that agents serve, or by the Service of a Gateway.
-fn certifies(live: &dyn Live, namespace: &str, secret: &str) -> bool {
+fn certifies(lister: &dyn Lister, namespace: &str, secret: &str) -> bool {
     let names = |ingress: &Value| items(ingress, "/spec/tls").any(|tls| text(tls, "/secretName") == secret);
     let names_it = |text: &str| ingress::names_secret(text, namespace, secret);
-    live.find(INGRESSES, Some(namespace), &mut |ingress| names(ingress) && is_own_ingress(live, ingress)).is_some()
-        || live
+    lister.find(INGRESSES, Some(namespace), &mut |ingress| names(ingress) && is_own_ingress(lister, ingress)).is_some()
+        || lister
             .find(SERVICES, Some("kube-system"), &mut |service| {
                 Meta::of(service).annotation(ingress::SECRETS).is_some_and(names_it)
             })
@@ -216,10 +218,10 @@ fn refers(pod: &Value, reference: Reference, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use serde_json::json;
 
-    fn cluster() -> Fixed {
+    fn cluster() -> FakeLister {
         let pod = |name: &str, node: &str, suffix: &str| {
             json!({"metadata": {"namespace": "a", "name": name}, "spec": {
                 "nodeName": node, "serviceAccountName": format!("sa-{suffix}"),
@@ -231,7 +233,7 @@ mod tests {
                 "initContainers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": format!("env-{suffix}")}}}]}],
                 "containers": [{"envFrom": [{"configMapRef": {"name": format!("from-{suffix}")}}]}]}})
         };
-        Fixed::default()
+        FakeLister::default()
             .with(PODS, pod("mine", "n1", "1"))
             .with(PODS, pod("other", "n2", "2"))
             .with(
@@ -326,7 +328,7 @@ mod tests {
         };
         let class =
             |name: &str, controller: &str| json!({"metadata": {"name": name}, "spec": {"controller": controller}});
-        let live = Fixed::default()
+        let lister = FakeLister::default()
             .with(INGRESS_CLASSES, class("pintle", ingress::CONTROLLER))
             .with(INGRESS_CLASSES, class("nginx", "k8s.io/ingress-nginx"))
             .with(INGRESSES, web("web", "pintle"))
@@ -334,7 +336,7 @@ mod tests {
             .with(SERVICES, door("kube-system", "a/cert-gateway"))
             .with(SERVICES, door("a", "a/cert-mine"));
         let reads = |verb, namespace, name| {
-            allows(&live, "n1", &Action { verb, resource: "secrets", namespace, name, ..Action::default() })
+            allows(&lister, "n1", &Action { verb, resource: "secrets", namespace, name, ..Action::default() })
         };
         assert!(reads("get", "a", "cert-web") && reads("get", "a", "cert-gateway"));
         for (verb, namespace, name) in [

@@ -7,7 +7,9 @@ use pintle_api::status::{FieldError, Path, Status};
 use serde_json::{Value, json};
 
 use super::{Claims, Issuer, KubernetesClaims, ObjectRef, account_user};
-use crate::storage::lister::{Live, NODES, PODS, Res, SECRETS, SERVICE_ACCOUNTS, get_or_fresh, items, text, uid_of};
+use crate::storage::lister::{
+    GroupResource, Lister, NODES, PODS, SECRETS, SERVICE_ACCOUNTS, get_or_fresh, items, text, uid_of,
+};
 
 /// Default, minimum and maximum of `expirationSeconds`. Upstream's values.
 const DEFAULT_SECONDS: i64 = 3600;
@@ -27,7 +29,7 @@ pub(crate) struct Stamp {
 /// Issues a token for `namespace/name` and returns the completed TokenRequest.
 pub(crate) async fn issue(
     issuer: &Issuer,
-    live: &dyn Live,
+    lister: &dyn Lister,
     namespace: &str,
     name: &str,
     request: Value,
@@ -35,7 +37,7 @@ pub(crate) async fn issue(
 ) -> Result<Value, Status> {
     let requested =
         Spec::read(&request).map_err(|errors| Status::invalid("authentication.k8s.io", "TokenRequest", "", &errors))?;
-    let account = get_or_fresh(live, SERVICE_ACCOUNTS, namespace, name).await;
+    let account = get_or_fresh(lister, SERVICE_ACCOUNTS, namespace, name).await;
     let account = account.ok_or_else(|| Status::not_found("", "serviceaccounts", name))?;
     check_names(&request, namespace, name)?;
     let mut kubernetes = KubernetesClaims {
@@ -44,7 +46,7 @@ pub(crate) async fn issue(
         ..KubernetesClaims::default()
     };
     if let Some(bound) = &requested.bound {
-        bind(live, bound, namespace, name, &mut kubernetes).await?;
+        bind(lister, bound, namespace, name, &mut kubernetes).await?;
     }
     let audiences = if requested.audiences.is_empty() { issuer.audiences.clone() } else { requested.audiences.clone() };
     let expires = stamp.now + requested.seconds.min(GRANTED_MAX_SECONDS);
@@ -122,7 +124,7 @@ fn check_names(request: &Value, namespace: &str, name: &str) -> Result<(), Statu
 }
 
 /// Kinds a token can be bound to.
-fn bindable(kind: &str) -> Option<(Res, &'static str)> {
+fn bindable(kind: &str) -> Option<(GroupResource, &'static str)> {
     match kind {
         "v1/Pod" => Some((PODS, "pods")),
         "v1/Secret" => Some((SECRETS, "secrets")),
@@ -132,7 +134,7 @@ fn bindable(kind: &str) -> Option<(Res, &'static str)> {
 }
 
 async fn bind(
-    live: &dyn Live,
+    lister: &dyn Lister,
     bound: &Bound,
     namespace: &str,
     account: &str,
@@ -142,7 +144,7 @@ async fn bind(
         return Err(Status::bad_request(format!("cannot bind token to object of type {:?}", bound.kind)));
     };
     let scope = if res == NODES { "" } else { namespace };
-    let object = get_or_fresh(live, res, scope, &bound.name).await;
+    let object = get_or_fresh(lister, res, scope, &bound.name).await;
     let object = object.ok_or_else(|| Status::not_found("", resource, &bound.name))?;
     let uid = uid_of(&object);
     if !bound.uid.is_empty() && bound.uid != uid {
@@ -162,7 +164,7 @@ async fn bind(
             }
             let node = text(&object, "/spec/nodeName");
             if !node.is_empty() {
-                let uid = live.get(NODES, "", node).map(|node| uid_of(&node).to_owned()).unwrap_or_default();
+                let uid = lister.get(NODES, "", node).map(|node| uid_of(&node).to_owned()).unwrap_or_default();
                 claims.node = Some(ObjectRef { name: node.into(), uid });
             }
             claims.pod = Some(reference);
@@ -207,10 +209,10 @@ fn completed(
 mod tests {
     use super::super::tests::{NOW, issuer};
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
-    fn cluster() -> Fixed {
-        Fixed::default()
+    fn cluster() -> FakeLister {
+        FakeLister::default()
             .with(SERVICE_ACCOUNTS, json!({"metadata": {"namespace": "a", "name": "bot", "uid": "sa-uid"}}))
             .with(NODES, json!({"metadata": {"name": "n1", "uid": "node-uid"}}))
             .with(

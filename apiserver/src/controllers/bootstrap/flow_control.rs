@@ -10,7 +10,7 @@ use super::reconcile::{Done, ensure_with, ignore, kind_of};
 use crate::context::Ctx;
 use crate::endpoints::flow_control::fairness::{LEVELS, SCHEMAS};
 use crate::registry::{WriteOptions, now};
-use crate::storage::lister::{Res, items, name_of};
+use crate::storage::lister::{GroupResource, items, name_of};
 
 /// Ensures that the default objects exist.
 pub(super) async fn objects(ctx: &Ctx, options: &WriteOptions) -> Done {
@@ -24,7 +24,7 @@ pub(super) async fn objects(ctx: &Ctx, options: &WriteOptions) -> Done {
 
 /// Creates the object, and resets its spec unless a user has modified it or turned off `autoupdate-spec`. Mandatory
 /// objects are always reset.
-async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> Done {
+async fn ensure(ctx: &Ctx, res: GroupResource, object: Value, options: &WriteOptions) -> Done {
     let wanted = object.clone();
     let change = move |stored: &Value| {
         let ours = match Meta::of(stored).annotation(flow_control::AUTOUPDATE) {

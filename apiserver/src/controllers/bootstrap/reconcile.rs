@@ -18,17 +18,17 @@ use crate::auth::authz::rules::{Rule, uncovered};
 use crate::context::Ctx;
 use crate::registry::{DeleteOptions, WriteOptions, now};
 use crate::storage::lister::{
-    CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, INGRESS_CLASSES, IP_ADDRESSES, NAMESPACES, PRIORITY_CLASSES, ROLE_BINDINGS,
-    ROLES, Res, SERVICE_RANGES, SERVICES, STORAGE_CLASSES, items, name_of, namespace_of, uid_of,
+    CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, GroupResource, INGRESS_CLASSES, IP_ADDRESSES, NAMESPACES, PRIORITY_CLASSES,
+    ROLE_BINDINGS, ROLES, SERVICE_RANGES, SERVICES, STORAGE_CLASSES, items, name_of, namespace_of, uid_of,
 };
 use crate::storage::transaction::status_of;
 use crate::subresources::node_session::directory;
 
 /// Limit on the rules compared per role; see [`uncovered`].
 const RULES_MAX: usize = 20_000;
-const CONFIG_MAPS: Res = Res("", "configmaps");
-const ENDPOINTS: Res = Res("", "endpoints");
-const SLICES: Res = Res("discovery.k8s.io", "endpointslices");
+const CONFIG_MAPS: GroupResource = GroupResource("", "configmaps");
+const ENDPOINTS: GroupResource = GroupResource("", "endpoints");
+const SLICES: GroupResource = GroupResource("discovery.k8s.io", "endpointslices");
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 pub(super) type Done = Result<(), Status>;
@@ -168,7 +168,7 @@ async fn live_servers(ctx: &Ctx) -> Result<Vec<SocketAddr>, Status> {
     Ok(found.kvs.iter().filter_map(|kv| address(&kv.value)).collect())
 }
 
-pub(super) fn kind_of(res: Res) -> Result<&'static std::sync::Arc<Kind>, Status> {
+pub(super) fn kind_of(res: GroupResource) -> Result<&'static std::sync::Arc<Kind>, Status> {
     by_resource(res.0, "v1", res.1).ok_or_else(Status::no_such_path)
 }
 
@@ -180,7 +180,7 @@ pub(super) fn ignore(result: Done, reason: Reason) -> Done {
 }
 
 /// Creates the object if it is missing.
-async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> Done {
+async fn ensure(ctx: &Ctx, res: GroupResource, object: Value, options: &WriteOptions) -> Done {
     let kind = kind_of(res)?;
     let namespace = namespace_of(&object).to_owned();
     if ctx.cache.get(kind, &namespace, name_of(&object)).is_some() {
@@ -193,7 +193,7 @@ async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> D
 /// Creates the object, or updates the stored one with `change`, which returns `None` if no update is needed.
 pub(super) async fn ensure_with(
     ctx: &Ctx,
-    res: Res,
+    res: GroupResource,
     object: Value,
     change: impl Fn(&Value) -> Option<Value> + Send + Sync,
     options: &WriteOptions,
@@ -212,7 +212,13 @@ pub(super) async fn ensure_with(
 }
 
 /// Creates the object, or overwrites `fields` of the stored one.
-async fn ensure_fields(ctx: &Ctx, res: Res, object: Value, fields: &'static [&str], options: &WriteOptions) -> Done {
+async fn ensure_fields(
+    ctx: &Ctx,
+    res: GroupResource,
+    object: Value,
+    fields: &'static [&str],
+    options: &WriteOptions,
+) -> Done {
     let wanted = object.clone();
     let change = move |stored: &Value| {
         let same = fields.iter().all(|field| same_meaning(stored.get(*field), wanted.get(*field)));
@@ -242,7 +248,7 @@ fn may_update(stored: &Value) -> bool {
 }
 
 /// Rules that a role lacks are added; rules that people added stay.
-async fn ensure_role(ctx: &Ctx, res: Res, role: Value, options: &WriteOptions) -> Done {
+async fn ensure_role(ctx: &Ctx, res: GroupResource, role: Value, options: &WriteOptions) -> Done {
     let wanted = role.clone();
     let change = move |stored: &Value| {
         if !may_update(stored) {
@@ -273,7 +279,7 @@ fn with_aggregation(stored: &Value, wanted: &Value) -> Option<Value> {
 }
 
 /// Subjects that a binding lacks are added; the role it refers to cannot change.
-async fn ensure_binding(ctx: &Ctx, res: Res, binding: Value, options: &WriteOptions) -> Done {
+async fn ensure_binding(ctx: &Ctx, res: GroupResource, binding: Value, options: &WriteOptions) -> Done {
     let wanted = binding.clone();
     let change = move |stored: &Value| {
         if !may_update(stored) {

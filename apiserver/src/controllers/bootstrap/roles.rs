@@ -358,25 +358,25 @@ mod tests {
     use super::*;
     use crate::auth::authz::Authorizer;
     use crate::auth::authz::rules::Action;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
     use crate::types::UserInfo;
 
     /// The bootstrap policy, with `ann` admin, `eve` editor and `vic` viewer of namespace `a`.
     fn authorizer() -> Authorizer {
-        let live = Fixed::default();
+        let lister = FakeLister::default();
         for role in cluster_roles() {
-            live.put(CLUSTER_ROLES, role);
+            lister.put(CLUSTER_ROLES, role);
         }
         for binding in cluster_bindings() {
-            live.put(CLUSTER_ROLE_BINDINGS, binding);
+            lister.put(CLUSTER_ROLE_BINDINGS, binding);
         }
         for (user, role) in [("ann", "admin"), ("eve", "edit"), ("vic", "view")] {
             let mut binding = binding("RoleBinding", role, "ClusterRole", role, vec![subject(&("User", user))]);
             binding["metadata"]["namespace"] = "a".into();
-            live.put(ROLE_BINDINGS, binding);
+            lister.put(ROLE_BINDINGS, binding);
         }
-        Authorizer::new(Arc::new(live))
+        Authorizer::new(Arc::new(lister))
     }
 
     fn check(authorizer: &Authorizer, who: &str, what: &str, want: bool) {

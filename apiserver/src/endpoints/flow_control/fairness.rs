@@ -22,12 +22,12 @@ use super::schemas::{MatchedUids, Schemas};
 use super::too_many;
 use crate::auth::authz::SERVERS;
 use crate::limits;
-use crate::storage::lister::Res;
+use crate::storage::lister::GroupResource;
 use crate::storage::watch_cache::Cache;
 use crate::types::{RequestInfo, UserInfo};
 
-pub(crate) const SCHEMAS: Res = Res("flowcontrol.apiserver.k8s.io", "flowschemas");
-pub(crate) const LEVELS: Res = Res("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
+pub(crate) const SCHEMAS: GroupResource = GroupResource("flowcontrol.apiserver.k8s.io", "flowschemas");
+pub(crate) const LEVELS: GroupResource = GroupResource("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
 
 /// The cache versions of both kinds, and the configuration built from them.
 type Configured = (Option<[u64; 2]>, Schemas);
@@ -94,7 +94,7 @@ impl Fairness {
 
     /// Returns the current configuration, which is rebuilt when either kind changes in the cache.
     fn configured(&self, cache: &Cache) -> Arc<Configured> {
-        let kinds = [SCHEMAS, LEVELS].map(Res::kind);
+        let kinds = [SCHEMAS, LEVELS].map(GroupResource::kind);
         let now = Some(kinds.map(|kind| kind.map_or(0, |kind| cache.version(kind))));
         let held = self.schemas.load_full();
         if held.0 == now {

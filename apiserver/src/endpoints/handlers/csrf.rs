@@ -9,15 +9,15 @@ use crate::types::PeerCerts;
 
 /// # Errors
 /// 403 for a cross-origin browser request over a connection with a client certificate.
-pub(super) fn refuse(parts: &Parts) -> Result<(), Status> {
-    if parts.extensions.get::<PeerCerts>().is_none() || !is_foreign(parts) {
+pub(super) fn check(parts: &Parts) -> Result<(), Status> {
+    if parts.extensions.get::<PeerCerts>().is_none() || !is_cross_origin(parts) {
         return Ok(());
     }
     let message = "a page of another origin may not use this browser's certificate".to_owned();
     Err(Status { message, ..Status::forbidden("", "", "", "") })
 }
 
-fn is_foreign(parts: &Parts) -> bool {
+fn is_cross_origin(parts: &Parts) -> bool {
     let header = |name| parts.headers.get(name).map(http::HeaderValue::as_bytes);
     let Some(origin) = header(ORIGIN.as_str()) else { return false };
     // WebSocket libraries send arbitrary origins, and proxies such as `kubectl proxy` forward the origin of a page that
@@ -42,7 +42,7 @@ mod tests {
                 headers.iter().fold(http::Request::get("/api").header("host", "s1:6443"), |request, (name, value)| {
                     request.header(*name, *value)
                 });
-            is_foreign(&request.body(()).expect("a request").into_parts().0)
+            is_cross_origin(&request.body(()).expect("a request").into_parts().0)
         };
         let browser = ("user-agent", "Mozilla/5.0");
         for origin in ["https://evil.example", "null", "http://s1:6443", "https://s1:6443.evil.example", "https://s1"] {

@@ -150,7 +150,7 @@ impl Handler {
         marks: &mut MatchedUids,
     ) -> Result<Response, Status> {
         let (mut parts, body) = request.into_parts();
-        csrf::refuse(&parts)?;
+        csrf::check(&parts)?;
         let mount = self.mounts.find(&info);
         if let Some(mount) = mount.as_ref().filter(|mount| mount.access == Access::Anybody) {
             return Ok((mount.serve)(Request::from_parts(parts, body)).await);

@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 use crate::context::Ctx;
 use crate::registry::{ListOptions, Page};
 use crate::storage::keys;
-use crate::storage::lister::Res;
+use crate::storage::lister::GroupResource;
 use crate::storage::transaction::status_of;
 use crate::storage::watch_cache::Object;
 use crate::subresources::node_session::directory::{SERVERS, SERVERS_END};
 
-const LEASES: Res = Res("coordination.k8s.io", "leases");
+const LEASES: GroupResource = GroupResource("coordination.k8s.io", "leases");
 /// A kind that, like ComponentStatus, is selectable only by metadata.
-const NAMESPACES: Res = Res("", "namespaces");
+const NAMESPACES: GroupResource = GroupResource("", "namespaces");
 
 /// Lists the components that `wanted` selects.
 pub(crate) async fn list(ctx: &Ctx, wanted: &ListOptions) -> Result<Page, Status> {

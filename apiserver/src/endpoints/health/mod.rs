@@ -36,7 +36,7 @@ pub fn owns(path: &str) -> bool {
 
 /// The component that a check tests.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum About {
+enum Component {
     /// The process responds. If one of its components ends, so does the process.
     Process,
     Store,
@@ -48,52 +48,52 @@ enum About {
 
 struct Check {
     name: &'static str,
-    about: About,
+    component: Component,
     /// True if only `/readyz` runs the check.
     ready_only: bool,
 }
 
-const fn check(name: &'static str, about: About) -> Check {
-    Check { name, about, ready_only: false }
+const fn check(name: &'static str, component: Component) -> Check {
+    Check { name, component, ready_only: false }
 }
 
-const fn ready(name: &'static str, about: About) -> Check {
-    Check { name, about, ready_only: true }
+const fn ready(name: &'static str, component: Component) -> Check {
+    Check { name, component, ready_only: true }
 }
 
 /// The checks, in upstream's order. Most of upstream's post-start hooks correspond here to the cache being filled.
 static CHECKS: &[Check] = &[
-    check("ping", About::Process),
-    check("log", About::Process),
-    check("etcd", About::Store),
-    check("kms-providers", About::Keys),
-    ready("etcd-readiness", About::Store),
-    ready("informer-sync", About::Cache),
-    check("poststarthook/start-apiserver-admission-initializer", About::Cache),
-    check("poststarthook/generic-apiserver-start-informers", About::Cache),
-    check("poststarthook/priority-and-fairness-filter", About::Process),
-    check("poststarthook/storage-object-count-tracker-hook", About::Cache),
-    check("poststarthook/start-apiextensions-informers", About::Cache),
-    check("poststarthook/start-apiextensions-controllers", About::Cache),
-    check("poststarthook/crd-informer-synced", About::Cache),
-    check("poststarthook/start-system-namespaces-controller", About::Cache),
-    check("poststarthook/start-cluster-authentication-info-controller", About::Cache),
-    check("poststarthook/start-kube-apiserver-identity-lease-controller", About::Cache),
-    check("poststarthook/start-legacy-token-tracking-controller", About::Cache),
-    check("poststarthook/start-service-ip-repair-controllers", About::Cache),
-    check("poststarthook/rbac/bootstrap-roles", About::Cache),
-    check("poststarthook/scheduling/bootstrap-system-priority-classes", About::Cache),
-    check("poststarthook/bootstrap-controller", About::Cache),
-    check("poststarthook/start-kubernetes-service-cidr-controller", About::Cache),
-    check("poststarthook/storage-readiness", About::Cache),
-    check("poststarthook/start-kube-aggregator-informers", About::Cache),
-    check("poststarthook/apiservice-status-local-available-controller", About::Cache),
-    check("poststarthook/apiservice-status-remote-available-controller", About::Cache),
-    check("poststarthook/apiservice-registration-controller", About::Cache),
-    check("poststarthook/kube-apiserver-autoregistration", About::Cache),
-    check("autoregister-completion", About::Cache),
-    check("poststarthook/apiservice-openapi-controller", About::Cache),
-    ready("shutdown", About::Draining),
+    check("ping", Component::Process),
+    check("log", Component::Process),
+    check("etcd", Component::Store),
+    check("kms-providers", Component::Keys),
+    ready("etcd-readiness", Component::Store),
+    ready("informer-sync", Component::Cache),
+    check("poststarthook/start-apiserver-admission-initializer", Component::Cache),
+    check("poststarthook/generic-apiserver-start-informers", Component::Cache),
+    check("poststarthook/priority-and-fairness-filter", Component::Process),
+    check("poststarthook/storage-object-count-tracker-hook", Component::Cache),
+    check("poststarthook/start-apiextensions-informers", Component::Cache),
+    check("poststarthook/start-apiextensions-controllers", Component::Cache),
+    check("poststarthook/crd-informer-synced", Component::Cache),
+    check("poststarthook/start-system-namespaces-controller", Component::Cache),
+    check("poststarthook/start-cluster-authentication-info-controller", Component::Cache),
+    check("poststarthook/start-kube-apiserver-identity-lease-controller", Component::Cache),
+    check("poststarthook/start-legacy-token-tracking-controller", Component::Cache),
+    check("poststarthook/start-service-ip-repair-controllers", Component::Cache),
+    check("poststarthook/rbac/bootstrap-roles", Component::Cache),
+    check("poststarthook/scheduling/bootstrap-system-priority-classes", Component::Cache),
+    check("poststarthook/bootstrap-controller", Component::Cache),
+    check("poststarthook/start-kubernetes-service-cidr-controller", Component::Cache),
+    check("poststarthook/storage-readiness", Component::Cache),
+    check("poststarthook/start-kube-aggregator-informers", Component::Cache),
+    check("poststarthook/apiservice-status-local-available-controller", Component::Cache),
+    check("poststarthook/apiservice-status-remote-available-controller", Component::Cache),
+    check("poststarthook/apiservice-registration-controller", Component::Cache),
+    check("poststarthook/kube-apiserver-autoregistration", Component::Cache),
+    check("autoregister-completion", Component::Cache),
+    check("poststarthook/apiservice-openapi-controller", Component::Cache),
+    ready("shutdown", Component::Draining),
 ];
 
 pub(crate) async fn serve(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
@@ -150,7 +150,8 @@ async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response
     let ready = group == "readyz";
     let mut verdicts = Verdicts { server, ready, store: None };
     let plugins = server.ctx.config.encryption.plugins();
-    let asked_for = |check: &&Check| (ready || !check.ready_only) && (check.about != About::Keys || plugins.is_some());
+    let asked_for =
+        |check: &&Check| (ready || !check.ready_only) && (check.component != Component::Keys || plugins.is_some());
     for check in CHECKS.iter().filter(asked_for) {
         let name = check.name;
         if only.is_some_and(|only| only != name) {
@@ -162,7 +163,7 @@ async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response
             let _ = writeln!(report, "[+]{name} excluded: ok");
             continue;
         }
-        let verdict = verdicts.of(check.about).await;
+        let verdict = verdicts.of(check.component).await;
         server.metrics.checked(name, group, verdict.is_ok());
         match verdict {
             Ok(()) => {
@@ -201,19 +202,19 @@ struct Verdicts<'a> {
 }
 
 impl Verdicts<'_> {
-    async fn of(&mut self, about: About) -> Result<(), String> {
+    async fn of(&mut self, component: Component) -> Result<(), String> {
         // Restarting a server helps neither a store without a leader nor a cache that is being filled.
         if !self.ready {
             return Ok(());
         }
-        match about {
-            About::Process => Ok(()),
-            About::Cache if self.server.ctx.cache.is_ready() => Ok(()),
-            About::Cache => Err("the watch cache is being filled".to_owned()),
-            About::Keys => self.server.ctx.config.encryption.plugins().unwrap_or(Ok(())),
-            About::Draining if self.server.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
-            About::Draining => Ok(()),
-            About::Store => match &self.store {
+        match component {
+            Component::Process => Ok(()),
+            Component::Cache if self.server.ctx.cache.is_ready() => Ok(()),
+            Component::Cache => Err("the watch cache is being filled".to_owned()),
+            Component::Keys => self.server.ctx.config.encryption.plugins().unwrap_or(Ok(())),
+            Component::Draining if self.server.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
+            Component::Draining => Ok(()),
+            Component::Store => match &self.store {
                 Some(known) => known.clone(),
                 None => self.store.insert(store(self.server).await).clone(),
             },

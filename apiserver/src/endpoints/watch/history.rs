@@ -19,7 +19,7 @@ use crate::storage::encryption::{Encryption, Sealed};
 use crate::storage::keys;
 use crate::storage::watch_cache::{Cache, Change, Event, Interest, Object, Slot, TooOld, Watcher, feed};
 
-pub(super) struct Past {
+pub(super) struct History {
     batches: pintle_store::Watcher,
     store: Store,
     cache: Arc<Cache>,
@@ -39,7 +39,7 @@ pub(super) enum Lost {
     Later,
 }
 
-impl Past {
+impl History {
     /// Starts a replay after `revision`. Returns `None` if the store lacks the events or too many replays are running.
     pub fn after(
         revision: i64,

@@ -24,7 +24,7 @@ use crate::protocol::request::Query;
 use crate::registry::{ListOptions, Registry, VersionMatch};
 use crate::storage::keys;
 use crate::storage::watch_cache::{Cache, Change, Event, Next, Object, Snapshot, TooOld, Watcher};
-use history::{Lost, Past};
+use history::{History, Lost};
 
 /// The options of a watch, other than its selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ struct Session {
     list: ListOptions,
     start: Start,
     /// Replays events from the store's history, if the cache no longer has them all.
-    past: Option<Past>,
+    history: Option<History>,
     watcher: Option<Watcher>,
     bookmarks: bool,
     next_bookmark: Instant,
@@ -120,7 +120,7 @@ pub async fn open(
     let interest = list.interest(kind);
     let from_now = version == 0 || options.send_initial == Some(true);
     let mut last_sent = version;
-    let mut past = None;
+    let mut history = None;
     let (start, watcher) = if from_now {
         let (Snapshot { revision, objects }, watcher) = cache.watch_from_now(slot, interest.clone());
         let wanted = options.send_initial != Some(false);
@@ -132,8 +132,8 @@ pub async fn open(
         match cache.watch_after(slot, interest.clone(), version) {
             Ok(watcher) => (Start::Done, Some(watcher)),
             Err(TooOld { oldest }) => {
-                past = Past::after(version, kind, interest.clone(), registry.store(), cache);
-                let start = if past.is_some() { Start::Done } else { Start::Failed(too_old(version, oldest)) };
+                history = History::after(version, kind, interest.clone(), registry.store(), cache);
+                let start = if history.is_some() { Start::Done } else { Start::Failed(too_old(version, oldest)) };
                 (start, None)
             }
         }
@@ -145,7 +145,7 @@ pub async fn open(
         form,
         list,
         start,
-        past,
+        history,
         watcher,
         bookmarks: options.bookmarks,
         next_bookmark: now + rng::jitter(limits::BOOKMARK, 0.25),
@@ -191,7 +191,7 @@ impl Session {
                 self.over = true;
                 break;
             }
-            if self.past.is_some() {
+            if self.history.is_some() {
                 self.send_past(&mut out).await;
                 continue;
             }
@@ -218,10 +218,10 @@ impl Session {
 
     /// Sends a batch from the store's history, and switches to the cache once it can.
     async fn send_past(&mut self, out: &mut Vec<u8>) {
-        let Some(past) = &mut self.past else { return };
+        let Some(history) = &mut self.history else { return };
         let next = async {
-            let events = past.next().await?;
-            Ok((events, past.switch_to_cache().await))
+            let events = history.next().await?;
+            Ok((events, history.switch_to_cache().await))
         };
         let next = tokio::select! {
             biased;
@@ -242,7 +242,7 @@ impl Session {
         };
         match goes_on {
             Ok(None) => (),
-            Ok(watcher) => (self.watcher, self.past) = (watcher, None),
+            Ok(watcher) => (self.watcher, self.history) = (watcher, None),
             Err(lost) => {
                 self.over = true;
                 if matches!(lost, Lost::TooOld) {
@@ -400,7 +400,7 @@ mod tests {
             form: Form { kind: Arc::clone(kind), accepted, include: Include::default(), now: crate::registry::now() },
             list: ListOptions::default(),
             start: Start::Done,
-            past: None,
+            history: None,
             watcher: Some(watcher),
             bookmarks: true,
             next_bookmark: now + limits::BOOKMARK,

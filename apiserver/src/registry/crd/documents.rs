@@ -11,7 +11,7 @@ use pintle_custom::openapi::describe;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{DEFINITIONS, Served};
+use super::{CRDS, ServedCrds};
 use crate::storage::watch_cache::Cache;
 
 /// The kinds to describe, with their CRDs.
@@ -29,7 +29,7 @@ fn path_of(group: &str, version: &str) -> String {
     format!("apis/{group}/{version}")
 }
 
-impl Served {
+impl ServedCrds {
     /// Returns an ETag that changes with the CRDs in `group`, or with all CRDs if that is empty; `None` if there are
     /// none.
     pub fn tag(&self, group: &str) -> Option<String> {
@@ -62,7 +62,7 @@ impl Served {
 
     /// Returns the custom kinds that `wanted` selects, with their CRDs.
     pub fn parts(&self, cache: &Cache, wanted: impl Fn(&Kind) -> bool) -> Parts {
-        let Some(of) = DEFINITIONS.kind() else { return Parts::new() };
+        let Some(of) = CRDS.kind() else { return Parts::new() };
         let kinds = self.kinds.custom().filter(|kind| wanted(kind));
         let definition = |kind: &Kind| cache.get(of, "", &format!("{}.{}", kind.resource(), kind.group()));
         kinds.filter_map(|kind| Some((definition(kind)?.tree(), Arc::clone(kind)))).collect()
@@ -106,7 +106,7 @@ impl Documents {
     }
 
     /// Forgets documents of groups and versions that are not served any more.
-    pub fn retain(&self, served: &Served) {
+    pub fn retain(&self, served: &ServedCrds) {
         let entries = served.v3_entries();
         self.v3.lock().retain(|path, _| entries.contains_key(path));
     }

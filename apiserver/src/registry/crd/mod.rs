@@ -18,21 +18,21 @@ use pintle_base::error::Chain;
 use pintle_custom::{Definition, conditions};
 use serde_json::Value;
 
-use crate::storage::lister::Res;
+use crate::storage::lister::GroupResource;
 use crate::storage::watch_cache::{Cache, Object};
 
-pub(crate) const DEFINITIONS: Res = Res("apiextensions.k8s.io", "customresourcedefinitions");
+pub(crate) const CRDS: GroupResource = GroupResource("apiextensions.k8s.io", "customresourcedefinitions");
 
 /// The finalizer that holds a deleted CRD until its custom resources are gone.
 pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-pub(crate) fn is_definition(kind: &Kind) -> bool {
+pub(crate) fn is_crd(kind: &Kind) -> bool {
     kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
 }
 
 /// The served CRDs and kinds at one version of the cache.
 #[derive(Default)]
-pub(crate) struct Served {
+pub(crate) struct ServedCrds {
     /// The cache version of the CRDs that this was built from.
     version: u64,
     pub kinds: Arc<Kinds>,
@@ -50,12 +50,12 @@ struct Compiled {
 }
 
 #[derive(Default)]
-pub(crate) struct Definitions {
-    current: ArcSwap<Served>,
+pub(crate) struct CrdCache {
+    current: ArcSwap<ServedCrds>,
     making: Mutex<()>,
 }
 
-impl Served {
+impl ServedCrds {
     /// Returns the CRD of `kind`.
     pub fn definition(&self, kind: &Kind) -> Option<&Arc<Definition>> {
         kind.rules()?;
@@ -71,11 +71,11 @@ impl Served {
     }
 }
 
-impl Definitions {
+impl CrdCache {
     /// Returns the served CRDs for the current state of the cache.
-    pub fn served(&self, cache: &Cache) -> Arc<Served> {
-        let Some(kind) = DEFINITIONS.kind() else { return self.current.load_full() };
-        let is_current = |served: &Served| served.version == cache.version(kind);
+    pub fn served(&self, cache: &Cache) -> Arc<ServedCrds> {
+        let Some(kind) = CRDS.kind() else { return self.current.load_full() };
+        let is_current = |served: &ServedCrds| served.version == cache.version(kind);
         let current = self.current.load();
         if is_current(&current) {
             return Arc::clone(&current);
@@ -93,7 +93,7 @@ impl Definitions {
     }
 }
 
-impl Served {
+impl ServedCrds {
     fn next(&self, version: u64, objects: &[Arc<Object>]) -> Self {
         let known: HashMap<Box<str>, Compiled> =
             objects.iter().map(|object| (object.name().into(), self.know(object))).collect();

@@ -31,7 +31,7 @@ use crate::config::Config;
 use crate::limits;
 use crate::protocol::negotiate;
 use crate::protocol::request::Query;
-use crate::storage::lister::Live;
+use crate::storage::lister::Lister;
 use crate::subresources::node_session::directory::{Directory, Read};
 use crate::subresources::node_session::{self, AgentStream, OpenError, Sessions};
 use crate::types::{self, Body, NODE_SERVICE_PREFIX, Request, RequestInfo, Response, Streams, UserInfo};
@@ -39,7 +39,7 @@ use crate::types::{self, Body, NODE_SERVICE_PREFIX, Request, RequestInfo, Respon
 /// The server state that streaming subresources need.
 pub struct NodeStreams {
     pub(crate) config: Config,
-    pub(crate) live: Arc<dyn Live>,
+    pub(crate) lister: Arc<dyn Lister>,
     pub(crate) sessions: Sessions,
     pub(crate) directory: Directory,
     pub(crate) service: node_session::Service,
@@ -195,14 +195,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
 
     #[test]
     fn who_may_only_read_runs_nothing_in_a_pod() {
         let check = |verbs: &[&str], subresource: &str| {
             let resources = ["pods/exec", "pods/attach", "pods/portforward", "pods/log"];
-            let live = Fixed::default()
+            let lister = FakeLister::default()
                 .with(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": [{"verbs": verbs, "apiGroups": [""], "resources": resources}]}))
                 .with(CLUSTER_ROLE_BINDINGS, json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": "ann"}]}));
             let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
@@ -215,7 +215,7 @@ mod tests {
                 name: "p".into(),
                 ..RequestInfo::default()
             };
-            may_act(&Authorizer::new(Arc::new(live)), &user, &info).map_err(|status| status.code)
+            may_act(&Authorizer::new(Arc::new(lister)), &user, &info).map_err(|status| status.code)
         };
         for subresource in ["exec", "attach", "portforward"] {
             assert_eq!(check(&["get", "list", "watch"], subresource), Err(403), "{subresource}");

@@ -21,7 +21,7 @@ pub(super) struct Target {
 impl Target {
     pub async fn find(node_streams: &NodeStreams, call: &StreamRequest) -> Result<Self, Status> {
         let (namespace, name) = (&call.info.namespace, &call.info.name);
-        let pod = get_or_fresh(&*node_streams.live, PODS, namespace, name).await;
+        let pod = get_or_fresh(&*node_streams.lister, PODS, namespace, name).await;
         let pod = pod.ok_or_else(|| Status::not_found("", "pods", name))?;
         let node = text(&pod, "/spec/nodeName").to_owned();
         Ok(Self { pod, node })

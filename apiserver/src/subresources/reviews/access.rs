@@ -171,11 +171,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLES, ROLE_BINDINGS};
 
     fn authorizer() -> Authorizer {
-        let live = Fixed::default()
+        let lister = FakeLister::default()
             .with(
                 CLUSTER_ROLES,
                 json!({"metadata": {"name": "r"}, "rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]}),
@@ -185,7 +185,7 @@ mod tests {
                 json!({"metadata": {"namespace": "a", "name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
                        "subjects": [{"kind": "User", "name": "ann"}]}),
             );
-        Authorizer::new(Arc::new(live))
+        Authorizer::new(Arc::new(lister))
     }
 
     fn pods(namespace: &str, verb: &str) -> Value {

@@ -19,14 +19,14 @@ use crate::auth::authn::Authenticator;
 use crate::auth::authz::{Authorizer, node};
 use crate::auth::tokens;
 use crate::registry::Registry;
-use crate::storage::lister::{Live, items, text};
+use crate::storage::lister::{Lister, items, text};
 use crate::subresources::{binding, eviction};
 use crate::types::{UserInfo, Virtual, VirtualCall};
 
 pub struct VirtualResources {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) authorizer: Arc<Authorizer>,
-    pub(crate) live: Arc<dyn Live>,
+    pub(crate) lister: Arc<dyn Lister>,
     pub(crate) registry: Registry,
 }
 
@@ -58,8 +58,8 @@ impl VirtualResources {
             ("authentication.k8s.io", "tokenreviews", "") => created(self.token(call.body).await?),
             ("authentication.k8s.io", "selfsubjectreviews", "") => created(own_identity(&call.user, call.body)),
             ("", "serviceaccounts", "token") => created(self.issue(call).await?),
-            ("", "pods", "binding") | ("", "bindings", "") => binding::bind(&self.registry, &*self.live, call).await,
-            ("", "pods", "eviction") => eviction::evict(&self.registry, &*self.live, call).await,
+            ("", "pods", "binding") | ("", "bindings", "") => binding::bind(&self.registry, &*self.lister, call).await,
+            ("", "pods", "eviction") => eviction::evict(&self.registry, &*self.lister, call).await,
             (group, resource, _) => Err(Status::method_not_supported(group, resource, &info.verb)),
         }
     }
@@ -89,11 +89,11 @@ impl VirtualResources {
 
     async fn issue(&self, call: VirtualCall) -> Result<Value, Status> {
         if let Some(node) = node::node_name(&call.user) {
-            node_tokens::restrict(&*self.live, &self.authorizer, node, &call)?;
+            node_tokens::restrict(&*self.lister, &self.authorizer, node, &call)?;
         }
         let stamp = tokens::request::Stamp { now: clock::unix_seconds(), token_id: rng::uuid() };
         let info = &call.info;
-        tokens::request::issue(&self.authenticator.issuer, &*self.live, &info.namespace, &info.name, call.body, stamp)
+        tokens::request::issue(&self.authenticator.issuer, &*self.lister, &info.namespace, &info.name, call.body, stamp)
             .await
     }
 }

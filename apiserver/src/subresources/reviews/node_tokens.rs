@@ -6,17 +6,22 @@ use serde_json::Value;
 
 use crate::auth::authz::rules::Action;
 use crate::auth::authz::{Authorizer, node};
-use crate::storage::lister::{CLAIMS, Live, PODS, Res, VOLUMES, items, text, uid_of};
+use crate::storage::lister::{CLAIMS, GroupResource, Lister, PODS, VOLUMES, items, text, uid_of};
 use crate::types::VirtualCall;
 
-const DRIVERS: Res = Res("storage.k8s.io", "csidrivers");
+const DRIVERS: GroupResource = GroupResource("storage.k8s.io", "csidrivers");
 /// The RBAC verb that lets a node request an audience that no pod uses. The audience takes the position of the
 /// resource.
 const ANY_AUDIENCE: &str = "request-serviceaccounts-token-audience";
 
 /// # Errors
 /// 403 with what is wrong.
-pub(super) fn restrict(live: &dyn Live, authorizer: &Authorizer, node: &str, call: &VirtualCall) -> Result<(), Status> {
+pub(super) fn restrict(
+    lister: &dyn Lister,
+    authorizer: &Authorizer,
+    node: &str,
+    call: &VirtualCall,
+) -> Result<(), Status> {
     let refuse = |why: &str| Err(Status::forbidden("", "serviceaccounts", &call.info.name, why));
     let bound = |field: &str| text(&call.body, &format!("/spec/boundObjectRef/{field}"));
     if bound("kind") != "Pod" || bound("apiVersion") != "v1" {
@@ -25,7 +30,7 @@ pub(super) fn restrict(live: &dyn Live, authorizer: &Authorizer, node: &str, cal
     if bound("uid").is_empty() {
         return refuse("node requested token with a pod binding without a uid");
     }
-    let pod = live.get(PODS, &call.info.namespace, bound("name"));
+    let pod = lister.get(PODS, &call.info.namespace, bound("name"));
     let Some(pod) = pod.filter(|pod| uid_of(pod) == bound("uid") && node::bound_to(pod, node)) else {
         return refuse("node requested token bound to a pod scheduled on a different node");
     };
@@ -35,7 +40,7 @@ pub(super) fn restrict(live: &dyn Live, authorizer: &Authorizer, node: &str, cal
         [one] => one,
         _ => return refuse("node may only request 0 or 1 audiences"),
     };
-    if items(&pod, "/spec/volumes").any(|volume| wants(live, &call.info.namespace, &pod, volume, audience)) {
+    if items(&pod, "/spec/volumes").any(|volume| wants(lister, &call.info.namespace, &pod, volume, audience)) {
         return Ok(());
     }
     let action = Action {
@@ -56,26 +61,26 @@ pub(super) fn restrict(live: &dyn Live, authorizer: &Authorizer, node: &str, cal
 }
 
 /// Whether a volume of the pod needs a token for this audience: for its files, or for the driver that mounts it.
-fn wants(live: &dyn Live, namespace: &str, pod: &Value, volume: &Value, audience: &str) -> bool {
+fn wants(lister: &dyn Lister, namespace: &str, pod: &Value, volume: &Value, audience: &str) -> bool {
     let mut projected = items(volume, "/projected/sources").filter_map(|source| source.get("serviceAccountToken"));
     if projected.any(|token| text(token, "/audience") == audience) {
         return true;
     }
     let driver = match volume.get("ephemeral") {
-        Some(_) => driver_of(live, namespace, &format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name"))),
+        Some(_) => driver_of(lister, namespace, &format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name"))),
         None => match text(volume, "/persistentVolumeClaim/claimName") {
             "" => text(volume, "/csi/driver").to_owned(),
-            claim => driver_of(live, namespace, claim),
+            claim => driver_of(lister, namespace, claim),
         },
     };
-    let driver = if driver.is_empty() { None } else { live.get(DRIVERS, "", &driver) };
+    let driver = if driver.is_empty() { None } else { lister.get(DRIVERS, "", &driver) };
     driver.is_some_and(|driver| items(&driver, "/spec/tokenRequests").any(|one| text(one, "/audience") == audience))
 }
 
 /// Returns the CSI driver of a PVC's volume; empty if there is none.
-fn driver_of(live: &dyn Live, namespace: &str, claim: &str) -> String {
-    let volume = live.get(CLAIMS, namespace, claim).map(|claim| text(&claim, "/spec/volumeName").to_owned());
-    let volume = volume.filter(|name| !name.is_empty()).and_then(|name| live.get(VOLUMES, "", &name));
+fn driver_of(lister: &dyn Lister, namespace: &str, claim: &str) -> String {
+    let volume = lister.get(CLAIMS, namespace, claim).map(|claim| text(&claim, "/spec/volumeName").to_owned());
+    let volume = volume.filter(|name| !name.is_empty()).and_then(|name| lister.get(VOLUMES, "", &name));
     volume.map(|volume| text(&volume, "/spec/csi/driver").to_owned()).unwrap_or_default()
 }
 
@@ -87,10 +92,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
     use crate::types::{RequestInfo, UserInfo};
 
-    fn cluster() -> Fixed {
+    fn cluster() -> FakeLister {
         let volumes = json!([
             {"name": "api", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}},
             {"name": "vault", "projected": {"sources": [{"serviceAccountToken": {"audience": "vault"}}]}},
@@ -103,7 +108,7 @@ mod tests {
         let volume =
             |name: &str, driver: &str| json!({"metadata": {"name": name}, "spec": {"csi": {"driver": driver}}});
         let pod = json!({"metadata": {"namespace": "a", "name": "web", "uid": "u"}, "spec": {"nodeName": "n1", "volumes": volumes}});
-        Fixed::default()
+        FakeLister::default()
             .with(PODS, pod)
             .with(DRIVERS, driver("secrets.example", "secrets"))
             .with(DRIVERS, driver("disks.example", "disks"))
@@ -116,8 +121,8 @@ mod tests {
 
     #[test]
     fn a_node_gets_tokens_for_the_audiences_of_its_pods_only() {
-        let live = Arc::new(cluster());
-        let authorizer = Authorizer::new(live.clone());
+        let lister = Arc::new(cluster());
+        let authorizer = Authorizer::new(lister.clone());
         let table: [(&str, &[&str], bool); 8] = [
             ("n1", &[], true),
             ("n1", &["vault"], true),
@@ -143,7 +148,7 @@ mod tests {
                 body: json!({"spec": spec}),
                 fence: None,
             };
-            assert_eq!(restrict(&*live, &authorizer, node, &call).is_ok(), want, "{node} {audiences:?}");
+            assert_eq!(restrict(&*lister, &authorizer, node, &call).is_ok(), want, "{node} {audiences:?}");
         }
     }
 }

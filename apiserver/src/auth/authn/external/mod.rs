@@ -49,7 +49,7 @@ pub struct Options {
 
 /// The external authenticators. Cheap to clone. The default has none, and allows anonymous requests.
 #[derive(Clone, Default)]
-pub struct Outside {
+pub struct ExternalAuthenticator {
     in_force: Arc<ArcSwap<InForce>>,
     webhook: Option<Arc<Webhook>>,
 }
@@ -78,13 +78,13 @@ pub enum StartError {
     Flag(String),
 }
 
-impl Outside {
+impl ExternalAuthenticator {
     /// Applies `options`. `own` is the issuer of the cluster's own tokens.
     ///
     /// # Errors
     /// [`StartError`]. An issuer that is not reachable yet is not an error.
     pub fn start(options: &Options, own: &str, group: &Group) -> Result<Self, StartError> {
-        let outside = Self { webhook: webhook_of(options)?.map(Arc::new), ..Self::default() };
+        let external = Self { webhook: webhook_of(options)?.map(Arc::new), ..Self::default() };
         let flag = options.anonymous_auth.map(|enabled| Anonymous { enabled, conditions: Vec::new() });
         let Some(path) = &options.authentication_config else {
             let mut config = Configuration { anonymous: flag, ..Configuration::default() };
@@ -97,16 +97,16 @@ impl Outside {
             if let Some(unknown) = algorithms.iter().find(|name| !jws::algorithms().contains(name)) {
                 return Err(StartError::Flag(format!("oidc: unsupported signing alg: {unknown:?}")));
             }
-            outside.adopt(config, algorithms, own, group).map_err(StartError::Flag)?;
-            return Ok(outside);
+            external.adopt(config, algorithms, own, group).map_err(StartError::Flag)?;
+            return Ok(external);
         };
         if options.oidc.are_set() {
             let why = "authentication-config file and oidc-* flags are mutually exclusive";
             return Err(StartError::Flag(why.into()));
         }
         let text = Text::read(path)?;
-        outside.replace(&text, flag.as_ref(), own, group)?;
-        let (following, own, tasks) = (outside.clone(), own.to_owned(), group.clone());
+        external.replace(&text, flag.as_ref(), own, group)?;
+        let (following, own, tasks) = (external.clone(), own.to_owned(), group.clone());
         group.spawn_until_stopped("authentication-config", async move {
             let mut file = Reloader::new(&text, "authentication configuration");
             loop {
@@ -115,7 +115,7 @@ impl Outside {
                 file.taken(&text, taken);
             }
         });
-        Ok(outside)
+        Ok(external)
     }
 
     fn replace(&self, text: &Text, flag: Option<&Anonymous>, own: &str, group: &Group) -> Result<(), FileError> {
@@ -139,7 +139,7 @@ impl Outside {
         }
         let mut issuers = Vec::new();
         for (one, mapper) in config.jwt.into_iter().zip(mappers) {
-            let keys = Keys::new(&one.issuer, Client::outside());
+            let keys = Keys::new(&one.issuer, Client::external());
             let issuer = Arc::new(Issuer { config: one.issuer, algorithms: algorithms.clone(), mapper, keys });
             let holder = Arc::downgrade(&issuer);
             group.spawn_until_stopped("issuer-keys", Keys::run(holder, |issuer: &Issuer| &issuer.keys));
@@ -173,7 +173,7 @@ impl Outside {
         {
             match issuer.user(&read, asked, own).await {
                 Ok(user) => return Ok(user),
-                Err(why) => refused = RefusedToken::Outside { who: issuer.config.url.clone(), why },
+                Err(why) => refused = RefusedToken::External { who: issuer.config.url.clone(), why },
             }
         }
         match &self.webhook {
@@ -194,7 +194,7 @@ fn webhook_of(options: &Options) -> Result<Option<Webhook>, StartError> {
     let ttl = options.authentication_token_webhook_cache_ttl.as_deref().unwrap_or("2m");
     let ttl = parse_duration(ttl).map_err(StartError::Flag)?;
     Ok(Some(Webhook {
-        client: Client::outside(),
+        client: Client::external(),
         target: Target::of_kubeconfig(path)?,
         version: version.to_owned(),
         ttl: std::time::Duration::from_nanos(u64::try_from(ttl).unwrap_or(0)),

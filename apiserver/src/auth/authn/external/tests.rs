@@ -60,13 +60,13 @@ impl Provider {
     }
 
     /// The user of a token, or why there is none.
-    async fn ask(&self, outside: &Outside, claims: Value) -> Result<UserInfo, String> {
+    async fn ask(&self, external: &ExternalAuthenticator, claims: Value) -> Result<UserInfo, String> {
         let own = ["api".to_owned()];
-        let found = outside.identify(&self.token(claims), &own, &own).await;
+        let found = external.identify(&self.token(claims), &own, &own).await;
         found.map(|found| found.user).map_err(|why| why.to_string().replace(&self.url, "ISSUER"))
     }
 
-    fn configure(&self, rest: &str, group: &Group) -> Result<Outside, String> {
+    fn configure(&self, rest: &str, group: &Group) -> Result<ExternalAuthenticator, String> {
         let authority = String::from_utf8(STANDARD.decode(&self.server.bundle).expect("base64")).expect("PEM");
         let issuer = json!({"url": self.url, "audiences": ["me"], "certificateAuthority": authority});
         let text =
@@ -74,7 +74,7 @@ impl Provider {
         let file = tempfile::NamedTempFile::new().expect("file");
         std::fs::write(file.path(), text).expect("written");
         let options = serde_json::from_value(json!({"authentication-config": file.path()})).expect("settings");
-        Outside::start(&options, "https://own", group).map_err(|error| error.to_string())
+        ExternalAuthenticator::start(&options, "https://own", group).map_err(|error| error.to_string())
     }
 }
 
@@ -88,10 +88,11 @@ async fn flags_name_an_issuer_and_its_claims() {
         "oidc-groups-claim": "roles", "oidc-groups-prefix": "oidc:", "oidc-required-claim": ["hd=example.com"],
         "oidc-signing-algs": ["ES256"],
     });
-    let outside =
-        Outside::start(&serde_json::from_value(options).expect("settings"), "https://own", &group).expect("starts");
+    let external =
+        ExternalAuthenticator::start(&serde_json::from_value(options).expect("settings"), "https://own", &group)
+            .expect("starts");
     let user =
-        provider.ask(&outside, json!({"hd": "example.com", "roles": ["a", "b"], "jti": "7"})).await.expect("ann");
+        provider.ask(&external, json!({"hd": "example.com", "roles": ["a", "b"], "jti": "7"})).await.expect("ann");
     assert_eq!(user.name, format!("{}#ann", provider.url));
     assert_eq!(user.groups, ["oidc:a", "oidc:b", "system:authenticated"]);
     assert_eq!(user.extra["authentication.kubernetes.io/credential-id"], ["JTI=7"]);
@@ -103,19 +104,19 @@ async fn flags_name_an_issuer_and_its_claims() {
         (json!({"nbf": 9e12}), "token of ISSUER: token is not valid yet"),
         (json!({"iss": "https://somebody.example"}), "not a token of any known kind"),
     ] {
-        assert_eq!(provider.ask(&outside, claims).await, Err(want.to_owned()));
+        assert_eq!(provider.ask(&external, claims).await, Err(want.to_owned()));
     }
     let mut forged = provider.token(json!({"hd": "example.com"}));
     forged.truncate(forged.len() - 4);
-    assert!(outside.identify(&(forged + "AAAA"), &["api".into()], &["api".into()]).await.is_err());
+    assert!(external.identify(&(forged + "AAAA"), &["api".into()], &["api".into()]).await.is_err());
     let half = serde_json::from_value(json!({"oidc-issuer-url": "https://a"})).expect("settings");
-    assert!(Outside::start(&half, "", &group).is_err());
+    assert!(ExternalAuthenticator::start(&half, "", &group).is_err());
 }
 
 #[tokio::test]
 async fn expressions_map_claims_and_refuse_users() {
     let (provider, group) = (Provider::start().await, Group::new("test"));
-    let outside = provider.configure(
+    let external = provider.configure(
         "  claimValidationRules:
   - {expression: 'claims.exp - claims.iat <= 3600', message: lives too long}
   claimMappings:
@@ -129,22 +130,22 @@ anonymous: {enabled: true, conditions: [{path: /livez}]}
 ",
         &group,
     );
-    let outside = outside.expect("a configuration");
+    let external = external.expect("a configuration");
     let claims = |more: Value| {
         let mut claims = json!({"iat": clock::unix_seconds(), "uid": "u", "roles": "a,b"});
         claims.as_object_mut().expect("claims").extend(more.as_object().expect("claims").clone());
         claims
     };
-    let user = provider.ask(&outside, claims(json!({"tenant": "t"}))).await.expect("ann");
+    let user = provider.ask(&external, claims(json!({"tenant": "t"}))).await.expect("ann");
     let extra = [("example.com/tenant".to_owned(), vec!["t".to_owned()])].into();
     let groups = ["a", "b", "system:authenticated"].map(str::to_owned).to_vec();
     assert_eq!(user, UserInfo { name: "x:ann".into(), uid: "u".into(), groups, extra });
-    let refused = provider.ask(&outside, claims(json!({"iat": 1}))).await;
+    let refused = provider.ask(&external, claims(json!({"iat": 1}))).await;
     assert_eq!(refused, Err("token of ISSUER: validation expression failed: lives too long".into()));
-    let refused = provider.ask(&outside, claims(json!({"sub": "system:admin"}))).await;
+    let refused = provider.ask(&external, claims(json!({"sub": "system:admin"}))).await;
     assert_eq!(refused, Err("token of ISSUER: validation expression failed: reserved".into()));
-    assert!(outside.allows_anonymous("/livez") && !outside.allows_anonymous("/api"));
-    assert!(Outside::default().allows_anonymous("/api"));
+    assert!(external.allows_anonymous("/livez") && !external.allows_anonymous("/api"));
+    assert!(ExternalAuthenticator::default().allows_anonymous("/api"));
 }
 
 #[tokio::test]
@@ -209,9 +210,9 @@ async fn a_webhook_is_asked_once_for_a_token() {
     let options =
         json!({"authentication-token-webhook-config-file": file.path(), "authentication-token-webhook-version": "v1"});
     let options: Options = serde_json::from_value(options).expect("settings");
-    let outside = Outside::start(&options, "https://own", &Group::new("test")).expect("starts");
+    let external = ExternalAuthenticator::start(&options, "https://own", &Group::new("test")).expect("starts");
     let ask = async |token: &str, audience: &str| {
-        let found = outside.identify(token, &[audience.to_owned()], &["api".to_owned()]).await;
+        let found = external.identify(token, &[audience.to_owned()], &["api".to_owned()]).await;
         found.map(|found| found.user.name).ok()
     };
     for _ in 0..3 {

@@ -69,7 +69,7 @@ impl Webhook {
             "spec": {"token": token, "audiences": asked},
             "status": {"user": {}},
         });
-        let failed = |why: String| RefusedToken::Outside { who: "the authentication webhook".into(), why };
+        let failed = |why: String| RefusedToken::External { who: "the authentication webhook".into(), why };
         let mut response = self.client.call_at(&self.target, &review, TIMEOUT).await.map_err(|error| {
             tracing::error!(%error, "the authentication webhook failed");
             failed(error.to_string())

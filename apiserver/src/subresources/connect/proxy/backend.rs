@@ -8,9 +8,11 @@ use pintle_base::rng;
 use pintle_proto::node_v1::{Connect, Open, open};
 use serde_json::Value;
 
-use crate::storage::lister::{Live, NODES, PODS, Res, SERVICES, get_or_fresh, items, namespace_of, text, uid_of};
+use crate::storage::lister::{
+    GroupResource, Lister, NODES, PODS, SERVICES, get_or_fresh, items, namespace_of, text, uid_of,
+};
 
-const SLICES: Res = Res("discovery.k8s.io", "endpointslices");
+const SLICES: GroupResource = GroupResource("discovery.k8s.io", "endpointslices");
 /// The kubelet's port, which is mapped to the agent's own API.
 const KUBELET_PORT: i64 = 10_250;
 
@@ -67,7 +69,7 @@ impl Backend {
 /// # Errors
 /// As upstream: 400 for an invalid or forbidden target, 404 if it does not exist, 503 for a Service without endpoints.
 pub(super) async fn find(
-    live: &dyn Live,
+    lister: &dyn Lister,
     resource: &str,
     namespace: &str,
     id: &str,
@@ -78,16 +80,17 @@ pub(super) async fn find(
     match resource {
         "pods" => {
             // The client may have seen the pod's address at a server whose cache is ahead of this one.
-            let pod = match live.get(PODS, namespace, asked.name).filter(|pod| !text(pod, "/status/podIP").is_empty()) {
+            let pod = match lister.get(PODS, namespace, asked.name).filter(|pod| !text(pod, "/status/podIP").is_empty())
+            {
                 Some(pod) => Some(pod),
-                None => live.fresh(PODS, namespace, asked.name).await,
+                None => lister.fresh(PODS, namespace, asked.name).await,
             };
             of_pod(&*pod.ok_or_else(|| Status::not_found("", "pods", asked.name))?, asked)
         }
         "services" => {
-            let service = get_or_fresh(live, SERVICES, namespace, asked.name).await;
+            let service = get_or_fresh(lister, SERVICES, namespace, asked.name).await;
             of_service(
-                live,
+                lister,
                 &*service.ok_or_else(|| Status::not_found("", "services", asked.name))?,
                 asked,
                 id,
@@ -95,7 +98,7 @@ pub(super) async fn find(
             )
         }
         _ => {
-            let node = get_or_fresh(live, NODES, "", asked.name).await;
+            let node = get_or_fresh(lister, NODES, "", asked.name).await;
             of_node(&*node.ok_or_else(|| Status::not_found("", "nodes", asked.name))?, asked)
         }
     }
@@ -105,11 +108,11 @@ pub(super) async fn find(
 ///
 /// # Errors
 /// As [`find`].
-pub(super) async fn of_port(live: &dyn Live, namespace: &str, name: &str, port: u16) -> Result<Backend, Status> {
-    let service = get_or_fresh(live, SERVICES, namespace, name).await;
+pub(super) async fn of_port(lister: &dyn Lister, namespace: &str, name: &str, port: u16) -> Result<Backend, Status> {
+    let service = get_or_fresh(lister, SERVICES, namespace, name).await;
     let service = service.ok_or_else(|| Status::not_found("", "services", name))?;
     let port = port.to_string();
-    of_service(live, &service, ProxyId { is_tls: true, name, port: &port }, name, |_| true)
+    of_service(lister, &service, ProxyId { is_tls: true, name, port: &port }, name, |_| true)
 }
 
 fn of_pod(pod: &Value, asked: ProxyId<'_>) -> Result<Backend, Status> {
@@ -131,7 +134,7 @@ fn of_pod(pod: &Value, asked: ProxyId<'_>) -> Result<Backend, Status> {
 }
 
 fn of_service(
-    live: &dyn Live,
+    lister: &dyn Lister,
     service: &Value,
     asked: ProxyId<'_>,
     id: &str,
@@ -147,7 +150,7 @@ fn of_service(
         }
     };
     let namespace = namespace_of(service);
-    let mut slices = live.list(SLICES, Some(namespace));
+    let mut slices = lister.list(SLICES, Some(namespace));
     slices.retain(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == asked.name);
     let mut ready = Vec::new();
     for slice in &slices {
@@ -163,7 +166,7 @@ fn of_service(
         if target["kind"] != "Pod" || text(target, "/namespace") != namespace {
             return None;
         }
-        let pod = live.get(PODS, namespace, text(target, "/name"))?;
+        let pod = lister.get(PODS, namespace, text(target, "/name"))?;
         let own = items(&pod, "/status/podIPs").any(|ip| text(ip, "/ip") == address);
         let node = text(&pod, "/spec/nodeName");
         (own && !node.is_empty() && check(address).is_ok())
@@ -212,9 +215,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::storage::lister::tests::Fixed;
+    use crate::storage::lister::tests::FakeLister;
 
-    fn cluster() -> Arc<Fixed> {
+    fn cluster() -> Arc<FakeLister> {
         let pod = json!({"metadata": {"name": "web-1", "namespace": "a", "uid": "u1"},
             "spec": {"nodeName": "n1", "containers": [{"name": "c", "ports": [{"containerPort": 8080, "name": "http"}]}]},
             "status": {"podIP": "10.1.0.5", "podIPs": [{"ip": "10.1.0.5"}]}});
@@ -225,7 +228,7 @@ mod tests {
         };
         let service = |name: &str| json!({"metadata": {"name": name, "namespace": "a"}, "spec": {"ports": [{"name": "main", "port": 80}]}});
         let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}});
-        let live = Fixed::default()
+        let lister = FakeLister::default()
             .with(PODS, pod)
             .with(PODS, json!({"metadata": {"name": "local", "namespace": "a"}, "spec": {"nodeName": "n1"}, "status": {"podIP": "127.0.0.1"}}))
             .with(NODES, node)
@@ -240,21 +243,21 @@ mod tests {
             // Endpoints made by hand: an address without a pod, and one that is not its pod's.
             .with(SLICES, slice("claimed", json!([{"addresses": ["10.0.0.9"]}, {"addresses": ["10.0.0.9"], "targetRef": target}])))
             .with(SLICES, slice("starting", json!([{"addresses": ["10.1.0.5"], "targetRef": target, "conditions": {"ready": false}}])));
-        Arc::new(live)
+        Arc::new(lister)
     }
 
     #[tokio::test]
     async fn a_request_that_was_passed_on_stays_with_the_server_that_has_an_endpoint() {
-        let live = cluster();
+        let lister = cluster();
         for here in ["n1", "n2"].repeat(20) {
-            let backend = find(&*live, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
+            let backend = find(&*lister, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
             assert_eq!(backend.node, here);
         }
     }
 
     #[tokio::test]
     async fn names_become_addresses_of_pods_and_nodes() {
-        let live = cluster();
+        let lister = cluster();
         for (request, want) in [
             ("pods web-1", "n1 10.1.0.5:8080"),
             ("pods web-1:http", "n1 10.1.0.5:8080"),
@@ -280,7 +283,7 @@ mod tests {
             ("nodes n2", "404"),
         ] {
             let (resource, id) = request.split_once(' ').expect("two words");
-            let got = match find(&*live, resource, "a", id, |_| false).await {
+            let got = match find(&*lister, resource, "a", id, |_| false).await {
                 Ok(backend) => {
                     assert_eq!(backend.open.pod.is_empty(), resource == "nodes");
                     format!("{} {}{}", backend.node, backend.authority, if backend.is_tls { " tls" } else { "" })

@@ -65,7 +65,7 @@ pub(super) async fn serve(
     // The forwarding server chose an endpoint behind this one. Choosing freely again would bounce the request between
     // servers.
     let preferred = |node: &str| call.passes == 0 || node_streams.sessions.holds(node);
-    let backend = backend::find(&*node_streams.live, &info.resource, &info.namespace, &info.name, preferred).await?;
+    let backend = backend::find(&*node_streams.lister, &info.resource, &info.namespace, &info.name, preferred).await?;
     let path = request.uri().path().to_owned();
     let (prefix, rest) = path.split_at(request::proxied(&path).unwrap_or(path.len()));
     let is_upgrade = is_upgrade(request.headers());

@@ -36,7 +36,7 @@ impl Services for NodeStreams {
         port: u16,
     ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
-            let backend = backend::of_port(&*self.live, namespace, name, port).await;
+            let backend = backend::of_port(&*self.lister, namespace, name, port).await;
             let connected = match backend {
                 Ok(backend) => connect(self, backend).await,
                 Err(status) => Err(status),
