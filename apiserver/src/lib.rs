@@ -1,15 +1,43 @@
 //! The Kubernetes API server: turns HTTP requests into store transactions, and store revisions into watch streams.
 //!
-//! A request passes through these modules, in this order:
+//! # Layers
 //!
-//! 1. [`edge`] terminates TLS and applies connection limits.
-//! 2. [`request`] resolves method, path and query into a [`RequestInfo`].
-//! 3. [`authn`] authenticates the caller, and [`authz`] authorizes the request.
-//! 4. [`handlers`] applies API Priority and Fairness (APF) and decodes the body.
-//! 5. [`registry`] carries out the operation. For a write it calls [`admission`], mutating and then validating.
-//! 6. `storage` applies [`encryption`] at rest and commits one store transaction.
+//! A module imports only those below it. `tests/tests/layers.rs` enforces this, and an order within some folders.
 //!
-//! Reads and watches are served from the watch [`cache`], at a stated revision.
+//! | module | content |
+//! |---|---|
+//! | `server` | [`ApiServer`], and the wiring of everything below |
+//! | `controllers` | the leader's loops: bootstrap objects, CRDs, APIServices, policy status, node Leases |
+//! | [`endpoints`] | listener, handler chain, API Priority and Fairness (APF), watches, discovery, health, metrics |
+//! | [`context`] | [`Ctx`], the state that endpoints and controllers share |
+//! | [`aggregation`] | routing and proxying to extension API servers |
+//! | [`subresources`] | binding, eviction, reviews, log, exec, port-forward, proxy, node sessions |
+//! | [`admission`] | built-in plugins, policies, webhooks, Service IP allocation |
+//! | [`registry`] | create, get, list, update, patch and delete for all kinds; the served CRDs |
+//! | `config` | [`Config`] |
+//! | [`auth`] | authentication, authorization, service account tokens, audit |
+//! | [`storage`] | transactions, key layout, encryption at rest, watch cache, lister |
+//! | [`hooks`] | [`Hooks`], the trait objects through which the registry calls up into admission |
+//! | [`webhook`] | the HTTP client for webhooks and extension API servers |
+//! | [`protocol`] | request paths, content negotiation, compression |
+//! | [`types`] | users, request attributes, and the traits of the hooks |
+//! | `config_file`, [`skew`], [`limits`] | configuration files, version skew, bounds |
+//!
+//! # The path of a create request
+//!
+//! 1. `endpoints/edge/mod.rs` accepts the connection and terminates TLS.
+//! 2. `endpoints/handlers/mod.rs` runs the handler chain. It resolves the path into a [`RequestInfo`]
+//!    (`protocol/request.rs`), authenticates (`auth/authn/mod.rs`), authorizes (`auth/authz/mod.rs`), receives the
+//!    body, and waits for an APF seat (`endpoints/flow_control/`).
+//! 3. `endpoints/handlers/resource.rs` looks up the kind and decodes the body.
+//! 4. `registry/create.rs` applies defaults, and then runs mutating admission, allocation, validation, validating
+//!    admission and quota. All but validation are in `admission/mod.rs`. The registry calls it through the trait
+//!    [`types::Admit`], because admission lies above the registry, which it uses to read and convert objects.
+//! 5. `storage/transaction.rs` encrypts the object, if so configured, and commits one store transaction.
+//! 6. `storage/watch_cache/feed.rs` receives the new revision on every server, and `endpoints/watch/mod.rs` sends it to
+//!    the watching clients.
+//!
+//! Reads are served from the watch cache, at a stated revision (`registry/read.rs`).
 //!
 //! Invariants: only this crate and `cmd` link the store (I2), all bounds are in [`limits`] (I11), and access is denied
 //! by default (I13).

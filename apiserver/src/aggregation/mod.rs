@@ -2,8 +2,8 @@
 //!
 //! [`registrations`] reads the APIServices from the watch cache, and [`proxy`] forwards requests. [`documents`] fetches
 //! the servers' discovery and OpenAPI documents in the background, and [`catalog`] merges them with ours. The leader
-//! registers APIServices for the local groups ([`autoregister`]) and checks the availability of the others
-//! ([`availability`]).
+//! registers APIServices for the local groups (`controllers::apiservice_registration`) and checks the availability of
+//! the others (`controllers::apiservice_availability`).
 //!
 //! Invariants: the core group and `apiregistration.k8s.io` are always local, whatever an APIService says. Only requests
 //! for a group wait for that group's server.

@@ -1,4 +1,6 @@
 //! The controllers that run inside the API server. Only the leader runs them, and its term fences their writes (I9).
+//!
+//! The controllers of kube-controller-manager are in the crate `pintle-controllers`.
 
 mod apiservice_availability;
 mod apiservice_registration;

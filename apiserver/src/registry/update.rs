@@ -351,7 +351,7 @@ fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> 
         "approval" => validate::certificate_approval(kind, new, old),
         "ephemeralcontainers" => validate::pod_ephemeral_containers(new, old),
         "resize" => validate::pod_resize(new, old),
-        // `connect::binding` validates bindings.
+        // `subresources::binding` validates bindings.
         "binding" => Vec::new(),
         _ => validate::update(kind, new, old),
     }

@@ -1,8 +1,8 @@
 //! Turns object writes into store transactions: a compare on the object's mod_revision, the [`Extra`] keys, and the
 //! writer's fencing term.
 //!
-//! Only this module and `cache::feed` talk to the store about objects (I2). A rejected transaction has written nothing
-//! and reports why. An unknown outcome is a separate error, and is never retried here.
+//! Only this module and `watch_cache::feed` talk to the store about objects (I2). A rejected transaction has written
+//! nothing and reports why. An unknown outcome is a separate error, and is never retried here.
 
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -1,5 +1,4 @@
-//! Plain types shared by the whole API server: the user and the request attributes. This module imports nothing from
-//! the crate.
+//! Plain types shared by the whole API server: the user and the request attributes.
 //!
 //! The handler chain builds [`UserInfo`] and [`RequestInfo`]; authorization, admission and the registry use them.
 

@@ -2,8 +2,8 @@
 //!
 //! A [`policy`] holds the compiled expressions, and a binding applies it to some requests with [`parameters`]. [`call`]
 //! matches requests to policies, [`mutating`] and [`validating`] evaluate them, and [`check`] validates policies and
-//! bindings when they are written. The leader's [`controller`] writes the results of type checking ([`type_check`]) to the
-//! policy status.
+//! bindings when they are written. `controllers::policy_status` writes the results of [`type_check`] to the policy
+//! status.
 //!
 //! Invariants: policies and bindings are exempt from policies, or a bad one could not be removed. An unchanged policy
 //! is not recompiled. Without policies, a request costs a few comparisons.

@@ -1,6 +1,7 @@
 //! Finds missing and orphaned IPAddress objects.
 //!
-//! [`crate::admission::service_allocator`] writes them together with their Service. Those that others created are left alone.
+//! [`crate::admission::service_allocator`] writes them together with their Service. Those that others created are left
+//! alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

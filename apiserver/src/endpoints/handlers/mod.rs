@@ -4,8 +4,8 @@
 //! and an APF seat, and dispatch to a handler or an aggregated API server. Every failure, including a panic, becomes a
 //! `Status`.
 //!
-//! Invariants: no handler runs before its request is authorized ([`crate::endpoints::mounts`] authorize for themselves), and no
-//! request holds a permit while its body is still arriving.
+//! Invariants: no handler runs before its request is authorized ([`Mounts`] authorize for themselves), and no request
+//! holds a permit while its body is still arriving.
 
 mod body;
 mod connection;

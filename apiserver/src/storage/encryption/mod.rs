@@ -1,7 +1,7 @@
 //! Encryption at rest, as configured by an `EncryptionConfiguration`.
 //!
-//! `storage` encrypts (seals) values on their way into the store, and `cache::feed` decrypts (opens) them. The store,
-//! its log, snapshots, backups and etcd clients see only ciphertext. Values have upstream's format:
+//! `transaction` encrypts (seals) values on their way into the store, and `watch_cache::feed` decrypts (opens) them.
+//! The store, its log, snapshots, backups and etcd clients see only ciphertext. Values have upstream's format:
 //! `k8s:enc:PROVIDER:VERSION:KEY:` and the ciphertext. The first key of the first provider encrypts; all keys decrypt.
 //!
 //! Invariant: a value that cannot be decrypted is an error. It is never treated as absent and never overwritten.

@@ -1,8 +1,7 @@
-//! Pod subresources that are not stored: binding, eviction, and the streaming ones (log, exec, attach, port-forward and
-//! proxy).
+//! The streaming subresources (CONNECT requests): log, exec, attach, port-forward and proxy.
 //!
 //! A stream reaches the pod's node through the session of the node's agent. The session is either with this server
-//! ([`crate::subresources::node_session`]) or with another, to which the whole request is then forwarded ([`forward`]).
+//! ([`node_session`]) or with another, to which the whole request is then forwarded ([`forward`]).
 
 mod channels;
 pub(crate) mod forward;

@@ -28,8 +28,8 @@ pub(crate) const SESSIONS_END: &str = "/pintle/sessions0";
 /// Key prefix of the live servers. The value is the server's API address.
 pub(crate) const SERVERS: &str = "/pintle/servers/";
 pub(crate) const SERVERS_END: &str = "/pintle/servers0";
-/// Key prefix of the live servers that release the Leases of nodes without a session ([`crate::controllers::node_lease`]). Servers of
-/// earlier releases do not.
+/// Key prefix of the live servers that release the Leases of nodes without a session (`controllers::node_lease`).
+/// Servers of earlier releases do not.
 const ATTENTIVE: &str = "/pintle/attentive/";
 const ATTENTIVE_END: &str = "/pintle/attentive0";
 
