@@ -1,6 +1,7 @@
-//! Default-deny [`Hooks`].
+//! [`Hooks`]: the implementations of authentication, authorization, admission, virtual resources and node streams.
+//! Through them the registry calls admission without importing it.
 //!
-//! [`closed`] applies until the real hooks from [`crate::bootstrap::hooks`] are installed. It authenticates nobody and
+//! [`closed`] applies until the real hooks from `server::wiring` are installed. It authenticates nobody and
 //! authorizes only `system:masters`, so only in-process callers get in (I13).
 
 use std::sync::Arc;
@@ -10,9 +11,22 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::contract::*;
-use crate::terms::*;
+use crate::types::{
+    Admit, Authenticate, Authorize, Decision, MASTERS, PeerCerts, Request, RequestInfo, Response, Review, Streams,
+    UserInfo, Virtual, VirtualCall,
+};
 use crate::webhook::{self, Connection};
+
+/// The implementations that the handlers and the registry call. The registry holds them.
+#[derive(Clone)]
+pub struct Hooks {
+    pub authn: Arc<dyn Authenticate>,
+    pub authz: Arc<dyn Authorize>,
+    pub admission: Arc<dyn Admit>,
+    pub virtuals: Arc<dyn Virtual>,
+    pub streams: Arc<dyn Streams>,
+    pub webhooks: webhook::Client,
+}
 
 struct Closed;
 
@@ -53,7 +67,11 @@ impl Streams for Closed {
     fn connect(&self, kind: Arc<Kind>, request: Request) -> BoxFuture<'_, Response> {
         let verb = request.method().as_str().to_ascii_lowercase();
         Box::pin(async move {
-            crate::negotiate::status_response(&Status::method_not_supported(kind.group(), kind.resource(), &verb))
+            crate::protocol::negotiate::status_response(&Status::method_not_supported(
+                kind.group(),
+                kind.resource(),
+                &verb,
+            ))
         })
     }
     fn other(&self, _: Request) -> BoxFuture<'_, Option<Response>> {

@@ -14,9 +14,9 @@ use serde_json::Value;
 
 use super::request::{is_namespace, namespace, operation};
 use super::{ADMISSION, Chain};
-use crate::authz::live::{NAMESPACES, get_or_fresh, text};
-use crate::contract::Review;
-use crate::terms::Operation;
+use crate::registry::Registry;
+use crate::storage::lister::{NAMESPACES, get_or_fresh, text};
+use crate::types::{Operation, Review};
 
 /// Access to the versions of custom resources, for `matchPolicy: Equivalent`.
 pub(crate) trait Versions: Send + Sync {
@@ -28,6 +28,27 @@ pub(crate) trait Versions: Send + Sync {
     /// # Errors
     /// 500 if a conversion webhook fails.
     fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>>;
+}
+
+impl Versions for Registry {
+    fn others(&self, kind: &Arc<Kind>) -> Vec<Arc<Kind>> {
+        let kinds = self.kinds();
+        let same = |other: &&Arc<Kind>| (other.group(), other.resource()) == (kind.group(), kind.resource());
+        kinds.custom().filter(same).filter(|other| *other != kind).cloned().collect()
+    }
+
+    fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(async move {
+            let served = self.served();
+            let converted = self.convert(served.definition(kind), vec![object], &kind.api_version()).await?.pop();
+            let mut object = converted.ok_or_else(|| Status::internal("an object was lost in its conversion"))?;
+            if let Some(rules) = kind.rules() {
+                rules.prune(&mut object);
+                rules.default(&mut object);
+            }
+            Ok(object)
+        })
+    }
 }
 
 /// Returns true for admission configuration, which bypasses webhooks. Otherwise a webhook that denies everything could
@@ -197,7 +218,7 @@ impl Selection {
         if is_namespace(review) && written {
             return Ok(selector.matches(&review.object));
         }
-        let found = get_or_fresh(&*chain.live, NAMESPACES, "", name).await;
+        let found = get_or_fresh(&*chain.lister, NAMESPACES, "", name).await;
         found.map(|found| selector.matches(&found)).ok_or_else(|| Status::not_found("", "namespaces", name))
     }
 }

@@ -15,11 +15,11 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::{Chain, forbidden};
-use crate::authz::live::{QUOTAS, name_of, text};
-use crate::cache::layout;
-use crate::contract::{Extra, Review, Turn};
 use crate::limits;
 use crate::registry::{encode_stored, now};
+use crate::storage::keys;
+use crate::storage::lister::{QUOTAS, name_of, text};
+use crate::types::{Extra, Review, Turn};
 
 /// Striped locks that serialize quota updates. Sharing them among namespaces costs an occasional wait, but needs no
 /// state per namespace.
@@ -41,24 +41,24 @@ impl Turns {
 
 pub(super) async fn charge(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let namespace = review.namespace;
-    if namespace.is_empty() || chain.live.list(QUOTAS, Some(namespace)).is_empty() && review.attempt == 0 {
+    if namespace.is_empty() || chain.lister.list(QUOTAS, Some(namespace)).is_empty() && review.attempt == 0 {
         return Ok(());
     }
     if !change(review).is_charged() {
         return Ok(());
     }
     if review.attempt > 0 {
-        chain.live.catch_up(None).await;
+        chain.lister.catch_up(None).await;
     } else if !review.dry_run {
         let turn = chain.quotas.of(namespace).await;
-        chain.live.catch_up(Some(*turn)).await;
+        chain.lister.catch_up(Some(*turn)).await;
         review.turn = Some(turn);
     }
-    let quotas = chain.live.list(QUOTAS, Some(namespace));
+    let quotas = chain.lister.list(QUOTAS, Some(namespace));
     let trees: Vec<&Value> = quotas.iter().map(|quota| &**quota).collect();
     let costs = charged(&trees, &change(review), now()).map_err(|why| forbidden(review, &why))?;
     for (at, used) in costs {
-        let managers = chain.live.managers(QUOTAS, namespace, name_of(trees[at]));
+        let managers = chain.lister.managers(QUOTAS, namespace, name_of(trees[at]));
         review.extra.push(replaced(trees[at], &managers, namespace, &used.to_value())?);
     }
     Ok(())
@@ -73,7 +73,7 @@ fn change<'a>(review: &'a Review<'_>) -> Change<'a> {
 fn replaced(quota: &Value, managers: &str, namespace: &str, used: &Value) -> Result<Extra, Status> {
     let kind = QUOTAS.kind().ok_or_else(Status::no_such_path)?;
     let revision = text(quota, "/metadata/resourceVersion").parse().map_err(Status::internal)?;
-    let key = Bytes::from(layout::store_key(kind, namespace, name_of(quota)));
+    let key = Bytes::from(keys::store_key(kind, namespace, name_of(quota)));
     let mut quota = quota.clone();
     if let Some(status) = tree::object(&mut quota, "status") {
         tree::set(status, "used", used.clone());
@@ -87,12 +87,12 @@ mod tests {
 
     use super::super::tests::{chain, creation, kind};
     use super::*;
-    use crate::authz::live::tests::Fixed;
-    use crate::terms::UserInfo;
+    use crate::storage::lister::tests::FakeLister;
+    use crate::types::UserInfo;
 
-    fn live(used: &str) -> Fixed {
+    fn lister(used: &str) -> FakeLister {
         let hard = json!({"secrets": "2"});
-        Fixed::default().with(
+        FakeLister::default().with(
             QUOTAS,
             json!({"metadata": {"namespace": "a", "name": "q", "resourceVersion": "7"}, "spec": {"hard": hard},
                    "status": {"hard": hard, "used": {"secrets": used}}}),
@@ -102,7 +102,7 @@ mod tests {
     async fn charge_secret(namespace: &str, used: &str) -> Result<Vec<Extra>, String> {
         let (object, user) = (json!({"metadata": {"namespace": namespace, "name": "s"}}), UserInfo::internal());
         let mut review = creation(kind("", "secrets"), &object, &user);
-        charge(&chain(live(used)), &mut review).await.map_err(|status| status.message)?;
+        charge(&chain(lister(used)), &mut review).await.map_err(|status| status.message)?;
         assert_eq!(review.turn.is_some(), namespace == "a");
         Ok(review.extra)
     }

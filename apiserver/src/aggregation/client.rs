@@ -6,10 +6,9 @@ use bytes::Bytes;
 use http::header::{ACCEPT, HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH};
 use http::{Method, StatusCode};
 
-use crate::authn::proxied;
-use crate::context::Ctx;
-use crate::terms::{MASTERS, UserInfo};
-use crate::webhook::{BufferedRequest, BufferedResponse, Target};
+use crate::auth::authn::proxied;
+use crate::types::{MASTERS, UserInfo};
+use crate::webhook::{BufferedRequest, BufferedResponse, Client, Target};
 
 const USER: &str = "system:kube-aggregator";
 
@@ -17,8 +16,8 @@ const USER: &str = "system:kube-aggregator";
 ///
 /// # Errors
 /// If there is no response.
-pub(super) async fn get(
-    ctx: &Ctx,
+pub(crate) async fn get(
+    webhooks: &Client,
     target: &Target,
     path: &str,
     accept: &'static str,
@@ -32,11 +31,11 @@ pub(super) async fn get(
     let user = UserInfo { name: USER.into(), groups: vec![MASTERS.into()], ..UserInfo::default() };
     proxied::present_user(&mut headers, &user).map_err(|status| status.message)?;
     let request = BufferedRequest { method: Method::GET, path: path.to_owned(), headers, document: Bytes::new() };
-    ctx.hooks().webhooks.send_request(target, &request, timeout).await
+    webhooks.send_request(target, &request, timeout).await
 }
 
 /// Returns the body of a 200 response.
-pub(super) fn document(response: BufferedResponse) -> Result<Bytes, String> {
+pub(crate) fn document(response: BufferedResponse) -> Result<Bytes, String> {
     match response.code {
         StatusCode::OK => Ok(response.body),
         code => Err(format!("status {code}")),

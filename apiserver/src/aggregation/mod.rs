@@ -2,21 +2,19 @@
 //!
 //! [`registrations`] reads the APIServices from the watch cache, and [`proxy`] forwards requests. [`documents`] fetches
 //! the servers' discovery and OpenAPI documents in the background, and [`catalog`] merges them with ours. The leader
-//! registers APIServices for the local groups ([`autoregister`]) and checks the availability of the others
-//! ([`availability`]).
+//! registers APIServices for the local groups (`controllers::apiservice_registration`) and checks the availability of
+//! the others (`controllers::apiservice_availability`).
 //!
 //! Invariants: the core group and `apiregistration.k8s.io` are always local, whatever an APIService says. Only requests
 //! for a group wait for that group's server.
 
-mod autoregister;
-mod availability;
 pub(crate) mod catalog;
-mod client;
+pub(crate) mod client;
 pub(crate) mod documents;
-mod limits;
-mod priorities;
+pub(crate) mod limits;
+pub(crate) mod priorities;
 pub(crate) mod proxy;
-mod queue;
+pub(crate) mod queue;
 pub(crate) mod registrations;
 
 use std::sync::Arc;
@@ -24,16 +22,15 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::authz::live::Res;
-use crate::cache::Cache;
-use crate::context::Ctx;
-use crate::terms::RequestInfo;
+use crate::storage::lister::GroupResource;
+use crate::storage::watch_cache::Cache;
+use crate::types::RequestInfo;
 use catalog::Catalog;
 use documents::Documents;
 use registrations::{Registrations, Route};
 
-const GROUP: &str = "apiregistration.k8s.io";
-const API_SERVICES: Res = Res(GROUP, "apiservices");
+pub(crate) const GROUP: &str = "apiregistration.k8s.io";
+pub(crate) const API_SERVICES: GroupResource = GroupResource(GROUP, "apiservices");
 
 /// This server's state of the aggregation layer.
 #[derive(Default)]
@@ -85,9 +82,4 @@ impl Aggregation {
     pub(crate) fn catalog(&self, cache: &Cache) -> Catalog {
         Catalog { registrations: self.registrations(cache), documents: self.documents.load_full() }
     }
-}
-
-/// Runs the leader's controllers until dropped.
-pub(crate) async fn run(ctx: &Ctx, term: u64) {
-    futures::join!(autoregister::run(ctx, term), availability::run(ctx, term));
 }

@@ -27,14 +27,14 @@ use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest, handshake::derive_accept_key};
 use tower::ServiceExt;
 
-use super::definitions::define;
+use super::crds::define;
 use super::edge::{run, serve_with};
 use super::{Answer, admin, check, eventually, harness, request, send_to, server_with};
-use crate::contract::Hooks;
-use crate::edge::Deadlines;
-use crate::terms::{Body, UserInfo};
+use crate::endpoints::edge::Deadlines;
+use crate::hooks::{self, Hooks};
+use crate::types::{Body, UserInfo};
 use crate::webhook::{self, Connection};
-use crate::{ApiServer, aggregation, hooks};
+use crate::{ApiServer, aggregation, controllers};
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const V2: &str = "accept=application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -128,8 +128,11 @@ fn world() -> &'static World {
         let harness = harness();
         let _entered = harness.runtime.enter();
         let (ctx, term) = (Arc::clone(server.ctx()), harness.store.leadership().borrow().term);
-        harness.group.spawn_until_stopped("learn", aggregation::documents::refresh(Arc::clone(&ctx)));
-        harness.group.spawn_until_stopped("lead", async move { aggregation::run(&ctx, term).await });
+        let shared = Arc::clone(&ctx);
+        harness.group.spawn_until_stopped("learn", async move {
+            aggregation::documents::refresh(&shared.aggregation, &shared.cache, &shared.hooks().webhooks).await;
+        });
+        harness.group.spawn_until_stopped("lead", async move { controllers::run_apiservices(&ctx, term).await });
         World { server, hooks, names, pki }
     })
 }

@@ -5,8 +5,8 @@
 
 mod aggregation;
 mod applies;
+mod crds;
 mod crud;
-mod definitions;
 mod discovery;
 mod edge;
 mod encryption;
@@ -31,15 +31,15 @@ use pintle_store::{Store, StoreOptions};
 use serde_json::Value;
 use tower::ServiceExt;
 
+use crate::ApiServer;
 use crate::admission::Chain;
 use crate::admission::policies::Policies;
-use crate::authz::Authorizer;
-use crate::authz::live::{Cached, Live};
-use crate::context::Config;
-use crate::contract::Hooks;
-use crate::services::{Ranges, repair};
-use crate::terms::{Body, ServiceAccountConfig, UserInfo};
-use crate::{ApiServer, hooks};
+use crate::admission::service_allocator::{Ranges, repair};
+use crate::auth::authz::Authorizer;
+use crate::config::Config;
+use crate::hooks::{self, Hooks};
+use crate::storage::lister::{CacheLister, Lister};
+use crate::types::{Body, ServiceAccountConfig, UserInfo};
 
 /// Timeout of every wait in a test.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -107,10 +107,11 @@ fn server_with(hooks: Hooks) -> ApiServer {
 fn admitting() -> ApiServer {
     let harness = harness();
     let registry = Arc::new(harness.server.ctx().registry.clone());
-    let live: Arc<dyn Live> = Arc::new(Cached::new(Arc::clone(&harness.server.ctx().cache), harness.store.clone()));
+    let lister: Arc<dyn Lister> =
+        Arc::new(CacheLister::new(Arc::clone(&harness.server.ctx().cache), harness.store.clone()));
     let admission = Chain {
-        authorizer: Arc::new(Authorizer::new(Arc::clone(&live))),
-        live,
+        authorizer: Arc::new(Authorizer::new(Arc::clone(&lister))),
+        lister,
         ranges: Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges"),
         claims: Arc::new(repair::Stored(harness.store.clone())),
         external_ips: Default::default(),
@@ -174,7 +175,7 @@ fn config(address: SocketAddr) -> Config {
 }
 
 fn admin() -> UserInfo {
-    UserInfo { name: "admin".into(), groups: vec![crate::terms::MASTERS.into()], ..UserInfo::default() }
+    UserInfo { name: "admin".into(), groups: vec![crate::types::MASTERS.into()], ..UserInfo::default() }
 }
 
 /// A response: code, headers and body.

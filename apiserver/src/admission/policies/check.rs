@@ -12,11 +12,10 @@ use super::policy::Policy;
 use super::{MUTATING, VALIDATING};
 use crate::admission::Chain;
 use crate::admission::expressions::Expression;
-use crate::authz::live::{name_of, text};
-use crate::authz::rules::Action;
-use crate::contract::Review;
+use crate::auth::authz::rules::Action;
 use crate::limits;
-use crate::terms::UserInfo;
+use crate::storage::lister::{name_of, text};
+use crate::types::{Review, UserInfo};
 
 /// Rejects a policy whose expressions do not compile, or whose parameters its author may not read. An update that
 /// leaves the spec unchanged always passes.
@@ -63,7 +62,7 @@ pub(in crate::admission) fn check_binding(chain: &Chain, review: &Review<'_>) ->
     }
     let policies = if review.kind.kind().starts_with("Mutating") { MUTATING } else { VALIDATING };
     let policy_name = text(new, "/spec/policyName");
-    let policy = chain.live.get(policies, "", policy_name);
+    let policy = chain.lister.get(policies, "", policy_name);
     let kind = policy.as_deref().and_then(|policy| policy.pointer("/spec/paramKind")).filter(|kind| kind.is_object());
     let of =
         kind.map_or_else(Resource::any, |kind| Resource::of(chain, text(kind, "/apiVersion"), text(kind, "/kind")));

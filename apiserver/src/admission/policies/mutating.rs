@@ -20,9 +20,8 @@ use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::matching::replace;
 use crate::admission::request::body_of;
 use crate::admission::{Chain, forbidden};
-use crate::contract::Review;
 use crate::registry::offload;
-use crate::terms::Operation;
+use crate::types::{Operation, Review};
 
 /// The reason why a mutation was not applied.
 enum MutationError {
@@ -39,7 +38,7 @@ impl From<Status> for MutationError {
 }
 
 pub(in crate::admission) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
-    let policies = chain.policies.mutating(&*chain.live);
+    let policies = chain.policies.mutating(&*chain.lister);
     if policies.is_empty() || is_exempt(review) || review.operation == Operation::Delete {
         return Ok(());
     }
