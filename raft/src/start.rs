@@ -29,10 +29,11 @@ use crate::node::{Node, Setup};
 use crate::options::{Options, Peering, StartError};
 use crate::propose::Proposals;
 use crate::read::Reads;
+use crate::server;
 use crate::storage::{self, Opened, Storage};
 use crate::transport::client::NetworkFactory;
-use crate::transport::{Links, Me, over_tcp, server};
-use crate::{apply, bootstrap, entries, history, limits, log, propose, read, round_trips, stall, succession};
+use crate::transport::{Links, Me, over_tcp};
+use crate::{apply, bootstrap, entries, history_guard, limits, log, propose, read, round_trips, stall, succession};
 
 /// Starts a member. It runs until [`Handle::shutdown`], or until `group` stops, which shuts it down.
 ///
@@ -225,7 +226,7 @@ pub(crate) async fn compose(
     tokio::spawn(entries::run(parts, Arc::clone(&node)));
     tokio::spawn(succession::run(Arc::clone(&node)));
     tokio::spawn(stall::run(Arc::clone(&node)));
-    tokio::spawn(history::guard::run(Arc::clone(&node)));
+    tokio::spawn(history_guard::run(Arc::clone(&node)));
     tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, heartbeat));
     Ok((node, proposals, reads))
 }

@@ -50,7 +50,7 @@ pub(crate) fn open(dir: &Path, has_log: bool) -> Result<Tag, StartError> {
 }
 
 /// Why a [`Stored::Disowned`] directory is not served.
-pub(super) fn disowned(dir: &Path) -> String {
+pub(crate) fn disowned(dir: &Path) -> String {
     format!(
         "this member started empty and founded a new cluster in {}, but its old cluster still runs; move its data \
          directory away, and start it with the full member list (a store: --initial-cluster, and \

@@ -2,12 +2,11 @@
 //!
 //! Cluster and member ids follow from flags, so they repeat. The history id is random: every founding, restore and forced
 //! restart makes a new one, and every call to a peer carries it. [`tag`] has the rules, [`file`] the stored form, and
-//! [`guard`] applies them to a running member. docs/internals/adr/0038 has the argument.
+//! [`crate::history_guard`] applies them to a running member. docs/internals/adr/0038 has the argument.
 //!
 //! Always holds: a member has settled its history on disk before it logs a command, and never changes it afterwards.
 
 pub(crate) mod file;
-pub(crate) mod guard;
 mod tag;
 
 use std::io;

@@ -21,9 +21,10 @@ use crate::log::{Operation, Shared, Worker};
 use crate::machine::StateMachine;
 use crate::metrics::PeerMetrics;
 use crate::options::{Options, StartError};
+use crate::server;
 use crate::start::{compose, own_name};
 use crate::storage::{self, Storage};
-use crate::transport::{Links, Me, server};
+use crate::transport::{Links, Me};
 
 /// Longest time of a sync on a disk that is well, in microseconds.
 const SYNC: u64 = 3000;

@@ -24,8 +24,8 @@ use tower::util::BoxCloneSyncService;
 
 use super::dice::Dice;
 use crate::limits;
+use crate::server::Service;
 use crate::transport::Dial;
-use crate::transport::server::Service;
 use crate::transport::{Broken, Caller, ConnectError};
 
 /// Calls without effect beyond the first time.

@@ -1,5 +1,5 @@
 //! The client side of the `Exchange` RPC, which multiplexes short requests to one peer over one stream.
-//! [`super::client`] builds the requests, and [`super::server`] serves them.
+//! [`super::client`] builds the requests, and [`crate::server`] serves them.
 //!
 //! Always holds: a request gets at most one response, and fails once its stream has ended. A request that never reached
 //! a stream fails with the connection's error, which shows whether nothing was sent.

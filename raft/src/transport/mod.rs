@@ -1,4 +1,5 @@
-//! Transport between members: gRPC over mutual TLS, or in plain text if the options say so.
+//! Transport between members: gRPC over mutual TLS, or in plain text if the options say so. This is the client
+//! side and what both sides share; [`crate::server`] receives.
 //!
 //! Each peer has up to three connections, each opened on first use: `control` (votes, heartbeats, read index), `bulk`
 //! (append streams, forwarded proposals) and `snapshot`. So bulk data cannot delay a heartbeat. Frequent requests
@@ -13,8 +14,7 @@ pub(crate) mod client;
 mod connection;
 mod exchange;
 mod outgoing;
-pub(crate) mod server;
-mod tls;
+pub(crate) mod tls;
 
 use std::sync::Arc;
 

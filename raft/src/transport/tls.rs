@@ -59,7 +59,7 @@ impl ClientTls {
 
 /// TLS settings for calls from other members.
 #[derive(Clone)]
-pub(super) struct ServerTls {
+pub(crate) struct ServerTls {
     tls: Option<Current<rustls::ServerConfig>>,
     named: bool,
 }
@@ -156,7 +156,7 @@ async fn connect_to(addr: &str, name: &str, client_tls: &ClientTls) -> io::Resul
 }
 
 /// Does the server's part of the handshake; a certificate that is to name a member must be a server's.
-pub(super) async fn accept(server_tls: ServerTls, tcp: TcpStream) -> io::Result<Accepted> {
+pub(crate) async fn accept(server_tls: ServerTls, tcp: TcpStream) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
     let Some(config) = server_tls.tls else {
         return Ok(PeerStream { peer: Caller::default(), stream: Either::Right(tcp) });
@@ -205,12 +205,12 @@ impl Caller {
 }
 
 /// A peer connection, which uses `S` if it is encrypted. Its traffic is counted.
-pub(super) struct PeerStream<S> {
+pub(crate) struct PeerStream<S> {
     peer: Caller,
     stream: Either<S, TcpStream>,
 }
 
-pub(super) type Accepted = PeerStream<tokio_rustls::server::TlsStream<TcpStream>>;
+pub(crate) type Accepted = PeerStream<tokio_rustls::server::TlsStream<TcpStream>>;
 
 impl Connected for Accepted {
     type ConnectInfo = Caller;

@@ -12,9 +12,9 @@ use openraft::raft::AppendEntriesRequest;
 use pintle_base::clock;
 use tonic::Status;
 
-use super::{Tag, file};
 use crate::core::{TypeConfig, Vote};
 use crate::fatal::Fatal;
+use crate::history::{Tag, file};
 use crate::limits;
 use crate::node::Node;
 use crate::refusal::Refused;

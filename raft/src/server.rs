@@ -1,4 +1,4 @@
-//! The receiving side: accepts peers' connections and passes their messages to Raft.
+//! The peer server, the receiving side of [`crate::transport`]: accepts connections and passes their messages to Raft.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::tls::{self, Accepted, Caller, ServerTls};
 use crate::core::TypeConfig;
 use crate::describe::Description;
 use crate::history::{METADATA_KEY, Tag};
@@ -29,6 +28,7 @@ use crate::options::Peering;
 use crate::propose::to_messages;
 use crate::refusal::{Refused, refusal};
 use crate::snapshot::{Incoming, Snapshot};
+use crate::transport::tls::{self, Accepted, Caller, ServerTls};
 use crate::wire::{self, WireError};
 use crate::{fence, limits};
 
