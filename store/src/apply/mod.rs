@@ -5,6 +5,7 @@
 //! (`machine.rs`) turns the plan into one atomic write (I5).
 
 mod alarm;
+mod enforce_quota;
 mod operation;
 mod overlay;
 mod txn;
@@ -31,7 +32,7 @@ use crate::auth::{self, AuthState};
 use crate::limits;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
-use crate::quota::{Quotas, enforce};
+use crate::quota::Quotas;
 
 /// The rejection of a command. It is part of the reply, and the same on every member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,7 +186,7 @@ fn put(overlay: &mut Overlay<'_>, request: &PutRequest) -> Applied<PutResponse> 
     if let Err(refusal) = check_put(overlay, request)? {
         return Ok(Err(refusal));
     }
-    if let Err(refusal) = enforce::put(overlay.quotas(), overlay, request)? {
+    if let Err(refusal) = enforce_quota::put(overlay.quotas(), overlay, request)? {
         return Ok(Err(refusal));
     }
     do_put(overlay, request).map(Ok)

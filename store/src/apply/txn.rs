@@ -18,12 +18,11 @@ use pintle_proto::etcdserverpb::{
 use pintle_proto::store_v1::failure::Reason;
 
 use super::overlay::Overlay;
-use super::{Applied, Refusal, check_put, do_delete_range, do_put, header};
+use super::{Applied, Refusal, check_put, do_delete_range, do_put, enforce_quota, header};
 use crate::mvcc::key::Interval;
 use crate::mvcc::range;
 use crate::mvcc::record::Row;
 use crate::mvcc::view::Source;
-use crate::quota::enforce;
 
 /// The branches that a tree of transactions takes, in the order in which the transactions are visited.
 struct Path {
@@ -171,7 +170,7 @@ fn check(overlay: &Overlay<'_>, request: &TxnRequest, path: &mut Path) -> Applie
         Request::RequestDeleteRange(delete) => deletes.push(Interval::new(&delete.key, &delete.range_end)),
         _ => (),
     });
-    enforce::together(overlay.quotas(), overlay, &puts, &deletes)
+    enforce_quota::together(overlay.quotas(), overlay, &puts, &deletes)
 }
 
 /// Visits the operations of the branches taken.

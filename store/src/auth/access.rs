@@ -11,8 +11,8 @@ use pintle_proto::store_v1::Caller;
 use pintle_proto::store_v1::command::Operation;
 use prost::Message;
 
-use super::failure::AuthError;
 use super::state::{AuthState, Grant};
+use crate::error::AuthError;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
 

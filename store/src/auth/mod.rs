@@ -9,20 +9,18 @@
 //! takes.
 
 pub(crate) mod access;
-mod calls;
-mod failure;
 mod intervals;
 mod jwt;
 mod password;
 mod state;
-mod token;
+pub(crate) mod token;
 
-pub use self::failure::AuthError;
 pub use self::jwt::{JwtError, JwtOptions};
 pub(crate) use self::password::Passwords;
 pub(crate) use self::state::{AuthState, Grant, HEAD_KEY, PREFIX, ROLE_PREFIX, Rows, USER_PREFIX};
 pub use self::token::TokenOptions;
 pub(crate) use self::token::Tokens;
+pub use crate::error::AuthError;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;

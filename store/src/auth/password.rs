@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use pintle_proto::store_v1::AuthFailure;
 use tokio::sync::Semaphore;
 
-use super::failure::AuthError;
+use crate::error::AuthError;
 use crate::error::StoreError;
 use crate::limits;
 

@@ -19,10 +19,11 @@ use pintle_proto::store_v1::auth_change::Change;
 use pintle_proto::store_v1::{AuthFailure, AuthRecord, Caller, UserRecord};
 use prost::Message;
 
-use super::failure::AuthError;
 use super::intervals::IntervalSet;
+use crate::error::AuthError;
 use crate::mvcc::key::Interval;
 use crate::mvcc::record::{decode_checked, encode_checked};
+use crate::mvcc::view::View;
 
 /// Name of the user, and of the role, that may do everything.
 const ROOT: &str = "root";
@@ -382,4 +383,12 @@ impl Grant {
 
 fn text(raw: &[u8]) -> io::Result<String> {
     String::from_utf8(raw.to_vec()).map_err(|_| crate::mvcc::record::corrupt("name of a user or role"))
+}
+
+impl View<'_> {
+    /// Reads users, roles and whether authentication is on.
+    pub fn auth(&self) -> io::Result<AuthState> {
+        let rows = self.meta_rows(PREFIX)?;
+        AuthState::load(rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))
+    }
 }

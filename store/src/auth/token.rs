@@ -16,9 +16,9 @@ use pintle_proto::store_v1::{AuthFailure, Caller};
 use ring::hmac;
 use ring::rand::SecureRandom;
 
-use super::failure::AuthError;
 use super::jwt::{Jwt, JwtOptions};
 use super::state::AuthState;
+use crate::error::AuthError;
 use crate::error::StoreError;
 use crate::limits;
 

@@ -1,5 +1,6 @@
-//! The calls of a [`crate::Store`]: reads, leases, members, alarms, quotas, status. Those about users and roles are in [`crate::auth`].
+//! The calls of a [`crate::Store`]: reads, leases, members, alarms, quotas, status, users and roles.
 
+mod auth;
 mod cluster;
 mod lease;
 mod quota;

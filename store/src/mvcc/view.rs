@@ -11,9 +11,7 @@ use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMo
 
 use super::key::{self, Interval};
 use super::record::{Row, Version, corrupt, decode_checked};
-use crate::auth::{self, AuthState};
 use crate::engine::{EXPECTED_PREFIX, Generation, KV, LEASE, MEMBER_PREFIX, META, REV, STATE_KEY, read_state};
-use crate::quota::{self, Quotas};
 
 /// Steps tried before a seek. The target is usually in the same block, where a step is ten times cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
@@ -162,18 +160,6 @@ impl<'a> View<'a> {
         self.meta_rows(MEMBER_PREFIX)?.iter().map(|(_, value)| decode_checked(value, "member record")).collect()
     }
 
-    /// Users, roles and whether authentication is on.
-    pub fn auth(&self) -> io::Result<AuthState> {
-        let rows = self.meta_rows(auth::PREFIX)?;
-        AuthState::load(rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))
-    }
-
-    /// Quotas and their use.
-    pub fn quotas(&self) -> io::Result<Quotas> {
-        let rows = self.meta_rows(quota::PREFIX)?;
-        Quotas::load(rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))
-    }
-
     /// Learners that are promoted once they have caught up.
     pub fn expected_voters(&self) -> io::Result<BTreeSet<u64>> {
         let id = |key: &[u8]| key.strip_prefix(EXPECTED_PREFIX)?.try_into().ok().map(u64::from_be_bytes);
@@ -182,7 +168,7 @@ impl<'a> View<'a> {
     }
 
     /// Rows of the meta family whose keys begin with `prefix`.
-    fn meta_rows(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    pub fn meta_rows(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let mut iterator = self.snapshot.raw_iterator_cf(self.generation.family(META)?);
         iterator.seek(prefix);
         let mut rows = Vec::new();

@@ -14,6 +14,7 @@ use pintle_proto::store_v1::{
 
 use crate::limits;
 use crate::mvcc::record::{corrupt, decode_checked, encode_checked};
+use crate::mvcc::view::View;
 
 /// Prefix of their rows in the meta family.
 pub(crate) const PREFIX: &[u8] = b"quota/";
@@ -333,5 +334,13 @@ impl Planned {
         let kept = base.prefixes.keys().filter(|prefix| changes.prefixes.get(*prefix).is_none_or(Option::is_some));
         let set = changes.prefixes.iter().filter(|(_, record)| record.is_some()).map(|(prefix, _)| prefix);
         *lengths = kept.chain(set).map(Bytes::len).collect();
+    }
+}
+
+impl View<'_> {
+    /// Reads the quotas and their usage.
+    pub fn quotas(&self) -> io::Result<Quotas> {
+        let rows = self.meta_rows(PREFIX)?;
+        Quotas::load(rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))
     }
 }

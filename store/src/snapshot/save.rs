@@ -11,10 +11,10 @@ use prost::Message;
 
 use super::schema::{self, ChangeKey, Row};
 use crate::bolt::{Emitter, Layout};
-use crate::etcd;
 use crate::mvcc::key;
 use crate::mvcc::record::{Change, Version, corrupt, decode_change};
 use crate::mvcc::view::{Source, View};
+use crate::version::CLUSTER_VERSION;
 
 /// Contents of the buckets before and after the one with the changes, ordered by name.
 struct Around {
@@ -32,7 +32,7 @@ impl Around {
             (schema::AUTH_ENABLED.to_vec(), vec![u8::from(auth.enabled)]),
             schema::number_row(schema::AUTH_REVISION, auth.revision),
         ];
-        let version = (schema::CLUSTER_VERSION.to_vec(), etcd::CLUSTER_VERSION.as_bytes().to_vec());
+        let version = (schema::CLUSTER_VERSION.to_vec(), CLUSTER_VERSION.as_bytes().to_vec());
         let mut meta = vec![schema::number_row(schema::CONSISTENT_INDEX, view.state.applied_index)];
         if view.compacted() > 0 {
             let compacted = ChangeKey { main: view.compacted(), sub: 0, deleted: false }.encode();

@@ -12,10 +12,10 @@ use pintle_proto::etcdserverpb::PutRequest;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::{PrefixQuota, PrefixQuotaRecord};
 
-use super::{Planned, Size};
-use crate::apply::{Applied, Refusal};
+use super::{Applied, Refusal};
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
+use crate::quota::{Planned, Size};
 
 /// Maximum bytes of a prefix that a rejection shows.
 const SHOWN: usize = 200;

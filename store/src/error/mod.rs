@@ -3,12 +3,14 @@
 //! Clients recognise errors by their text, so the texts are part of the protocol. A lost response is
 //! [`StoreError::Unknown`], whose text never invites clients to retry a write (I6).
 
+mod auth;
+
 use std::io;
 
 use pintle_proto::store_v1::{AuthFailure, Failure, failure::Reason};
 use tonic::Code;
 
-use crate::auth::AuthError;
+pub use self::auth::AuthError;
 
 /// Why the store rejected or failed a request.
 #[derive(Debug, thiserror::Error)]

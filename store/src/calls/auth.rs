@@ -12,8 +12,8 @@ use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{AuthChange, AuthFailure};
 use prost::Message;
 
-use super::failure::AuthError;
-use super::{Actor, Grant, token};
+use crate::auth::{Actor, Grant, token};
+use crate::error::AuthError;
 use crate::error::StoreError;
 use crate::store::Store;
 
