@@ -11,6 +11,7 @@ pub mod config;
 pub mod cycle;
 mod driver;
 pub mod extenders;
+mod field;
 pub mod framework;
 mod intake;
 pub mod limits;

@@ -5,7 +5,6 @@
 //!
 //! Invariants: a configuration that parses can be built, and neither errors nor `Debug` show the keys of extenders.
 
-pub(crate) mod field;
 mod profile;
 mod selection;
 
@@ -15,8 +14,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::field::Field;
 use crate::extenders::Extenders;
+use crate::field::Field;
 use crate::framework::{Profile, Sources};
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX};
 use crate::plugins::registry::{PLUGINS, Row};

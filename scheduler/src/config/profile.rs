@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::field::Field;
 use super::selection::{Selection, row_of};
 use super::{API_VERSION, percentage};
+use crate::field::Field;
 use crate::framework::{Points, Profile, QueueSort, Sources};
 use crate::plugins::registry::{Point, Row};
 

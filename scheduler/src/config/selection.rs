@@ -3,7 +3,7 @@
 //!
 //! Invariant: a list of enabled plugins contains only registered plugins, each once.
 
-use super::field::Field;
+use crate::field::Field;
 use crate::plugins::registry::{Point, Row};
 
 /// Plugins that upstream has removed or keeps behind disabled feature gates. A file may disable them without an error.

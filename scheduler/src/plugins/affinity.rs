@@ -8,7 +8,7 @@ use pintle_api::names::{label_value, qualified_name};
 use serde_json::Value;
 
 use super::stretch;
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{
     Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, Rejection, Score, Sources,
 };

@@ -10,7 +10,7 @@ use serde_json::Value;
 use smallvec::SmallVec;
 
 use super::fit::Resource;
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{CycleState, Plugin, Points, Score, Sources};
 use crate::limits::MAX_SCORE;
 use crate::state::{NodeInfo, PodInfo, Snapshot};

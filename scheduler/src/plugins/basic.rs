@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{
     Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreEnqueue, QueueSort, Rejection, Sources,
 };

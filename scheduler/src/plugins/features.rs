@@ -9,7 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::Value;
 
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, Rejection, Sources};
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 

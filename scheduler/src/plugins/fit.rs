@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pintle_api::names::qualified_name;
 use serde_json::Value;
 
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{
     Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreScore, Reasons, Rejection, Score, Sources,
 };

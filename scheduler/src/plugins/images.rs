@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{CycleState, Plugin, Points, PreScore, Score, Sources};
 use crate::limits::{IMAGE_MAX_PER_CONTAINER, IMAGE_MIN, MAX_SCORE};
 use crate::state::{NodeInfo, PodInfo, Snapshot};

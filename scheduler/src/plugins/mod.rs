@@ -5,6 +5,7 @@ mod balance;
 mod basic;
 mod binder;
 pub mod deadlines;
+mod default_profile;
 mod devices;
 mod expressions;
 mod features;

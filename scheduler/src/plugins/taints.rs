@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Taint;
 use serde_json::Value;
 
 use super::stretch;
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{Change, ClusterEvent, CycleState, Filter, Plugin, Points, Rejection, Score, Sources};
 use crate::state::{NodeInfo, PodInfo, Snapshot, tolerates};
 

@@ -11,7 +11,7 @@ use pintle_client::{Key, SharedReflector};
 use serde_json::Value;
 
 use super::Storage;
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, Rejection, Sources};
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::Storage;
 use super::volume_restrictions::named_claims;
-use crate::config::field::Field;
+use crate::field::Field;
 use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, Rejection, Sources};
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 
