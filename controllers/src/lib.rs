@@ -57,6 +57,7 @@ pub mod node_lifecycle;
 pub mod persistent_volumes;
 pub mod pod_gc;
 pub mod podautoscaler;
+mod replaceable;
 pub mod replicaset;
 pub mod replicationcontroller;
 pub mod resource_claim;

@@ -21,7 +21,7 @@ use pintle_base::clock;
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
 
-use crate::keys::Replaceable;
+use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
 };

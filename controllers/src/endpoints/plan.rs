@@ -7,9 +7,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pintle_api::family::Family;
 use pintle_client::addresses::families;
 
+use super::select::HEADLESS;
 use super::select::{Backend, Port, is_headless};
 use super::{MANAGED_BY, MANAGER};
-use crate::endpointslice::plan::HEADLESS;
 use crate::limits;
 
 /// Marks Endpoints that name only some of the backends.

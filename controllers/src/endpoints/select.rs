@@ -9,6 +9,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pintle_api::family::Family;
 use pintle_client::addresses::families;
 
+/// The label on the Endpoints and EndpointSlices of a headless Service.
+pub const HEADLESS: &str = "service.kubernetes.io/headless";
+
 /// One pod behind a Service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backend {

@@ -15,13 +15,13 @@ use pintle_api::family::Family;
 use pintle_client::addresses::families;
 use pintle_client::object::controller_reference;
 
+pub use crate::endpoints::select::HEADLESS;
 use crate::endpoints::select::{Backend, Port, is_headless};
 use crate::limits;
 
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
-pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// The writes to make, in this order.
 #[derive(Debug, Default, PartialEq)]

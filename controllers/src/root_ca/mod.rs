@@ -7,7 +7,7 @@ use kube::Api;
 use kube::api::PostParams;
 use pintle_client::{Key, SharedReflector};
 
-use crate::keys::Replaceable;
+use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_conflict, is_not_found,
 };

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, ObjectEvent, SharedReflector, WorkQueue};
 
-use crate::keys::Replaceable;
+use crate::replaceable::Replaceable;
 
 /// A handle to the current term's work queue. Cheap to clone; clones share the queue.
 #[derive(Clone, Default)]

@@ -20,7 +20,7 @@ use pintle_api::tokens::legacy::{Claims, SECRET_TYPE, TOKEN};
 use pintle_client::reflector::Selection;
 use pintle_client::{Index, Key, SharedReflector};
 
-use crate::keys::Replaceable;
+use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
 };
