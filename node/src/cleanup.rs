@@ -13,7 +13,7 @@ use pintle_proto::cri_v1::PodSandbox;
 
 use crate::cgroups::Cgroups;
 use crate::options::{AgentOptions, RuntimeChoice};
-use crate::pods::resources::Amounts;
+use crate::pod_spec::resources::Amounts;
 use crate::pods::sandbox_metadata::{Creator, creator};
 use crate::runtime::{CriRuntime, Runtime, RuntimeError, label};
 use crate::volumes::PodDirs;

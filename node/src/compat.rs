@@ -10,6 +10,8 @@ use crate::pods::observed::Observed;
 use crate::runtime::RuntimeError;
 
 pub mod admission {
+    pub use crate::pod_spec::sysctls::Allowed;
+
     #[deprecated(note = "renamed to `Allocation`")]
     pub type Claims = crate::pods::admission::Allocation;
 }
@@ -19,6 +21,10 @@ pub mod allocator {
     pub type Shelf = crate::devices::allocator::DeviceAllocator;
     #[deprecated(note = "renamed to `DeviceRequest`")]
     pub type Wish<'a> = crate::devices::allocator::DeviceRequest<'a>;
+}
+
+pub mod config {
+    pub use crate::volumes::ReadyMount;
 }
 
 pub mod csi {
@@ -31,7 +37,7 @@ pub mod devices {
 
 pub mod downward {
     #[deprecated(note = "renamed to `DownwardContext`")]
-    pub type Surroundings = crate::pods::downward::DownwardContext;
+    pub type Surroundings = crate::pod_spec::downward::DownwardContext;
 }
 
 pub mod driver {
@@ -122,6 +128,7 @@ pub mod plugins {
 }
 
 pub mod pods {
+    pub use crate::pod_spec::{downward, env, is_over, members, resources};
     pub use crate::pods::observed as seen;
 
     #[deprecated(note = "renamed to `NodeSetup`")]
@@ -129,6 +136,9 @@ pub mod pods {
 }
 
 pub mod pressure {
+    pub use crate::pressure_signals as signals;
+    pub use crate::pressure_signals::{Settings, Soft};
+
     #[deprecated(note = "renamed to `NodePressure`")]
     pub type Pressed = crate::pressure::NodePressure;
 }
@@ -142,9 +152,13 @@ pub mod registry {
 
 pub mod signals {
     #[deprecated(note = "renamed to `Observation`")]
-    pub type Room = crate::pressure::signals::Observation;
+    pub type Room = crate::pressure_signals::Observation;
     #[deprecated(note = "renamed to `Observations`")]
-    pub type Rooms = crate::pressure::signals::Observations;
+    pub type Rooms = crate::pressure_signals::Observations;
+}
+
+pub mod streams {
+    pub use crate::container_logs as logs;
 }
 
 pub mod usage {

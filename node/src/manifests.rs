@@ -135,7 +135,7 @@ fn is_to_run_again(pod: &Pod) -> bool {
     let always =
         pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).is_none_or(|policy| policy == "Always");
     let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
-    crate::pods::is_over(pod) && (always || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
+    crate::pod_spec::is_over(pod) && (always || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
 }
 
 /// Returns the mirror pods to delete: their manifest changed or is gone, or they must run again.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
 
-use crate::pods::admission::Allowed;
+use crate::pod_spec::sysctls::Allowed;
 use crate::shutdown::{Periods, Shutdown};
-use crate::{checkpoint, limits, pressure};
+use crate::{limits, pressure_signals, run_dir};
 
 /// How the servers are authenticated on first contact.
 #[derive(Clone, Debug)]
@@ -141,7 +141,7 @@ pub struct AgentOptions {
     /// Resources reserved for the system: `cpu`, `memory`, `ephemeral-storage`.
     pub reserved: BTreeMap<String, String>,
     /// Thresholds for image garbage collection and node-pressure eviction.
-    pub pressure: pressure::Settings,
+    pub pressure: pressure_signals::Settings,
     /// Parent of all pods' cgroups.
     pub cgroup_root: String,
     /// Directory for container logs. The names below it contain pod uids, so agents may share it.
@@ -172,7 +172,7 @@ impl AgentOptions {
         Self {
             node_name: node_name.into(),
             checkpoint: real,
-            run_dir: real.then(|| checkpoint::default_run_dir(&data_dir)),
+            run_dir: real.then(|| run_dir::default_run_dir(&data_dir)),
             log_dir: data_dir.join("logs"),
             log_links: None,
             log_spool_bytes: if real { pintle_logs::spool::DEFAULT_BYTES } else { 0 },
@@ -197,7 +197,7 @@ impl AgentOptions {
             max_pods: limits::MAX_PODS,
             capacity: BTreeMap::new(),
             reserved: BTreeMap::new(),
-            pressure: pressure::Settings::none(),
+            pressure: pressure_signals::Settings::none(),
             cgroup_root: "/kubepods".to_owned(),
             shutdown: Shutdown::new(Periods::default()),
             static_pods: None,

@@ -1,23 +1,17 @@
 //! Graceful node shutdown: terminates pods, critical ones last, so that they can save their state.
 //!
 //! Flow: the process learns that the machine is shutting down → [`Shutdown::prepare`] → the agent evicts its pods, as
-//! under memory pressure → the process exits.
+//! under memory pressure (`pods::shutdown`) → the process exits.
 //!
 //! Invariant: it takes no longer than the configured grace period. Without one, pods stop with the machine.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use pintle_base::clock;
-use pintle_client::SharedReflector;
 use tokio::sync::watch;
 
 use crate::limits;
-use crate::pods::resources::CRITICAL;
-use crate::pods::{Context, is_over};
-use crate::pressure::Eviction;
 
 /// The shutdown grace periods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,7 +22,7 @@ pub struct Periods {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+pub(crate) enum Stage {
     Up,
     Asked,
     /// All pods have stopped, or the grace period is over.
@@ -38,7 +32,7 @@ enum Stage {
 /// Coordinates node shutdown between the process and its agent. Cheap to clone; clones share the state.
 #[derive(Clone, Debug)]
 pub struct Shutdown {
-    stage: Arc<watch::Sender<Stage>>,
+    pub(crate) stage: Arc<watch::Sender<Stage>>,
     pub periods: Periods,
 }
 
@@ -58,50 +52,5 @@ impl Shutdown {
 
     pub fn has_begun(&self) -> bool {
         *self.stage.borrow() != Stage::Up
-    }
-
-    /// Waits for node shutdown, then terminates the pods. Runs until dropped.
-    pub async fn run(self, context: Arc<Context>, pods: SharedReflector<Pod>) {
-        let mut stage = self.stage.subscribe();
-        let _ = stage.wait_for(|at| *at == Stage::Asked).await;
-        let Periods { all, critical } = self.periods;
-        tracing::warn!(?all, "the node is shutting down; terminating its pods");
-        end(&context, &pods, |pod| priority(pod) < CRITICAL, all.saturating_sub(critical)).await;
-        end(&context, &pods, |_| true, critical).await;
-        // Let the final statuses reach a server.
-        clock::sleep(limits::SHUTDOWN_STATUS_WAIT / 2).await;
-        self.stage.send_replace(Stage::Ready);
-        std::future::pending::<()>().await;
-    }
-}
-
-fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
-}
-
-/// Terminates the selected pods within `time`, including those that arrive meanwhile.
-async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod) -> bool, time: Duration) {
-    let until = clock::now() + time;
-    let mut asked = BTreeSet::new();
-    loop {
-        let there = pods.list().into_iter().filter(|pod| meant(pod) && !is_over(pod));
-        let there: Vec<String> = there.filter_map(|pod| pod.metadata.uid.clone()).collect();
-        let left = until.saturating_duration_since(clock::now());
-        if there.is_empty() || left.is_zero() {
-            return;
-        }
-        for uid in there {
-            if asked.insert(uid.clone()) {
-                context.evictions.ask(
-                    &uid,
-                    Eviction {
-                        reason: "Terminated",
-                        message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
-                        grace: i64::try_from(left.as_secs()).unwrap_or(i64::MAX).max(1),
-                    },
-                );
-            }
-        }
-        clock::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -7,8 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pintle_api::family::Family;
 use pintle_client::addresses::families;
 
-use super::select::HEADLESS;
-use super::select::{Backend, Port, is_headless};
+use super::select::{Backend, HEADLESS, Port, is_headless};
 use super::{MANAGED_BY, MANAGER};
 use crate::limits;
 

@@ -31,16 +31,16 @@ use crate::devices::Devices;
 use crate::join::Identity;
 use crate::machine::heartbeat::Heartbeat;
 use crate::machine::lease::Pace;
-use crate::machine::readiness::Readiness;
 use crate::machine::{self, Machine, lease};
 use crate::options::{AgentOptions, AgentSettings, RuntimeChoice};
 use crate::plugins::{KubeletPaths, registry};
+use crate::pod_spec::resources::Amounts;
 use crate::pods::config::{DnsSettings, HostResolver, NodeFacts};
 use crate::pods::references::{Kind, Saved};
-use crate::pods::resources::Amounts;
 use crate::pods::{Context, Dispatch, NodeSetup, Statuses};
 use crate::policies::Guard;
 use crate::pressure::{self, NodePressure};
+use crate::readiness::Readiness;
 use crate::retained_logs::RetainedLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
@@ -333,7 +333,7 @@ impl Agent {
             (views.services.clone(), Dispatch::new(Arc::clone(&context), pods.clone(), self.group.clone()));
         self.group.spawn_until_stopped("pods", async move {
             // A pod started before the Services are known would lack its Service environment variables for ever.
-            checkpoint::settled(&services).await;
+            pintle_dataplane::settled(&services).await;
             keeping.await;
             dispatch.run().await;
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::hugepages::PageSize;
-use crate::pods::resources::{self, CPU_PERIOD};
+use crate::pod_spec::resources::{self, CPU_PERIOD};
 
 /// The limits of one cgroup. `None` is unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -25,8 +25,8 @@ pub(crate) use self::hierarchy::Hierarchy;
 use self::hugepages::PageSize;
 pub(crate) use self::limits::Limits;
 pub(crate) use self::name::Cgroup;
-use crate::machine::readiness::Readiness;
-use crate::pods::resources::{self, Amounts, Qos};
+use crate::pod_spec::resources::{self, Amounts, Qos};
+use crate::readiness::Readiness;
 use crate::runtime::{CgroupDriver, Runtime};
 
 /// The name under which problems are reported to [`Readiness`].

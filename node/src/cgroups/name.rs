@@ -1,6 +1,6 @@
 //! The names of cgroups under each driver, as the kubelet chooses them. No I/O.
 
-use crate::pods::resources::Qos;
+use crate::pod_spec::resources::Qos;
 use crate::runtime::CgroupDriver;
 
 /// A cgroup above those of containers: that of a pod, of a QoS class, or of all pods.

@@ -16,7 +16,6 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
-use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
@@ -25,7 +24,6 @@ use pintle_client::SharedReflector;
 use pintle_client::reflector::Reflected;
 pub use pintle_dataplane::settled;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits;
@@ -33,6 +31,7 @@ use crate::options::AgentOptions;
 use crate::pods::Context;
 use crate::pods::references::Saved;
 use crate::pods::tokens::SavedToken;
+use crate::run_dir::is_memory;
 use directory::CheckpointDir;
 
 /// Names of the files.
@@ -46,29 +45,6 @@ pub mod kind {
     pub const INGRESS_CLASSES: &str = "ingressclasses";
     pub const CONFIG_MAPS: &str = "configmaps";
     pub const SECRETS: &str = "secrets";
-}
-
-/// Returns the directory for the secrets of the agent with this data directory: on a tmpfs, and private.
-pub fn default_run_dir(data_dir: &Path) -> PathBuf {
-    let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_path_buf());
-    let name = hex::encode(&Sha256::digest(path.as_os_str().as_encoded_bytes())[..8]);
-    let base = [Path::new("/run"), Path::new("/dev/shm")].into_iter().find(|base| is_memory(base));
-    base.unwrap_or(Path::new("/run")).join(format!("pintle-agent-{name}"))
-}
-
-/// Removes the secrets that the agent with this data directory left on the tmpfs, when a node is removed for good.
-///
-/// # Errors
-/// Any I/O error.
-pub fn forget_secrets(data_dir: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(default_run_dir(data_dir)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-fn is_memory(path: &Path) -> bool {
-    statfs(path).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC)
 }
 
 /// The saved form of Secrets and service account tokens.

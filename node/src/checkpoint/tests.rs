@@ -16,12 +16,13 @@ use super::*;
 use crate::csi::Drivers;
 use crate::devices::Devices;
 use crate::options::RuntimeChoice;
+use crate::pod_spec::env::Sources;
+use crate::pod_spec::resources::Amounts;
 use crate::pods::config::{DnsSettings, NodeFacts};
-use crate::pods::env::Sources;
 use crate::pods::references::{Kind, Part};
-use crate::pods::resources::Amounts;
 use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
+use crate::run_dir::default_run_dir;
 use crate::runtime::SimulatedRuntime;
 
 const DEADLINE: Duration = Duration::from_secs(60);

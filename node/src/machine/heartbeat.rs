@@ -19,13 +19,13 @@ use tokio::sync::watch;
 
 use super::Machine;
 use super::node::{self, Situation};
-use super::readiness::Readiness;
 use super::runtime_health::{self, Conditions};
 use crate::csi::Drivers;
 use crate::devices::{Counts, Devices};
 use crate::limits;
 use crate::options::AgentOptions;
 use crate::pressure::NodePressure;
+use crate::readiness::Readiness;
 use crate::runtime::Runtime;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

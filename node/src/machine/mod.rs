@@ -4,7 +4,7 @@ pub mod heartbeat;
 pub mod lease;
 pub mod node;
 mod probe;
-pub(crate) mod readiness;
 mod runtime_health;
 
+pub(crate) use crate::readiness;
 pub use probe::{Machine, allocatable};

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::NodeSystemInfo;
 use pintle_api::quantity::Quantity;
 
 use crate::cgroups::hugepages::PageSize;
-use crate::pressure::signals::{self, Signal, Thresholds};
+use crate::pressure_signals::{self, Signal, Thresholds};
 
 /// Facts that do not change while the agent runs.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -56,7 +56,7 @@ impl Machine {
         };
         Self {
             cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-            memory: signals::memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default()).0,
+            memory: pressure_signals::memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default()).0,
             storage: stats.map_or(0, |stats| stats.blocks().saturating_mul(stats.fragment_size())),
             huge_pages: BTreeMap::new(),
             info,

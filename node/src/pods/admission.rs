@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
 use pintle_client::placement::{HostPort, NodeQuery, host_ports, tolerates};
 
 use super::config;
-use super::members;
 use super::plan::Verdict;
-use super::resources::{self, Amounts, CRITICAL, Qos};
 use super::security;
+use crate::pod_spec::members;
+use crate::pod_spec::resources::{self, Amounts, CRITICAL, Qos};
+use crate::pod_spec::sysctls::{Namespace, dotted, namespace};
 use crate::pressure::NodePressure;
 
 #[doc(hidden)]
@@ -221,85 +222,6 @@ pub fn lack(pod: &Pod, host: &Host) -> Option<(String, String)> {
         shown(capacity)
     );
     Some((name.to_owned(), text))
-}
-
-/// The allowlist of unsafe sysctls: names, or prefixes that end in `*`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Allowed(Vec<String>);
-
-/// The safe sysctls: they affect only the pod's own namespaces, and their misuse cannot harm other pods.
-const SAFE: [&str; 12] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_wmem",
-];
-
-/// The kernel namespace that a sysctl belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Namespace {
-    Ipc,
-    Net,
-}
-
-fn namespace(name: &str) -> Option<Namespace> {
-    const IPC: [&str; 10] = [
-        "kernel.sem",
-        "kernel.shm",
-        "kernel.shmall",
-        "kernel.shmmax",
-        "kernel.shmmni",
-        "kernel.shm_rmid_forced",
-        "kernel.msg",
-        "kernel.msgmax",
-        "kernel.msgmnb",
-        "kernel.msgmni",
-    ];
-    if name.starts_with("net.") {
-        return Some(Namespace::Net);
-    }
-    (IPC.contains(&name) || name.starts_with("fs.mqueue.")).then_some(Namespace::Ipc)
-}
-
-impl Allowed {
-    /// # Errors
-    /// A message for users if a sysctl is not namespaced.
-    pub fn new(names: impl IntoIterator<Item = String>) -> Result<Self, String> {
-        let names: Vec<String> = names.into_iter().map(|name| dotted(&name)).collect();
-        match names.iter().find(|name| namespace(name.trim_end_matches('*')).is_none()) {
-            Some(name) => Err(format!("the sysctls {name:?} are not known to be namespaced")),
-            None => Ok(Self(names)),
-        }
-    }
-
-    fn holds(&self, name: &str) -> bool {
-        SAFE.contains(&name)
-            || self.0.iter().any(|allowed| match allowed.split_once('*') {
-                Some((begin, _)) => name.starts_with(begin),
-                None => allowed == name,
-            })
-    }
-}
-
-/// Normalises `net/ipv4/conf/eth0.1/x` to `net.ipv4.conf.eth0/1.x`. Both notations are in use.
-fn dotted(name: &str) -> String {
-    if name.find(['.', '/']).is_none_or(|at| name[at..].starts_with('.')) {
-        return name.to_owned();
-    }
-    let swapped = |letter| match letter {
-        '.' => '/',
-        '/' => '.',
-        other => other,
-    };
-    name.chars().map(swapped).collect()
 }
 
 fn forbidden_sysctl(pod: &Pod, allowed: &Allowed) -> Option<Why> {

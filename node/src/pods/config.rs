@@ -7,18 +7,20 @@ use k8s_openapi::api::core::v1::Pod;
 use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
 
-use super::admission::Allowed;
-use super::env;
-use super::members::Member;
 use super::names;
 use super::plan;
-use super::resources::{self, Qos};
 use super::sandbox_metadata::Metadata;
 use super::security::{self, Given, ImageUser};
 use crate::limits;
+use crate::pod_spec::env;
+use crate::pod_spec::members::Member;
+use crate::pod_spec::resources::{self, Qos};
+use crate::pod_spec::sysctls::Allowed;
 use crate::runtime::label;
 
 pub use super::names::{DnsSettings, HostResolver};
+#[doc(hidden)]
+pub use crate::compat::config::*;
 
 /// The node's settings that go into pod configurations.
 #[derive(Clone, Debug, Default)]
@@ -35,22 +37,6 @@ pub struct NodeFacts {
     pub seccomp_default: bool,
     /// Unsafe sysctls that pods may set.
     pub sysctls: Allowed,
-}
-
-/// A mount that is ready on this machine.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadyMount {
-    pub container_path: String,
-    pub host_path: PathBuf,
-    pub read_only: bool,
-    /// Whether submounts are read-only too.
-    pub recursive_read_only: bool,
-    pub propagation: i32,
-    /// Whether the runtime may apply the container's SELinux label, because the files belong to this pod alone.
-    pub relabel: bool,
-    /// The image to mount instead of a host path.
-    pub image: Option<String>,
-    pub image_sub_path: String,
 }
 
 /// Why a spec cannot be run. The messages are the kubelet's.

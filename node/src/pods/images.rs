@@ -5,11 +5,11 @@ use pintle_client::object::reference;
 use pintle_proto::cri_v1 as api;
 
 use super::Context;
-use super::env::Sources;
 use super::keyring::Keyring;
-use super::members::Member;
 use super::references::Loaded;
 use super::security::ImageUser;
+use crate::pod_spec::env::Sources;
+use crate::pod_spec::members::Member;
 use crate::runtime::RuntimeError;
 
 /// An image that is present on the node.

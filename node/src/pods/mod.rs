@@ -10,14 +10,11 @@ pub mod admission;
 pub mod config;
 mod csi_volumes;
 mod dispatch;
-pub mod downward;
-pub mod env;
 mod expansion;
 mod hooks;
 mod images;
 mod keyring;
 mod log_files;
-pub mod members;
 mod names;
 pub mod observed;
 mod oom;
@@ -26,9 +23,9 @@ mod probers;
 mod probes;
 pub mod references;
 mod resize;
-pub mod resources;
 pub(crate) mod sandbox_metadata;
 mod security;
+mod shutdown;
 mod start;
 mod status;
 mod statuses;
@@ -50,12 +47,12 @@ use tokio::sync::{Semaphore, watch};
 
 pub use dispatch::Dispatch;
 pub use pintle_dataplane::tls::unchecked as unchecked_tls;
-pub use plan::is_over;
 pub use statuses::{PodId, Statuses};
 
 use crate::cgroups::Cgroups;
 use crate::csi::Drivers;
 use crate::devices::Devices;
+use crate::pod_spec::resources::Amounts;
 use crate::policies::Guard;
 use crate::pressure::{Evictions, NodePressure};
 use crate::retained_logs::RetainedLogs;
@@ -65,7 +62,6 @@ use admission::Allocation;
 use config::NodeFacts;
 use observed::{Observed, ObservedSandbox};
 use references::References;
-use resources::Amounts;
 use tokens::Tokens;
 
 #[doc(hidden)]
@@ -145,7 +141,7 @@ impl Context {
 
     /// Renews the service account tokens of the `pods` that have not terminated.
     pub(crate) async fn renew_tokens(&self, pods: &[Arc<Pod>]) -> Result<(), tokens::TokenError> {
-        let running: Vec<_> = pods.iter().filter(|pod| !plan::is_over(pod)).cloned().collect();
+        let running: Vec<_> = pods.iter().filter(|pod| !is_over(pod)).cloned().collect();
         self.tokens.renew_all(&running).await
     }
 

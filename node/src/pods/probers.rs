@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::Context;
 use super::images::about;
-use super::members::{self, Member};
 use super::observed::{Observed, ObservedContainer};
 use super::plan::{Probed, StopReason};
 use super::probes::{self, Counter, Kind, ProbeResult, Target, Timing};
+use crate::pod_spec::members::{self, Member};
 
 type Found = Arc<Mutex<BTreeMap<String, Probed>>>;
 

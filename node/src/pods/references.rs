@@ -20,10 +20,11 @@ use pintle_client::claims;
 use pintle_client::object::controller_of;
 use tokio::sync::Notify;
 
-use super::env::{Data, Sources};
-use super::{expansion, members};
+use super::expansion;
 use crate::csi::source::{Policy, SecretName, Source};
 use crate::limits;
+use crate::pod_spec::env::{Data, Sources};
+use crate::pod_spec::members;
 
 /// Which kind of object is referred to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

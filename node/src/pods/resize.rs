@@ -9,8 +9,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
 
 use super::admission::{self, Host};
-use super::members;
 use super::observed::{Observed, ObservedContainer};
+use crate::pod_spec::members;
 
 /// Why a resize is pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,8 +144,8 @@ pub fn action(
 mod tests {
     use super::super::admission::Allocation;
     use super::super::observed::State;
-    use super::super::resources::Amounts;
     use super::*;
+    use crate::pod_spec::resources::Amounts;
     use serde_json::{Value, json};
 
     fn pod(cpu: &str, status: Value) -> Arc<Pod> {

@@ -9,8 +9,8 @@ use pintle_proto::cri_v1 as api;
 use pintle_proto::cri_v1::security_profile::ProfileType;
 
 use super::config::ConfigError;
-use super::members::Member;
-use super::resources;
+use crate::pod_spec::members::Member;
+use crate::pod_spec::resources;
 
 /// The directory of `Localhost` seccomp profiles, as with the kubelet.
 const SECCOMP_PROFILES: &str = "/var/lib/kubelet/seccomp";
@@ -246,8 +246,8 @@ fn not_root(user: Option<i64>, image: &ImageUser, about: impl Fn() -> String) ->
 
 #[cfg(test)]
 mod tests {
-    use super::super::members;
     use super::*;
+    use crate::pod_spec::members;
     use serde_json::{Value, json};
 
     /// The context of the only container, with `pod` and `own` as security contexts.

@@ -18,21 +18,23 @@ use pintle_proto::device_plugins::ContainerAllocateResponse;
 use tokio::sync::{AcquireError, SemaphorePermit};
 
 use super::admission::{self, Allocation, Host};
-use super::config::{self, Parts, ReadyMount};
+use super::config::{self, Parts};
 use super::csi_volumes::{self, Unready};
-use super::downward::DownwardContext;
 use super::images::{self, ImageRequest, PresentImage, WaitingReason, about};
-use super::members::{self, Member, Role};
 use super::observed::{Observed, ObservedSandbox};
 use super::probes::Target;
 use super::references::{Loaded, Part};
-use super::resources;
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
-use super::{Context, env, hooks, log_files, names, userns};
+use super::{Context, hooks, log_files, names, userns};
 use crate::devices::allocator::DeviceRequest;
 use crate::limits;
+use crate::pod_spec::downward::DownwardContext;
+use crate::pod_spec::env;
+use crate::pod_spec::members::{self, Member, Role};
+use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
+use crate::volumes::ReadyMount;
 use crate::volumes::payload::Known;
 use crate::volumes::{self, ByRuntime, PodDirs, Stage};
 

@@ -16,12 +16,12 @@ use pintle_base::error::Chain;
 use tokio::sync::watch;
 
 use super::images::about;
-use super::members::{self, Member, Role};
 use super::observed::{Observed, ObservedContainer};
 use super::plan::StopReason;
 use super::start::target;
 use super::{Context, Wanted, config, hooks};
 use crate::limits;
+use crate::pod_spec::members::{self, Member, Role};
 use crate::runtime::RuntimeError;
 
 fn seconds(value: i64) -> Duration {

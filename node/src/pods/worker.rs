@@ -21,20 +21,22 @@ use tokio::sync::{Notify, watch};
 use super::admission::{self, Allocation, Host};
 use super::csi_volumes::Unready;
 use super::images::about;
-use super::members::{self, Member, Role};
 use super::observed::{Observed, ObservedContainer};
 use super::oom::OomKills;
 use super::plan::{self, Action, Memory, Plan, Verdict};
 use super::probers::Probers;
 use super::resize::Sizes;
 use super::statuses::PodId;
-use super::{Context, Wanted, log_files, resize, resources, start, status, stop};
+use super::{Context, Wanted, log_files, resize, start, status, stop};
 use crate::cgroups::Limits;
+use crate::container_logs;
 use crate::csi::mounting::MountError;
 use crate::limits;
+use crate::pod_spec::is_over;
+use crate::pod_spec::members::{self, Member, Role};
+use crate::pod_spec::resources;
 use crate::pressure::Eviction;
 use crate::runtime::RuntimeError;
-use crate::streams::logs;
 use crate::volumes::{PodDirs, Stage, exclusive};
 
 /// Initial backoff after a failed start, other than an image error. Most causes are short-lived races.
@@ -211,7 +213,7 @@ impl Worker {
             return Ok(Next::Round);
         }
         // Release a terminated pod's volumes early: another node may need them while its object still exists.
-        if !self.released && plan::is_over(pod) && !observed.anything_runs() {
+        if !self.released && is_over(pod) && !observed.anything_runs() {
             self.context.drivers.release(&self.dirs).await?;
             self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
             exclusive::release(&self.dirs).map_err(SyncError::Traces)?;
@@ -277,7 +279,7 @@ impl Worker {
 
     /// Decides whether the agent itself terminates the pod: on eviction, failed admission or `activeDeadlineSeconds`.
     async fn decide_termination(&mut self, pod: &Pod, observed: &Observed) -> Result<(), RuntimeError> {
-        if self.memory.verdict.is_some() || plan::is_over(pod) {
+        if self.memory.verdict.is_some() || is_over(pod) {
             return Ok(());
         }
         if let Some(Eviction { reason, message, grace }) = self.context.evictions.take(&self.id.uid) {
@@ -488,8 +490,7 @@ impl Worker {
         let now = nanos();
         let until = |at: i64| Duration::from_nanos(u64::try_from(at.saturating_sub(now)).unwrap_or(0));
         let mut limit = limits::RESYNC * if self.context.runtime.is_real() { 1 } else { limits::SIMULATED_SLOWDOWN };
-        for at in
-            plan.wake.into_iter().chain(deadline(pod).filter(|_| self.memory.verdict.is_none() && !plan::is_over(pod)))
+        for at in plan.wake.into_iter().chain(deadline(pod).filter(|_| self.memory.verdict.is_none() && !is_over(pod)))
         {
             limit = limit.min(until(at).max(Duration::from_millis(10)));
         }
@@ -525,7 +526,7 @@ impl Worker {
                 }
             }
         }
-        if (has_new_tokens || self.refreshed.elapsed() >= limits::RESYNC) && !plan::is_over(pod) {
+        if (has_new_tokens || self.refreshed.elapsed() >= limits::RESYNC) && !is_over(pod) {
             self.refreshed = clock::now();
             let refreshing = Box::pin(start::volumes(&self.context, pod, &self.dirs, Stage::Refresh));
             if let Some(Err(text)) = until_deleted(&mut self.wanted, refreshing).await {

@@ -25,10 +25,10 @@ use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
 use tokio::sync::watch;
 
-use crate::machine::readiness::Readiness;
+use crate::limits;
 use crate::network::{Alarm, HostPorts, kernel};
 use crate::nft::{self, Content, Table};
-use crate::{checkpoint, limits};
+use crate::readiness::Readiness;
 pub(crate) use model::TABLE;
 
 /// The caches that the rules are built from.
@@ -145,9 +145,9 @@ impl Guard {
 pub async fn run(views: Views, guard: Guard) {
     let Some(inner) = guard.policies else { return };
     tokio::join!(
-        checkpoint::settled(&views.policies),
-        checkpoint::settled(&views.slices),
-        checkpoint::settled(&views.pods)
+        pintle_dataplane::settled(&views.policies),
+        pintle_dataplane::settled(&views.slices),
+        pintle_dataplane::settled(&views.pods)
     );
     let (mut policies, mut slices, mut pods) = (views.policies.changes(), views.slices.changes(), views.pods.changes());
     let mut asked = inner.asked.subscribe();

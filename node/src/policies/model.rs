@@ -18,7 +18,7 @@ use pintle_client::policies::{self, Direction, NamedPort, PEER, Party, PortRange
 
 use crate::nft::{self, Content, Shape, Table, digest};
 use crate::options::BRIDGE;
-use crate::pods::{is_over, members};
+use crate::pod_spec::{is_over, members};
 
 /// The name of the table.
 pub const TABLE: &str = "pintle-policies";

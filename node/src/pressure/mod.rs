@@ -1,13 +1,12 @@
 //! Node-pressure eviction and image garbage collection, as in the kubelet's eviction manager.
 //!
-//! Flow: [`signals`] → the Node's conditions; unused [`images`] are removed; [`plan`] picks a pod by the usage from
+//! Flow: [`pressure_signals`] → the Node's conditions; unused [`images`] are removed; [`plan`] picks a pod by the usage from
 //! [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
 //!
 //! Invariants: one pod is evicted at a time, and the next only after it has stopped; critical pods are never evicted.
 
 mod images;
 mod plan;
-pub mod signals;
 mod space;
 
 use std::collections::BTreeMap;
@@ -24,52 +23,15 @@ use pintle_client::{Key, SharedReflector};
 
 use crate::limits;
 use crate::pods::{Context, config};
+use crate::pressure_signals::{self, Observations, Resource, Settings, Shortage, Signal, Soft, Thresholds};
 use crate::runtime::RuntimeError;
 use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;
 use images::Images;
 use plan::Candidate;
-use signals::{Observations, Resource, Shortage, Signal, Thresholds};
 
 #[doc(hidden)]
 pub use crate::compat::pressure::*;
-
-/// The thresholds for eviction and image garbage collection.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    pub thresholds: Thresholds,
-    /// The high and low thresholds of image garbage collection, in percent of the image file system.
-    pub images: (u8, u8),
-    /// Soft eviction thresholds.
-    pub soft: Soft,
-}
-
-/// Soft eviction thresholds, which act only after they have been crossed for a while.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Soft {
-    pub thresholds: Thresholds,
-    /// How long each threshold may be crossed (the kubelet's `evictionSoftGracePeriod`).
-    pub patience: BTreeMap<Signal, Duration>,
-    /// The maximum termination grace period of a soft eviction, in seconds.
-    pub grace: i64,
-}
-
-impl Soft {
-    pub fn none() -> Self {
-        Self { thresholds: Thresholds::none(), patience: BTreeMap::new(), grace: 0 }
-    }
-}
-
-impl Settings {
-    /// Returns settings that disable node-pressure eviction and image garbage collection.
-    pub fn none() -> Self {
-        Self { thresholds: Thresholds::none(), images: (100, 100), soft: Soft::none() }
-    }
-
-    fn is_none(&self) -> bool {
-        self.thresholds == Thresholds::none() && self.images.0 >= 100 && self.soft == Soft::none()
-    }
-}
 
 /// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -208,7 +170,7 @@ impl EvictionManager {
     }
 
     fn read(&self) -> Observations {
-        signals::read(&self.context.data_dir, self.image_fs.as_deref())
+        pressure_signals::read(&self.context.data_dir, self.image_fs.as_deref())
     }
 
     /// Sets the Node's pressure conditions. They stay set for a while, so that pods do not return at once.

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use pintle_api::quantity::Quantity;
 
-use super::signals::{Resource, Shortage};
 use super::space::Space;
-use crate::pods::members;
-use crate::pods::resources::{self, Amounts, CRITICAL};
+use crate::pod_spec::members;
+use crate::pod_spec::resources::{self, Amounts, CRITICAL};
+use crate::pressure_signals::{Resource, Shortage};
 
 /// A running pod and its usage.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ fn priority(pod: &Pod) -> i32 {
 
 /// Whether the pod may be evicted.
 pub fn is_evictable(pod: &Pod) -> bool {
-    priority(pod) < CRITICAL && !crate::pods::is_over(pod) && pod.metadata.deletion_timestamp.is_none()
+    priority(pod) < CRITICAL && !crate::pod_spec::is_over(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
 /// Returns the pod to evict first.
@@ -149,8 +149,8 @@ pub fn excess(candidate: &Candidate<'_>) -> Option<String> {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::signals::Signal;
     use super::*;
+    use crate::pressure_signals::Signal;
 
     fn pod(name: &str, priority: i32, resources: Value) -> Pod {
         let volumes = json!([{ "name": "tmp", "emptyDir": { "sizeLimit": "1Mi" } }]);

@@ -38,7 +38,7 @@ pub fn of(pod: &Pod, dirs: &PodDirs, logs: &Path) -> Space {
         volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
     });
     let volumes = on_disk.map(|volume| (volume.name.clone(), taken(&dirs.volume(&volume.name)))).collect();
-    let names = crate::pods::members::all(pod).map(|container| container.name.clone());
+    let names = crate::pod_spec::members::all(pod).map(|container| container.name.clone());
     Space { volumes, logs: names.map(|name| (name.clone(), taken(&logs.join(name)))).collect() }
 }
 

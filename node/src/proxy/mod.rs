@@ -27,10 +27,10 @@ use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
 use tokio::sync::watch;
 
-use crate::machine::readiness::Readiness;
 use crate::network::Alarm;
 use crate::program::ProgramError;
-use crate::{checkpoint, limits, nft};
+use crate::readiness::Readiness;
+use crate::{limits, nft};
 use health::Health;
 use model::{HealthCheck, Model};
 pub use pintle_dataplane::endpoints;
@@ -52,7 +52,7 @@ pub(crate) async fn run_reporting(
     settings: watch::Receiver<Settings>,
     readiness: Readiness,
 ) {
-    tokio::join!(checkpoint::settled(&services), checkpoint::settled(&slices));
+    tokio::join!(pintle_dataplane::settled(&services), pintle_dataplane::settled(&slices));
     let serve = |family: Family| {
         let (services, slices, settings) = (services.clone(), slices.clone(), settings.clone());
         let health = watch::Sender::new(Health::default());

@@ -9,8 +9,6 @@ use pintle_api::family::Family;
 use pintle_client::{Key, SharedReflector};
 use tokio::sync::watch;
 
-use crate::checkpoint;
-
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The proxy's settings. Each CIDR field may hold both families, separated by a comma; [`of`](Self::of) selects one.
@@ -60,7 +58,7 @@ impl Settings {
 
 /// Keeps [`Settings::nodes`] and [`Settings::zone`] as the Node objects say. Runs until dropped.
 pub async fn follow(nodes: SharedReflector<Node>, settings: watch::Sender<Settings>) {
-    checkpoint::settled(&nodes).await;
+    pintle_dataplane::settled(&nodes).await;
     let mut changes = nodes.changes();
     loop {
         let own = Key::cluster(&settings.borrow().node_name);

@@ -23,12 +23,12 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{api, forward, logs};
-use crate::limits;
+use super::{api, forward};
 use crate::machine::lease::Pace;
 use crate::pods::Context;
 use crate::pods::observed::{ObservedContainer, ObservedSandbox};
 use crate::runtime::{Interactive, Wanted, channel, failure};
+use crate::{container_logs, limits};
 
 /// Retry delay after a server has refused the session because of this agent's version.
 const REFUSED_RETRY: Duration = Duration::from_secs(30);
@@ -250,7 +250,7 @@ impl Sessions {
                 pod.spec.as_ref().and_then(|spec| spec.containers.first()).map(|container| container.name.clone());
             return first.ok_or_else(|| Refusal(400, "BadRequest", format!("pod {pod_name} has no containers")));
         }
-        let found = crate::pods::members::find(pod, asked).is_some();
+        let found = crate::pod_spec::members::find(pod, asked).is_some();
         found
             .then(|| asked.to_owned())
             .ok_or_else(|| Refusal(400, "BadRequest", format!("container {asked} is not valid for pod {pod_name}")))

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use pintle_base::clock::{self, Instant};
 use pintle_proto::cri_v1::{ContainerStats, UInt64Value};
 
-use crate::pressure::signals::memory;
+use crate::pressure_signals::memory;
 use crate::runtime::{Runtime, RuntimeError, label};
 
 /// Nanoseconds in a tick of `/proc/stat`, which has a hundred in a second on every Linux.

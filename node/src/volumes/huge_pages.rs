@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MsFlags, mount};
 
 use crate::cgroups::hugepages::PageSize;
-use crate::pods::resources;
+use crate::pod_spec::resources;
 
 pub(super) fn is_medium(medium: &str) -> bool {
     medium == "HugePages" || medium.starts_with("HugePages-")

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume, VolumeDevice, VolumeMount,
@@ -31,8 +31,8 @@ use nix::mount::{MsFlags, mount};
 use pintle_api::quantity::Quantity;
 use pintle_proto::cri_v1::{Device, MountPropagation};
 
-use crate::pods::config::ReadyMount;
-use crate::pods::env;
+use crate::pod_spec::env;
+use crate::volumes::ReadyMount;
 
 pub(crate) use dirs::unmount_all;
 pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};
@@ -41,6 +41,22 @@ pub use shared::{share, unshare};
 
 #[doc(hidden)]
 pub use crate::compat::volumes::*;
+
+/// A mount that is ready on this machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadyMount {
+    pub container_path: String,
+    pub host_path: PathBuf,
+    pub read_only: bool,
+    /// Whether submounts are read-only too.
+    pub recursive_read_only: bool,
+    pub propagation: i32,
+    /// Whether the runtime may apply the container's SELinux label, because the files belong to this pod alone.
+    pub relabel: bool,
+    /// The image to mount instead of a host path.
+    pub image: Option<String>,
+    pub image_sub_path: String,
+}
 
 /// Why a volume cannot be set up or mounted.
 #[derive(Debug, thiserror::Error)]

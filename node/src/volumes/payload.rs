@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
 use crate::limits;
-use crate::pods::downward::{self, DownwardContext, DownwardError};
-use crate::pods::env::{Data, Sources};
-use crate::pods::members;
+use crate::pod_spec::downward::{self, DownwardContext, DownwardError};
+use crate::pod_spec::env::{Data, Sources};
+use crate::pod_spec::members;
 
 #[doc(hidden)]
 pub use crate::compat::payload::*;

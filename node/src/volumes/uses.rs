@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
-use crate::pods::members;
+use crate::pod_spec::members;
 
 /// Whether a container mounts the volume, and whether one has it as a device.
 fn of(pod: &Pod, name: &str) -> (bool, bool) {

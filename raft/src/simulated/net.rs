@@ -25,8 +25,7 @@ use tower::util::BoxCloneSyncService;
 use super::dice::Dice;
 use crate::limits;
 use crate::server::Service;
-use crate::transport::Dial;
-use crate::transport::{Broken, Caller, ConnectError};
+use crate::transport::{Broken, Caller, ConnectError, Dial};
 
 /// Calls without effect beyond the first time.
 const REPEATABLE: [&str; 3] = ["/Vote", "/TransferLeader", "/Probe"];

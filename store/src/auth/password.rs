@@ -6,8 +6,7 @@ use std::sync::{Arc, OnceLock};
 use pintle_proto::store_v1::AuthFailure;
 use tokio::sync::Semaphore;
 
-use crate::error::AuthError;
-use crate::error::StoreError;
+use crate::error::{AuthError, StoreError};
 use crate::limits;
 
 #[derive(Clone)]

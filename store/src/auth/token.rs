@@ -18,8 +18,7 @@ use ring::rand::SecureRandom;
 
 use super::jwt::{Jwt, JwtOptions};
 use super::state::AuthState;
-use crate::error::AuthError;
-use crate::error::StoreError;
+use crate::error::{AuthError, StoreError};
 use crate::limits;
 
 /// The kind of login tokens.

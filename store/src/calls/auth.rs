@@ -13,8 +13,7 @@ use pintle_proto::store_v1::{AuthChange, AuthFailure};
 use prost::Message;
 
 use crate::auth::{Actor, Grant, token};
-use crate::error::AuthError;
-use crate::error::StoreError;
+use crate::error::{AuthError, StoreError};
 use crate::store::Store;
 
 /// Header of a response.

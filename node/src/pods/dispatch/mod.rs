@@ -18,13 +18,14 @@ use pintle_client::SharedReflector;
 use tokio::sync::{Notify, watch};
 
 use super::admission::Allocation;
-use super::resources::{self, Amounts, Qos};
 use super::sandbox_metadata::{Creator, creator};
 use super::worker::Worker;
 use super::{Context, Wanted, plan};
+use crate::limits;
+use crate::pod_spec::is_over;
+use crate::pod_spec::resources::{self, Amounts, Qos};
 use crate::runtime::{RuntimeError, label};
 use crate::volumes::{PodDirs, local};
-use crate::{checkpoint, limits};
 
 struct Running {
     wanted: watch::Sender<Wanted>,
@@ -37,7 +38,7 @@ impl Running {
     /// already reassigned its resources, and a pod that fails admission is not retried.
     fn counts(&self) -> bool {
         let wanted = self.wanted.borrow();
-        !wanted.gone && !plan::is_over(&wanted.pod)
+        !wanted.gone && !is_over(&wanted.pod)
     }
 }
 
@@ -100,7 +101,7 @@ impl Dispatch {
 
     /// Runs until the agent stops.
     pub async fn run(mut self) {
-        checkpoint::settled(&self.pods).await;
+        pintle_dataplane::settled(&self.pods).await;
         let mut changes = self.pods.changes();
         let mut relist = clock::ticker(limits::RELIST);
         let mut swept = false;

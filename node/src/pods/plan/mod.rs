@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 
-use super::members::{self, Member, Role};
 use super::observed::{Observed, ObservedContainer, State};
 use super::resize::{self, Pending, ResizeAction};
 use crate::limits;
+use crate::pod_spec::is_over;
+use crate::pod_spec::members::{self, Member, Role};
 
 /// One step of a plan. Steps run in order, and the pod is synced again afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,12 +264,6 @@ pub fn outcome(pod: &Pod, observed: &Observed) -> Option<bool> {
         }
     }
     (!fates.is_empty()).then_some(success)
-}
-
-/// Whether the pod has a terminal phase in the API.
-pub fn is_over(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// Makes the plan for `pod` at `now` (nanoseconds since the epoch).

@@ -9,11 +9,12 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::members::{self, Member, Role};
 use super::observed::{Observed, ObservedContainer, State};
 use super::plan::{self, Memory, Verdict};
 use super::resize;
-use super::resources::Qos;
+use crate::pod_spec::is_over;
+use crate::pod_spec::members::{self, Member, Role};
+use crate::pod_spec::resources::Qos;
 
 /// The inputs of a status, beside the pod.
 pub struct Facts<'a> {
@@ -52,7 +53,7 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     let ephemeral = statuses(&mut members::ephemeral(pod));
     let ending = pod.metadata.deletion_timestamp.is_some()
         || facts.memory.verdict.is_some()
-        || plan::is_over(pod)
+        || is_over(pod)
         || plan::outcome(pod, facts.observed).is_some();
     let over = ending && !facts.observed.anything_runs();
     if over {
@@ -130,7 +131,7 @@ fn phase_to_report(
     over: bool,
     facts: &Facts<'_>,
 ) -> (String, Option<String>, Option<String>) {
-    if plan::is_over(pod) && facts.memory.verdict.is_none() {
+    if is_over(pod) && facts.memory.verdict.is_none() {
         return (old.phase.clone().unwrap_or_default(), old.reason.clone(), old.message.clone());
     }
     let (phase, reason, message) = match &facts.memory.verdict {
@@ -241,7 +242,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         ..ContainerStatus::default()
     };
     let Some(latest) = facts.observed.latest(&container.name) else {
-        let ending = plan::is_over(pod)
+        let ending = is_over(pod)
             || facts.memory.verdict.is_some()
             || pod.metadata.deletion_timestamp.is_some()
             || plan::outcome(pod, facts.observed).is_some();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use pintle_api::quantity::Quantity;
 
@@ -13,6 +14,43 @@ use crate::limits;
 
 #[doc(hidden)]
 pub use crate::compat::signals::*;
+
+/// The thresholds for eviction and image garbage collection.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub thresholds: Thresholds,
+    /// The high and low thresholds of image garbage collection, in percent of the image file system.
+    pub images: (u8, u8),
+    /// Soft eviction thresholds.
+    pub soft: Soft,
+}
+
+/// Soft eviction thresholds, which act only after they have been crossed for a while.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Soft {
+    pub thresholds: Thresholds,
+    /// How long each threshold may be crossed (the kubelet's `evictionSoftGracePeriod`).
+    pub patience: BTreeMap<Signal, Duration>,
+    /// The maximum termination grace period of a soft eviction, in seconds.
+    pub grace: i64,
+}
+
+impl Soft {
+    pub fn none() -> Self {
+        Self { thresholds: Thresholds::none(), patience: BTreeMap::new(), grace: 0 }
+    }
+}
+
+impl Settings {
+    /// Returns settings that disable node-pressure eviction and image garbage collection.
+    pub fn none() -> Self {
+        Self { thresholds: Thresholds::none(), images: (100, 100), soft: Soft::none() }
+    }
+
+    pub(crate) fn is_none(&self) -> bool {
+        self.thresholds == Thresholds::none() && self.images.0 >= 100 && self.soft == Soft::none()
+    }
+}
 
 /// A resource that eviction reclaims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -258,7 +296,7 @@ pub fn memory(meminfo: &str) -> (u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::pressure_signals::*;
 
     fn given(name: &str, amount: &str) -> BTreeMap<String, String> {
         BTreeMap::from([(name.to_owned(), amount.to_owned())])

@@ -145,7 +145,7 @@ pub fn resource(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::downward::*;
     use serde_json::json;
 
     fn pod() -> Pod {
