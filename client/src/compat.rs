@@ -9,3 +9,7 @@ pub mod limits {
     #[deprecated(note = "renamed to `STABLE_CONNECTION`")]
     pub const PATIENCE_PROVEN: Duration = crate::limits::STABLE_CONNECTION;
 }
+
+pub mod root {
+    pub use pintle_rules::{claims, gateways, placement, policies, selector};
+}

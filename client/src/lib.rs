@@ -11,30 +11,27 @@
 pub mod addresses;
 pub mod attachments;
 pub mod balancers;
-pub mod claims;
 pub mod clients;
 mod compat;
 pub mod events;
-pub mod gateways;
 pub mod ingresses;
 pub mod json;
 pub mod leader;
 pub mod lease;
 pub mod limits;
 pub mod object;
-pub mod placement;
-pub mod policies;
 pub mod reflector;
 pub mod remote;
-pub mod selector;
 pub mod work_queue;
 
 pub use clients::{Clients, FENCE_HEADER, in_process};
+#[doc(hidden)]
+pub use compat::root::*;
 pub use events::Recorder;
 pub use leader::{LeaderGate, Leadership};
 pub use lease::LeaderLease;
 pub use object::Key;
+pub use pintle_rules::LabelQuery;
 pub use reflector::{Index, ObjectEvent, Reflectors, SharedReflector};
 pub use remote::{Connection, remote};
-pub use selector::LabelQuery;
 pub use work_queue::WorkQueue;

@@ -3,9 +3,9 @@
 use std::any::Any;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
+use pintle_rules::placement::PLACEMENT;
 
 use super::Reflected;
-use crate::placement::PLACEMENT;
 
 /// Drops `managedFields`, which readers do not need and which are often half of the object, and frees spare capacity.
 pub(super) fn managers<K: Reflected>(object: &mut K) {

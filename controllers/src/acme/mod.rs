@@ -20,8 +20,8 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
-use pintle_client::gateways::api::Gateway;
 use pintle_client::{Key, Recorder, SharedReflector, ingresses};
+use pintle_rules::gateways::api::Gateway;
 use tokio::sync::watch;
 
 use crate::limits;

@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pintle_api::names;
-use pintle_client::gateways::api::Gateway;
 use pintle_client::object::reference;
 use pintle_client::{Key, ingresses};
+use pintle_rules::gateways::api::Gateway;
 use x509_parser::extensions::GeneralName;
 
 use crate::{gateways, limits};

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use pintle_client::object::{controller_of, reference};
-use pintle_client::selector::InvalidOperator;
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, SharedReflector};
+use pintle_rules::selector::InvalidOperator;
 
 use crate::history::{self, RevisionSource};
 use crate::limits;

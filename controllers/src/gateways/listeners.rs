@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use pintle_client::Key;
-use pintle_client::gateways::api::{GROUP, Gateway, Listener, RouteKind};
-use pintle_client::gateways::{self, Attached};
+use pintle_rules::gateways::api::{GROUP, Gateway, Listener, RouteKind};
+use pintle_rules::gateways::{self, Attached};
 
 use super::references::{Named, Problem};
 

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};
 use pintle_api::ingress::SECRETS;
-use pintle_client::gateways::api::{
+use pintle_client::{Key, ingresses};
+use pintle_rules::gateways::api::{
     Address, Feature, Gateway, GatewayClass, GatewayClassStatus, GatewayStatus, HttpRoute, ListenerStatus, ParentRef,
     ParentStatus, RouteStatus,
 };
-use pintle_client::gateways::{Attached, CONTROLLER, GATE, Gate, OF};
-use pintle_client::{Key, ingresses};
+use pintle_rules::gateways::{Attached, CONTROLLER, GATE, Gate, OF};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use pintle_client::Key;
-use pintle_client::gateways::api::{GROUP, GrantFrom, GrantTo, ObjectRef, ReferenceGrant};
+use pintle_rules::gateways::api::{GROUP, GrantFrom, GrantTo, ObjectRef, ReferenceGrant};
 use x509_parser::pem::parse_x509_pem;
 
 /// A problem, as the reason and message of a condition.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use pintle_client::gateways::api::{BackendRef, Filter, GROUP, HttpRoute, ObjectRef, ParentRef};
-use pintle_client::gateways::{Route, common};
-use pintle_client::selector::LabelQuery;
+use pintle_rules::gateways::api::{BackendRef, Filter, GROUP, HttpRoute, ObjectRef, ParentRef};
+use pintle_rules::gateways::{Route, common};
+use pintle_rules::selector::LabelQuery;
 
 use super::listeners::{GatewayState, ListenerState};
 use super::references::{Named, Problem};

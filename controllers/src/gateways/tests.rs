@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::ingress::SECRETS;
 use pintle_client::Key;
-use pintle_client::gateways::api::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
-use pintle_client::gateways::{CONTROLLER, GATE, Gate};
+use pintle_rules::gateways::api::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
+use pintle_rules::gateways::{CONTROLLER, GATE, Gate};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -10,7 +10,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use pintle_api::family::Family;
 use pintle_client::addresses::{families, of_node};
-use pintle_client::{Key, gateways, ingresses};
+use pintle_client::{Key, ingresses};
+use pintle_rules::gateways;
 use serde_json::json;
 
 use crate::endpoints::select::Port;

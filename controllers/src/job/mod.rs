@@ -31,8 +31,8 @@ use kube::Api;
 use kube::api::PostParams;
 use parking_lot::Mutex;
 use pintle_client::object::reference;
-use pintle_client::selector::InvalidOperator;
 use pintle_client::{Key, LabelQuery, ObjectEvent, SharedReflector};
+use pintle_rules::selector::InvalidOperator;
 
 pub(crate) use facts::{end_of, until};
 pub use orphans::Orphans;

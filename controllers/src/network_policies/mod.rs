@@ -1,7 +1,7 @@
 //! Publishes the addresses of the pods that NetworkPolicies select to the agents, in EndpointSlices in the policy's
 //! namespace.
 //!
-//! Flow: events of policies, pods and namespaces → [`plan`] → slices. [`pintle_client::policies`] has the rules that
+//! Flow: events of policies, pods and namespaces → [`plan`] → slices. [`pintle_rules::policies`] has the rules that
 //! agents share.
 //!
 //! Invariant: an address is published only for policies that select its pod, and agents see nothing more of the pod.

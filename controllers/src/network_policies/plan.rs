@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use pintle_api::family::Family;
 use pintle_client::LabelQuery;
 use pintle_client::object::controller_reference;
-use pintle_client::policies::{self, PEER, Peer};
+use pintle_rules::policies::{self, PEER, Peer};
 
 use crate::endpoints::select::{self, Port};
 use crate::endpointslice::plan::{self as slices, Groups, MANAGED_BY, Parent, Plan};

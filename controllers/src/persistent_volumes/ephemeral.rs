@@ -5,9 +5,9 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
-use pintle_client::claims::{claim_of, is_made_for};
 use pintle_client::object::controller_reference;
 use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_rules::claims::{claim_of, is_made_for};
 
 use super::plan::PendingEvent;
 use super::record;

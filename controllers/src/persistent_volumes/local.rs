@@ -13,9 +13,9 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
 use pintle_base::clock;
-use pintle_client::claims::{self, class_of_claim};
 use pintle_client::object::reference;
 use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_rules::claims::{self, class_of_claim};
 use serde_json::{Value, json};
 
 use super::plan::{PendingEvent, unfilled};

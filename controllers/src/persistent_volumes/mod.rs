@@ -15,12 +15,12 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use pintle_client::claims::{
-    self, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, claims_of, class_of_claim, class_of_volume,
-};
 use pintle_client::object::reference;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_rules::claims::{
+    self, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, claims_of, class_of_claim, class_of_volume,
+};
 use serde_json::{Value, json};
 
 use self::plan::{ClaimStep, PendingEvent, Scene, VolumeStep};

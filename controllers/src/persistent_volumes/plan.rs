@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub use crate::compat::persistent_volumes_plan::*;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use pintle_client::claims::{self, Search};
+use pintle_rules::claims::{self, Search};
 
 /// An event to record.
 #[derive(Clone, Debug, PartialEq, Eq)]

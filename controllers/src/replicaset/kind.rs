@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pintle_client::LabelQuery;
-use pintle_client::selector::InvalidOperator;
+use pintle_rules::selector::InvalidOperator;
 use serde::Serialize;
 
 use crate::runtime::PodOwner;

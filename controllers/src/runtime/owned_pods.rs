@@ -17,8 +17,8 @@ use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource};
 use pintle_client::object::{controller_of, reference};
 use pintle_client::reflector::Reflected;
-use pintle_client::selector::InvalidOperator;
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::selector::InvalidOperator;
 
 use super::error::{ReconcileError, api, is_not_found, is_refused, is_terminating, message};
 use super::ownership::{claim, settle_held};

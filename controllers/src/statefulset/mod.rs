@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use pintle_client::selector::InvalidOperator;
 use pintle_client::{Index, Key, LabelQuery, SharedReflector};
+use pintle_rules::selector::InvalidOperator;
 
 use crate::history::{self, RevisionSource};
 use crate::limits;

@@ -18,9 +18,9 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use pintle_base::clock;
 use pintle_client::attachments::unique_name;
-use pintle_client::claims::{self, claims_of};
 use pintle_client::object::reference;
 use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_rules::claims::{self, claims_of};
 use serde_json::json;
 
 use self::plan::{Step, Users};

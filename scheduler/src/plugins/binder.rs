@@ -16,7 +16,7 @@ use crate::cycle::Decision;
 use crate::framework::{Bind, BindError, CycleState, Plugin, Points, Sources, arguments};
 use crate::limits;
 use crate::state::PodInfo;
-pub use pintle_client::placement::PLACEMENT;
+pub use pintle_rules::placement::PLACEMENT;
 
 /// The default Bind plugin. Its fields are its `args`.
 #[derive(Deserialize)]

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use parking_lot::RwLock;
-use pintle_client::{Key, claims};
+use pintle_client::Key;
+use pintle_rules::claims;
 use serde_json::Value;
 
 use super::Storage;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use pintle_client::claims::{class_of_claim, volume_name, waits_for_consumer};
 use pintle_client::{Key, ObjectEvent, SharedReflector};
+use pintle_rules::claims::{class_of_claim, volume_name, waits_for_consumer};
 use serde_json::Value;
 
 use super::Storage;

@@ -14,7 +14,7 @@ pub use cache::Cache;
 pub use index::{Counts, Kind, PodIndex, TermKind};
 pub use node::{NOTES, NodeId, NodeInfo};
 pub use nominations::{Nomination, Nominations};
-pub use pintle_client::placement::{HostPort, NodeQuery, tolerates};
+pub use pintle_rules::placement::{HostPort, NodeQuery, tolerates};
 pub use pod::{AffinityTerm, PodInfo, SpreadConstraint, WeightedTerm};
 pub use resources::Resources;
 pub use snapshot::{Simulation, Snapshot, Topology};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Taint};
-use pintle_client::placement::HostPort;
+use pintle_rules::placement::HostPort;
 
 use super::pod::PodInfo;
 use super::resources::Resources;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint};
-use pintle_client::claims::claims_of;
-use pintle_client::placement::{HostPort, NodeQuery, host_ports};
 use pintle_client::{Key, LabelQuery};
+use pintle_rules::claims::claims_of;
+use pintle_rules::placement::{HostPort, NodeQuery, host_ports};
 
 use super::resources::{Resources, requests};
 

@@ -2,7 +2,7 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, header};
-use pintle_client::gateways::api::{self, Filter, PathChange};
+use pintle_rules::gateways::api::{self, Filter, PathChange};
 
 use super::forward::HOPS;
 use super::gateway::RequestHead;

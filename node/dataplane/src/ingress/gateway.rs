@@ -16,8 +16,8 @@ use k8s_openapi::api::core::v1::Service;
 use percent_encoding::percent_decode_str;
 use pintle_base::rng;
 use pintle_client::Key;
-use pintle_client::gateways::api::{HttpMatch, HttpRule, ValueMatch};
-use pintle_client::gateways::{self, covers};
+use pintle_rules::gateways::api::{HttpMatch, HttpRule, ValueMatch};
+use pintle_rules::gateways::{self, covers};
 use tokio_rustls::TlsAcceptor;
 
 use super::backends::{Backend, Backends};

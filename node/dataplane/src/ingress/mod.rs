@@ -32,7 +32,8 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::RwLock;
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_client::{Key, SharedReflector, gateways, ingresses};
+use pintle_client::{Key, SharedReflector, ingresses};
+use pintle_rules::gateways;
 
 use crate::endpoints::Slices;
 use crate::{limits, settled};

@@ -20,10 +20,10 @@ use kube::api::Patch;
 use parking_lot::Mutex;
 use pintle_api::quantity::Quantity;
 use pintle_base::clock;
-use pintle_client::claims::{self, Place, Search};
 use pintle_client::object::reference;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, LabelQuery, ObjectEvent, Reflectors, SharedReflector};
+use pintle_rules::claims::{self, Place, Search};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
