@@ -7,7 +7,7 @@ use pintle_base::clock;
 use pintle_metrics::series::Millis;
 use pintle_metrics::tsdb::Tsdb;
 
-use crate::routes::RECORDS;
+use crate::names::RECORDS;
 use crate::storage::{blocking, now_millis};
 use crate::{Cluster, Context, Records, Target, limits};
 

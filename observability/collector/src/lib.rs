@@ -13,6 +13,7 @@ mod compat;
 mod events;
 mod gaps;
 mod limits;
+mod names;
 mod permissions;
 mod pull;
 mod routes;

@@ -14,8 +14,7 @@ use pintle_api::names;
 use pintle_metrics::series::{Labels, Matcher, Millis, Sample, Source};
 
 use crate::events::EVENTS;
-use crate::pull::{AUDIT, PODS};
-use crate::scrape::SERVER_JOB;
+use crate::names::{AUDIT, PODS, SERVER_JOB};
 
 /// The authenticated user of a request.
 pub trait Visitor: Send + Sync + 'static {

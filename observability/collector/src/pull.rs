@@ -17,16 +17,10 @@ use pintle_logs::batch::{Batch, Labels};
 use pintle_logs::spool::{PAGE_BYTES, Page};
 use tokio::sync::Semaphore;
 
-use crate::routes::RECORDS;
+use crate::names::{AUDIT, PODS, RECORDS};
 use crate::storage::{self, DataDir, FailureLog, blocking};
 use crate::targets::{self, Target};
 use crate::{Cluster, Context, limits};
-
-/// The values of the label `job`.
-pub(crate) const PODS: &str = "pods";
-pub(crate) const AUDIT: &str = "audit";
-/// The labels that a node may set.
-const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
 
 struct Puller {
     context: Context,

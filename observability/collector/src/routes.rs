@@ -13,6 +13,7 @@ use pintle_logs::search::Several;
 use pintle_metrics::exposition::{CONTENT_TYPE, Kind, Writer};
 use tokio::sync::oneshot;
 
+use crate::names::RECORDS;
 use crate::permissions::{Filtered, Permissions};
 use crate::state::Objects;
 use crate::storage::{blocking, now_millis, now_nanos};
@@ -22,7 +23,6 @@ const PROMETHEUS: &str = "/pintle/v1/prometheus";
 const LOKI: &str = "/pintle/v1/loki";
 const ALERTS: &str = "/pintle/v1/alerts";
 const STATE: &str = "/metrics/state";
-pub(crate) const RECORDS: &str = "/pintle/v1/records";
 /// The path prefixes that [`Records::serve`] serves.
 pub const PATHS: [&str; 5] = [PROMETHEUS, LOKI, ALERTS, STATE, RECORDS];
 

@@ -12,7 +12,7 @@ use pintle_metrics::exposition;
 use pintle_metrics::series::{Millis, NAME};
 use pintle_metrics::tsdb::Tsdb;
 
-use crate::routes::RECORDS;
+use crate::names::{RECORDS, SERVER_JOB};
 use crate::state::Objects;
 use crate::storage::{FailureLog, blocking, now_millis};
 use crate::targets::{self, Target};
@@ -27,7 +27,6 @@ const NODE_JOBS: &[Job] = &[
     ("node_", &[("job", "node-exporter")]),
 ];
 const SERVER_JOBS: &[Job] = &[("", &[("job", SERVER_JOB)])];
-pub(crate) const SERVER_JOB: &str = "apiserver";
 const STATE_JOB: &str = "kube-state-metrics";
 /// The cAdvisor labels that change with each start of a container. They are dropped, so that a crash loop is one
 /// series.

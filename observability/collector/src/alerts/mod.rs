@@ -22,8 +22,7 @@ use pintle_client::{Key, Recorder};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::routes::RECORDS;
-use crate::scrape::SERVER_JOB;
+use crate::names::{RECORDS, SERVER_JOB};
 use crate::state::Add;
 use crate::storage::Disk;
 use crate::{Cluster, Context, Member, Records, Server, Target, limits};

@@ -17,12 +17,6 @@ pub const DEPTH: usize = 128;
 /// Different regular expressions in a query. One can take megabytes when compiled.
 pub const PATTERNS: usize = 32;
 
-/// Character classes in the regular expressions of a query. Each can take kilobytes before any size limit applies.
-pub(crate) const PATTERN_WEIGHT: usize = 4096;
-
-/// The weight of a class that may span all of Unicode under `(?i)`. Folding its case takes up to 10 ms.
-pub(crate) const PATTERN_FOLD_WEIGHT: usize = 128;
-
 /// Capturing groups of a regular expression. Matching can take memory for each group in each state.
 pub const PATTERN_GROUPS: usize = 32;
 

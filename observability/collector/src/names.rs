@@ -1,0 +1,11 @@
+//! The path and the label values that several modules of the collector share.
+
+/// The prefix of the paths that servers request from each other.
+pub(crate) const RECORDS: &str = "/pintle/v1/records";
+
+/// The values of the label `job`.
+pub(crate) const PODS: &str = "pods";
+pub(crate) const AUDIT: &str = "audit";
+/// The labels that a node may set.
+const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
+pub(crate) const SERVER_JOB: &str = "apiserver";
