@@ -2,13 +2,24 @@
 
 use std::collections::BTreeSet;
 
+use pintle_base::clock::Instant;
+
 use crate::garbage_collector::graph::{Graph, Verdict};
+use crate::node_lifecycle::zones::{Turn, Zones};
 
 impl Graph {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `evaluate`")]
     pub fn judge(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
         self.evaluate(uid, absent)
+    }
+}
+
+impl Zones {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `request_turn`")]
+    pub fn ask(&mut self, name: &str, now: Instant) -> Turn {
+        self.request_turn(name, now)
     }
 }
 

@@ -1,8 +1,19 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
-use crate::history::Event;
+use std::time::Duration;
+
+use crate::history::{Event, Outcome, Request};
 use crate::links::Links;
+use crate::port::Port;
 use crate::recorder::Recorder;
+
+pub mod history {
+    pub use crate::history::Response as Answer;
+}
+
+pub mod judge {
+    pub use crate::evaluation::{Evaluation as Judgement, Expectations, Outcome, duration, evaluate as judge, seconds};
+}
 
 pub mod links {
     #[deprecated(note = "renamed to `NetworkConditions`")]
@@ -32,6 +43,11 @@ impl Links {
 }
 
 impl Recorder {
+    #[deprecated(note = "renamed to `send`")]
+    pub async fn ask(&self, op: u64, client: &impl Port, member: usize, request: &Request, limit: Duration) -> Outcome {
+        self.send(op, client, member, request, limit).await
+    }
+
     #[deprecated(note = "renamed to `record`")]
     pub fn tell(&self, event: Event) {
         self.record(event);

@@ -101,7 +101,7 @@ fn value_of(text: &mut String, value: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, FORMAT, Keys, Opening, Record, Writer};
+    use crate::history::{FORMAT, Keys, Opening, Record, Response, Writer};
 
     #[test]
     fn a_process_has_one_request_at_a_time_and_none_after_an_unknown_outcome() {
@@ -112,7 +112,7 @@ mod tests {
             let request = Request::Delete(Keys { key: "a\"\n".into(), end: None });
             Event::Begin { op, member: 0, request }
         };
-        let done = |op| Event::End { op, outcome: Outcome::Done { revision: 7, answer: Answer::Deleted(1) } };
+        let done = |op| Event::End { op, outcome: Outcome::Done { revision: 7, answer: Response::Deleted(1) } };
         let lost = |op| Event::End { op, outcome: Outcome::Unknown("time out".into()) };
         for (event, at) in [begin(1), begin(2), done(1), begin(3), lost(3), begin(4)].into_iter().zip(1..) {
             writer.append(&Record { at, event }).expect("append");

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::history::*;
+
 pub const FORMAT: u32 = 1;
 
 /// Longest line; far above the request size limit of any store.
@@ -226,7 +229,7 @@ impl Change {
 pub enum Outcome {
     Done {
         revision: i64,
-        answer: Answer,
+        answer: Response,
     },
     /// The request certainly had no effect.
     Refused(String),
@@ -236,13 +239,13 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Answer {
+pub enum Response {
     Put,
     Deleted(i64),
     Items(Vec<Item>),
     Txn {
         held: bool,
-        answers: Vec<Answer>,
+        answers: Vec<Response>,
     },
     /// The seconds that a lease has left; 0 if there is no such lease.
     Lease(i64),
@@ -368,7 +371,7 @@ mod tests {
         let get = Request::Get { keys: keys.clone(), revision: 0, serializable: true };
         let txn =
             Request::Txn { when: vec![condition], then: vec![get.clone()], otherwise: vec![Request::Delete(keys)] };
-        let answer = Answer::Txn { held: true, answers: vec![Answer::Items(vec![item.clone()])] };
+        let answer = Response::Txn { held: true, answers: vec![Response::Items(vec![item.clone()])] };
         let changes = vec![Change::Put(item), Change::Delete("c".into())];
         let events = [
             Event::Begin { op: 1, member: 0, request: txn },

@@ -3,13 +3,13 @@
 //!
 //! ```text
 //! faults ─► nodes, links ─► members ◄─ session (load, mix, port) ─► recorder ─► history on disk
-//! sim: the same in one thread ──┘                                      ├─► check (model) ─► judge ─► results: HTML, JSON, JUnit
+//! sim: the same in one thread ──┘                                      ├─► check (model) ─► evaluation ─► results
 //!                                                                      └─► summary
 //! ```
 //!
-//! `check`, `model`, `mix`, `summary` and `judge` are pure, so a history can be checked again from its file alone.
+//! `check`, `model`, `mix`, `summary` and `evaluation` are pure, so a history can be checked again from its file alone.
 //! `objects` is the client for a cluster's Kubernetes API, as `wire` is for its store. `cluster`, `failover` and
-//! `writers` measure how long a cluster is unavailable; tests use them too.
+//! `writers` measure how long a cluster is unavailable; tests use them too. `results` writes HTML, JSON and JUnit.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 // Floats are used only for charts and rates.
 #![allow(clippy::cast_precision_loss)]
@@ -19,13 +19,13 @@ pub mod clocks;
 pub mod cluster;
 mod compat;
 pub mod disks;
+pub mod evaluation;
 pub mod export;
 pub mod failover;
 pub mod faults;
 pub mod guard;
 pub mod history;
 pub mod hosts;
-pub mod judge;
 pub mod links;
 pub mod load;
 pub mod local;
@@ -45,3 +45,6 @@ pub mod story;
 pub mod summary;
 pub mod wire;
 pub mod writers;
+
+#[doc(hidden)]
+pub use compat::judge;

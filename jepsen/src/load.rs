@@ -53,7 +53,7 @@ pub fn client(mix: Mix, member: usize, port: impl Port, period: Duration, record
             let (recorder, port, mix) = (recorder.clone(), port.clone(), Arc::clone(&mix));
             // Not stopped with the group, which waits: every request gets its outcome.
             own.spawn("request", async move {
-                match recorder.ask(op, &port, member, &request, REQUEST_TIMEOUT).await {
+                match recorder.send(op, &port, member, &request, REQUEST_TIMEOUT).await {
                     Outcome::Done { revision, answer } => mix.lock().learn(&request, revision, &answer),
                     Outcome::Refused(_) => mix.lock().refused(),
                     Outcome::Unknown(_) => (),
@@ -84,7 +84,7 @@ pub(crate) fn compact_for_rate(
             let old = revision() - kept;
             if old > 1 {
                 let request = Request::Compact { revision: old };
-                recorder.ask(recorder.number(), client, member, &request, REQUEST_TIMEOUT).await;
+                recorder.send(recorder.number(), client, member, &request, REQUEST_TIMEOUT).await;
             }
         }
     });

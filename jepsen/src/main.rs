@@ -17,9 +17,9 @@ use clap::{Parser, Subcommand};
 use pintle_base::{priority, telemetry};
 use pintle_client::remote::tls;
 use pintle_jepsen::cluster::Cluster;
+use pintle_jepsen::evaluation::{Expectations, Outcome, duration, evaluate, seconds};
 use pintle_jepsen::faults::{FAULTS, Schedule};
 use pintle_jepsen::guard::{self, Guard};
-use pintle_jepsen::judge::{Expectations, Outcome, duration, judge, seconds};
 use pintle_jepsen::nodes::{Elsewhere, Program};
 use pintle_jepsen::run::{Plan, System, run as run_plan};
 use pintle_jepsen::sim::seeds;
@@ -427,7 +427,7 @@ async fn end_on_signals(stop: CancellationToken) {
 
 fn check(history: &Path, expected: &Expectations) -> Result<u8> {
     let ran = results::read(history)?;
-    let judged = judge(&ran, expected);
+    let judged = evaluate(&ran, expected);
     println!("{}", judged.sentence);
     judged.reasons.iter().skip(1).for_each(|reason| println!("{reason}"));
     Ok(judged.outcome.exit_code())

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::history::{Answer, Condition, Item, Keys, Request};
+use crate::history::{Condition, Item, Keys, Request, Response};
 
 /// Keys that all clients share.
 const SHARED: u32 = 24;
@@ -141,14 +141,14 @@ impl Mix {
     }
 
     /// Updates the client's view from a response.
-    pub fn learn(&mut self, request: &Request, revision: i64, answer: &Answer) {
+    pub fn learn(&mut self, request: &Request, revision: i64, answer: &Response) {
         match (request, answer) {
-            (Request::Grant { lease, .. } | Request::Renew { lease }, Answer::Lease(left)) => {
+            (Request::Grant { lease, .. } | Request::Renew { lease }, Response::Lease(left)) => {
                 self.lease = Some(*lease).filter(|_| *left > 0);
             }
-            (Request::Put { key, .. }, Answer::Put) => drop(self.seen.insert(key.clone(), revision)),
-            (Request::Get { keys, .. }, Answer::Items(items)) => self.saw(keys, items),
-            (Request::Txn { then, otherwise, .. }, Answer::Txn { held, answers }) => {
+            (Request::Put { key, .. }, Response::Put) => drop(self.seen.insert(key.clone(), revision)),
+            (Request::Get { keys, .. }, Response::Items(items)) => self.saw(keys, items),
+            (Request::Txn { then, otherwise, .. }, Response::Txn { held, answers }) => {
                 let branch = if *held { then } else { otherwise };
                 branch.iter().zip(answers).for_each(|(request, answer)| self.learn(request, revision, answer));
             }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Answer, Change, Condition, Item, Keys, Request};
+use crate::history::{Change, Condition, Item, Keys, Request, Response};
 
 #[derive(Clone, Debug, Default)]
 pub struct Model {
@@ -33,7 +33,7 @@ struct Version {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effect {
     pub changes: Vec<Change>,
-    pub answer: Answer,
+    pub answer: Response,
 }
 
 impl Model {
@@ -171,7 +171,7 @@ impl Draft<'_> {
         }
     }
 
-    fn run(&mut self, request: &Request) -> Answer {
+    fn run(&mut self, request: &Request) -> Response {
         match request {
             Request::Put { key, value, lease } => {
                 let (created, version) = match self.get(key) {
@@ -181,31 +181,31 @@ impl Draft<'_> {
                 };
                 let (key, value, modified) = (key.clone(), value.clone(), self.revision);
                 self.changes.push(Change::Put(Item { key, value, created, modified, version, lease: *lease }));
-                Answer::Put
+                Response::Put
             }
             Request::Delete(keys) => {
                 let gone = self.range(keys, self.at);
                 let count = i64::try_from(gone.len()).unwrap_or(i64::MAX);
                 self.changes.extend(gone.into_iter().map(|item| Change::Delete(item.key)));
-                Answer::Deleted(count)
+                Response::Deleted(count)
             }
             Request::Get { keys, revision, .. } => {
                 let at = if *revision > 0 { *revision } else { self.at };
-                Answer::Items(self.range(keys, at))
+                Response::Items(self.range(keys, at))
             }
             Request::Txn { when, then, otherwise } => {
                 let held = when.iter().all(|condition| self.holds(condition));
                 let branch = if held { then } else { otherwise };
-                Answer::Txn { held, answers: branch.iter().map(|request| self.run(request)).collect() }
+                Response::Txn { held, answers: branch.iter().map(|request| self.run(request)).collect() }
             }
             Request::Revoke { lease } => {
                 self.changes = self.model.without_lease(*lease, self.at);
-                Answer::Revoked
+                Response::Revoked
             }
             // Lease responses depend on time, which the checker verifies separately.
-            Request::Grant { seconds, .. } => Answer::Lease(*seconds),
-            Request::Renew { .. } => Answer::Lease(0),
-            Request::Compact { .. } => Answer::Compacted,
+            Request::Grant { seconds, .. } => Response::Lease(*seconds),
+            Request::Renew { .. } => Response::Lease(0),
+            Request::Compact { .. } => Response::Compacted,
         }
     }
 }
@@ -234,7 +234,7 @@ mod tests {
         Request::Get { keys: Keys { key: "\0".into(), end: Some("\0".into()) }, revision: 0, serializable: false }
     }
 
-    fn step(model: &mut Model, request: &Request) -> Answer {
+    fn step(model: &mut Model, request: &Request) -> Response {
         let at = model.newest();
         let effect = model.effect(request, at, at + 1);
         if !effect.changes.is_empty() {
@@ -243,8 +243,8 @@ mod tests {
         effect.answer
     }
 
-    fn shown(answer: &Answer) -> String {
-        let Answer::Items(items) = answer else { panic!("no items: {answer:?}") };
+    fn shown(answer: &Response) -> String {
+        let Response::Items(items) = answer else { panic!("no items: {answer:?}") };
         let text =
             |item: &Item| format!("{}={} {}/{}/{}", item.key, item.value, item.created, item.modified, item.version);
         items.iter().map(text).collect::<Vec<_>>().join(", ")
@@ -257,8 +257,8 @@ mod tests {
             step(&mut model, &put(key, value));
         }
         assert_eq!(shown(&step(&mut model, &all())), "a=2 2/4/2, b=1 3/3/1");
-        assert_eq!(step(&mut model, &Request::Delete(one("a"))), Answer::Deleted(1));
-        assert_eq!(step(&mut model, &Request::Delete(one("a"))), Answer::Deleted(0));
+        assert_eq!(step(&mut model, &Request::Delete(one("a"))), Response::Deleted(1));
+        assert_eq!(step(&mut model, &Request::Delete(one("a"))), Response::Deleted(0));
         step(&mut model, &put("a", "3"));
         assert_eq!(shown(&step(&mut model, &all())), "a=3 6/6/1, b=1 3/3/1");
         assert_eq!(shown(&model.effect(&all(), 3, 4).answer), "a=1 2/2/1, b=1 3/3/1");
@@ -274,9 +274,9 @@ mod tests {
             then: vec![put("b", "2"), Request::Delete(one("a")), all()],
             otherwise: vec![all()],
         };
-        let Answer::Txn { held: true, answers } = step(&mut model, &txn(2)) else { panic!("it holds") };
+        let Response::Txn { held: true, answers } = step(&mut model, &txn(2)) else { panic!("it holds") };
         assert_eq!((shown(&answers[2]), model.newest()), ("b=2 3/3/1".to_owned(), 3));
-        let Answer::Txn { held: false, answers } = step(&mut model, &txn(2)) else { panic!("it does not hold") };
+        let Response::Txn { held: false, answers } = step(&mut model, &txn(2)) else { panic!("it does not hold") };
         assert_eq!((shown(&answers[0]), model.newest()), ("b=2 3/3/1".to_owned(), 3));
     }
 

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::check::Violation;
+use crate::evaluation::{Evaluation, Outcome, seconds};
 use crate::history::{FaultState, Opening, Status};
-use crate::judge::{Judgement, Outcome, seconds};
 use crate::run::Ran;
 use crate::summary::{SLOT, Summary};
 
@@ -54,7 +54,7 @@ pub fn escape(text: &str) -> String {
 /// One system in a report.
 pub struct Part<'a> {
     pub ran: &'a Ran,
-    pub judgement: &'a Judgement,
+    pub judgement: &'a Evaluation,
     /// Each violation, with the relevant lines of the history and the logs.
     pub stories: &'a [(Violation, Vec<String>)],
 }

@@ -60,7 +60,14 @@ impl Recorder {
     }
 
     /// Sends request number `op`, and records its invocation and its outcome.
-    pub async fn ask(&self, op: u64, client: &impl Port, member: usize, request: &Request, limit: Duration) -> Outcome {
+    pub async fn send(
+        &self,
+        op: u64,
+        client: &impl Port,
+        member: usize,
+        request: &Request,
+        limit: Duration,
+    ) -> Outcome {
         self.record(Event::Begin { op, member, request: request.clone() });
         let outcome = client.ask(request, limit).await;
         self.record(Event::End { op, outcome: outcome.clone() });

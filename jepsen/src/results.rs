@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use serde_json::json;
 
 use crate::check::{Checker, Rule};
+use crate::evaluation::{Evaluation, Expectations, Outcome, evaluate};
 use crate::history::Reader;
-use crate::judge::{Expectations, Judgement, Outcome, judge};
 use crate::page::{Part, escape, page};
 use crate::run::Ran;
 use crate::story;
@@ -39,8 +39,8 @@ pub fn read(path: &Path) -> Result<Ran> {
 ///
 /// # Errors
 /// If a file cannot be written.
-pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Result<Vec<Judgement>> {
-    let judgements: Vec<Judgement> = runs.iter().map(|(ran, _)| judge(ran, expected)).collect();
+pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Result<Vec<Evaluation>> {
+    let judgements: Vec<Evaluation> = runs.iter().map(|(ran, _)| evaluate(ran, expected)).collect();
     let stories = runs.iter().map(|(ran, history)| story::tell(history, &ran.verdict.violations));
     let stories = stories.collect::<Result<Vec<_>>>()?;
     let parts = runs.iter().zip(&judgements).zip(&stories);

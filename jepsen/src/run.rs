@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::check::Verdict;
 use crate::clocks;
+use crate::evaluation::seconds;
 use crate::faults::{Fault, JUMP, Made, PAIRS, Schedule};
 use crate::guard::Guard;
 use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Writer};
-use crate::judge::seconds;
 use crate::load;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
 use crate::objects::Objects;

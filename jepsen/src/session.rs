@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::task::Group;
 
-use crate::history::{Answer, Event, Keys, Outcome, Request};
+use crate::history::{Event, Keys, Outcome, Request, Response};
 use crate::load;
 use crate::mix::{Mix, after};
 use crate::port::{Port, Watch};
@@ -60,7 +60,7 @@ impl<P: Port> Session<P> {
         let deadline = clock::now() + WHOLE;
         let (revision, items) = loop {
             match self.clients[0].ask(&self.all(), WHOLE).await {
-                Outcome::Done { revision, answer: Answer::Items(items) } => break (revision, items),
+                Outcome::Done { revision, answer: Response::Items(items) } => break (revision, items),
                 other if clock::now() > deadline => bail!("the store does not respond to the first read: {other:?}"),
                 _ => clock::sleep(Duration::from_millis(100)).await,
             }
@@ -109,7 +109,7 @@ impl<P: Port> Session<P> {
             let put = Request::Put { key: format!("{}end", self.prefix), value: format!("{op} end"), lease: 0 };
             // The put comes last: a read may name the revision of somebody else's key, which no watch of ours has to show.
             for (number, request) in [(read, self.all()), (op, put)] {
-                match self.recorder.ask(number, client, member, &request, limit).await {
+                match self.recorder.send(number, client, member, &request, limit).await {
                     Outcome::Done { revision, .. } => newest = revision.max(newest),
                     other => unhealed.push(format!("m{member} does not serve again after the faults: {other:?}")),
                 }

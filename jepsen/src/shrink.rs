@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 
 use crate::check::{Checker, Rule, Violation, writer_of};
 use crate::history::{
-    Answer, Change, Condition, Event, FaultState, Keys, Opening, Outcome, Reader, Record, Request, Writer,
+    Change, Condition, Event, FaultState, Keys, Opening, Outcome, Reader, Record, Request, Response, Writer,
 };
 
 /// Time limit. By then the history is short enough, or will not get shorter soon.
@@ -79,10 +79,10 @@ fn keep(
 
 /// Clears the create revision and version of keys, so that their earlier writes can be removed.
 fn forget_age(record: &mut Record) {
-    fn answered(answer: &mut Answer) {
+    fn answered(answer: &mut Response) {
         match answer {
-            Answer::Items(items) => items.iter_mut().for_each(|item| (item.created, item.version) = (0, 0)),
-            Answer::Txn { answers, .. } => answers.iter_mut().for_each(answered),
+            Response::Items(items) => items.iter_mut().for_each(|item| (item.created, item.version) = (0, 0)),
+            Response::Txn { answers, .. } => answers.iter_mut().for_each(answered),
             _ => (),
         }
     }
@@ -171,12 +171,12 @@ fn restrict(mut reader: Reader, keys: Option<&BTreeSet<String>>) -> Result<Vec<R
 }
 
 /// Removes other keys from a request and its response. Returns false if nothing is left.
-fn narrow(request: &mut Request, mut answer: Option<&mut Answer>, has: &impl Fn(&str) -> bool) -> bool {
+fn narrow(request: &mut Request, mut answer: Option<&mut Response>, has: &impl Fn(&str) -> bool) -> bool {
     match request {
         Request::Put { key, .. } => has(key),
         Request::Delete(Keys { key, end: None }) | Request::Get { keys: Keys { key, end: None }, .. } => has(key),
         Request::Get { .. } => {
-            if let Some(Answer::Items(items)) = &mut answer {
+            if let Some(Response::Items(items)) = &mut answer {
                 items.retain(|item| has(&item.key));
             }
             true
@@ -184,7 +184,7 @@ fn narrow(request: &mut Request, mut answer: Option<&mut Answer>, has: &impl Fn(
         Request::Txn { when, then, otherwise } => {
             let other = when.iter().any(|condition| !has(condition.key()));
             when.retain(|condition| has(condition.key()));
-            if let Some(Answer::Txn { held, answers }) = answer {
+            if let Some(Response::Txn { held, answers }) = answer {
                 if other && !*held {
                     // A comparison on another key may have failed, so only the executed branch is known.
                     (*held, *then) = (true, std::mem::take(otherwise));
@@ -286,10 +286,10 @@ fn groups(records: &[Record]) -> Vec<Vec<usize>> {
     groups
 }
 
-fn deletes(answer: &Answer) -> bool {
+fn deletes(answer: &Response) -> bool {
     match answer {
-        Answer::Deleted(count) => *count > 0,
-        Answer::Txn { answers, .. } => answers.iter().any(deletes),
+        Response::Deleted(count) => *count > 0,
+        Response::Txn { answers, .. } => answers.iter().any(deletes),
         _ => false,
     }
 }
@@ -327,7 +327,7 @@ mod tests {
                 let item = Item { key: key.clone(), value, created, modified: at, version: old.version + 1, lease: 0 };
                 records.push(Event::Shown { watch: 0, revision: at, changes: vec![Change::Put(item.clone())] });
                 items.insert(key, [item, old]);
-                Answer::Put
+                Response::Put
             } else {
                 records.push(Event::Begin {
                     op,
@@ -335,7 +335,7 @@ mod tests {
                     request: Request::Get { keys, revision: 0, serializable: false },
                 });
                 let there = items.get(&key).map(|versions| versions[usize::from(stale == Some(op))].clone());
-                Answer::Items(there.into_iter().collect())
+                Response::Items(there.into_iter().collect())
             };
             records.push(Event::End { op, outcome: Outcome::Done { revision: at, answer } });
         }

@@ -10,8 +10,8 @@ use anyhow::Result;
 use jiff::Timestamp;
 
 use crate::check::Violation;
+use crate::evaluation::seconds;
 use crate::history::{Event, Outcome, Reader, Record};
-use crate::judge::seconds;
 
 /// Number of violations that get their context.
 const STORIES: usize = 20;
@@ -142,7 +142,7 @@ fn time_of(line: &str) -> Option<Timestamp> {
 mod tests {
     use super::*;
     use crate::check::Rule;
-    use crate::history::{Answer, FORMAT, Opening, Request, Writer};
+    use crate::history::{FORMAT, Opening, Request, Response, Writer};
 
     #[test]
     fn a_story_has_its_requests_and_the_logs_of_its_time() {
@@ -153,7 +153,7 @@ mod tests {
         let request = || Request::Put { key: "k".into(), value: "1".into(), lease: 0 };
         for op in 1..5 {
             let begin = Event::Begin { op, member: 2, request: request() };
-            let end = Event::End { op, outcome: Outcome::Done { revision: 10 + op as i64, answer: Answer::Put } };
+            let end = Event::End { op, outcome: Outcome::Done { revision: 10 + op as i64, answer: Response::Put } };
             for event in [begin, end] {
                 writer.append(&Record { at: op * 1_000_000, event }).expect("append");
             }

@@ -192,7 +192,7 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Request};
+    use crate::history::{Request, Response};
 
     #[test]
     fn latencies_are_right_to_a_tenth() {
@@ -213,7 +213,7 @@ mod tests {
             op += 1;
             let request = Request::Put { key: "a".into(), value: "1".into(), lease: 0 };
             summary.take(&Record { at: at - 5, event: Event::Begin { op, member: 0, request } });
-            let outcome = Outcome::Done { revision: 1, answer: Answer::Put };
+            let outcome = Outcome::Done { revision: 1, answer: Response::Put };
             summary.take(&Record { at, event: Event::End { op, outcome } });
         };
         let fault = |state| Event::Fault {

@@ -31,7 +31,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::history::{self, Answer, Change, Condition, Item, Keys, Outcome, Request};
+use crate::history::{self, Change, Condition, Item, Keys, Outcome, Request, Response};
 use crate::mix::{KEYS, Shares, after};
 use crate::port::{Port, Watch};
 
@@ -82,19 +82,19 @@ impl Client {
         self.channel.clone()
     }
 
-    async fn send(&self, request: &Request) -> Result<(Option<ResponseHeader>, Answer), Status> {
+    async fn send(&self, request: &Request) -> Result<(Option<ResponseHeader>, Response), Status> {
         let (mut kv, mut leases) = (KvClient::new(self.channel()), LeaseClient::new(self.channel()));
         Ok(match request {
             Request::Put { key, value, lease } => {
-                (kv.put(put(key, value, *lease)).await?.into_inner().header, Answer::Put)
+                (kv.put(put(key, value, *lease)).await?.into_inner().header, Response::Put)
             }
             Request::Delete(keys) => {
                 let answer = kv.delete_range(delete(keys)).await?.into_inner();
-                (answer.header, Answer::Deleted(answer.deleted))
+                (answer.header, Response::Deleted(answer.deleted))
             }
             Request::Get { keys, revision, serializable } => {
                 let answer = kv.range(range(keys, *revision, *serializable)).await?.into_inner();
-                (answer.header, Answer::Items(answer.kvs.iter().map(item).collect()))
+                (answer.header, Response::Items(answer.kvs.iter().map(item).collect()))
             }
             Request::Txn { when, then, otherwise } => {
                 let ops = |requests: &[Request]| requests.iter().filter_map(op).collect();
@@ -105,20 +105,20 @@ impl Client {
             }
             Request::Grant { lease, seconds } => {
                 let answer = leases.lease_grant(LeaseGrantRequest { ttl: *seconds, id: *lease }).await?.into_inner();
-                (answer.header, Answer::Lease(answer.ttl))
+                (answer.header, Response::Lease(answer.ttl))
             }
             Request::Renew { lease } => {
                 let once = tokio_stream::once(LeaseKeepAliveRequest { id: *lease });
                 let mut answers = leases.lease_keep_alive(once).await?.into_inner();
                 let answer = answers.message().await?.ok_or_else(|| Status::unknown("the stream ended"))?;
-                (answer.header, Answer::Lease(answer.ttl))
+                (answer.header, Response::Lease(answer.ttl))
             }
             Request::Revoke { lease } => {
-                (leases.lease_revoke(LeaseRevokeRequest { id: *lease }).await?.into_inner().header, Answer::Revoked)
+                (leases.lease_revoke(LeaseRevokeRequest { id: *lease }).await?.into_inner().header, Response::Revoked)
             }
             Request::Compact { revision } => {
                 let request = CompactionRequest { revision: *revision, physical: false };
-                (kv.compact(request).await?.into_inner().header, Answer::Compacted)
+                (kv.compact(request).await?.into_inner().header, Response::Compacted)
             }
         })
     }
@@ -336,12 +336,12 @@ fn compare(condition: &Condition) -> Compare {
     }
 }
 
-fn txn_answer(answer: &TxnResponse) -> Answer {
+fn txn_answer(answer: &TxnResponse) -> Response {
     let answers = answer.responses.iter().filter_map(|reply| reply.response.as_ref()).map(|reply| match reply {
-        Reply::ResponsePut(_) => Answer::Put,
-        Reply::ResponseDeleteRange(answer) => Answer::Deleted(answer.deleted),
-        Reply::ResponseRange(answer) => Answer::Items(answer.kvs.iter().map(item).collect()),
+        Reply::ResponsePut(_) => Response::Put,
+        Reply::ResponseDeleteRange(answer) => Response::Deleted(answer.deleted),
+        Reply::ResponseRange(answer) => Response::Items(answer.kvs.iter().map(item).collect()),
         Reply::ResponseTxn(answer) => txn_answer(answer),
     });
-    Answer::Txn { held: answer.succeeded, answers: answers.collect() }
+    Response::Txn { held: answer.succeeded, answers: answers.collect() }
 }

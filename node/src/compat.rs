@@ -1,12 +1,19 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
+
+use pintle_proto::device_plugins::ContainerAllocateResponse;
 
 use crate::csi::Drivers;
 use crate::csi::driver::{Driver, DriverError, NodeInfo};
-use crate::csi::source::Policy;
+use crate::csi::source::{Policy, SecretName};
+use crate::devices::allocator::{DeviceAllocator, DeviceRequest};
 use crate::pods::Context;
 use crate::pods::observed::Observed;
+use crate::pods::references::References;
+use crate::pressure::{Eviction, Evictions};
 use crate::runtime::RuntimeError;
 
 pub mod admission {
@@ -201,5 +208,41 @@ impl Policy {
     #[deprecated(note = "renamed to `has_mutable_volume_limit`")]
     pub fn has_changing_room(&self) -> bool {
         self.has_mutable_volume_limit()
+    }
+}
+
+impl DeviceAllocator {
+    #[deprecated(note = "renamed to `allocation`")]
+    pub fn answer(
+        &self,
+        wish: &DeviceRequest<'_>,
+        resource: &str,
+    ) -> Option<(ContainerAllocateResponse, BTreeSet<String>)> {
+        self.allocation(wish, resource)
+    }
+
+    #[deprecated(note = "renamed to `record`")]
+    pub fn keep(
+        &mut self,
+        wish: &DeviceRequest<'_>,
+        resource: &str,
+        ids: BTreeSet<String>,
+        answer: &ContainerAllocateResponse,
+    ) -> io::Result<()> {
+        self.record(wish, resource, ids, answer)
+    }
+}
+
+impl Evictions {
+    #[deprecated(note = "renamed to `request`")]
+    pub fn ask(&self, uid: &str, eviction: Eviction) {
+        self.request(uid, eviction);
+    }
+}
+
+impl References {
+    #[deprecated(note = "renamed to `retain_secrets`")]
+    pub fn keep(&self, secrets: BTreeSet<SecretName>) {
+        self.retain_secrets(secrets);
     }
 }

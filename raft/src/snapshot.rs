@@ -206,7 +206,7 @@ impl Snapshots {
         list(&temporary.data, Path::new(""), DEPTH, &mut files)?;
         sync_tree(&temporary.data, &files)?;
         let manifest = wire::to_manifest(meta, files);
-        let snapshot = SnapshotDir::new(temporary.keep(), manifest, true, &self.sweeper)?;
+        let snapshot = SnapshotDir::new(temporary.into_path(), manifest, true, &self.sweeper)?;
         let snapshot = self.promote(Arc::new(snapshot))?;
         if let Some(metrics) = self.metrics.get() {
             metrics.made(began.elapsed());
@@ -284,7 +284,7 @@ impl Temporary {
         &self.data
     }
 
-    fn keep(mut self) -> PathBuf {
+    fn into_path(mut self) -> PathBuf {
         self.path.take().unwrap_or_default()
     }
 }
@@ -367,7 +367,7 @@ impl Incoming {
         }
         sync_tree(&self.temporary.data, &self.manifest.files)?;
         let sweeper = self.temporary.sweeper.clone();
-        Ok(Arc::new(SnapshotDir::new(self.temporary.keep(), self.manifest, true, &sweeper)?))
+        Ok(Arc::new(SnapshotDir::new(self.temporary.into_path(), self.manifest, true, &sweeper)?))
     }
 }
 
@@ -524,7 +524,7 @@ mod tests {
         let (sweeper, waiting) = Sweeper::detached();
         let snapshots = Snapshots::with(dir.path(), sweeper.clone()).expect("open");
         adopt(&snapshots, 7);
-        let unfinished = snapshots.temporary().expect("temporary").keep();
+        let unfinished = snapshots.temporary().expect("temporary").into_path();
         drop(snapshots);
         let broken = dir.path().join(DIR).join("0000000000000009-1");
         fs::create_dir(&broken).expect("create");

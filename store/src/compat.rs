@@ -29,6 +29,8 @@ pub mod limits {
     pub const VERIFY_TELL: u64 = crate::limits::VERIFY_PROGRESS_ROWS;
     #[deprecated(note = "renamed to `SLOW_LOG_LINES`")]
     pub const SLOW_TOLD: u32 = crate::limits::SLOW_LOG_LINES;
+    #[deprecated(note = "renamed to `KEEP_ALIVE_TIMEOUT`")]
+    pub const KEEP_ALIVE_ANSWER: Duration = crate::limits::KEEP_ALIVE_TIMEOUT;
     #[deprecated(note = "has no effect: a stream builds its next response only when the transport polls for it")]
     pub const STREAM_ANSWERS: usize = 16;
 }

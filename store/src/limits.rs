@@ -238,7 +238,7 @@ pub const LINGER_READS: usize = 64;
 pub const HEADERS: Duration = Duration::from_secs(10);
 /// Idle time after which an HTTP/2 client is pinged, and the timeout of the ping.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
-pub const KEEP_ALIVE_ANSWER: Duration = Duration::from_secs(20);
+pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bounds of the configured ping interval: pings must not become a load, and connections of vanished clients must not
 /// stay for long.
 pub const KEEP_ALIVE_LEAST: Duration = Duration::from_secs(1);

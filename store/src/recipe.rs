@@ -64,7 +64,7 @@ impl Session {
     }
 
     /// Renews the lease while it is polled. Returns when the lease has ended.
-    async fn keep(&self) {
+    async fn keep_alive(&self) {
         loop {
             let pause = match self.store.lease_keep_alive(self.lease).await {
                 Ok(response) if response.ttl <= 0 => return,
@@ -125,7 +125,7 @@ impl Contender {
     pub async fn win(&self) -> Result<Option<ResponseHeader>, RecipeError> {
         let header = tokio::select! {
             header = self.wait_for_turn() => header?,
-            () = self.session.keep() => return Err(RecipeError::SessionExpired),
+            () = self.session.keep_alive() => return Err(RecipeError::SessionExpired),
         };
         // Needed even without waiting: the key may have been deleted since it was written.
         let own = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };

@@ -14,6 +14,9 @@ use pintle_api::quantity::Quantity;
 use crate::placement::NodeQuery;
 use crate::{Key, LabelQuery};
 
+#[doc(hidden)]
+pub use crate::compat::claims::*;
+
 /// Annotation of a PVC that was bound once. If its PV is missing later, the data is lost.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of a PV or PVC that a controller bound, as opposed to one that a user pre-bound.
@@ -96,7 +99,7 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// True if the PV's `claimRef` reserves it for this PVC.
-pub fn is_promised(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let Some(reference) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return false };
     (&reference.namespace, &reference.name) == (&claim.metadata.namespace, &claim.metadata.name)
         && reference.uid.as_deref().is_none_or(|uid| uid.is_empty() || Some(uid) == claim.metadata.uid.as_deref())
@@ -150,16 +153,17 @@ pub fn misfit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Optio
 
 /// The name and labels of a node, for matching volume node affinity.
 #[derive(Clone, Copy, Debug)]
-pub struct Place<'n> {
+pub struct NodeLabels<'n> {
     pub name: &'n str,
     pub labels: &'n BTreeMap<String, String>,
 }
 
 /// Whether the PV's node affinity allows this node.
-pub fn reaches(volume: &PersistentVolume, place: Place<'_>) -> bool {
+pub fn reaches(volume: &PersistentVolume, target: NodeLabels<'_>) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required.as_ref());
-    required.is_none_or(|required| NodeQuery::compile(&required.node_selector_terms).matches(place.name, place.labels))
+    required
+        .is_none_or(|required| NodeQuery::compile(&required.node_selector_terms).matches(target.name, target.labels))
 }
 
 /// Restricts the search for a PVC's volume.
@@ -168,7 +172,7 @@ pub enum Search<'n> {
     Anywhere,
     /// Only PVs that are reserved for the PVC. The scheduler chooses among the others.
     Promised,
-    At(Place<'n>),
+    At(NodeLabels<'n>),
 }
 
 /// Finds the PV for a PVC that names none: the one reserved for it, or else the smallest match. PVs in `taken` are
@@ -186,7 +190,7 @@ pub fn best<'v>(
     let (request, class) = (request_of(claim), class_of_claim(claim));
     let mut smallest: Option<(Quantity, &Arc<PersistentVolume>)> = None;
     for volume in volumes {
-        let reserved = is_promised(volume, claim);
+        let reserved = is_reserved_for(volume, claim);
         // Checked first, because most PVs are bound.
         if volume.spec.as_ref().is_none_or(|spec| spec.claim_ref.is_some() && !reserved) {
             continue;
@@ -197,7 +201,7 @@ pub fn best<'v>(
             continue;
         }
         let reached = match search {
-            Search::At(place) => reaches(volume, place),
+            Search::At(target) => reaches(volume, target),
             Search::Anywhere | Search::Promised => true,
         };
         if reserved {
@@ -248,7 +252,7 @@ mod tests {
     fn check(claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>], node: Option<&str>, want: Option<&str>) {
         let labels = node.map(|node| [("kubernetes.io/hostname".to_owned(), node.to_owned())].into());
         let search = match (&labels, node) {
-            (Some(labels), Some(name)) => Search::At(Place { name, labels }),
+            (Some(labels), Some(name)) => Search::At(NodeLabels { name, labels }),
             _ => Search::Anywhere,
         };
         let found = best(claim, volumes, search, &BTreeSet::new());

@@ -11,6 +11,7 @@
 //! server does not use them and would wait for their compilation.
 
 pub mod claims;
+mod compat;
 pub mod gateways;
 mod key;
 pub mod placement;

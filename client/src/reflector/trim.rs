@@ -49,7 +49,7 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
     }
     for status in pod.status.iter_mut().flat_map(|status| status.container_statuses.iter_mut().flatten()) {
         status.volume_mounts = None;
-        if spec.containers.iter().any(|container| has_what_it_asks(container, status)) {
+        if spec.containers.iter().any(|container| status_matches_spec(container, status)) {
             (status.resources, status.allocated_resources) = (None, None);
         }
     }
@@ -57,7 +57,7 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
 
 /// True unless the container is being resized. Readers assume the same for a status without resources, and each of
 /// these maps allocates eleven slots.
-fn has_what_it_asks(container: &Container, status: &ContainerStatus) -> bool {
+fn status_matches_spec(container: &Container, status: &ContainerStatus) -> bool {
     let asked = container.resources.as_ref();
     container.name == status.name
         && asked == status.resources.as_ref()

@@ -16,7 +16,7 @@ use pintle_rules::gateways::api::{
     Address, Feature, Gateway, GatewayClass, GatewayClassStatus, GatewayStatus, HttpRoute, ListenerStatus, ParentRef,
     ParentStatus, RouteStatus,
 };
-use pintle_rules::gateways::{Attached, CONTROLLER, GATE, Gate, OF};
+use pintle_rules::gateways::{Attached, CONTROLLER, GATE, GatewayConfig, OF};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -146,7 +146,7 @@ pub fn plan(world: &World<'_>) -> Plan {
     let served: Vec<_> = world.gateways.iter().filter(served).collect();
     let mut states: Vec<GatewayState<'_>> =
         served.iter().map(|gateway| GatewayState::new(gateway, &world.named)).collect();
-    let mut gates: Vec<Gate> = states.iter().map(|_| Gate::default()).collect();
+    let mut gates: Vec<GatewayConfig> = states.iter().map(|_| GatewayConfig::default()).collect();
     plan.routes = attach_all(world, &mut states, &mut gates);
     for ((gateway, state), mut gate) in served.into_iter().zip(&states).zip(gates) {
         gate.listeners = state
@@ -169,7 +169,7 @@ pub fn plan(world: &World<'_>) -> Plan {
 fn attach_all(
     world: &World<'_>,
     states: &mut [GatewayState<'_>],
-    gates: &mut [Gate],
+    gates: &mut [GatewayConfig],
 ) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
     let by_key: HashMap<Key, usize> = states.iter().enumerate().map(|(at, state)| (state.key.clone(), at)).collect();
     let mut all: Vec<_> = world.routes.iter().collect();
@@ -254,7 +254,7 @@ fn can_serve(gateway: &Gateway) -> Result<(), Problem> {
 fn service(
     key: &Key,
     state: &GatewayState<'_>,
-    gate: &Gate,
+    gate: &GatewayConfig,
     given: Option<&Service>,
     world: &World<'_>,
 ) -> Result<Service, Problem> {
@@ -304,7 +304,7 @@ fn service(
 fn status(
     state: &GatewayState<'_>,
     given: Option<&Service>,
-    gate: &Gate,
+    gate: &GatewayConfig,
     wanted: &Result<Service, Problem>,
     now: &Time,
 ) -> GatewayStatus {

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::ingress::SECRETS;
 use pintle_client::Key;
 use pintle_rules::gateways::api::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
-use pintle_rules::gateways::{CONTROLLER, GATE, Gate};
+use pintle_rules::gateways::{CONTROLLER, GATE, GatewayConfig};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -108,7 +108,8 @@ fn a_gateway_with_a_route_is_told_to_agents_and_people() {
     let service = first.services[&key].as_ref().expect("a Service");
     let spec = service.spec.as_ref().expect("a spec");
     assert_eq!((spec.type_.as_deref(), spec.ports.as_ref().map(Vec::len)), (Some("LoadBalancer"), Some(1)));
-    let gate = Gate::decode(&service.metadata.annotations.as_ref().expect("annotations")[GATE]).expect("a gate");
+    let gate =
+        GatewayConfig::decode(&service.metadata.annotations.as_ref().expect("annotations")[GATE]).expect("a gate");
     assert_eq!(gate.listeners[0].attached[0].hosts, ["a.example.com"]);
     assert_eq!(gate.routes[0].rules[0].backend_refs[0].object.namespace.as_deref(), Some("a"));
 
@@ -136,7 +137,8 @@ fn a_gateway_with_a_route_is_told_to_agents_and_people() {
     };
     assert!(with(&|gateway| gateway.spec.infrastructure.parameters_ref = Some(json!({}))).is_none());
     let closed = with(&|gateway| gateway.spec.listeners[0].protocol = "TCP".to_owned()).expect("a Service");
-    let gate = Gate::decode(&closed.metadata.annotations.as_ref().expect("annotations")[GATE]).expect("a gate");
+    let gate =
+        GatewayConfig::decode(&closed.metadata.annotations.as_ref().expect("annotations")[GATE]).expect("a gate");
     assert_eq!((gate.listeners.len(), closed.spec.and_then(|spec| spec.ports).map(|ports| ports.len())), (0, Some(1)));
 
     let of_route = &second.routes[0].1.parents[0];

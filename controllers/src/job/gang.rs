@@ -40,7 +40,7 @@ pub(super) enum DesiredGroup {
 }
 
 /// The size that the annotation asks for at most. `None` also if the template names a group of its own.
-pub(super) fn asked(job: &Job, spec: &JobSpec) -> Result<Option<i32>, BadAnnotation> {
+pub(super) fn requested_size(job: &Job, spec: &JobSpec) -> Result<Option<i32>, BadAnnotation> {
     let Some(text) = job.metadata.annotations.as_ref().and_then(|all| all.get(GANG)) else { return Ok(None) };
     match text.as_str() {
         _ if spec.template.spec.as_ref().is_some_and(|pod| pod.scheduling_group.is_some()) => Ok(None),

@@ -46,7 +46,7 @@ impl Jobs {
         step: &Step,
         lead: &Lead,
     ) -> Result<Option<PodGroup>, ReconcileError> {
-        let asked = gang::asked(job, spec).unwrap_or_else(|BadAnnotation| {
+        let asked = gang::requested_size(job, spec).unwrap_or_else(|BadAnnotation| {
             if matches!(step, Step::Create(_)) {
                 let text =
                     format!("Annotation {GANG} is not \"true\", \"false\" or a positive number: pods start one by one");

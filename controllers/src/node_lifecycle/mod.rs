@@ -259,7 +259,7 @@ impl NodeLifecycle {
             zones.withdraw(name);
             return (Eviction::Hold, None);
         }
-        match zones.ask(name, clock::now()) {
+        match zones.request_turn(name, clock::now()) {
             Turn::Now => (Eviction::Start, None),
             Turn::In(wait) => (Eviction::Hold, Some(wait)),
             Turn::Never => (Eviction::Hold, None),

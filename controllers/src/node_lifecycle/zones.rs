@@ -147,7 +147,7 @@ impl Zones {
     }
 
     /// Asks for the turn of the lost node `name`, and gives it if it has come.
-    pub fn ask(&mut self, name: &str, now: Instant) -> Turn {
+    pub fn request_turn(&mut self, name: &str, now: Instant) -> Turn {
         let Some(home) = self.homes.get(name) else { return Turn::Never };
         let period = self.periods().remove(&home.zone).flatten();
         let Some(zone) = self.zones.get_mut(&home.zone) else { return Turn::Never };
@@ -257,7 +257,7 @@ mod tests {
                     let woken = self.zones.forget(name, self.now);
                     self.woken(&woken);
                 }
-                ["ask", name] => self.out.push(match self.zones.ask(name, self.now) {
+                ["ask", name] => self.out.push(match self.zones.request_turn(name, self.now) {
                     Turn::Now => "now".to_owned(),
                     Turn::In(wait) => format!("{:.0}s", wait.as_secs_f64()),
                     Turn::Never => "never".to_owned(),

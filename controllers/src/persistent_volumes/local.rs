@@ -298,9 +298,9 @@ mod tests {
         let made = volume(&claim(&["ReadWriteOnce"], "Filesystem"), &class, &node, "pvc-u", "/data/pvc-u");
         let made: PersistentVolume = serde_json::from_value(made).expect("a volume");
         let place = |host: &str| [(HOSTNAME.to_owned(), host.to_owned())].into();
-        let reaches = |host| claims::reaches(&made, claims::Place { name: "any", labels: &place(host) });
+        let reaches = |host| claims::reaches(&made, claims::NodeLabels { name: "any", labels: &place(host) });
         assert!(reaches("host-1") && !reaches("w1"));
-        assert!(claims::is_promised(&made, &claim(&["ReadWriteOnce"], "Filesystem")));
+        assert!(claims::is_reserved_for(&made, &claim(&["ReadWriteOnce"], "Filesystem")));
         assert_eq!(claims::size_of(&made).to_string(), "5Gi");
     }
 }

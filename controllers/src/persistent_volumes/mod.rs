@@ -128,7 +128,7 @@ async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVol
     let kept = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_ref());
     if kept.is_none() || kept != claim.metadata.uid.as_ref() {
         let mut metadata = preconditions(&volume.metadata);
-        if !claims::is_promised(volume, claim) {
+        if !claims::is_reserved_for(volume, claim) {
             metadata["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
         }
         let change = json!({"metadata": metadata, "spec": {"claimRef": reference(claim)}});
@@ -279,7 +279,7 @@ impl Controller for Volumes {
         intake.mapped(&self.claims, move |claim| {
             let named = claims::volume_name(claim).map(Key::cluster);
             // Also the PVs that are pre-bound to the PVC while it names another PV, or none.
-            let kept = volumes.list().into_iter().filter(|volume| claims::is_promised(volume, claim));
+            let kept = volumes.list().into_iter().filter(|volume| claims::is_reserved_for(volume, claim));
             kept.map(|volume| Key::of(&volume.metadata)).chain(named).collect::<Vec<_>>()
         });
     }

@@ -66,7 +66,7 @@ pub fn claim(scene: &Scene<'_>) -> ClaimStep {
     }
     let Some(name) = named else { return unbound(scene) };
     let Some(volume) = volume else { return ClaimStep::Wait(None) };
-    if claims::is_promised(&volume, scene.claim) {
+    if claims::is_reserved_for(&volume, scene.claim) {
         return ClaimStep::Bind(volume);
     }
     if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some()) {
@@ -93,7 +93,7 @@ fn bound(claim: &PersistentVolumeClaim, named: Option<&str>, volume: Option<Arc<
         };
     };
     let is_free = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none());
-    if is_free || claims::is_promised(&volume, claim) {
+    if is_free || claims::is_reserved_for(&volume, claim) {
         return ClaimStep::Bind(volume);
     }
     lose("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::history::{Answer, Change, Request};
+use crate::history::{Change, Request, Response};
 use crate::model::Model;
 
 /// Microseconds beyond the TTL that a store may need to expire a lease, without faults. A new leader resets every lease
@@ -26,11 +26,11 @@ struct Lease {
 
 impl Leases {
     /// Records a response, and returns a violation if it is one.
-    pub fn answered(&mut self, request: &Request, answer: &Answer, asked: u64, answered: u64) -> Option<String> {
-        if let (Request::Revoke { lease }, Answer::Revoked) = (request, answer) {
+    pub fn answered(&mut self, request: &Request, answer: &Response, asked: u64, answered: u64) -> Option<String> {
+        if let (Request::Revoke { lease }, Response::Revoked) = (request, answer) {
             self.ended(*lease, answered);
         }
-        let (Request::Grant { lease, .. } | Request::Renew { lease }, Answer::Lease(seconds)) = (request, answer)
+        let (Request::Grant { lease, .. } | Request::Renew { lease }, Response::Lease(seconds)) = (request, answer)
         else {
             return None;
         };

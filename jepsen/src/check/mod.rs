@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Serialize;
 
-use crate::history::{Answer, Change, Event, Opening, Outcome, Record, Request};
+use crate::history::{Change, Event, Opening, Outcome, Record, Request, Response};
 use crate::model::{Effect, Model};
 use leases::Leases;
 use pods::Pods;
@@ -138,7 +138,7 @@ pub struct Checker {
     /// The subset of them that may delete without writing a value that identifies them.
     nameless: BTreeSet<u64>,
     /// Responses at revisions that no watch has shown yet.
-    early: BTreeMap<i64, Vec<(u64, Answer)>>,
+    early: BTreeMap<i64, Vec<(u64, Response)>>,
     tail: Tail,
     watches: Watches,
     leases: Leases,
@@ -257,7 +257,7 @@ impl Checker {
     }
 
     /// Checks a response at `revision`, which the watches have passed.
-    fn settle(&mut self, op: u64, revision: i64, answer: &Answer) {
+    fn settle(&mut self, op: u64, revision: i64, answer: &Response) {
         let Some(open) = self.open.remove(&op) else { return };
         self.checked.acknowledged_writes += u64::from(open.request.is_write());
         match open.request {
@@ -516,7 +516,7 @@ fn asked(request: &Request, revision: i64) -> i64 {
     }
 }
 
-fn abbreviated(answer: &Answer) -> String {
+fn abbreviated(answer: &Response) -> String {
     let text = serde_json::to_string(answer).unwrap_or_default();
     match text.char_indices().nth(300) {
         Some((end, _)) => format!("{}…", &text[..end]),

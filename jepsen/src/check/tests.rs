@@ -19,7 +19,7 @@ struct World {
     /// Begun requests that are to take effect.
     planned: Vec<(u64, Request, bool)>,
     /// Answers on their way.
-    answered: Vec<(u64, i64, Answer)>,
+    answered: Vec<(u64, i64, Response)>,
     /// Revisions that each watch has to show yet.
     behind: Vec<Vec<(i64, Vec<Change>)>>,
     next: u64,
@@ -42,7 +42,7 @@ impl World {
         (0..3).for_each(|watch| world.record(Event::Watch { watch, member: 0, from: 10 }));
         let lease = Request::Grant { lease: 5, seconds: 1 };
         world.record(Event::Begin { op: 0, member: 0, request: lease });
-        world.record(Event::End { op: 0, outcome: Outcome::Done { revision: 9, answer: Answer::Lease(1) } });
+        world.record(Event::End { op: 0, outcome: Outcome::Done { revision: 9, answer: Response::Lease(1) } });
         for _ in 0..steps {
             match world.random.random_range(0..10) {
                 0..3 => world.begin(),
@@ -184,22 +184,22 @@ fn always(rules: &[Rule], change: impl Fn(&mut Vec<Record>, usize) -> bool) {
 }
 
 /// The outcome of an acknowledged request, if its answer is one that `fits`.
-fn done(record: &mut Record, fits: impl Fn(&Answer) -> bool) -> Option<(u64, &mut i64, &mut Answer)> {
+fn done(record: &mut Record, fits: impl Fn(&Response) -> bool) -> Option<(u64, &mut i64, &mut Response)> {
     match &mut record.event {
         Event::End { op, outcome: Outcome::Done { revision, answer } } if fits(answer) => Some((*op, revision, answer)),
         _ => None,
     }
 }
 
-fn item(answer: &mut Answer) -> Option<&mut Item> {
-    let Answer::Items(items) = answer else { return None };
+fn item(answer: &mut Response) -> Option<&mut Item> {
+    let Response::Items(items) = answer else { return None };
     items.first_mut()
 }
 
 #[test]
 fn a_lost_write_is_found() {
     always(&[Rule::Lost], |history, at| {
-        let Some((_, revision, _)) = done(&mut history[at], |answer| *answer == Answer::Put) else { return false };
+        let Some((_, revision, _)) = done(&mut history[at], |answer| *answer == Response::Put) else { return false };
         let lost = *revision;
         history.retain(|record| !matches!(&record.event, Event::Shown { revision, .. } if *revision == lost));
         // Otherwise the history ends before it, which is another test.
@@ -210,7 +210,7 @@ fn a_lost_write_is_found() {
 #[test]
 fn a_changed_value_is_found() {
     always(&[Rule::Wrong], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Answer::Items(_)));
+        let found = done(&mut history[at], |answer| matches!(answer, Response::Items(_)));
         let Some(item) = found.and_then(|(_, _, answer)| item(answer)) else { return false };
         item.value.push('!');
         true
@@ -220,8 +220,8 @@ fn a_changed_value_is_found() {
 #[test]
 fn a_missing_key_is_found() {
     always(&[Rule::Wrong], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Answer::Items(items) if !items.is_empty()));
-        let Some((_, _, Answer::Items(items))) = found else { return false };
+        let found = done(&mut history[at], |answer| matches!(answer, Response::Items(items) if !items.is_empty()));
+        let Some((_, _, Response::Items(items))) = found else { return false };
         items.pop();
         true
     });
@@ -230,8 +230,8 @@ fn a_missing_key_is_found() {
 #[test]
 fn a_branch_that_should_not_have_been_taken_is_found() {
     always(&[Rule::Wrong, Rule::Lost], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Answer::Txn { .. }));
-        let Some((_, _, Answer::Txn { held, .. })) = found else { return false };
+        let found = done(&mut history[at], |answer| matches!(answer, Response::Txn { .. }));
+        let Some((_, _, Response::Txn { held, .. })) = found else { return false };
         *held = !*held;
         true
     });
@@ -241,7 +241,7 @@ fn a_branch_that_should_not_have_been_taken_is_found() {
 fn an_old_state_is_found() {
     // The answer is right for the revision that it names, which is too old.
     always(&[Rule::Stale], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Answer::Items(_))).map(|(op, ..)| op);
+        let found = done(&mut history[at], |answer| matches!(answer, Response::Items(_))).map(|(op, ..)| op);
         let Some(op) = found else { return false };
         let mut model = Model::empty(9);
         let mut floor = 0;
@@ -275,7 +275,7 @@ fn an_old_state_is_found() {
 fn a_refused_write_that_is_done_is_found() {
     always(&[Rule::Doubled], |history, at| {
         let Event::End { outcome, .. } = &mut history[at].event else { return false };
-        if !matches!(outcome, Outcome::Done { answer: Answer::Put, .. }) {
+        if !matches!(outcome, Outcome::Done { answer: Response::Put, .. }) {
             return false;
         }
         *outcome = Outcome::Refused("no".into());
@@ -373,17 +373,17 @@ fn lease(after: u64, revoked: bool) -> Option<Rule> {
     let mut events = vec![
         (0, Event::Watch { watch: 0, member: 0, from: 2 }),
         (10, Event::Begin { op: 1, member: 0, request: Request::Grant { lease: 7, seconds: 1 } }),
-        (20, done(1, 1, Answer::Lease(1))),
+        (20, done(1, 1, Response::Lease(1))),
         (30, Event::Begin { op: 2, member: 0, request: put }),
         (40, Event::Shown { watch: 0, revision: 2, changes: vec![Change::Put(item)] }),
-        (50, done(2, 2, Answer::Put)),
+        (50, done(2, 2, Response::Put)),
     ];
     if revoked {
         events.push((60, Event::Begin { op: 3, member: 0, request: Request::Revoke { lease: 7 } }));
     }
     events.push((after, Event::Shown { watch: 0, revision: 3, changes: vec![Change::Delete("a".into())] }));
     if revoked {
-        events.push((after + 1, done(3, 3, Answer::Revoked)));
+        events.push((after + 1, done(3, 3, Response::Revoked)));
     }
     let records: Vec<Record> = events.into_iter().map(|(at, event)| Record { at, event }).collect();
     check(&records).violations.first().map(|violation| violation.rule)
@@ -399,13 +399,13 @@ fn a_key_may_be_deleted_while_its_lease_is_revoked() {
         Event::Watch { watch: 0, member: 0, from: 2 },
         Event::Begin { op: 1, member: 0, request: put },
         Event::Shown { watch: 0, revision: 2, changes: vec![Change::Put(item)] },
-        done(1, 2, Answer::Put),
+        done(1, 2, Response::Put),
         Event::Begin { op: 2, member: 0, request: Request::Delete(keys) },
         Event::Begin { op: 3, member: 1, request: Request::Revoke { lease: 7 } },
         Event::Shown { watch: 0, revision: 3, changes: vec![Change::Delete("a".into())] },
         // It came second and is answered first.
-        done(3, 3, Answer::Revoked),
-        done(2, 3, Answer::Deleted(1)),
+        done(3, 3, Response::Revoked),
+        done(2, 3, Response::Deleted(1)),
     ];
     let records: Vec<Record> = (0..).zip(events).map(|(at, event)| Record { at, event }).collect();
     assert_eq!(check(&records).violations, []);
@@ -415,9 +415,9 @@ fn a_key_may_be_deleted_while_its_lease_is_revoked() {
 fn a_lease_that_was_revoked_is_not_renewed() {
     let renewal = |left| {
         let requests = [
-            (Request::Grant { lease: 7, seconds: 9 }, Answer::Lease(9)),
-            (Request::Revoke { lease: 7 }, Answer::Revoked),
-            (Request::Renew { lease: 7 }, Answer::Lease(left)),
+            (Request::Grant { lease: 7, seconds: 9 }, Response::Lease(9)),
+            (Request::Revoke { lease: 7 }, Response::Revoked),
+            (Request::Renew { lease: 7 }, Response::Lease(left)),
         ];
         let mut events = vec![Event::Watch { watch: 0, member: 0, from: 2 }];
         for ((request, answer), op) in requests.into_iter().zip(1..) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{Method, Request as Call, Response, StatusCode};
+use http::{Method, Request as Call, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use pintle_base::clock;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
-use crate::history::{Answer, Change, Condition, Item, Keys, Outcome, Request};
+use crate::history::{Change, Condition, Item, Keys, Outcome, Request, Response};
 use crate::mix::{OBJECTS, Shares};
 use crate::port::{Port, Watch};
 use crate::wire::Client;
@@ -35,7 +35,7 @@ const VALUE: &str = "value";
 const LINE_BYTES: usize = 16 << 20;
 
 /// Carries requests to the API of a member: over a connection, or within this process.
-pub type Api = BoxCloneSyncService<Call<Full<Bytes>>, Response<UnsyncBoxBody<Bytes, BoxError>>, Unanswered>;
+pub type Api = BoxCloneSyncService<Call<Full<Bytes>>, http::Response<UnsyncBoxBody<Bytes, BoxError>>, Unanswered>;
 
 /// Why a request has no response.
 #[derive(Debug, thiserror::Error)]
@@ -181,7 +181,7 @@ impl Server {
         self.call(Method::GET, &format!("{}{query}", self.collection()), WHOLE, &Value::Null).await
     }
 
-    async fn send(&self, request: &Request) -> Result<(i64, Answer), Outcome> {
+    async fn send(&self, request: &Request) -> Result<(i64, Response), Outcome> {
         let collection = self.collection();
         let path = |key: &str| format!("{collection}/{}", self.name(key));
         match request {
@@ -190,16 +190,16 @@ impl Server {
                 let mut items: Vec<Item> =
                     list["items"].as_array().into_iter().flatten().map(|object| self.item(object)).collect();
                 items.sort_by(|one, other| one.key.cmp(&other.key));
-                Ok((revision(&list), Answer::Items(items)))
+                Ok((revision(&list), Response::Items(items)))
             }
             Request::Put { key, value, .. } => {
                 let path = format!("{}?fieldManager=pintle-jepsen&force=true", path(key));
                 let object = self.call(Method::PATCH, &path, APPLY, &self.object(key, value, 0)).await?;
-                Ok((revision(&object), Answer::Put))
+                Ok((revision(&object), Response::Put))
             }
             Request::Delete(Keys { key, end: None }) => {
                 let object = self.call(Method::DELETE, &path(key), WHOLE, &Value::Null).await?;
-                Ok((revision(&object), Answer::Deleted(1)))
+                Ok((revision(&object), Response::Deleted(1)))
             }
             Request::Txn { when, then, otherwise } if otherwise.is_empty() => {
                 let ([Condition::Modified { is, .. }], [Request::Put { key, value, .. }]) = (&when[..], &then[..])
@@ -209,7 +209,7 @@ impl Server {
                 let object = self.object(key, value, *is);
                 let (method, path) = if *is == 0 { (Method::POST, collection) } else { (Method::PUT, path(key)) };
                 let object = self.call(method, &path, WHOLE, &object).await?;
-                Ok((revision(&object), Answer::Txn { held: true, answers: vec![Answer::Put] }))
+                Ok((revision(&object), Response::Txn { held: true, answers: vec![Response::Put] }))
             }
             other => Err(Outcome::Refused(format!("the API has no such request: {other:?}"))),
         }

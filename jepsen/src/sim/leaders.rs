@@ -9,7 +9,7 @@ use pintle_proto::etcdserverpb::request_op::Request as Op;
 use pintle_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use pintle_store::{Store, StoreError};
 
-use crate::history::{Answer, Event, Outcome, Request};
+use crate::history::{Event, Outcome, Request, Response};
 use crate::recorder::Recorder;
 
 /// Interval of the leadership checks.
@@ -54,7 +54,7 @@ impl Acting {
         ending.outcome = Some(match store.txn(txn, Some(term)).await {
             Ok(answer) => Outcome::Done {
                 revision: answer.header.map_or(0, |header| header.revision),
-                answer: Answer::Txn { held: true, answers: vec![Answer::Put] },
+                answer: Response::Txn { held: true, answers: vec![Response::Put] },
             },
             Err(error @ StoreError::Fenced { .. }) => Outcome::Refused(error.to_string()),
             Err(error) => Outcome::Unknown(error.to_string()),

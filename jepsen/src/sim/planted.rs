@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pintle_base::planted::{self, Bug};
 
 use super::{Faults, Plan, run, seeds};
-use crate::judge::{Expectations, Outcome, judge};
+use crate::evaluation::{Expectations, Outcome, evaluate};
 
 /// Seeds without a bug, in which nothing may show.
 const CLEAN: u64 = 4;
@@ -99,7 +99,7 @@ fn look(seed: u64, dir: &Path, faults: &[Faults], keeps: bool) -> Result<Option<
     }
     std::fs::remove_dir_all(&dir)?;
     let judged = match ran {
-        Ok(runs) => runs.first().map(|(ran, _)| judge(ran, &Expectations::default())),
+        Ok(runs) => runs.first().map(|(ran, _)| evaluate(ran, &Expectations::default())),
         Err(error) => return Ok(Some(format!("{error:#}"))),
     };
     let shown = judged.filter(|judged| judged.outcome == Outcome::Violated).map(|judged| judged.sentence);

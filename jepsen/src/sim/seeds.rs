@@ -8,7 +8,7 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
 use super::{Plan, run};
-use crate::judge::{Expectations, Outcome, judge};
+use crate::evaluation::{Expectations, Outcome, evaluate};
 use crate::results;
 
 /// Disk space that one simulation may need.
@@ -85,7 +85,7 @@ fn one(plan: &Plan, dir: &Path, out: &Path, total: &Mutex<Total>) -> Result<()> 
     let history = kept.join("history.jsonl");
     let runs = run(plan, &files, &history)?;
     std::fs::remove_dir_all(&files)?;
-    let judged: Vec<_> = runs.iter().map(|(ran, _)| judge(ran, &Expectations::default())).collect();
+    let judged: Vec<_> = runs.iter().map(|(ran, _)| evaluate(ran, &Expectations::default())).collect();
     let shows = judged.iter().find(|judged| judged.outcome != Outcome::Passed);
     let judged = shows.or(judged.first()).context("nothing was simulated")?;
     {

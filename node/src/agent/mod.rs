@@ -285,7 +285,7 @@ impl Agent {
         let statuses = Statuses::start(self.client.clone(), &self.group);
         let recorder = Recorder::start(self.client.clone(), "kubelet", &options.node_name, &self.group);
         let guard = self.start_policies(views);
-        let (services, place) = (views.services.clone(), self.place(views.nodes.clone(), guard));
+        let (services, place) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
         let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), place);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
@@ -340,7 +340,7 @@ impl Agent {
         context
     }
 
-    fn place(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodeSetup {
+    fn node_setup(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodeSetup {
         let options = &self.options;
         let capacity = self.machine.capacity(options.max_pods, &options.capacity);
         let allocatable = machine::allocatable(&capacity, &options.reserved, &options.pressure.thresholds);

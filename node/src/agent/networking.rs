@@ -45,7 +45,7 @@ impl ingress::Secrets for IngressSecrets {
     }
 
     fn keep(&self, keys: BTreeSet<Key>) {
-        self.0.references.keep(keys.into_iter().map(|key| (key.namespace, key.name)).collect());
+        self.0.references.retain_secrets(keys.into_iter().map(|key| (key.namespace, key.name)).collect());
     }
 }
 

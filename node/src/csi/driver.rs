@@ -82,14 +82,14 @@ impl Driver {
         };
         let mut client = driver.client.clone();
         let capabilities = client.node_get_capabilities(api::NodeGetCapabilitiesRequest {});
-        let capabilities = driver.answer("NodeGetCapabilities", capabilities).await?.capabilities;
+        let capabilities = driver.call("NodeGetCapabilities", capabilities).await?.capabilities;
         driver.can = capabilities.into_iter().filter_map(|one| one.r#type.map(|Type::Rpc(rpc)| rpc.r#type)).collect();
         let node_info = driver.node_info().await?;
         Ok((driver, node_info))
     }
 
     pub(super) async fn node_info(&self) -> Result<NodeInfo, DriverError> {
-        self.answer("NodeGetInfo", self.client.clone().node_get_info(api::NodeGetInfoRequest {})).await
+        self.call("NodeGetInfo", self.client.clone().node_get_info(api::NodeGetInfoRequest {})).await
     }
 
     pub fn name(&self) -> &str {
@@ -114,7 +114,7 @@ impl Driver {
         self.can(Can::ExpandVolume)
     }
 
-    async fn answer<T>(
+    async fn call<T>(
         &self,
         call: &'static str,
         answer: impl Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
@@ -150,13 +150,13 @@ impl Driver {
             secrets: given.stage_secrets.clone().into_iter().collect(),
             volume_context: source.attributes.clone().into_iter().collect(),
         };
-        self.answer("NodeStageVolume", self.client.clone().node_stage_volume(request)).await.map(drop)
+        self.call("NodeStageVolume", self.client.clone().node_stage_volume(request)).await.map(drop)
     }
 
     pub async fn unstage(&self, handle: &str, staging: &str) -> Result<(), DriverError> {
         let request =
             api::NodeUnstageVolumeRequest { volume_id: handle.to_owned(), staging_target_path: staging.to_owned() };
-        self.answer("NodeUnstageVolume", self.client.clone().node_unstage_volume(request)).await.map(drop)
+        self.call("NodeUnstageVolume", self.client.clone().node_unstage_volume(request)).await.map(drop)
     }
 
     /// `staging` is empty for a volume that was not staged.
@@ -178,12 +178,12 @@ impl Driver {
             secrets: given.secrets.clone().into_iter().collect(),
             volume_context: attributes.map(|(key, value)| (key.clone(), value.clone())).collect(),
         };
-        self.answer("NodePublishVolume", self.client.clone().node_publish_volume(request)).await.map(drop)
+        self.call("NodePublishVolume", self.client.clone().node_publish_volume(request)).await.map(drop)
     }
 
     pub async fn unpublish(&self, handle: &str, target: &str) -> Result<(), DriverError> {
         let request = api::NodeUnpublishVolumeRequest { volume_id: handle.to_owned(), target_path: target.to_owned() };
-        self.answer("NodeUnpublishVolume", self.client.clone().node_unpublish_volume(request)).await.map(drop)
+        self.call("NodeUnpublishVolume", self.client.clone().node_unpublish_volume(request)).await.map(drop)
     }
 
     /// Grows the file system or device to the size of an expanded volume.
@@ -203,7 +203,7 @@ impl Driver {
             volume_capability: Some(self.capability(source, None)),
             secrets: secrets.into_iter().collect(),
         };
-        self.answer("NodeExpandVolume", self.client.clone().node_expand_volume(request)).await.map(drop)
+        self.call("NodeExpandVolume", self.client.clone().node_expand_volume(request)).await.map(drop)
     }
 }
 

@@ -64,7 +64,7 @@ struct VolumePaths {
 
 impl Drivers {
     fn spot(&self, dirs: &PodDirs, source: &Source) -> VolumePaths {
-        let directory = records::place(dirs.root(), &source.name);
+        let directory = records::volume_dir(dirs.root(), &source.name);
         let (target, staging) = match source.is_block {
             true => {
                 let staging = records::device_staging(&self.data_dir, &source.name);

@@ -41,7 +41,7 @@ impl Record {
 }
 
 /// The directory of a pod's volume.
-pub fn place(pod: &Path, name: &str) -> PathBuf {
+pub fn volume_dir(pod: &Path, name: &str) -> PathBuf {
     pod.join(OF_PODS).join(name)
 }
 
@@ -119,16 +119,16 @@ mod tests {
             ..Record::default()
         };
         let pod = data.path().join("pods/u1");
-        write(&place(&pod, "pv1"), &record("d", "h1")).expect("written");
-        write(&place(&data.path().join("pods/u2"), "pv2"), &record("d", "h2")).expect("written");
+        write(&volume_dir(&pod, "pv1"), &record("d", "h1")).expect("written");
+        write(&volume_dir(&data.path().join("pods/u2"), "pv2"), &record("d", "h2")).expect("written");
         write(&staging(data.path(), "d", "h1"), &record("d", "h1")).expect("written");
         fs::create_dir_all(device(data.path(), "pv3", "u3")).expect("made");
-        assert_eq!(of_pod(&pod), [(place(&pod, "pv1"), record("d", "h1"))]);
+        assert_eq!(of_pod(&pod), [(volume_dir(&pod, "pv1"), record("d", "h1"))]);
         assert_eq!(of_pods(data.path()).len(), 2);
         let staged = staged(data.path());
         assert!(staged.len() == 1 && staged[0].1.is_same_volume(&record("d", "h1")));
-        remove(&place(&pod, "pv1")).expect("removed");
-        remove(&place(&pod, "pv1")).expect("gone already");
+        remove(&volume_dir(&pod, "pv1")).expect("removed");
+        remove(&volume_dir(&pod, "pv1")).expect("gone already");
         assert!(of_pod(&pod).is_empty());
     }
 

@@ -118,7 +118,7 @@ impl DeviceAllocator {
     }
 
     /// Returns the Allocate response and the device ids of the container's existing allocation.
-    pub fn answer(
+    pub fn allocation(
         &self,
         wish: &DeviceRequest<'_>,
         resource: &str,
@@ -146,7 +146,7 @@ impl DeviceAllocator {
     ///
     /// # Errors
     /// Any I/O error; nothing is allocated then.
-    pub fn keep(
+    pub fn record(
         &mut self,
         wish: &DeviceRequest<'_>,
         resource: &str,
@@ -200,10 +200,10 @@ mod tests {
         let mut allocator = DeviceAllocator::open(data.path());
         let answer =
             ContainerAllocateResponse { envs: [("A".to_owned(), "1".to_owned())].into(), ..Default::default() };
-        allocator.keep(&wish("u1", "c", &[]), "r", ids(&["a"]), &answer).expect("kept");
+        allocator.record(&wish("u1", "c", &[]), "r", ids(&["a"]), &answer).expect("kept");
         let mut allocator = DeviceAllocator::open(data.path());
-        assert_eq!(allocator.answer(&wish("u1", "c", &[]), "r"), Some((answer, ids(&["a"]))));
-        assert_eq!(allocator.answer(&wish("u1", "d", &[]), "r"), None);
+        assert_eq!(allocator.allocation(&wish("u1", "c", &[]), "r"), Some((answer, ids(&["a"]))));
+        assert_eq!(allocator.allocation(&wish("u1", "d", &[]), "r"), None);
         allocator.know("r").expect("kept");
         assert!(DeviceAllocator::open(data.path()).knows("r") && !allocator.knows("other"));
         let free = |allocator: &DeviceAllocator, resource| {
@@ -220,14 +220,14 @@ mod tests {
         let mut allocator = DeviceAllocator::open(data.path());
         let healthy = ids(&["a", "b", "c", "d"]);
         allocator
-            .keep(&wish("u1", "init", &[]), "r", ids(&["b"]), &ContainerAllocateResponse::default())
+            .record(&wish("u1", "init", &[]), "r", ids(&["b"]), &ContainerAllocateResponse::default())
             .expect("kept");
         let free = allocator.free(&wish("u1", "app", &["init"]), "r", &healthy);
         assert_eq!(free.choose(1, &[]), ids(&["b"]));
         assert_eq!(free.choose(2, &["d".to_owned(), "x".to_owned()]), ids(&["b", "d"]));
         assert_eq!(allocator.free(&wish("u2", "app", &["init"]), "r", &healthy).count(), 3);
         allocator
-            .keep(&wish("u1", "app", &["init"]), "r", ids(&["b"]), &ContainerAllocateResponse::default())
+            .record(&wish("u1", "app", &["init"]), "r", ids(&["b"]), &ContainerAllocateResponse::default())
             .expect("kept");
         assert_eq!(
             allocator.free(&wish("u1", "other", &["init"]), "r", &healthy).count(),

@@ -196,7 +196,7 @@ impl Devices {
                     plugin.devices.iter().filter(|(_, healthy)| **healthy).map(|(id, _)| id.clone()).collect();
                 (plugin.client.clone(), plugin.options, healthy)
             });
-            let before = self.allocator.lock().answer(wish, resource);
+            let before = self.allocator.lock().allocation(wish, resource);
             let (answer, before_start) = match (before, plugin) {
                 (Some((answer, ids)), plugin) => (answer, plugin.map(|(client, options, _)| (client, options, ids))),
                 (None, None) if self.allocator.lock().knows(resource) => {
@@ -219,7 +219,7 @@ impl Devices {
                     let request = api::AllocateRequest { container_requests: vec![request] };
                     let answer = call_plugin(resource, client.allocate(request)).await?;
                     let answer = answer.container_responses.into_iter().next().unwrap_or_default();
-                    self.allocator.lock().keep(wish, resource, ids.clone(), &answer)?;
+                    self.allocator.lock().record(wish, resource, ids.clone(), &answer)?;
                     (answer, Some((client, options, ids)))
                 }
             };

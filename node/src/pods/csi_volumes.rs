@@ -173,7 +173,7 @@ async fn leave_if_full(context: &Context, pod: &Pod, source: &Source, attachment
     context.drivers.refresh_volume_limit(&source.driver).await;
     let message = format!("Node has no room for volume \"{}\": {}", source.name, error.message.unwrap_or_default());
     let eviction = Eviction { reason: "VolumeAttachmentLimitExceeded", message, grace: 0 };
-    context.evictions.ask(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
+    context.evictions.request(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
 }
 
 async fn secret_of(context: &Context, secret: &SecretName) -> Result<BTreeMap<String, String>, String> {

@@ -193,7 +193,7 @@ impl References {
     }
 
     /// Includes these Secrets in checkpoints, too.
-    pub fn keep(&self, secrets: BTreeSet<SecretName>) {
+    pub fn retain_secrets(&self, secrets: BTreeSet<SecretName>) {
         if std::mem::replace(&mut *self.kept.lock(), secrets.clone()) != secrets {
             self.changed.notify_one();
         }

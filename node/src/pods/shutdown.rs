@@ -48,7 +48,7 @@ async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod
         }
         for uid in there {
             if asked.insert(uid.clone()) {
-                context.evictions.ask(
+                context.evictions.request(
                     &uid,
                     Eviction {
                         reason: "Terminated",

@@ -42,7 +42,7 @@ fn forward(family: Family) -> Vec<String> {
 }
 
 /// A pod of this node, and its addresses.
-pub type Placed = (Arc<Pod>, Vec<IpAddr>);
+pub type LocalPod = (Arc<Pod>, Vec<IpAddr>);
 
 /// A transaction that replaces the whole table.
 pub fn complete(family: Family, content: &Content) -> String {
@@ -70,7 +70,7 @@ pub fn build(
     family: Family,
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
-    pods: &[Placed],
+    pods: &[LocalPod],
 ) -> Content {
     let mut content = Content::default();
     if policies.is_empty() {
@@ -81,7 +81,7 @@ pub fn build(
         policies.iter().map(|policy| (&**policy, selector(policy))).collect();
     for direction in [Direction::Ingress, Direction::Egress] {
         // Pods with the same policies share a chain.
-        let mut groups: BTreeMap<Vec<&str>, (Vec<&NetworkPolicy>, Vec<&Placed>)> = BTreeMap::new();
+        let mut groups: BTreeMap<Vec<&str>, (Vec<&NetworkPolicy>, Vec<&LocalPod>)> = BTreeMap::new();
         for pod in pods.iter().filter(|(pod, addresses)| !addresses.is_empty() && is_own(pod)) {
             let selects = |(policy, selector): &&(&NetworkPolicy, LabelQuery)| {
                 policy.metadata.namespace == pod.0.metadata.namespace
@@ -140,7 +140,7 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     /// Restricts `pods` to the connections that one of the policies in `over` allows. `names` are the policies' names.
-    fn isolate(&mut self, direction: Direction, names: &[&str], over: &[&NetworkPolicy], pods: &[&Placed]) {
+    fn isolate(&mut self, direction: Direction, names: &[&str], over: &[&NetworkPolicy], pods: &[&LocalPod]) {
         let (map, prefix) = match direction {
             Direction::Ingress => ("ingress", "to"),
             Direction::Egress => ("egress", "from"),
@@ -168,7 +168,7 @@ impl Builder<'_> {
         namespace: &str,
         chain: &str,
         rule: &Rule,
-        pods: &[&Placed],
+        pods: &[&LocalPod],
     ) -> Vec<String> {
         let other =
             format!("{} {}", nft::header(self.family), if direction == Direction::Ingress { "saddr" } else { "daddr" });
@@ -232,7 +232,7 @@ impl Builder<'_> {
     }
 
     /// Matches the named ports of this node's pods.
-    fn own_ports(&mut self, chain: &str, names: &[NamedPort], pods: &[&Placed]) -> String {
+    fn own_ports(&mut self, chain: &str, names: &[NamedPort], pods: &[&LocalPod]) -> String {
         let mut parts = vec![chain];
         parts.extend(names.iter().flat_map(|port| [port.protocol.as_str(), port.name.as_str()]));
         let name = format!("own-{}", digest(&parts));
@@ -312,7 +312,7 @@ mod tests {
         Arc::new(serde_json::from_value(json!({ "metadata": meta, "spec": spec })).expect("policy"))
     }
 
-    fn pod(name: &str, last: u8) -> Placed {
+    fn pod(name: &str, last: u8) -> LocalPod {
         let pod = json!({ "metadata": { "name": name, "namespace": "a", "uid": name, "labels": { "app": name } },
             "spec": { "containers": [{ "name": "c", "ports": [{ "name": "web", "containerPort": 8080 }] }] } });
         (Arc::new(serde_json::from_value(pod).expect("pod")), vec![IpAddr::from([10, 244, 0, last])])

@@ -56,7 +56,7 @@ pub struct Eviction {
 pub struct Evictions(Mutex<BTreeMap<String, Eviction>>);
 
 impl Evictions {
-    pub fn ask(&self, uid: &str, eviction: Eviction) {
+    pub fn request(&self, uid: &str, eviction: Eviction) {
         self.0.lock().insert(uid.to_owned(), eviction);
     }
 
@@ -252,7 +252,7 @@ impl EvictionManager {
         let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
         tracing::warn!(namespace, name, why = message, "evicting a pod");
         let eviction = Eviction { reason: "Evicted", message, grace };
-        self.context.evictions.ask(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
+        self.context.evictions.request(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
     }
 
     /// Returns `pods` with their usage.

@@ -103,7 +103,7 @@ async fn listen(family: Family, port: u16, health: &watch::Receiver<Health>) -> 
 
 async fn converse(stream: TcpStream, port: u16, health: &watch::Receiver<Health>) {
     let service = service_fn(|_: http::Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(answer(port, &health.borrow())))
+        std::future::ready(Ok::<_, Infallible>(respond(port, &health.borrow())))
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).keep_alive(false);
@@ -112,7 +112,7 @@ async fn converse(stream: TcpStream, port: u16, health: &watch::Receiver<Health>
     }
 }
 
-fn answer(port: u16, health: &Health) -> http::Response<Full<Bytes>> {
+fn respond(port: u16, health: &Health) -> http::Response<Full<Bytes>> {
     let Some(check) = health.checks.get(&port) else {
         let mut gone = http::Response::default();
         *gone.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;

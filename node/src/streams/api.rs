@@ -53,7 +53,7 @@ pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: Shared
 /// Serves the read-only paths.
 pub async fn shown(method: &Method, path: &str, pods: &SharedReflector<Pod>, context: &Context) -> Reply {
     let used = if method == Method::GET { used(path, context, pods).await } else { None };
-    used.unwrap_or_else(|| answer(method, path, pods))
+    used.unwrap_or_else(|| respond(method, path, pods))
 }
 
 /// Serves the stats and metrics paths; `None` for all others.
@@ -130,7 +130,7 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
     }
 }
 
-fn answer(method: &Method, path: &str, pods: &SharedReflector<Pod>) -> Reply {
+fn respond(method: &Method, path: &str, pods: &SharedReflector<Pod>) -> Reply {
     match (method, path.trim_end_matches('/')) {
         (&Method::GET | &Method::HEAD, "/healthz") => response(StatusCode::OK, TEXT, "ok".to_owned()),
         (&Method::GET | &Method::HEAD, "/pods") => json_response(
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn health_and_pods_are_told() {
         let pods = SharedReflector::detached();
-        let code = |method, path| answer(&method, path, &pods).status().as_u16();
+        let code = |method, path| respond(&method, path, &pods).status().as_u16();
         assert_eq!([code(Method::GET, "/healthz"), code(Method::GET, "/pods/")], [200, 200]);
         assert_eq!([code(Method::POST, "/pods"), code(Method::GET, "/run/a/b")], [405, 404]);
     }

@@ -101,14 +101,14 @@ impl Port {
         let Ok(Ok(stream)) = clock::timeout(limits::HTTP_HELLO, tls.accept(stream)).await else { return };
         let answer = service_fn(|request: Request<Incoming>| {
             let port = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(port.answer(&request).await) }
+            async move { Ok::<_, Infallible>(port.respond(&request).await) }
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(limits::HTTP_HEAD).max_buf_size(limits::HTTP_HEADERS);
         let _ = builder.serve_connection(TokioIo::new(stream), answer).await; // a client that disconnects needs no response
     }
 
-    async fn answer<B>(&self, request: &Request<B>) -> Reply {
+    async fn respond<B>(&self, request: &Request<B>) -> Reply {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return api::refused(StatusCode::METHOD_NOT_ALLOWED);
         }
@@ -138,7 +138,7 @@ impl Port {
         if let Some((_, code)) = known.filter(|(until, _)| *until > clock::now()) {
             return code;
         }
-        let asked = clock::timeout(limits::REFERENCE_SILENCE, self.ask(token, path)).await;
+        let asked = clock::timeout(limits::REFERENCE_SILENCE, self.review(token, path)).await;
         let code = match asked {
             Ok(Ok(code)) => code,
             Ok(Err(error)) => {
@@ -156,7 +156,7 @@ impl Port {
         code
     }
 
-    async fn ask(&self, token: &str, path: &str) -> Result<StatusCode, kube::Error> {
+    async fn review(&self, token: &str, path: &str) -> Result<StatusCode, kube::Error> {
         let (reviews, params): (Api<TokenReview>, _) = (Api::all(self.client.clone()), PostParams::default());
         let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
         let review = reviews.create(&params, &TokenReview { spec, ..TokenReview::default() }).await?;

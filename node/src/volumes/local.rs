@@ -17,7 +17,7 @@ fn base_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("local-volumes")
 }
 
-fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
+fn volume_dir(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-' || byte == b'.';
     if name.is_empty() || name.len() > NAME_MOST || name.starts_with('.') || !name.bytes().all(is_plain) {
         let text = format!("{name:?} is not a valid volume name");
@@ -31,7 +31,7 @@ fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// # Errors
 /// An invalid name, or any I/O error.
 pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
-    let path = place(data_dir, name)?;
+    let path = volume_dir(data_dir, name)?;
     DirBuilder::new().recursive(true).mode(0o755).create(base_dir(data_dir))?;
     match DirBuilder::new().create(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(path),
@@ -49,7 +49,7 @@ pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// # Errors
 /// An invalid name, or any I/O error.
 pub fn retire(data_dir: &Path, name: &str) -> io::Result<()> {
-    let path = place(data_dir, name)?;
+    let path = volume_dir(data_dir, name)?;
     match fs::rename(&path, base_dir(data_dir).join(format!("{REMOVED}{name}"))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

@@ -32,7 +32,7 @@ async fn fill(records: &Records, cluster: &Cluster, tsdb: &Arc<Tsdb>, other: &Ta
         return Ok(());
     }
     let ask = async |path: String| {
-        cluster.ask(other, &path, limits::EXPORT_BYTES, limits::EXPORT_TIMEOUT).await.map_err(|status| status.message)
+        cluster.fetch(other, &path, limits::EXPORT_BYTES, limits::EXPORT_TIMEOUT).await.map_err(|status| status.message)
     };
     let lacking: Vec<Range<Millis>> =
         serde_json::from_slice(&ask(format!("{RECORDS}/gaps")).await?).map_err(|error| error.to_string())?;

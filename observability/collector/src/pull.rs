@@ -84,7 +84,7 @@ impl Puller {
             Target::Node(_) => format!("/kept/logs?{cursor}"),
             Target::Server(_) => format!("{RECORDS}/audit?cursor={cursor}"),
         };
-        let page = match cluster.ask(target, &path, PAGE_BYTES, limits::REQUEST_TIMEOUT).await {
+        let page = match cluster.fetch(target, &path, PAGE_BYTES, limits::REQUEST_TIMEOUT).await {
             Ok(response) => Page::decode(&response).map_err(io::Error::other)?,
             Err(status) if status.code == 404 => return Ok(Pulled::NoSpool),
             // The target is down or starting, or the quorum is lost. That is reported elsewhere, and the lines wait in

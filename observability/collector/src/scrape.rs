@@ -84,7 +84,7 @@ async fn of_target((records, cluster): Context, tsdb: Arc<Tsdb>, target: Target)
 
 async fn text_of(cluster: &Cluster, target: &Target) -> Option<Vec<u8>> {
     let ask = async |path: &str| {
-        let response = cluster.ask(target, path, limits::SCRAPE_BYTES, limits::REQUEST_TIMEOUT).await;
+        let response = cluster.fetch(target, path, limits::SCRAPE_BYTES, limits::REQUEST_TIMEOUT).await;
         response.inspect_err(|status| tracing::debug!(%target, path, why = status.message, "a scrape has failed")).ok()
     };
     match target {

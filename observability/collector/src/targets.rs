@@ -51,7 +51,13 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn ask(&self, target: &Target, path: &str, most: usize, time: Duration) -> Result<Bytes, Status> {
+    pub(crate) async fn fetch(
+        &self,
+        target: &Target,
+        path: &str,
+        most: usize,
+        time: Duration,
+    ) -> Result<Bytes, Status> {
         let asked = clock::timeout(time, self.server.ask(target, path, most)).await;
         asked.unwrap_or_else(|_| Err(Status::service_unavailable(format!("no response within {time:?}"))))
     }

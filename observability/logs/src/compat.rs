@@ -12,3 +12,8 @@ pub mod api {
         respond(source, request)
     }
 }
+
+pub mod search {
+    #[deprecated(note = "renamed to `LineFilter`")]
+    pub type Keep<'a> = crate::search::LineFilter<'a>;
+}

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::batch::{Labels, Nanos};
 
+#[doc(hidden)]
+pub use crate::compat::search::*;
+
 /// The streams, time range and substrings that a search selects.
 pub struct Selection<'a> {
     pub streams: &'a (dyn Fn(&Labels) -> bool + Sync),
@@ -56,7 +59,7 @@ pub enum SearchError {
 pub const FOUND_BYTES: usize = 32 << 20;
 
 /// A predicate over a stream's labels and one of its lines.
-pub type Keep<'a> = &'a (dyn Fn(&Labels, &[u8]) -> bool + Sync);
+pub type LineFilter<'a> = &'a (dyn Fn(&Labels, &[u8]) -> bool + Sync);
 /// A callback that receives some lines of one stream.
 pub type Each<'a> = &'a (dyn Fn(&Arc<Labels>, &mut dyn Iterator<Item = (Nanos, &[u8])>) -> ControlFlow<()> + Sync);
 
@@ -78,7 +81,7 @@ pub trait Source: Sync {
         selection: &Selection<'_>,
         direction: Direction,
         limit: usize,
-        keep: Keep<'_>,
+        keep: LineFilter<'_>,
     ) -> Result<Vec<Entry>, SearchError>;
 
     /// Visits all selected lines, in chunks and in no order, until `each` breaks. Without `needs_text` and needles the
@@ -102,7 +105,7 @@ impl Source for Several<'_> {
         selection: &Selection<'_>,
         direction: Direction,
         limit: usize,
-        keep: Keep<'_>,
+        keep: LineFilter<'_>,
     ) -> Result<Vec<Entry>, SearchError> {
         let mut found = Vec::new();
         for source in &self.0 {

@@ -4,10 +4,10 @@
 //! The estimate looks at characters only, so no syntax (nested classes, comments) can hide a class from it.
 
 /// Character classes in the regular expressions of a query. Each can take kilobytes before any size limit applies.
-pub(crate) const PATTERN_WEIGHT: usize = 4096;
+const PATTERN_WEIGHT: usize = 4096;
 
 /// The weight of a class that may span all of Unicode under `(?i)`. Folding its case takes up to 10 ms.
-pub(crate) const PATTERN_FOLD_WEIGHT: usize = 128;
+const PATTERN_FOLD_WEIGHT: usize = 128;
 
 /// The number of classes in `pattern`. Those that may be case-folded over all of Unicode count [`PATTERN_FOLD_WEIGHT`].
 pub(crate) fn weight(pattern: &str) -> usize {

@@ -48,7 +48,7 @@ const KINDS: &[Kind] = &[
 ];
 
 /// Starts the reflector of every kind. Its first list would wipe out what was applied before.
-pub fn ask_for_all(sources: &Sources) {
+pub fn start_reflectors(sources: &Sources) {
     KINDS.iter().for_each(|kind| (kind.ask)(sources));
 }
 

@@ -76,7 +76,7 @@ async fn measure(workload: Workload) -> Result<(f64, f64), Failure> {
     pintle_scheduler::run(clients, reflectors.clone(), LeaderGate::new(gate), &Options::default(), &group)?;
 
     let sources = Sources::new(&reflectors);
-    objects::ask_for_all(&sources);
+    objects::start_reflectors(&sources);
     clock::timeout(TIMEOUT, reflectors.ready()).await.map_err(|_| "the reflectors got no lists")?;
     objects::apply(&sources, workload.set_up)?;
     let pods = reflectors.of::<Pod>();

@@ -122,13 +122,13 @@ impl Queue {
     /// Adds or updates an unscheduled pod.
     pub fn set(&mut self, pod: Arc<PodInfo>, now: Instant) {
         if let Some(flight) = self.in_flight.get_mut(&pod.uid) {
-            flight.changed |= asks_otherwise(&flight.waiting.pod, &pod);
+            flight.changed |= affects_scheduling(&flight.waiting.pod, &pod);
             flight.waiting.pod = pod;
             return;
         }
         let Some(entry) = self.take(&pod.uid) else { return self.enqueue(Waiting::new(pod, now)) };
         let mut waiting = entry.waiting;
-        let changed = asks_otherwise(&waiting.pod, &pod);
+        let changed = affects_scheduling(&waiting.pod, &pod);
         waiting.pod = pod;
         match entry.sub_queue {
             SubQueue::Active => self.activate(waiting),
@@ -404,7 +404,7 @@ impl Queue {
 }
 
 /// Whether a change of a waiting pod may change where it fits.
-fn asks_otherwise(old: &PodInfo, new: &PodInfo) -> bool {
+fn affects_scheduling(old: &PodInfo, new: &PodInfo) -> bool {
     let (a, b) = (&old.pod, &new.pod);
     let [made_for_a, made_for_b] =
         [a, b].map(|pod| pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_ref()));

@@ -48,7 +48,7 @@ pub struct Http2 {
 
 impl Default for Http2 {
     fn default() -> Self {
-        Self::new(limits::STREAMS_PER_CONNECTION, limits::KEEP_ALIVE, limits::KEEP_ALIVE_ANSWER)
+        Self::new(limits::STREAMS_PER_CONNECTION, limits::KEEP_ALIVE, limits::KEEP_ALIVE_TIMEOUT)
     }
 }
 
@@ -61,7 +61,7 @@ impl Http2 {
             streams: if streams == 0 { u32::MAX } else { streams },
             ping_after: or(ping_after, limits::KEEP_ALIVE_MOST)
                 .clamp(limits::KEEP_ALIVE_LEAST, limits::KEEP_ALIVE_MOST),
-            ping_answer: or(ping_answer, limits::KEEP_ALIVE_ANSWER),
+            ping_answer: or(ping_answer, limits::KEEP_ALIVE_TIMEOUT),
         }
     }
 }

@@ -168,7 +168,7 @@ mod tests {
         Client::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap())
     }
 
-    const PATIENCE: Duration = Duration::from_secs(7);
+    const TIMEOUT: Duration = Duration::from_secs(7);
 
     async fn response(
         all: &MemoryBudget,
@@ -180,7 +180,7 @@ mod tests {
             made.fetch_add(1, Ordering::Relaxed);
             async move { Ok(bytes) }
         };
-        make(all, Some(client.clone()), PATIENCE, |bytes| *bytes, made).await.map(|(_, extensions)| extensions)
+        make(all, Some(client.clone()), TIMEOUT, |bytes| *bytes, made).await.map(|(_, extensions)| extensions)
     }
 
     #[tokio::test(start_paused = true)]
@@ -201,7 +201,7 @@ mod tests {
         let began = clock::now();
         let refused = response(&all, &second, 2 << 20, &made).await;
         assert!(matches!(refused, Err(StoreError::Overloaded)), "{:?}", refused.err());
-        assert_eq!((began.elapsed(), made.load(Ordering::Relaxed)), (PATIENCE, 3));
+        assert_eq!((began.elapsed(), made.load(Ordering::Relaxed)), (TIMEOUT, 3));
         taking.await.unwrap();
         assert!(!first.stalled.is_cancelled());
         assert!(response(&all, &second, 2 << 20, &made).await.is_ok(), "there is room again");

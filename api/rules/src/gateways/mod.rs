@@ -1,4 +1,4 @@
-//! The configuration that the Gateway controller passes to agents: a [`Gate`], stored in an annotation of the Service
+//! The configuration that the Gateway controller passes to agents: a [`GatewayConfig`], stored in an annotation of the Service
 //! that routes clients to them.
 //!
 //! So agents need no permissions for the Gateway API, know the configuration while no server is reachable, as they know
@@ -17,9 +17,12 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::gateways::*;
+
 /// The `controllerName` of a GatewayClass whose Gateways the agents serve.
 pub const CONTROLLER: &str = "pintle.io/gateway";
-/// Annotation of a Service in `kube-system`: the [`Gate`], as compressed JSON.
+/// Annotation of a Service in `kube-system`: the [`GatewayConfig`], as compressed JSON.
 pub const GATE: &str = "pintle.io/gate";
 /// Annotation of that Service: its Gateway, as `namespace/name`.
 pub const OF: &str = "pintle.io/gateway";
@@ -32,7 +35,7 @@ const GATE_JSON: u64 = 32 << 20;
 /// The resolved configuration of a Gateway: its listeners and routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Gate {
+pub struct GatewayConfig {
     pub listeners: Vec<Listener>,
     /// The oldest first.
     pub routes: Vec<Route>,
@@ -66,7 +69,7 @@ pub struct Route {
     pub rules: Vec<HttpRule>,
 }
 
-impl Gate {
+impl GatewayConfig {
     /// Encodes the value of [`GATE`]. Returns `None` if it is too long.
     pub fn encode(&self) -> Option<String> {
         let json = serde_json::to_vec(self).ok()?;
@@ -118,14 +121,14 @@ mod tests {
         .expect("a rule");
         let attached = vec![Attached { route: 0, hosts: vec!["a.org".into()] }];
         let listener = Listener { port: 80, attached, ..Listener::default() };
-        let gate = Gate { listeners: vec![listener], routes: vec![Route { rules: vec![rule; 10_000] }] };
+        let gate = GatewayConfig { listeners: vec![listener], routes: vec![Route { rules: vec![rule; 10_000] }] };
         let text = gate.encode().expect("ten thousand equal rules are short");
-        assert_eq!(Gate::decode(&text), Ok(gate));
+        assert_eq!(GatewayConfig::decode(&text), Ok(gate));
         let random = |_| pintle_base::rng::u64().to_string();
         let listener = Listener { host: (0..20_000).map(random).collect(), ..Listener::default() };
-        assert_eq!(Gate { listeners: vec![listener], routes: Vec::new() }.encode(), None);
+        assert_eq!(GatewayConfig { listeners: vec![listener], routes: Vec::new() }.encode(), None);
         for text in ["", "x", "AAAA", "e30="] {
-            assert!(Gate::decode(text).is_err(), "{text}");
+            assert!(GatewayConfig::decode(text).is_err(), "{text}");
         }
     }
 

@@ -83,7 +83,7 @@ async fn a_bad_annotation_gives_pods_and_no_gang() {
         world.settle().await.expect("reconcile");
         assert_eq!((world.summary(), world.group()), ("[0 1] active=2".into(), "none".into()), "{text}");
         let job = world.jobs.owned.owners.list().remove(0);
-        assert_eq!(gang::asked(&job, job.spec.as_ref().expect("spec")).is_err(), text != "false", "{text}");
+        assert_eq!(gang::requested_size(&job, job.spec.as_ref().expect("spec")).is_err(), text != "false", "{text}");
     }
 }
 

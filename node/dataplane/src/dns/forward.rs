@@ -61,7 +61,7 @@ impl Forward {
     }
 
     /// Returns the first upstream response to `query`, or a SERVFAIL built from `reply`.
-    pub async fn ask(&self, query: &Message, reply: &Message, tcp: bool, max_size: usize) -> Option<Vec<u8>> {
+    pub async fn forward(&self, query: &Message, reply: &Message, tcp: bool, max_size: usize) -> Option<Vec<u8>> {
         match self.answer(query, tcp).await {
             Some(answer) if answer.len() <= max_size => Some(answer),
             // Too long for this client, which should retry over TCP.
@@ -258,7 +258,7 @@ mod tests {
     async fn found(forward: &Forward, name: &str) -> Option<u8> {
         let query = question(Name::from_ascii(name).expect("name"), RecordType::A);
         let reply = Message::response(query.metadata.id, OpCode::Query);
-        let bytes = forward.ask(&query, &reply, false, 512).await.expect("answer");
+        let bytes = forward.forward(&query, &reply, false, 512).await.expect("answer");
         let message = Message::from_vec(&bytes).expect("message");
         assert_eq!(message.metadata.id, query.metadata.id);
         match message.answers.first().map(|record| &record.data) {

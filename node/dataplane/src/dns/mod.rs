@@ -237,7 +237,7 @@ impl Server {
             Answer::Elsewhere if !view.complete && question.query_type() == RecordType::PTR => {
                 reply.metadata.response_code = ResponseCode::ServFail;
             }
-            Answer::Elsewhere => return self.forward.ask(&query, &reply, tcp, max_size).await,
+            Answer::Elsewhere => return self.forward.forward(&query, &reply, tcp, max_size).await,
             Answer::Records { answers, additionals } => {
                 reply.metadata.authoritative = true;
                 reply.answers = answers;

@@ -82,7 +82,7 @@ impl Forwarder {
     }
 
     /// Routes a request by the rules of its Gateway, or else by `table`, and returns the response.
-    pub async fn answer(&self, table: &Table, request: Request<Incoming>, conn: &ClientConnection) -> ProxyResponse {
+    pub async fn respond(&self, table: &Table, request: Request<Incoming>, conn: &ClientConnection) -> ProxyResponse {
         let Some(host) = host_of(&request) else { return own(StatusCode::BAD_REQUEST, "the request names no host\n") };
         if let Some(answer) = table.challenges.answer(request.uri().path()) {
             return own(StatusCode::OK, answer.clone());

@@ -133,7 +133,7 @@ pub enum Verdict {
 
 impl Gateways {
     /// Adds a Gateway, which clients reach through `service`.
-    pub fn add<F>(&mut self, service: &Service, gate: &gateways::Gate, backends: &mut Backends<'_, F>)
+    pub fn add<F>(&mut self, service: &Service, gate: &gateways::GatewayConfig, backends: &mut Backends<'_, F>)
     where
         F: Fn(&Key) -> Option<Arc<Service>>,
     {

@@ -130,10 +130,10 @@ async fn run(
 
 /// Decoded Gateway configs from Service annotations, so that each is decoded once.
 #[derive(Default)]
-struct GatewayConfigs(BTreeMap<Key, (String, Option<Arc<gateways::Gate>>)>);
+struct GatewayConfigs(BTreeMap<Key, (String, Option<Arc<gateways::GatewayConfig>>)>);
 
 impl GatewayConfigs {
-    fn read(&mut self, services: &[Arc<Service>]) -> Vec<(Arc<Service>, Arc<gateways::Gate>)> {
+    fn read(&mut self, services: &[Arc<Service>]) -> Vec<(Arc<Service>, Arc<gateways::GatewayConfig>)> {
         let mut known = std::mem::take(&mut self.0);
         let mut configs = Vec::new();
         for service in services {
@@ -142,7 +142,7 @@ impl GatewayConfigs {
             let known = known.remove(&key).filter(|(old, _)| old == text);
             let (_, gate) = self.0.entry(key).or_insert_with_key(|key| {
                 known.unwrap_or_else(|| {
-                    let gate = gateways::Gate::decode(text);
+                    let gate = gateways::GatewayConfig::decode(text);
                     let gate =
                         gate.inspect_err(|error| tracing::warn!(service = %key, error, "a Gateway cannot be read"));
                     (text.clone(), gate.ok().map(Arc::new))

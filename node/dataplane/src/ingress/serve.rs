@@ -144,7 +144,7 @@ async fn serve_http(
         let (shared, conn) = (Arc::clone(&shared), conn.clone());
         async move {
             let table = Arc::clone(&shared.table.read());
-            Ok::<_, Infallible>(shared.forwarder.answer(&table, request, &conn).await)
+            Ok::<_, Infallible>(shared.forwarder.respond(&table, request, &conn).await)
         }
     });
     builder.serve_connection_with_upgrades(TokioIo::new(stream), answer).await

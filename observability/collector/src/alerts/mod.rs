@@ -164,7 +164,8 @@ impl Evaluator {
                 return (member, Some(self.records.standing(&*self.cluster.server).await));
             }
             let (target, path) = (Target::Server(member.name.clone()), format!("{RECORDS}/standing"));
-            let standing = match self.cluster.ask(&target, &path, limits::HEALTH_BYTES, limits::HEALTH_TIMEOUT).await {
+            let standing = match self.cluster.fetch(&target, &path, limits::HEALTH_BYTES, limits::HEALTH_TIMEOUT).await
+            {
                 Ok(response) => serde_json::from_slice(&response).ok(),
                 // The server runs an earlier version, during an upgrade.
                 Err(status) if status.code == 404 => Some(Health::default()),

@@ -13,7 +13,7 @@ use super::Archive;
 use super::limits::{FOUND_LINES, FOUND_STREAMS};
 use super::walk::{Depth, Found, Rank, Sink, Stop, rank, walk};
 use crate::batch::Labels;
-use crate::search::{Direction, Each, Entry, FOUND_BYTES, Keep, SearchError, Selection, Source};
+use crate::search::{Direction, Each, Entry, FOUND_BYTES, LineFilter, SearchError, Selection, Source};
 
 impl Source for Archive {
     fn streams(&self, selection: &Selection<'_>) -> Result<Vec<Arc<Labels>>, SearchError> {
@@ -29,7 +29,7 @@ impl Source for Archive {
         selection: &Selection<'_>,
         direction: Direction,
         limit: usize,
-        keep: Keep<'_>,
+        keep: LineFilter<'_>,
     ) -> Result<Vec<Entry>, SearchError> {
         if limit == 0 {
             return Ok(Vec::new());
@@ -70,7 +70,7 @@ impl Sink for Streams {
 struct First<'a> {
     direction: Direction,
     limit: usize,
-    keep: Keep<'a>,
+    keep: LineFilter<'a>,
     best: Mutex<Best>,
 }
 

@@ -9,7 +9,7 @@ use pintle_base::rng;
 use super::buckets::Steps;
 use super::parse::{self, Query};
 use super::*;
-use crate::search::{Each, Entry, Keep, Needle};
+use crate::search::{Each, Entry, LineFilter, Needle};
 
 pub(crate) struct Memory(pub Vec<Entry>);
 
@@ -53,7 +53,7 @@ impl Source for Memory {
         selection: &Selection<'_>,
         direction: Direction,
         limit: usize,
-        keep: Keep<'_>,
+        keep: LineFilter<'_>,
     ) -> Result<Vec<Entry>, SearchError> {
         let mut entries = self.selected(selection)?;
         entries.sort_by_key(|entry| entry.at);

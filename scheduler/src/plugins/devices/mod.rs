@@ -153,7 +153,7 @@ impl DynamicResources {
             if !names.insert(&entry.claim().metadata.name) {
                 continue;
             }
-            if !entry.has_room_for(&pod.uid) {
+            if !entry.can_reserve_for(&pod.uid) {
                 return Err(IN_USE.to_owned());
             }
             match Allocated::of(entry, self.binding_timeout) {
@@ -371,7 +371,7 @@ impl Reserve for DynamicResources {
             let entry = tracker.same(claim).filter(|entry| entry.allocation().map(|now| &now.node_selector) == nodes);
             match entry {
                 None => return Err(rejection(format!("claim {} changed in the meantime", Key::of(&claim.metadata)))),
-                Some(entry) if !entry.has_room_for(&pod.uid) => return Err(Rejection::unresolvable(IN_USE)),
+                Some(entry) if !entry.can_reserve_for(&pod.uid) => return Err(Rejection::unresolvable(IN_USE)),
                 Some(_) => (),
             }
         }

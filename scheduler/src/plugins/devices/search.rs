@@ -75,7 +75,7 @@ impl<'a> Search<'a> {
         for (at, choice) in asked.choices.iter().enumerate() {
             self.steps.take(1 + self.picks.len() / 8)?;
             let is_met = match choice.count {
-                Some(count) if !self.has_room(request, count) => false,
+                Some(count) if !self.is_within_limit(request, count) => false,
                 Some(count)
                     if self.is_short((request, at), count + asked.rivals, (0, u64::MAX), asked.rivals > 0)? =>
                 {
@@ -123,7 +123,7 @@ impl<'a> Search<'a> {
             return Err(Stop::Failed(too_many(&self.wants.name_of(asked.claim), all.len())));
         }
         let mark = self.mark();
-        let mut is_met = !all.is_empty() && self.has_room(way.0, all.len());
+        let mut is_met = !all.is_empty() && self.is_within_limit(way.0, all.len());
         for pick in all {
             is_met = is_met && self.open(way, pick.group)?.0 & 1 << pick.at != 0 && self.add(pick)?;
         }
@@ -200,7 +200,7 @@ impl<'a> Search<'a> {
         Ok(true)
     }
 
-    fn has_room(&self, request: usize, count: usize) -> bool {
+    fn is_within_limit(&self, request: usize, count: usize) -> bool {
         let claim = self.wants.requests[request].claim;
         let own = self.picks.iter().rev().take_while(|pick| self.wants.requests[pick.request].claim == claim).count();
         count <= limits::CLAIM_DEVICES - own && count <= limits::POD_DEVICES - self.picks.len()

@@ -69,7 +69,7 @@ impl Entry {
     }
 
     /// Whether `reservedFor` has an entry left for the pod, after all holders are added.
-    pub fn has_room_for(&self, pod: &str) -> bool {
+    pub fn can_reserve_for(&self, pod: &str) -> bool {
         let consumers = consumers_of(self.claim());
         if consumers.len() + self.holders.len() < limits::CONSUMERS {
             return true;

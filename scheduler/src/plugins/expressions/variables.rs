@@ -51,18 +51,18 @@ const NODE: [(&str, Get, &[ClusterEvent]); 14] = [
     (ANNOTATIONS, Get::Json(texts, |node| node.annotations()), &[ClusterEvent::NODE_NOTES]),
     ("node.taints", Get::Json(taints, |node| &node.cached().taints_json), &[ClusterEvent::NODE_TAINTS]),
     ("node.pods", Get::Int(|node| i64::try_from(node.pods.len()).unwrap_or(i64::MAX)), PODS),
-    ("node.allocatable.cpu", Get::Int(|node| node.allocatable.milli_cpu), ROOM),
-    ("node.allocatable.memory", Get::Int(|node| node.allocatable.memory), ROOM),
-    ("node.allocatable.ephemeralStorage", Get::Int(|node| node.allocatable.ephemeral_storage), ROOM),
-    ("node.allocatable.pods", Get::Int(|node| node.allocatable.pods), ROOM),
-    ("node.allocatable.others", Get::Others(|node| &node.allocatable), ROOM),
+    ("node.allocatable.cpu", Get::Int(|node| node.allocatable.milli_cpu), ALLOCATABLE),
+    ("node.allocatable.memory", Get::Int(|node| node.allocatable.memory), ALLOCATABLE),
+    ("node.allocatable.ephemeralStorage", Get::Int(|node| node.allocatable.ephemeral_storage), ALLOCATABLE),
+    ("node.allocatable.pods", Get::Int(|node| node.allocatable.pods), ALLOCATABLE),
+    ("node.allocatable.others", Get::Others(|node| &node.allocatable), ALLOCATABLE),
     ("node.requested.cpu", Get::Int(|node| node.requested.milli_cpu), PODS),
     ("node.requested.memory", Get::Int(|node| node.requested.memory), PODS),
     ("node.requested.ephemeralStorage", Get::Int(|node| node.requested.ephemeral_storage), PODS),
     ("node.requested.others", Get::Others(|node| &node.requested), PODS),
 ];
 const ANNOTATIONS: &str = "node.annotations";
-const ROOM: &[ClusterEvent] = &[ClusterEvent::NODE_ALLOCATABLE];
+const ALLOCATABLE: &[ClusterEvent] = &[ClusterEvent::NODE_ALLOCATABLE];
 /// An expression may want more pods as well as fewer.
 const PODS: &[ClusterEvent] = &[ClusterEvent::POD_ADDED, ClusterEvent::POD_GONE];
 

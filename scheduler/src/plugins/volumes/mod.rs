@@ -23,7 +23,7 @@ use pintle_base::clock;
 use pintle_client::object::reference;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, LabelQuery, ObjectEvent, Reflectors, SharedReflector};
-use pintle_rules::claims::{self, Place, Search};
+use pintle_rules::claims::{self, NodeLabels, Search};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -219,7 +219,7 @@ impl VolumeBinding {
             let given = self.given.lock();
             let classes: BTreeSet<&str> = wanted.open.iter().map(|open| claims::class_of_claim(&open.claim)).collect();
             let promised =
-                |volume: &PersistentVolume| wanted.open.iter().any(|open| claims::is_promised(volume, &open.claim));
+                |volume: &PersistentVolume| wanted.open.iter().any(|open| claims::is_reserved_for(volume, &open.claim));
             let mut free = Free::default();
             for volume in self.storage.volumes.list() {
                 let is_kept = promised(&volume);
@@ -238,16 +238,16 @@ impl VolumeBinding {
 const NONE_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
 
 /// Chooses PVs for the unbound PVCs on the node `place`, or returns the reason why one of them cannot get any there.
-fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
+fn choose(wanted: &Wanted, target: NodeLabels<'_>) -> Result<Choice, &'static str> {
     let (mut taken, mut chosen) = (BTreeSet::new(), Vec::new());
     for Open { claim, class, capacities } in &wanted.open {
         let selected = claims::annotation(&claim.metadata, claims::SELECTED_NODE);
-        if selected.is_some_and(|selected| selected != place.name) {
+        if selected.is_some_and(|selected| selected != target.name) {
             return Err(NONE_TO_BIND); // its volume is being provisioned on another node
         }
-        let found = claims::best(claim, wanted.free.near(place.labels), Search::At(place), &taken);
+        let found = claims::best(claim, wanted.free.near(target.labels), Search::At(target), &taken);
         let found = found.filter(|_| selected.is_none());
-        if found.is_none() && !can_provision(class, place) {
+        if found.is_none() && !can_provision(class, target) {
             return Err(NONE_TO_BIND);
         }
         // A volume that is already being provisioned here has consumed its capacity.
@@ -255,7 +255,7 @@ fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
         if needs_capacity
             && capacities
                 .as_ref()
-                .is_some_and(|capacities| !capacities.iter().any(|one| has_capacity(one, claim, place)))
+                .is_some_and(|capacities| !capacities.iter().any(|one| has_capacity(one, claim, target)))
         {
             return Err("node(s) did not have enough free storage");
         }
@@ -266,22 +266,22 @@ fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
 }
 
 /// Whether a new volume for the claim fits into `capacity`, and could be used at `place`.
-fn has_capacity(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim, place: Place<'_>) -> bool {
+fn has_capacity(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim, target: NodeLabels<'_>) -> bool {
     let most = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
     let most = most.and_then(|most| most.0.parse::<Quantity>().ok());
     let topology = capacity.node_topology.as_ref().map(|topology| LabelQuery::compile(Some(topology)));
     most.is_some_and(|most| most >= claims::request_of(claim))
-        && topology.is_some_and(|topology| topology.is_ok_and(|topology| topology.matches(Some(place.labels))))
+        && topology.is_some_and(|topology| topology.is_ok_and(|topology| topology.matches(Some(target.labels))))
 }
 
 /// Whether volumes of the class can be made for a pod at `place`.
-fn can_provision(class: &StorageClass, place: Place<'_>) -> bool {
+fn can_provision(class: &StorageClass, target: NodeLabels<'_>) -> bool {
     let mut terms = class.allowed_topologies.iter().flatten().peekable();
     class.provisioner != claims::NO_PROVISIONER
         && (terms.peek().is_none()
             || terms.any(|term| {
                 let mut wishes = term.match_label_expressions.iter().flatten();
-                wishes.all(|wish| place.labels.get(&wish.key).is_some_and(|value| wish.values.contains(value)))
+                wishes.all(|wish| target.labels.get(&wish.key).is_some_and(|value| wish.values.contains(value)))
             }))
 }
 
@@ -325,7 +325,7 @@ impl Filter for VolumeBinding {
         }
         let out_of_reach = !wanted.bound.iter().all(|affinity| affinity.matches(&node.name, &node.labels));
         let conflict = out_of_reach.then_some("node(s) didn't match PersistentVolume's node affinity");
-        let lacking = choose(wanted, Place { name: &node.name, labels: &node.labels }).err();
+        let lacking = choose(wanted, NodeLabels { name: &node.name, labels: &node.labels }).err();
         let reasons: Reasons = conflict.into_iter().chain(lacking).map(Into::into).collect();
         if reasons.is_empty() { Ok(()) } else { Err(Rejection { reasons, unresolvable: true }) }
     }
@@ -337,8 +337,8 @@ impl Reserve for VolumeBinding {
         let lost = || Rejection::new(NONE_TO_BIND);
         let node = self.storage.nodes.get(&Key::cluster(node)).ok_or_else(lost)?;
         let labels = node.metadata.labels.clone().unwrap_or_default();
-        let place = Place { name: node.metadata.name.as_deref().unwrap_or_default(), labels: &labels };
-        let choice = choose(wanted, place).map_err(Rejection::new)?;
+        let target = NodeLabels { name: node.metadata.name.as_deref().unwrap_or_default(), labels: &labels };
+        let choice = choose(wanted, target).map_err(Rejection::new)?;
         let volumes = choice.0.iter().filter_map(|(_, volume)| volume.as_ref());
         self.given.lock().extend(volumes.map(|volume| (name_of(volume).to_owned(), pod.uid.clone())));
         state.put(choice);
@@ -397,7 +397,7 @@ async fn write(
     node: &str,
 ) -> Result<bool, BindError> {
     match volume {
-        Some(volume) if claims::is_promised(volume, claim) => Ok(false),
+        Some(volume) if claims::is_reserved_for(volume, claim) => Ok(false),
         Some(volume) => {
             let metadata = json!({"uid": volume.metadata.uid, "resourceVersion": volume.metadata.resource_version,
                 "annotations": {claims::BOUND_BY_CONTROLLER: "yes"}});

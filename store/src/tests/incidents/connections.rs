@@ -55,7 +55,7 @@ async fn ghsa_6vch_q96h_7gc3_connections_that_say_nothing_are_closed() {
         ("a letter", plain, &b"P"[..], limits::HEADERS),
         ("half a preface", plain, &preface[..20], limits::HEADERS),
         ("half a head", plain, &b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\n"[..], limits::HEADERS),
-        ("a preface", plain, &preface[..], limits::KEEP_ALIVE + limits::KEEP_ALIVE_ANSWER),
+        ("a preface", plain, &preface[..], limits::KEEP_ALIVE + limits::KEEP_ALIVE_TIMEOUT),
     ] {
         let took = closed_after(address, said).await;
         let most = limit + limits::LINGER + Duration::from_secs(5);

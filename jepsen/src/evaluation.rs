@@ -84,7 +84,7 @@ pub fn duration(text: &str) -> Result<Duration> {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Judgement {
+pub struct Evaluation {
     pub outcome: Outcome,
     /// The verdict as one readable sentence.
     pub sentence: String,
@@ -92,8 +92,8 @@ pub struct Judgement {
     pub reasons: Vec<String>,
 }
 
-/// Computes the verdict of a run.
-pub fn judge(ran: &Ran, expected: &Expectations) -> Judgement {
+/// Evaluates a run against the expectations.
+pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
     let Ran { opening, verdict, summary, unhealed } = ran;
     let mut broken = unhealed.clone();
     let mut counts = Vec::new();
@@ -134,7 +134,7 @@ pub fn judge(ran: &Ran, expected: &Expectations) -> Judgement {
         (None, None) => (Outcome::Passed, format!("Passed: nothing was lost, stale or doubled in {seen}; {longest}.")),
     };
     broken.extend(doubts);
-    Judgement { outcome, sentence, reasons: broken }
+    Evaluation { outcome, sentence, reasons: broken }
 }
 
 pub fn seconds(duration: Duration) -> String {
@@ -169,7 +169,7 @@ mod tests {
         let expected = expected.parse().expect("expectations");
         let opening = Opening { promised: vec!["kill-leader".into()], ..Opening::default() };
         let ran = Ran { opening, verdict: verdict(rule, requests), summary: summary(state), unhealed: Vec::new() };
-        let judged = judge(&ran, &expected);
+        let judged = evaluate(&ran, &expected);
         (judged.outcome, judged.sentence)
     }
 
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(outcome(None, 20, Confirmed, "").0, Outcome::Unknown);
         let opening = Opening { promised: vec!["pause-leader".into()], ..Opening::default() };
         let ran = Ran { opening, verdict: verdict(None, 900), ..Ran::default() };
-        assert!(judge(&ran, &Expectations::default()).sentence.contains("ended before pause-leader had its turn"));
+        assert!(evaluate(&ran, &Expectations::default()).sentence.contains("ended before pause-leader had its turn"));
         assert_eq!([Outcome::Passed, Outcome::Violated, Outcome::Unknown].map(Outcome::exit_code), [0, 1, 3]);
     }
 
