@@ -62,7 +62,7 @@ pub(super) static RULES: [Rule; 9] = [
         name: "QuorumAtRisk",
         severity: "critical",
         check: quorum,
-        next: "Bring the missing servers back or add one, and stop no other meanwhile.",
+        next: "Restart the missing servers or add one. Do not stop another server until then.",
     },
     Rule {
         name: "StoreAlarm",
@@ -86,13 +86,13 @@ pub(super) static RULES: [Rule; 9] = [
         name: "ServerDown",
         severity: "warning",
         check: down,
-        next: "Look at the machine, and at `pintle status` there.",
+        next: "Check the machine, and run `pintle status` on it.",
     },
     Rule {
         name: "DiskFilling",
         severity: "warning",
         check: disks,
-        next: "Free or add space. On a server, `records` in its configuration says how much is kept.",
+        next: "Free or add space. On a server, `records` in its configuration sets the retention.",
     },
     Rule {
         name: "CertificateExpiring",
@@ -106,7 +106,7 @@ pub(super) static RULES: [Rule; 9] = [
         check: backup,
         next: "Run `pintle backup save`; `pintle status` says why scheduled backups fail.",
     },
-    Rule { name: "NodeNotReady", severity: "warning", check: nodes, next: "Ask `pintle why node/NAME`." },
+    Rule { name: "NodeNotReady", severity: "warning", check: nodes, next: "Run `pintle why node/NAME`." },
 ];
 
 impl Facts {
@@ -126,21 +126,21 @@ impl Facts {
 fn quorum(facts: &Facts) -> Option<String> {
     let voters = facts.servers.iter().filter(|(member, _)| member.is_voter).count();
     let missing = facts.missing().filter(|member| member.is_voter).count();
-    let left = format!("{} of {voters} servers take part", voters - missing);
+    let left = format!("{} of {voters} servers are available", voters - missing);
     if facts.standings().all(|(_, standing)| standing.is_leaderless) {
-        return Some(format!("{left}, and there is no leader: nothing can be written."));
+        return Some(format!("{left}, and there is no leader: writes fail."));
     }
     // Two voters tolerate no failure either, and are twice as likely to have one as a single server.
     ((missing > 0 || voters == 2) && voters - missing <= voters / 2 + 1)
-        .then(|| format!("{left}: with one fewer, nothing can be written."))
+        .then(|| format!("{left}: one more failure loses the quorum."))
 }
 
 fn down(facts: &Facts) -> Option<String> {
-    listed("Silent or cut off", facts.missing().map(|member| member.name.clone()))
+    listed("Unreachable or cut off from the leader", facts.missing().map(|member| member.name.clone()))
 }
 
 fn alarms(facts: &Facts) -> Option<String> {
-    listed("The store has raised", facts.standings().flat_map(|(_, standing)| standing.alarms.clone()))
+    listed("Active store alarms", facts.standings().flat_map(|(_, standing)| standing.alarms.clone()))
 }
 
 fn keys(facts: &Facts) -> Option<String> {
@@ -156,12 +156,12 @@ fn disks(facts: &Facts) -> Option<String> {
     let is_short = |disk: Disk| disk.available < (disk.size / 10).clamp(2 * limits::RESERVE_BYTES, 20 << 30);
     let servers = facts.standings().filter(|(_, standing)| standing.disk.is_some_and(is_short));
     let nodes = facts.nodes_short_of_disk.iter().map(|name| format!("node {name}"));
-    listed("Little disk is left on", servers.map(|(name, _)| format!("server {name}")).chain(nodes))
+    listed("Low disk space", servers.map(|(name, _)| format!("server {name}")).chain(nodes))
 }
 
 fn certificates(facts: &Facts) -> Option<String> {
     let all = facts.standings().flat_map(|(_, standing)| &standing.certificates);
-    listed("A certificate ends", all.map(|one| format!("on {} for {}", day(one.ends), one.of)))
+    listed("Certificates expire soon", all.map(|one| format!("on {} for {}", day(one.ends), one.of)))
 }
 
 fn backup(facts: &Facts) -> Option<String> {
@@ -214,19 +214,19 @@ mod tests {
         for (states, want) in [
             ("u", ""),
             ("uuu", ""),
-            ("uu", "QuorumAtRisk: 2 of 2 servers take part: with one fewer, nothing can be written."),
-            ("uuuud", "ServerDown: Silent or cut off: s4."),
+            ("uu", "QuorumAtRisk: 2 of 2 servers are available: one more failure loses the quorum."),
+            ("uuuud", "ServerDown: Unreachable or cut off from the leader: s4."),
             (
                 "uul",
-                "QuorumAtRisk: 2 of 3 servers take part: with one fewer, nothing can be written. ServerDown: Silent or cut off: s2.",
+                "QuorumAtRisk: 2 of 3 servers are available: one more failure loses the quorum. ServerDown: Unreachable or cut off from the leader: s2.",
             ),
             (
                 "uuudd",
-                "QuorumAtRisk: 3 of 5 servers take part: with one fewer, nothing can be written. ServerDown: Silent or cut off: s3, s4.",
+                "QuorumAtRisk: 3 of 5 servers are available: one more failure loses the quorum. ServerDown: Unreachable or cut off from the leader: s3, s4.",
             ),
             (
                 "ldd",
-                "QuorumAtRisk: 1 of 3 servers take part, and there is no leader: nothing can be written. ServerDown: Silent or cut off: s1, s2.",
+                "QuorumAtRisk: 1 of 3 servers are available, and there is no leader: writes fail. ServerDown: Unreachable or cut off from the leader: s1, s2.",
             ),
         ] {
             assert_eq!(firing(&servers(states)), want, "{states}");
@@ -254,7 +254,7 @@ mod tests {
         }
         assert_eq!(
             firing(&facts),
-            "DiskFilling: Little disk is left on: server s0. CertificateExpiring: A certificate ends: on 1970-01-02 for the cluster's authority. \
+            "DiskFilling: Low disk space: server s0. CertificateExpiring: Certificates expire soon: on 1970-01-02 for the cluster's authority. \
              NodeNotReady: Not ready: w1, w2, w3, w4, w5 and 2 more."
         );
     }
