@@ -3,6 +3,8 @@
 //!
 //! Raft has its own runtime (core, transport), log writer and apply thread, so that neither requests nor RocksDB's
 //! background work delay it.
+//!
+//! This module also configures openraft, whose leader election runs with pre-vote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Node selectors, node affinity, tolerations and host ports of a pod, evaluated the same way by the scheduler,
-//! controllers and agents.
+//! Node selectors, node affinity, taints and tolerations, and host ports of a pod, evaluated the same way by the
+//! scheduler, controllers and agents.
 
 use std::collections::BTreeMap;
 

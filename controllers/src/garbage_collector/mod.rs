@@ -1,5 +1,5 @@
-//! The garbage collector: deletes objects of any kind whose owners are gone, and carries out foreground and orphan
-//! deletion.
+//! The garbage collector: deletes objects of any kind whose owners (`ownerReferences`) are gone, and carries out
+//! foreground and orphan cascading deletion.
 //!
 //! Flow: metadata watches of all deletable kinds → [`graph::Graph`] → queue of uids → verdict → write with uid and
 //! resourceVersion as preconditions. It runs only on the leader, and rebuilds the graph from consistent lists in each

@@ -1,5 +1,5 @@
-//! Controller references: which objects an owner controls, should adopt, and should release (upstream's
-//! ControllerRefManager).
+//! Controller references in `ownerReferences`: which objects an owner controls, should adopt, and should release
+//! (upstream's ControllerRefManager).
 //!
 //! Invariants: an object with another controller is never touched. An owner that is being deleted adopts nothing.
 

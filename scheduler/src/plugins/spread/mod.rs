@@ -1,4 +1,4 @@
-//! PodTopologySpread: spreads related pods over failure domains.
+//! PodTopologySpread: spreads related pods over failure domains, by their topology spread constraints.
 //!
 //! A pod's constraints are required or preferred. A pod without any is spread by [`defaults`] among the pods of its
 //! Services and controllers.
