@@ -1,7 +1,7 @@
 //! Node-pressure eviction and image garbage collection, as in the kubelet's eviction manager.
 //!
-//! Flow: [`pressure_signals`] → the Node's conditions; unused [`images`] are removed; [`plan`] picks a pod by the usage from
-//! [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
+//! Flow: [`pressure_signals`] → the Node's conditions; unused [`images`] are removed; [`plan`] picks a pod by
+//! the usage from [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
 //!
 //! Invariants: one pod is evicted at a time, and the next only after it has stopped; critical pods are never evicted.
 

@@ -42,7 +42,7 @@ impl History {
 
     /// Adopts the tag of the leader of `term`, unless this member has settled or has followed a newer leader. Returns the
     /// tag that holds afterwards.
-    fn adopt(&self, leader: Tag, term: u64) -> io::Result<Tag> {
+    pub fn adopt(&self, leader: Tag, term: u64) -> io::Result<Tag> {
         let mut state = self.state.lock();
         if !state.tag.settled && term >= state.term {
             state.term = term;
@@ -51,14 +51,14 @@ impl History {
         Ok(state.tag)
     }
 
-    fn settle(&self) -> io::Result<()> {
+    pub fn settle(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let settled = Tag { settled: true, ..state.tag };
         self.replace(&mut state, settled)
     }
 
     /// Marks the directory so that it refuses to start again.
-    fn disown(&self) -> io::Result<()> {
+    pub fn disown(&self) -> io::Result<()> {
         let state = self.state.lock();
         file::write(&self.dir, Stored::Disowned(state.tag))
     }

@@ -66,7 +66,8 @@ measured! {
     leader_changes: IntCounter = "etcd_server_leader_changes_seen_total", "Leader changes seen.";
     proposals_failed: IntCounter = "etcd_server_proposals_failed_total",
         "Proposals that were not logged, or whose response was lost.";
-    slow_applies: IntCounter = "etcd_server_slow_apply_total", "The total number of slow apply requests (likely overloaded from slow disk).";
+    slow_applies: IntCounter = "etcd_server_slow_apply_total",
+        "The total number of slow apply requests (likely overloaded from slow disk).";
     slow_reads: IntCounter = "etcd_server_slow_read_indexes_total", "Read indexes that took longer than a second.";
     failed_reads: IntCounter = "etcd_server_read_indexes_failed_total", "Read indexes that no leader confirmed in time.";
     health_success: IntCounter = "etcd_server_health_success", "Health checks that succeeded.";

@@ -1,5 +1,5 @@
-//! The configuration that the Gateway controller passes to agents: a [`GatewayConfig`], stored in an annotation of the Service
-//! that routes clients to them.
+//! The configuration that the Gateway controller passes to agents: a [`GatewayConfig`], stored in an annotation
+//! of the Service that routes clients to them.
 //!
 //! So agents need no permissions for the Gateway API, know the configuration while no server is reachable, as they know
 //! Services, and see each change atomically. Always holds: a configuration names only what its Gateway may use, and

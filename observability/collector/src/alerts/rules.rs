@@ -218,15 +218,18 @@ mod tests {
             ("uuuud", "ServerDown: Unreachable or cut off from the leader: s4."),
             (
                 "uul",
-                "QuorumAtRisk: 2 of 3 servers are available: one more failure loses the quorum. ServerDown: Unreachable or cut off from the leader: s2.",
+                "QuorumAtRisk: 2 of 3 servers are available: one more failure loses the quorum. \
+                 ServerDown: Unreachable or cut off from the leader: s2.",
             ),
             (
                 "uuudd",
-                "QuorumAtRisk: 3 of 5 servers are available: one more failure loses the quorum. ServerDown: Unreachable or cut off from the leader: s3, s4.",
+                "QuorumAtRisk: 3 of 5 servers are available: one more failure loses the quorum. \
+                 ServerDown: Unreachable or cut off from the leader: s3, s4.",
             ),
             (
                 "ldd",
-                "QuorumAtRisk: 1 of 3 servers are available, and there is no leader: writes fail. ServerDown: Unreachable or cut off from the leader: s1, s2.",
+                "QuorumAtRisk: 1 of 3 servers are available, and there is no leader: writes fail. \
+                 ServerDown: Unreachable or cut off from the leader: s1, s2.",
             ),
         ] {
             assert_eq!(firing(&servers(states)), want, "{states}");
@@ -254,7 +257,8 @@ mod tests {
         }
         assert_eq!(
             firing(&facts),
-            "DiskFilling: Low disk space: server s0. CertificateExpiring: Certificates expire soon: on 1970-01-02 for the cluster's authority. \
+            "DiskFilling: Low disk space: server s0. \
+             CertificateExpiring: Certificates expire soon: on 1970-01-02 for the cluster's authority. \
              NodeNotReady: Not ready: w1, w2, w3, w4, w5 and 2 more."
         );
     }
