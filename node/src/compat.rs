@@ -17,8 +17,6 @@ use crate::pressure::{Eviction, Evictions};
 use crate::runtime::RuntimeError;
 
 pub mod admission {
-    pub use crate::pod_spec::sysctls::Allowed;
-
     #[deprecated(note = "renamed to `Allocation`")]
     pub type Claims = crate::pods::admission::Allocation;
 }
@@ -28,10 +26,6 @@ pub mod allocator {
     pub type Shelf = crate::devices::allocator::DeviceAllocator;
     #[deprecated(note = "renamed to `DeviceRequest`")]
     pub type Wish<'a> = crate::devices::allocator::DeviceRequest<'a>;
-}
-
-pub mod config {
-    pub use crate::volumes::ReadyMount;
 }
 
 pub mod csi {
@@ -144,7 +138,6 @@ pub mod pods {
 
 pub mod pressure {
     pub use crate::pressure_signals as signals;
-    pub use crate::pressure_signals::{Settings, Soft};
 
     #[deprecated(note = "renamed to `NodePressure`")]
     pub type Pressed = crate::pressure::NodePressure;

@@ -13,10 +13,10 @@
 pub mod claims;
 mod compat;
 pub mod gateways;
-mod key;
+mod object;
 pub mod placement;
 pub mod policies;
 pub mod selector;
 
-pub use key::Key;
+pub use object::{Key, controller_of};
 pub use selector::LabelQuery;

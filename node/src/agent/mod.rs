@@ -45,7 +45,7 @@ use crate::retained_logs::RetainedLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
-use crate::{cgroups, checkpoint, csi, devices, manifests, psi, streams, volumes};
+use crate::{cgroups, csi, devices, manifests, psi, streams, volumes};
 
 /// The runtime in use.
 #[derive(Clone)]

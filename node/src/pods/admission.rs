@@ -14,6 +14,7 @@ use super::plan::Verdict;
 use super::security;
 use crate::pod_spec::members;
 use crate::pod_spec::resources::{self, Amounts, CRITICAL, Qos};
+pub use crate::pod_spec::sysctls::Allowed;
 use crate::pod_spec::sysctls::{Namespace, dotted, namespace};
 use crate::pressure::NodePressure;
 

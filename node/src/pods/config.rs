@@ -19,8 +19,7 @@ use crate::pod_spec::sysctls::Allowed;
 use crate::runtime::label;
 
 pub use super::names::{DnsSettings, HostResolver};
-#[doc(hidden)]
-pub use crate::compat::config::*;
+pub use crate::volumes::ReadyMount;
 
 /// The node's settings that go into pod configurations.
 #[derive(Clone, Debug, Default)]
@@ -303,7 +302,7 @@ mod tests {
             termination_file: None,
             given: &Given::default(),
         };
-        let member = super::super::members::find(&pod, "a").expect("there");
+        let member = crate::pod_spec::members::find(&pod, "a").expect("there");
         let made = container(&pod, &member, &NodeFacts::default(), parts).expect("config");
         assert_eq!((made.command, made.log_path.as_str()), (vec!["echo".to_owned(), "1$(Y)".to_owned()], "a/1.log"));
     }

@@ -52,6 +52,7 @@ pub use statuses::{PodId, Statuses};
 use crate::cgroups::Cgroups;
 use crate::csi::Drivers;
 use crate::devices::Devices;
+use crate::pod_spec;
 use crate::pod_spec::resources::Amounts;
 use crate::policies::Guard;
 use crate::pressure::{Evictions, NodePressure};
@@ -141,7 +142,7 @@ impl Context {
 
     /// Renews the service account tokens of the `pods` that have not terminated.
     pub(crate) async fn renew_tokens(&self, pods: &[Arc<Pod>]) -> Result<(), tokens::TokenError> {
-        let running: Vec<_> = pods.iter().filter(|pod| !is_over(pod)).cloned().collect();
+        let running: Vec<_> = pods.iter().filter(|pod| !pod_spec::is_over(pod)).cloned().collect();
         self.tokens.renew_all(&running).await
     }
 

@@ -23,7 +23,8 @@ use pintle_client::{Key, SharedReflector};
 
 use crate::limits;
 use crate::pods::{Context, config};
-use crate::pressure_signals::{self, Observations, Resource, Settings, Shortage, Signal, Soft, Thresholds};
+use crate::pressure_signals::{self, Observations, Resource, Shortage, Signal};
+pub use crate::pressure_signals::{Settings, Soft};
 use crate::runtime::RuntimeError;
 use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;

@@ -32,7 +32,6 @@ use pintle_api::quantity::Quantity;
 use pintle_proto::cri_v1::{Device, MountPropagation};
 
 use crate::pod_spec::env;
-use crate::volumes::ReadyMount;
 
 pub(crate) use dirs::unmount_all;
 pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};

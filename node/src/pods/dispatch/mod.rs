@@ -20,7 +20,7 @@ use tokio::sync::{Notify, watch};
 use super::admission::Allocation;
 use super::sandbox_metadata::{Creator, creator};
 use super::worker::Worker;
-use super::{Context, Wanted, plan};
+use super::{Context, Wanted};
 use crate::limits;
 use crate::pod_spec::is_over;
 use crate::pod_spec::resources::{self, Amounts, Qos};
