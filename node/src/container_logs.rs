@@ -286,7 +286,7 @@ pub fn tail_text(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::container_logs::*;
+    use super::*;
 
     #[test]
     fn records() {

@@ -296,7 +296,7 @@ pub fn memory(meminfo: &str) -> (u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    use crate::pressure_signals::*;
+    use super::*;
 
     fn given(name: &str, amount: &str) -> BTreeMap<String, String> {
         BTreeMap::from([(name.to_owned(), amount.to_owned())])

@@ -35,7 +35,7 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use crate::readiness::*;
+    use super::*;
 
     #[test]
     fn a_component_replaces_and_clears_only_its_own_problem() {

@@ -1,11 +1,11 @@
 //! Kubernetes rules that the scheduler, the controllers and the agents must evaluate in the same way; the counterpart
 //! of `k8s.io/component-helpers`.
 //!
-//! - [`placement`]: node selectors, node affinity, taints and tolerations, host ports.
-//! - [`claims`]: matching PVCs to PersistentVolumes.
-//! - [`policies`]: NetworkPolicies.
-//! - [`gateways`]: the Gateway API types, and the configuration that agents serve.
-//! - [`selector`]: label selectors.
+//! - [`placement`] covers node selectors, node affinity, taints and tolerations, host ports.
+//! - [`claims`] covers the matching of PVCs to PersistentVolumes.
+//! - [`policies`] covers NetworkPolicies.
+//! - [`gateways`] covers the Gateway API types, and the configuration that agents serve.
+//! - [`selector`] covers label selectors.
 //!
 //! These are pure functions over the typed objects of `k8s-openapi`. They are not part of `pintle-api`, because the API
 //! server does not use them and would wait for their compilation.

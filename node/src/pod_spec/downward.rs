@@ -145,7 +145,7 @@ pub fn resource(
 
 #[cfg(test)]
 mod tests {
-    use super::downward::*;
+    use super::*;
     use serde_json::json;
 
     fn pod() -> Pod {

@@ -236,7 +236,7 @@ fn add_service(name: &str, service: &Service, out: &mut BTreeMap<String, String>
 
 #[cfg(test)]
 mod tests {
-    use super::env::*;
+    use super::*;
     use serde_json::{Value, json};
 
     struct Fixed(Data, Data);

@@ -108,7 +108,7 @@ fn plain(spec: EphemeralContainer) -> Container {
 
 #[cfg(test)]
 mod tests {
-    use super::members::*;
+    use super::*;
     use serde_json::json;
 
     #[test]

@@ -271,7 +271,7 @@ fn spare_memory(pod: &Pod) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::resources::*;
+    use super::*;
 
     fn pod(containers: Value, init: Value) -> Pod {
         serde_json::from_value(json!({ "spec": { "containers": containers, "initContainers": init } })).expect("pod")

@@ -549,7 +549,7 @@ impl Worker {
             let (file, log) = (ended.termination_file.clone(), ended.log_path.clone());
             let words = tokio::task::spawn_blocking(move || {
                 let written = file.and_then(|file| last_bytes(&file, limits::TERMINATION_MESSAGE)).unwrap_or_default();
-                if written.is_empty() && from_log { logs::tail_text(&log) } else { written }
+                if written.is_empty() && from_log { container_logs::tail_text(&log) } else { written }
             });
             self.termination_messages.insert(ended.id.clone(), words.await.unwrap_or_default());
         }

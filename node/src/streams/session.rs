@@ -341,15 +341,15 @@ impl Sessions {
         }
         let now = clock::unix_seconds();
         let ago = request.since_seconds.and_then(|seconds| Timestamp::from_second(now.saturating_sub(seconds)).ok());
-        let options = logs::Options {
+        let options = container_logs::Options {
             follow: request.follow,
             timestamps: request.timestamps,
             since: request.since_time.parse().ok().or(ago),
             tail: request.tail_lines.map(|lines| u64::try_from(lines).unwrap_or(0)),
             limit: request.limit_bytes.map(|bytes| u64::try_from(bytes).unwrap_or(0)),
         };
-        let (pieces_out, mut pieces) = mpsc::channel::<logs::Piece>(4);
-        let reading = logs::stream(path, options, running, pieces_out);
+        let (pieces_out, mut pieces) = mpsc::channel::<container_logs::Piece>(4);
+        let reading = container_logs::stream(path, options, running, pieces_out);
         let writing = async {
             while let Some(piece) = pieces.recv().await {
                 let channel = if piece.is_stderr { channel::STDERR } else { channel::STDOUT };

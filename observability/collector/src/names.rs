@@ -6,6 +6,4 @@ pub(crate) const RECORDS: &str = "/pintle/v1/records";
 /// The values of the label `job`.
 pub(crate) const PODS: &str = "pods";
 pub(crate) const AUDIT: &str = "audit";
-/// The labels that a node may set.
-const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
 pub(crate) const SERVER_JOB: &str = "apiserver";

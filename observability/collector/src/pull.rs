@@ -22,6 +22,9 @@ use crate::storage::{self, DataDir, FailureLog, blocking};
 use crate::targets::{self, Target};
 use crate::{Cluster, Context, limits};
 
+/// The labels that a node may set.
+const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
+
 struct Puller {
     context: Context,
     archive: Arc<Archive>,

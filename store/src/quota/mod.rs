@@ -11,4 +11,4 @@
 pub(crate) mod rates;
 mod state;
 
-pub(crate) use self::state::{Changes, PREFIX, Planned, Quotas, Size, rows};
+pub(crate) use self::state::{Changes, Planned, Quotas, Size, rows};
