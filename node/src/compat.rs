@@ -1,12 +1,19 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
+
+use pintle_proto::device_plugins::ContainerAllocateResponse;
 
 use crate::csi::Drivers;
 use crate::csi::driver::{Driver, DriverError, NodeInfo};
-use crate::csi::source::Policy;
+use crate::csi::source::{Policy, SecretName};
+use crate::devices::allocator::{DeviceAllocator, DeviceRequest};
 use crate::pods::Context;
 use crate::pods::observed::Observed;
+use crate::pods::references::References;
+use crate::pressure::{Eviction, Evictions};
 use crate::runtime::RuntimeError;
 
 pub mod admission {
@@ -31,7 +38,7 @@ pub mod devices {
 
 pub mod downward {
     #[deprecated(note = "renamed to `DownwardContext`")]
-    pub type Surroundings = crate::pods::downward::DownwardContext;
+    pub type Surroundings = crate::pod_spec::downward::DownwardContext;
 }
 
 pub mod driver {
@@ -122,6 +129,7 @@ pub mod plugins {
 }
 
 pub mod pods {
+    pub use crate::pod_spec::{downward, env, is_over, members, resources};
     pub use crate::pods::observed as seen;
 
     #[deprecated(note = "renamed to `NodeSetup`")]
@@ -129,6 +137,8 @@ pub mod pods {
 }
 
 pub mod pressure {
+    pub use crate::pressure_signals as signals;
+
     #[deprecated(note = "renamed to `NodePressure`")]
     pub type Pressed = crate::pressure::NodePressure;
 }
@@ -142,9 +152,13 @@ pub mod registry {
 
 pub mod signals {
     #[deprecated(note = "renamed to `Observation`")]
-    pub type Room = crate::pressure::signals::Observation;
+    pub type Room = crate::pressure_signals::Observation;
     #[deprecated(note = "renamed to `Observations`")]
-    pub type Rooms = crate::pressure::signals::Observations;
+    pub type Rooms = crate::pressure_signals::Observations;
+}
+
+pub mod streams {
+    pub use crate::container_logs as logs;
 }
 
 pub mod usage {
@@ -187,5 +201,41 @@ impl Policy {
     #[deprecated(note = "renamed to `has_mutable_volume_limit`")]
     pub fn has_changing_room(&self) -> bool {
         self.has_mutable_volume_limit()
+    }
+}
+
+impl DeviceAllocator {
+    #[deprecated(note = "renamed to `allocation`")]
+    pub fn answer(
+        &self,
+        wish: &DeviceRequest<'_>,
+        resource: &str,
+    ) -> Option<(ContainerAllocateResponse, BTreeSet<String>)> {
+        self.allocation(wish, resource)
+    }
+
+    #[deprecated(note = "renamed to `record`")]
+    pub fn keep(
+        &mut self,
+        wish: &DeviceRequest<'_>,
+        resource: &str,
+        ids: BTreeSet<String>,
+        answer: &ContainerAllocateResponse,
+    ) -> io::Result<()> {
+        self.record(wish, resource, ids, answer)
+    }
+}
+
+impl Evictions {
+    #[deprecated(note = "renamed to `request`")]
+    pub fn ask(&self, uid: &str, eviction: Eviction) {
+        self.request(uid, eviction);
+    }
+}
+
+impl References {
+    #[deprecated(note = "renamed to `retain_secrets`")]
+    pub fn keep(&self, secrets: BTreeSet<SecretName>) {
+        self.retain_secrets(secrets);
     }
 }

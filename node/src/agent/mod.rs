@@ -31,21 +31,21 @@ use crate::devices::Devices;
 use crate::join::Identity;
 use crate::machine::heartbeat::Heartbeat;
 use crate::machine::lease::Pace;
-use crate::machine::readiness::Readiness;
 use crate::machine::{self, Machine, lease};
 use crate::options::{AgentOptions, AgentSettings, RuntimeChoice};
 use crate::plugins::{KubeletPaths, registry};
+use crate::pod_spec::resources::Amounts;
 use crate::pods::config::{DnsSettings, HostResolver, NodeFacts};
 use crate::pods::references::{Kind, Saved};
-use crate::pods::resources::Amounts;
 use crate::pods::{Context, Dispatch, NodeSetup, Statuses};
 use crate::policies::Guard;
 use crate::pressure::{self, NodePressure};
+use crate::readiness::Readiness;
 use crate::retained_logs::RetainedLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
-use crate::{cgroups, checkpoint, csi, devices, manifests, psi, streams, volumes};
+use crate::{cgroups, csi, devices, manifests, psi, streams, volumes};
 
 /// The runtime in use.
 #[derive(Clone)]
@@ -285,7 +285,7 @@ impl Agent {
         let statuses = Statuses::start(self.client.clone(), &self.group);
         let recorder = Recorder::start(self.client.clone(), "kubelet", &options.node_name, &self.group);
         let guard = self.start_policies(views);
-        let (services, place) = (views.services.clone(), self.place(views.nodes.clone(), guard));
+        let (services, place) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
         let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), place);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
@@ -333,14 +333,14 @@ impl Agent {
             (views.services.clone(), Dispatch::new(Arc::clone(&context), pods.clone(), self.group.clone()));
         self.group.spawn_until_stopped("pods", async move {
             // A pod started before the Services are known would lack its Service environment variables for ever.
-            checkpoint::settled(&services).await;
+            pintle_dataplane::settled(&services).await;
             keeping.await;
             dispatch.run().await;
         });
         context
     }
 
-    fn place(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodeSetup {
+    fn node_setup(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodeSetup {
         let options = &self.options;
         let capacity = self.machine.capacity(options.max_pods, &options.capacity);
         let allocatable = machine::allocatable(&capacity, &options.reserved, &options.pressure.thresholds);

@@ -7,18 +7,19 @@ use k8s_openapi::api::core::v1::Pod;
 use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
 
-use super::admission::Allowed;
-use super::env;
-use super::members::Member;
 use super::names;
 use super::plan;
-use super::resources::{self, Qos};
 use super::sandbox_metadata::Metadata;
 use super::security::{self, Given, ImageUser};
 use crate::limits;
+use crate::pod_spec::env;
+use crate::pod_spec::members::Member;
+use crate::pod_spec::resources::{self, Qos};
+use crate::pod_spec::sysctls::Allowed;
 use crate::runtime::label;
 
 pub use super::names::{DnsSettings, HostResolver};
+pub use crate::volumes::ReadyMount;
 
 /// The node's settings that go into pod configurations.
 #[derive(Clone, Debug, Default)]
@@ -35,22 +36,6 @@ pub struct NodeFacts {
     pub seccomp_default: bool,
     /// Unsafe sysctls that pods may set.
     pub sysctls: Allowed,
-}
-
-/// A mount that is ready on this machine.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadyMount {
-    pub container_path: String,
-    pub host_path: PathBuf,
-    pub read_only: bool,
-    /// Whether submounts are read-only too.
-    pub recursive_read_only: bool,
-    pub propagation: i32,
-    /// Whether the runtime may apply the container's SELinux label, because the files belong to this pod alone.
-    pub relabel: bool,
-    /// The image to mount instead of a host path.
-    pub image: Option<String>,
-    pub image_sub_path: String,
 }
 
 /// Why a spec cannot be run. The messages are the kubelet's.
@@ -317,7 +302,7 @@ mod tests {
             termination_file: None,
             given: &Given::default(),
         };
-        let member = super::super::members::find(&pod, "a").expect("there");
+        let member = crate::pod_spec::members::find(&pod, "a").expect("there");
         let made = container(&pod, &member, &NodeFacts::default(), parts).expect("config");
         assert_eq!((made.command, made.log_path.as_str()), (vec!["echo".to_owned(), "1$(Y)".to_owned()], "a/1.log"));
     }

@@ -17,14 +17,11 @@ use pintle_logs::batch::{Batch, Labels};
 use pintle_logs::spool::{PAGE_BYTES, Page};
 use tokio::sync::Semaphore;
 
-use crate::routes::RECORDS;
+use crate::names::{AUDIT, PODS, RECORDS};
 use crate::storage::{self, DataDir, FailureLog, blocking};
 use crate::targets::{self, Target};
 use crate::{Cluster, Context, limits};
 
-/// The values of the label `job`.
-pub(crate) const PODS: &str = "pods";
-pub(crate) const AUDIT: &str = "audit";
 /// The labels that a node may set.
 const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
 
@@ -90,7 +87,7 @@ impl Puller {
             Target::Node(_) => format!("/kept/logs?{cursor}"),
             Target::Server(_) => format!("{RECORDS}/audit?cursor={cursor}"),
         };
-        let page = match cluster.ask(target, &path, PAGE_BYTES, limits::REQUEST_TIMEOUT).await {
+        let page = match cluster.fetch(target, &path, PAGE_BYTES, limits::REQUEST_TIMEOUT).await {
             Ok(response) => Page::decode(&response).map_err(io::Error::other)?,
             Err(status) if status.code == 404 => return Ok(Pulled::NoSpool),
             // The target is down or starting, or the quorum is lost. That is reported elsewhere, and the lines wait in

@@ -12,7 +12,7 @@ use pintle_metrics::exposition;
 use pintle_metrics::series::{Millis, NAME};
 use pintle_metrics::tsdb::Tsdb;
 
-use crate::routes::RECORDS;
+use crate::names::{RECORDS, SERVER_JOB};
 use crate::state::Objects;
 use crate::storage::{FailureLog, blocking, now_millis};
 use crate::targets::{self, Target};
@@ -27,7 +27,6 @@ const NODE_JOBS: &[Job] = &[
     ("node_", &[("job", "node-exporter")]),
 ];
 const SERVER_JOBS: &[Job] = &[("", &[("job", SERVER_JOB)])];
-pub(crate) const SERVER_JOB: &str = "apiserver";
 const STATE_JOB: &str = "kube-state-metrics";
 /// The cAdvisor labels that change with each start of a container. They are dropped, so that a crash loop is one
 /// series.
@@ -85,7 +84,7 @@ async fn of_target((records, cluster): Context, tsdb: Arc<Tsdb>, target: Target)
 
 async fn text_of(cluster: &Cluster, target: &Target) -> Option<Vec<u8>> {
     let ask = async |path: &str| {
-        let response = cluster.ask(target, path, limits::SCRAPE_BYTES, limits::REQUEST_TIMEOUT).await;
+        let response = cluster.fetch(target, path, limits::SCRAPE_BYTES, limits::REQUEST_TIMEOUT).await;
         response.inspect_err(|status| tracing::debug!(%target, path, why = status.message, "a scrape has failed")).ok()
     };
     match target {

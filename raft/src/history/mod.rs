@@ -2,12 +2,11 @@
 //!
 //! Cluster and member ids follow from flags, so they repeat. The history id is random: every founding, restore and forced
 //! restart makes a new one, and every call to a peer carries it. [`tag`] has the rules, [`file`] the stored form, and
-//! [`guard`] applies them to a running member. docs/internals/adr/0038 has the argument.
+//! [`crate::history_guard`] applies them to a running member. docs/internals/adr/0038 has the argument.
 //!
 //! Always holds: a member has settled its history on disk before it logs a command, and never changes it afterwards.
 
 pub(crate) mod file;
-pub(crate) mod guard;
 mod tag;
 
 use std::io;
@@ -43,7 +42,7 @@ impl History {
 
     /// Adopts the tag of the leader of `term`, unless this member has settled or has followed a newer leader. Returns the
     /// tag that holds afterwards.
-    fn adopt(&self, leader: Tag, term: u64) -> io::Result<Tag> {
+    pub fn adopt(&self, leader: Tag, term: u64) -> io::Result<Tag> {
         let mut state = self.state.lock();
         if !state.tag.settled && term >= state.term {
             state.term = term;
@@ -52,14 +51,14 @@ impl History {
         Ok(state.tag)
     }
 
-    fn settle(&self) -> io::Result<()> {
+    pub fn settle(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let settled = Tag { settled: true, ..state.tag };
         self.replace(&mut state, settled)
     }
 
     /// Marks the directory so that it refuses to start again.
-    fn disown(&self) -> io::Result<()> {
+    pub fn disown(&self) -> io::Result<()> {
         let state = self.state.lock();
         file::write(&self.dir, Stored::Disowned(state.tag))
     }

@@ -24,9 +24,8 @@ use tower::util::BoxCloneSyncService;
 
 use super::dice::Dice;
 use crate::limits;
-use crate::transport::Dial;
-use crate::transport::server::Service;
-use crate::transport::{Broken, Caller, ConnectError};
+use crate::server::Service;
+use crate::transport::{Broken, Caller, ConnectError, Dial};
 
 /// Calls without effect beyond the first time.
 const REPEATABLE: [&str; 3] = ["/Vote", "/TransferLeader", "/Probe"];

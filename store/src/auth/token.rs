@@ -16,10 +16,9 @@ use pintle_proto::store_v1::{AuthFailure, Caller};
 use ring::hmac;
 use ring::rand::SecureRandom;
 
-use super::failure::AuthError;
 use super::jwt::{Jwt, JwtOptions};
 use super::state::AuthState;
-use crate::error::StoreError;
+use crate::error::{AuthError, StoreError};
 use crate::limits;
 
 /// The kind of login tokens.

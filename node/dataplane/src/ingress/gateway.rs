@@ -16,8 +16,8 @@ use k8s_openapi::api::core::v1::Service;
 use percent_encoding::percent_decode_str;
 use pintle_base::rng;
 use pintle_client::Key;
-use pintle_client::gateways::api::{HttpMatch, HttpRule, ValueMatch};
-use pintle_client::gateways::{self, covers};
+use pintle_rules::gateways::api::{HttpMatch, HttpRule, ValueMatch};
+use pintle_rules::gateways::{self, covers};
 use tokio_rustls::TlsAcceptor;
 
 use super::backends::{Backend, Backends};
@@ -133,7 +133,7 @@ pub enum Verdict {
 
 impl Gateways {
     /// Adds a Gateway, which clients reach through `service`.
-    pub fn add<F>(&mut self, service: &Service, gate: &gateways::Gate, backends: &mut Backends<'_, F>)
+    pub fn add<F>(&mut self, service: &Service, gate: &gateways::GatewayConfig, backends: &mut Backends<'_, F>)
     where
         F: Fn(&Key) -> Option<Arc<Service>>,
     {

@@ -12,9 +12,8 @@ use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{AuthChange, AuthFailure};
 use prost::Message;
 
-use super::failure::AuthError;
-use super::{Actor, Grant, token};
-use crate::error::StoreError;
+use crate::auth::{Actor, Grant, token};
+use crate::error::{AuthError, StoreError};
 use crate::store::Store;
 
 /// Header of a response.

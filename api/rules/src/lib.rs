@@ -1,0 +1,22 @@
+//! Kubernetes rules that the scheduler, the controllers and the agents must evaluate in the same way; the counterpart
+//! of `k8s.io/component-helpers`.
+//!
+//! - [`placement`] covers node selectors, node affinity, taints and tolerations, host ports.
+//! - [`claims`] covers the matching of PVCs to PersistentVolumes.
+//! - [`policies`] covers NetworkPolicies.
+//! - [`gateways`] covers the Gateway API types, and the configuration that agents serve.
+//! - [`selector`] covers label selectors.
+//!
+//! These are pure functions over the typed objects of `k8s-openapi`. They are not part of `pintle-api`, because the API
+//! server does not use them and would wait for their compilation.
+
+pub mod claims;
+mod compat;
+pub mod gateways;
+mod object;
+pub mod placement;
+pub mod policies;
+pub mod selector;
+
+pub use object::{Key, controller_of};
+pub use selector::LabelQuery;
