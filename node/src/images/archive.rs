@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use tar::{Builder, EntryType, Header};
 
-use super::tar;
 use crate::limits;
 
 /// One file system entry of the image. `path` is relative to the root, without `..`.
@@ -144,12 +144,12 @@ fn write_archive(path: &Path, spec: &ImageSpec, entries: &[Entry]) -> io::Result
         let config_name = format!("{}.json", hex::encode(Sha256::digest(config.as_bytes())));
         let layer_name = format!("{digest}/layer.tar");
         let manifest = json!([{ "Config": config_name, "RepoTags": [spec.name], "Layers": [layer_name] }]).to_string();
-        let mut tar = tar::Writer::new(BufWriter::new(File::create(path)?));
-        tar.file(&config_name, 0o644, config.len() as u64, config.as_bytes())?;
-        tar.directory(&digest, 0o755)?;
-        tar.file(&layer_name, 0o644, size, layer)?;
-        tar.file("manifest.json", 0o644, manifest.len() as u64, manifest.as_bytes())?;
-        let mut out = tar.finish()?;
+        let mut tar = Builder::new(BufWriter::new(File::create(path)?));
+        append_file(&mut tar, &config_name, 0o644, config.len() as u64, config.as_bytes())?;
+        append_directory(&mut tar, &digest, 0o755)?;
+        append_file(&mut tar, &layer_name, 0o644, size, layer)?;
+        append_file(&mut tar, "manifest.json", 0o644, manifest.len() as u64, manifest.as_bytes())?;
+        let mut out = tar.into_inner()?;
         out.flush()?;
         out.get_ref().sync_all()
     });
@@ -159,19 +159,47 @@ fn write_archive(path: &Path, spec: &ImageSpec, entries: &[Entry]) -> io::Result
 
 fn write_layer(path: &Path, entries: &[Entry]) -> io::Result<File> {
     let file = File::options().create(true).truncate(true).read(true).write(true).open(path)?;
-    let mut tar = tar::Writer::new(BufWriter::new(file));
+    let mut tar = Builder::new(BufWriter::new(file));
     for entry in entries {
         match entry {
-            Entry::Directory { path, mode } => tar.directory(path, *mode)?,
-            Entry::Symlink { path, target } => tar.symlink(path, target)?,
-            Entry::Data { path, mode, data } => tar.file(path, *mode, data.len() as u64, data.as_slice())?,
+            Entry::Directory { path, mode } => append_directory(&mut tar, path, *mode)?,
+            Entry::Symlink { path, target } => {
+                tar.append_link(&mut header(EntryType::Symlink, 0o777, 0), path, target)?
+            }
+            Entry::Data { path, mode, data } => append_file(&mut tar, path, *mode, data.len() as u64, data.as_slice())?,
             Entry::File { path, mode, source } => {
                 let source = File::open(source)?;
-                tar.file(path, *mode, source.metadata()?.len(), source)?;
+                append_file(&mut tar, path, *mode, source.metadata()?.len(), source)?;
             }
         }
     }
-    tar.finish()?.into_inner().map_err(io::IntoInnerError::into_error)
+    tar.into_inner()?.into_inner().map_err(io::IntoInnerError::into_error)
+}
+
+fn append_directory(tar: &mut Builder<impl Write>, path: &str, mode: u32) -> io::Result<()> {
+    tar.append_data(&mut header(EntryType::Directory, mode, 0), path, io::empty())
+}
+
+/// Appends exactly `size` bytes of `data`. The builder does not compare them with the size in the header.
+fn append_file(tar: &mut Builder<impl Write>, path: &str, mode: u32, size: u64, data: impl Read) -> io::Result<()> {
+    let mut data = data.take(size);
+    tar.append_data(&mut header(EntryType::Regular, mode, size), path, &mut data)?;
+    if data.limit() > 0 {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{path} became shorter while being read")));
+    }
+    Ok(())
+}
+
+/// Returns a header whose time and owner are zero, so that the same input always gives the same digest.
+fn header(kind: EntryType, mode: u32, size: u64) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_mode(mode);
+    header.set_size(size);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    header
 }
 
 fn digest_of(file: &mut File) -> io::Result<String> {
@@ -226,6 +254,31 @@ mod tests {
         write(&two, &spec, entries()).expect("second");
         assert_eq!(fs::read(&one).expect("read"), fs::read(&two).expect("read"));
         assert_eq!(fs::read_dir(dir.path()).expect("list").count(), 2, "nothing partial is left");
+    }
+
+    #[test]
+    fn the_system_tar_reads_a_layer() {
+        let dir = tempfile::tempdir().expect("directory");
+        let (path, long) = (dir.path().join("a.tar"), format!("{}/file", "long".repeat(40)));
+        let entries = [
+            Entry::Directory { path: "bin".into(), mode: 0o755 },
+            Entry::Data { path: "bin/one".into(), mode: 0o755, data: b"one".to_vec() },
+            Entry::Symlink { path: "bin/two".into(), target: "one".into() },
+            Entry::Symlink { path: "bin/three".into(), target: format!("/{long}") },
+            Entry::Data { path: long.clone(), mode: 0o600, data: Vec::new() },
+        ];
+        write_layer(&path, &entries).expect("written");
+        let output = std::process::Command::new("tar").arg("tvf").arg(&path).output().expect("tar runs");
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        for part in ["-rwxr-xr-x 0/0", "bin/two -> one", &format!("bin/three -> /{long}"), &format!(" {long}")] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_shrinks_is_an_error() {
+        assert!(append_file(&mut Builder::new(Vec::new()), "a", 0o644, 5, &b"abc"[..]).is_err());
     }
 
     #[test]

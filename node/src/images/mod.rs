@@ -1,11 +1,10 @@
 //! Builds pintle's own images and imports them into the runtime, so that no registry is needed to start a pod.
 //!
-//! [`pause`] emits the pause binary, [`tar`] writes archives, [`archive`] wraps one layer and its configuration into an
-//! image archive, and [`import`] hands such a file to containerd.
+//! [`pause`] emits the pause binary, [`archive`] wraps one layer and its configuration into an image archive, and
+//! [`import`] hands such a file to containerd.
 
 pub mod archive;
 mod pause;
-mod tar;
 
 use std::path::Path;
 
