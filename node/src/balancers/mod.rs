@@ -18,18 +18,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::StreamExt;
-use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
-use serde_json::Value;
+use pintle_netlink::address::{self, Lifetime};
+use pintle_netlink::link;
 use tokio::sync::watch;
 
-use crate::network::{interface_of, ip};
-use crate::program::ProgramError;
+use crate::network::{ChangeError, netlink_family};
 use crate::{checkpoint, limits, nft};
 use plan::Candidate;
 
@@ -107,7 +106,7 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
 
 /// Syncs and announces each family separately: a failure in one must not leave moved addresses of the other
 /// unannounced.
-async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), ProgramError> {
+async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), ChangeError> {
     let (mut new, mut outcome) = (Vec::new(), Ok(()));
     for node in nodes {
         let wanted = wanted.iter().copied().filter(|address| Family::of(*address) == Family::of(*node)).collect();
@@ -122,36 +121,35 @@ async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), Pr
 
 /// Sets the interface's addresses in the family of `node` to exactly `wanted`. Returns the new ones, each with the
 /// interface to announce it on.
-async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, IpAddr)>, ProgramError> {
+async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, IpAddr)>, ChangeError> {
     let family = Family::of(node);
-    let present =
-        match ip(&["-json", family.choose("-4", "-6"), "address", "show", "dev", INTERFACE, "scope", "global"]).await {
-            Ok(text) => Some(addresses(&text)),
-            Err(ProgramError::Failed { .. }) => None, // there is no such interface
-            Err(error) => return Err(error),
-        };
+    let present = match address::list_global(INTERFACE, netlink_family(family)).await {
+        Ok(addresses) => Some(BTreeSet::from_iter(addresses)),
+        Err(error) if error.is_missing_interface() => None,
+        Err(error) => return Err(error.into()),
+    };
     if wanted.is_empty() && present.is_none() {
         return Ok(Vec::new());
     }
     if present.is_none() {
-        ip(&["link", "add", INTERFACE, "type", "bridge"]).await?;
-        ip(&["link", "set", INTERFACE, "up"]).await?;
+        link::add_bridge(INTERFACE).await?;
+        link::set_up(INTERFACE).await?;
     }
     let present = present.unwrap_or_default();
     // Load the filter first, so that a new address is never open.
     nft::load(closed(family, wanted)).await?;
-    let outer = interface_of(node).await?.map(|interface| interface.name);
+    let outer = address::interface_of(node).await?.map(|interface| interface.name);
     if let Some(outer) = outer.as_ref().filter(|_| family == Family::V6) {
         neighbours::set_proxy_ndp(outer, wanted, &present).await?;
     }
     for address in present.difference(wanted) {
-        ip(&["address", "delete", &IpNet::from(*address).to_string(), "dev", INTERFACE]).await?;
+        address::delete(INTERFACE, *address).await?;
         tracing::info!(%address, "released a load balancer address");
     }
     // An IPv6 address is in use at once, and is never the source of this machine's own connections.
-    let flags: &[&str] = family.choose(&[], &["nodad", "preferred_lft", "0"]);
+    let options = address::Options { nodad: true, lifetime: family.choose(Lifetime::Preferred, Lifetime::Deprecated) };
     for address in wanted.difference(&present) {
-        ip(&[&["address", "add", &IpNet::from(*address).to_string(), "dev", INTERFACE], flags].concat()).await?;
+        address::add(INTERFACE, *address, options).await?;
         tracing::info!(%address, "acquired a load balancer address");
     }
     Ok(wanted.difference(&present).filter_map(|address| Some((outer.clone()?, *address))).collect())
@@ -179,31 +177,30 @@ async fn is_closed(family: Family) -> bool {
     nft::is_intact(nft::Table(family, TABLE), &shape).await
 }
 
-/// Reads `ip -json address show`.
-fn addresses(text: &str) -> BTreeSet<IpAddr> {
-    let rows: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
-    let infos = rows.iter().flat_map(|row| row["addr_info"].as_array().into_iter().flatten());
-    infos.filter_map(|info| info["local"].as_str()?.parse().ok()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::nft::testing::{alone, eventually, sh};
-    use serde_json::json;
+    use serde_json::{Value, json};
+
+    /// Returns the interface's IPv4 addresses, as `ip` shows them.
+    async fn addresses() -> BTreeSet<IpAddr> {
+        let text = sh(&format!("ip -json -4 address show dev {INTERFACE}")).await;
+        let rows: Vec<Value> = serde_json::from_str(&text).expect("JSON");
+        let infos = rows.iter().flat_map(|row| row["addr_info"].as_array().into_iter().flatten());
+        infos.filter_map(|info| info["local"].as_str()?.parse().ok()).collect()
+    }
 
     #[test]
     fn the_interface_has_what_falls_to_this_worker() {
         alone(|| async {
             let node = IpAddr::from([192, 0, 2, 1]);
-            let has =
-                async || ip(&["-json", "-4", "address", "show", "dev", INTERFACE]).await.map(|text| addresses(&text));
             bring(&BTreeSet::new(), node).await.expect("nothing to do");
-            assert!(has().await.is_err(), "without addresses there is no interface");
+            assert!(!sh("ip link").await.contains(INTERFACE), "without addresses there is no interface");
             let [a, b, c] = [1, 2, 3].map(|last| IpAddr::from([198, 51, 100, last]));
             for wanted in [BTreeSet::from([a, b]), BTreeSet::from([b, c]), BTreeSet::new()] {
                 bring(&wanted, node).await.expect("brought");
-                assert_eq!(has().await.expect("there"), wanted);
+                assert_eq!(addresses().await, wanted);
             }
         });
     }
@@ -243,8 +240,7 @@ mod tests {
             let [four, six] = ["198.51.100.1", "ff02::5"].map(|text| text.parse::<IpAddr>().expect("address"));
             let nodes = ["2001:db8::1", "192.0.2.1"].map(|text| text.parse().expect("address"));
             bring_all(&BTreeSet::from([four, six]), &nodes).await.expect_err("no interface takes a multicast address");
-            let shown = ip(&["-json", "-4", "address", "show", "dev", INTERFACE]).await.expect("there");
-            assert_eq!(addresses(&shown), BTreeSet::from([four]));
+            assert_eq!(addresses().await, BTreeSet::from([four]));
         });
     }
 }

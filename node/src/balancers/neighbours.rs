@@ -9,9 +9,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddrV6, UdpSocket};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use pintle_base::error::Chain;
+use pintle_netlink::{self as netlink, neighbour};
 
 use crate::limits;
-use crate::network::ip;
 use crate::program::{self, ProgramError};
 
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
@@ -26,10 +26,10 @@ pub async fn set_proxy_ndp(
     interface: &str,
     wanted: &BTreeSet<IpAddr>,
     before: &BTreeSet<IpAddr>,
-) -> Result<(), ProgramError> {
+) -> Result<(), netlink::Error> {
     for address in before.difference(wanted) {
         // The entry may already be gone.
-        let _ = ip(&["neighbour", "delete", "proxy", &address.to_string(), "dev", interface]).await;
+        let _ = neighbour::delete_proxy(interface, *address).await;
     }
     if wanted.is_empty() {
         return Ok(());
@@ -39,8 +39,10 @@ pub async fn set_proxy_ndp(
             tracing::warn!(%error, interface, name, "neighbours may not find IPv6 addresses of load balancers");
         }
     }
-    let lines = wanted.iter().map(|address| format!("neighbour replace proxy {address} dev {interface}\n")).collect();
-    program::run("ip", &["-batch", "-"], Some(lines), limits::PROGRAM).await.map(drop)
+    for address in wanted {
+        neighbour::replace_proxy(interface, *address).await?;
+    }
+    Ok(())
 }
 
 /// Announces that this node holds `address`, because neighbours cache the previous holder for a minute.

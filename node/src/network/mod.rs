@@ -3,6 +3,7 @@
 
 mod alarm;
 mod cni;
+mod error;
 pub(crate) mod firewall;
 mod host_ports;
 mod iptables;
@@ -25,14 +26,15 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::{Key, SharedReflector, addresses};
-use serde_json::Value;
+use pintle_netlink::{self as netlink, address};
 use tokio::sync::watch;
 
 use crate::limits;
 use crate::machine::readiness::Readiness;
 use crate::options::{AgentOptions, NetworkOptions};
-use crate::program::{self, ProgramError};
+use crate::program::ProgramError;
 pub(crate) use alarm::Alarm;
+pub(crate) use error::ChangeError;
 pub(crate) use host_ports::HostPorts;
 pub(crate) use removal::hand_over;
 pub use removal::{RemoveError, remove};
@@ -41,6 +43,18 @@ pub use removal::{RemoveError, remove};
 pub(crate) const COMPONENT: &str = "pod network";
 
 /// Why the pod network is not up.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error("write CNI configuration")]
+    Configuration(#[source] io::Error),
+    #[error("{cidr:?} is not a range of IPv4 addresses")]
+    Range { cidr: String },
+    #[error("give the loopback device the address of cluster DNS")]
+    DnsAddress(#[source] netlink::Error),
+}
+
+/// A type of earlier releases, kept so that code written against them compiles. No function returns it.
+#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
     #[error("write CNI configuration")]
@@ -102,33 +116,30 @@ pub(crate) async fn bring_up_reporting(options: &AgentOptions, cidr: &str, readi
     readiness.clear(COMPONENT);
 }
 
-fn fix(error: &NetworkError, options: &AgentOptions) -> String {
+fn fix(error: &SetupError, options: &AgentOptions) -> String {
     match error {
-        NetworkError::Configuration(_) => {
+        SetupError::Configuration(_) => {
             format!("make {} writable, or change cni-conf-dir", options.network.cni_conf_dir.display())
         }
-        NetworkError::Range { .. } => "correct cluster-cidr on the servers, then delete this Node".to_owned(),
-        NetworkError::DnsAddress(error) if error.is_missing() => {
-            "run `apt install iproute2` or `dnf install iproute`".to_owned()
-        }
-        NetworkError::DnsAddress(_) | NetworkError::Kernel { .. } => "run the agent as root".to_owned(),
+        SetupError::Range { .. } => "correct cluster-cidr on the servers, then delete this Node".to_owned(),
+        SetupError::DnsAddress(_) => "run the agent as root".to_owned(),
     }
 }
 
-async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), NetworkError> {
+async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), SetupError> {
     if Family::V4.part(cidr).and_then(parse_cidr).is_none() {
-        return Err(NetworkError::Range { cidr: cidr.to_owned() });
+        return Err(SetupError::Range { cidr: cidr.to_owned() });
     }
     if options.network.dns {
-        let address = format!("{}/32", options.cluster_dns);
-        ip(&["address", "replace", &address, "dev", "lo"]).await.map_err(NetworkError::DnsAddress)?;
+        let added = address::replace("lo", options.cluster_dns.into(), address::Options::default()).await;
+        added.map_err(SetupError::DnsAddress)?;
     }
     let NetworkOptions { cni_conf_dir, bridge, own, .. } = &options.network;
     let configured = match own {
         true => cni::write(cni_conf_dir, &options.data_dir, bridge, cidr),
         false => cni::remove(cni_conf_dir),
     };
-    configured.map_err(NetworkError::Configuration)
+    configured.map_err(SetupError::Configuration)
 }
 
 /// The networks of a setting such as `cluster-cidr`.
@@ -146,23 +157,9 @@ fn local_addresses() -> io::Result<Vec<(String, IpAddr)>> {
     Ok(nix::ifaddrs::getifaddrs()?.filter_map(read).collect())
 }
 
-/// Runs `ip`.
-pub(crate) async fn ip(args: &[&str]) -> Result<String, ProgramError> {
-    program::run("ip", args, None, limits::PROGRAM).await
-}
-
-/// An interface of this machine.
-pub(crate) struct Interface {
-    pub name: String,
-    pub mtu: u64,
-}
-
-/// The interface that has an address.
-pub(crate) async fn interface_of(address: IpAddr) -> Result<Option<Interface>, ProgramError> {
-    let text = ip(&["-json", "address", "show", "to", &address.to_string()]).await?;
-    let rows: Vec<Value> = serde_json::from_str(&text).unwrap_or_default();
-    let read = |row: &Value| Some(Interface { name: row["ifname"].as_str()?.to_owned(), mtu: row["mtu"].as_u64()? });
-    Ok(rows.iter().find_map(read))
+/// Converts an address family for `pintle_netlink`, which does not depend on the object model.
+pub(crate) fn netlink_family(family: Family) -> netlink::Family {
+    family.choose(netlink::Family::V4, netlink::Family::V6)
 }
 
 /// Keeps routes to the pods of all other nodes. Runs until dropped.
@@ -217,6 +214,10 @@ mod tests {
     use crate::options::RuntimeChoice;
     use serde_json::json;
 
+    async fn ip(line: &str) -> String {
+        sh(&format!("ip {line}")).await
+    }
+
     #[test]
     fn a_failed_setup_is_reported_with_its_fix() {
         alone(|| async {
@@ -236,10 +237,6 @@ mod tests {
     #[test]
     fn routes_come_back_with_their_interface() {
         alone(|| async {
-            let ip = async |line: &str| {
-                let args: Vec<&str> = line.split(' ').collect();
-                program::run("ip", &args, None, limits::PROGRAM).await.expect("ip")
-            };
             for line in ["link add br0 type bridge", "address add 10.0.0.1/24 dev br0", "link set br0 up"] {
                 ip(line).await;
             }
@@ -277,22 +274,22 @@ mod tests {
                 "link set br0 up",
                 "route add default via 10.0.0.254",
             ] {
-                ip(&line.split(' ').collect::<Vec<_>>()).await.expect(line);
+                ip(line).await;
             }
             let end = tunnel::End { node: Ipv4Addr::new(10, 0, 0, 1), block: "10.244.1.0/24".parse().expect("range") };
             let to = |near: u8, far: u8| {
                 let peer = |end: Ipv4Addr| routes::Peer { address: end.into(), end };
-                let near = ("10.244.2.0/24".to_owned(), peer(Ipv4Addr::new(10, 0, 0, near)));
-                BTreeMap::from([near, ("10.244.3.0/24".to_owned(), peer(Ipv4Addr::new(10, 9, 0, far)))])
+                let near = ("10.244.2.0/24".parse().expect("range"), peer(Ipv4Addr::new(10, 0, 0, near)));
+                BTreeMap::from([near, ("10.244.3.0/24".parse().expect("range"), peer(Ipv4Addr::new(10, 9, 0, far)))])
             };
-            let table = async || ip(&["route", "show", "proto", "112"]).await.expect("routes");
+            let table = async || ip("route show proto 112").await;
             let far = "10.244.3.0/24 via 10.244.3.0 dev pintle-vx onlink";
             for (near, other) in [(2, 3), (2, 4)] {
                 routes::apply(Family::V4, &to(near, other), Some(end), false).await.expect("applied");
                 let found = table().await;
                 assert!(found.contains("10.244.2.0/24 via 10.0.0.2 dev br0") && found.contains(far), "{found}");
-                let places = program::run("bridge", &["fdb", "show", "dev", "pintle-vx"], None, limits::PROGRAM).await;
-                assert!(places.expect("places").contains(&format!("dst 10.9.0.{other} ")), "the other end has moved");
+                let entries = sh("bridge fdb show dev pintle-vx").await;
+                assert!(entries.contains(&format!("dst 10.9.0.{other} ")), "the other end has moved");
             }
             sh("nft flush ruleset").await;
             routes::apply(Family::V4, &to(2, 4), Some(end), false).await.expect("applied");

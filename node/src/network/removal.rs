@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use pintle_api::family::Family;
 use pintle_base::error::Chain;
-use serde_json::Value;
+use pintle_netlink::{self as netlink, address, link, neighbour, route};
 
-use super::{cni, firewall, host_ports, ip, local_addresses, networks, routes, tunnel};
+use super::{cni, firewall, host_ports, local_addresses, netlink_family, networks, routes, tunnel};
 use crate::nft::{self, ListedChain};
 use crate::options::AgentOptions;
 use crate::program::ProgramError;
@@ -58,16 +58,15 @@ pub async fn remove(options: &AgentOptions) -> Result<(), RemoveError> {
     let bridge = is_pod_bridge.then_some(network.bridge.as_str());
     for interface in [balancers::INTERFACE, tunnel::INTERFACE].into_iter().chain(bridge) {
         if nix::net::if_::if_nametoindex(interface).is_ok() {
-            errors.note(&format!("the interface {interface}"), ip(&["link", "delete", "dev", interface]).await.err());
+            errors.note(&format!("the interface {interface}"), link::delete(interface).await.err());
         }
     }
     if network.dns && of("lo").contains(&options.cluster_dns.into()) {
-        let address = format!("{}/32", options.cluster_dns);
-        errors.note("the address of cluster DNS", ip(&["address", "delete", &address, "dev", "lo"]).await.err());
+        errors.note("the address of cluster DNS", address::delete("lo", options.cluster_dns.into()).await.err());
     }
     for family in nft::families() {
-        let flushed = ip(&[family.choose("-4", "-6"), "route", "flush", "proto", routes::PROTOCOL]).await;
-        errors.note("the routes to pods", flushed.err().filter(|error| !is_absent(error)));
+        let flushed = route::flush(netlink_family(*family), routes::PROTOCOL).await;
+        errors.note("the routes to pods", flushed.err().filter(|error| !error.is_unsupported()));
     }
 
     let listed = list_chains(&mut errors).await;
@@ -96,10 +95,9 @@ pub(crate) async fn hand_over(options: Arc<AgentOptions>) {
     }
 }
 
-/// Whether a binary or the kernel lacks the feature altogether, so that there is nothing to remove.
+/// Whether nft is not installed or the kernel lacks nftables, so that there is nothing to remove.
 fn is_absent(error: &ProgramError) -> bool {
-    let is_unsupported = |output: &str| output.contains("not supported") || output.contains("FIB table does not exist");
-    error.is_missing() || matches!(error, ProgramError::Failed { output, .. } if is_unsupported(output))
+    error.is_missing() || matches!(error, ProgramError::Failed { output, .. } if output.contains("not supported"))
 }
 
 async fn list_chains(errors: &mut RemoveError) -> Vec<ListedChain> {
@@ -122,15 +120,13 @@ async fn remove_tables(listed: &[ListedChain], names: &[&str]) -> Result<(), Pro
 }
 
 /// The entries are on the node's own interface, so they would outlive that of the load balancers.
-async fn remove_proxy_entries(addresses: &[IpAddr]) -> Result<(), ProgramError> {
+async fn remove_proxy_entries(addresses: &[IpAddr]) -> Result<(), netlink::Error> {
     if !addresses.iter().any(IpAddr::is_ipv6) {
         return Ok(());
     }
-    let rows: Vec<Value> =
-        serde_json::from_str(&ip(&["-json", "-6", "neighbour", "show", "proxy"]).await?).unwrap_or_default();
-    for (address, interface) in rows.iter().filter_map(|row| row["dst"].as_str().zip(row["dev"].as_str())) {
-        if address.parse().is_ok_and(|address| addresses.contains(&address)) {
-            ip(&["neighbour", "delete", "proxy", address, "dev", interface]).await?;
+    for proxy in neighbour::list_proxies().await? {
+        if addresses.contains(&proxy.address) {
+            neighbour::delete_proxy(&proxy.interface, proxy.address).await?;
         }
     }
     Ok(())

@@ -9,14 +9,13 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use pintle_api::family::Family;
 use pintle_client::addresses;
-use serde_json::Value;
+use pintle_netlink::route::{self, Route};
 
-use super::ip;
 use super::tunnel::{self, End};
-use crate::program::ProgramError;
+use super::{ChangeError, netlink_family};
 
 /// Marks our routes in the kernel's table.
-pub const PROTOCOL: &str = "112";
+pub const PROTOCOL: u8 = 112;
 
 /// Minimum host bits of a pod CIDR, for a bridge and a pod. A smaller one would point at a single pod.
 const FEWEST_BITS: u8 = 2;
@@ -31,7 +30,7 @@ pub struct Peer {
 }
 
 /// The peer for each pod CIDR.
-pub type Routes = BTreeMap<String, Peer>;
+pub type Routes = BTreeMap<IpNet, Peer>;
 
 /// Returns the desired routes, and the nodes whose pod CIDR is rejected. No I/O.
 ///
@@ -52,7 +51,7 @@ pub fn wanted(family: Family, nodes: &[Arc<Node>], own: &str, cluster: &str) -> 
         }
         held.push(block);
         if let Some(peer) = peer(node, family) {
-            routes.insert(block.to_string(), peer);
+            routes.insert(block, peer);
         }
     }
     (routes, refused)
@@ -106,74 +105,69 @@ struct Hop {
     tunneled: bool,
 }
 
+impl Hop {
+    fn of(route: &Route) -> Self {
+        Self { gateway: route.gateway, tunneled: route.interface.as_deref() == Some(tunnel::INTERFACE) }
+    }
+}
+
 /// Makes our routes in the kernel equal `wanted`. Traffic goes directly to the other node, or through the tunnel if a
 /// router is in between or `always` is set. `end` is this node's tunnel endpoint, once it has one.
-pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bool) -> Result<(), ProgramError> {
-    let present = present(&ip(&["-json", family.choose("-4", "-6"), "route", "show", "proto", PROTOCOL]).await?);
+pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bool) -> Result<(), ChangeError> {
+    let present = route::list(netlink_family(family), PROTOCOL).await?;
+    let present: BTreeMap<IpNet, Hop> = present.iter().map(|route| (route.destination, Hop::of(route))).collect();
     let right = match present.values().any(|hop| hop.tunneled) {
         true => {
-            let hops = wanted.iter().filter_map(|(cidr, node)| Some((tunnel::hop(&cidr.parse().ok()?), node.end)));
+            let hops = wanted.iter().map(|(cidr, node)| (tunnel::hop(cidr), node.end));
             tunnel::right_hops(family, &hops.collect()).await?
         }
         false => BTreeSet::new(),
     };
-    let stands = |cidr: &String, node: &Peer| {
+    let stands = |cidr: &IpNet, node: &Peer| {
         present.get(cidr).is_some_and(|hop| match hop.tunneled {
             true => right.contains(&hop.gateway),
             false => hop.gateway == node.address && !always,
         })
     };
     // The routes survive `nft flush ruleset`; the tunnel's rule does not.
-    let mut first_error = if right.is_empty() { None } else { tunnel::clamp_mss(family).await.err() };
+    let mut first_error =
+        if right.is_empty() { None } else { tunnel::clamp_mss(family).await.err().map(ChangeError::from) };
     for (cidr, node) in wanted.iter().filter(|(cidr, node)| !stands(cidr, node)) {
-        if let Err(error) = add_route(cidr, *node, end, always).await {
+        if let Err(error) = add_route(*cidr, *node, end, always).await {
             // One unreachable node must not block the routes to the others.
             first_error.get_or_insert(error);
         }
     }
-    let surplus: BTreeSet<&String> = present.keys().filter(|cidr| !wanted.contains_key(*cidr)).collect();
-    for cidr in surplus {
-        if let Err(error) = ip(&["route", "delete", cidr.as_str(), "proto", PROTOCOL]).await {
-            first_error.get_or_insert(error);
+    for cidr in present.keys().filter(|cidr| !wanted.contains_key(cidr)) {
+        if let Err(error) = route::delete(*cidr, PROTOCOL).await {
+            first_error.get_or_insert(error.into());
         }
     }
     first_error.map_or(Ok(()), Err)
 }
 
-async fn add_route(cidr: &str, node: Peer, end: Option<End>, always: bool) -> Result<(), ProgramError> {
+async fn add_route(cidr: IpNet, node: Peer, end: Option<End>, always: bool) -> Result<(), ChangeError> {
     if !always {
-        match ip(&["route", "replace", cidr, "via", &node.address.to_string(), "proto", PROTOCOL]).await {
+        match route::replace(cidr, node.address, PROTOCOL).await {
             Err(_) if is_behind_router(node.address).await => (),
-            straight => return straight.map(|_| ()),
+            straight => return Ok(straight?),
         }
     }
-    match (end, cidr.parse()) {
-        (Some(end), Ok(block)) => end.add_route(&block, node.end, PROTOCOL).await,
-        _ => Ok(()), // this node has no pod CIDR yet, and so no pods
+    match end {
+        Some(end) => end.add_route(cidr, node.end, PROTOCOL).await,
+        None => Ok(()), // this node has no pod CIDR yet, and so no pods
     }
 }
 
 /// Also false if there is no route to the node at all, because a direct one may come back.
 async fn is_behind_router(node: IpAddr) -> bool {
-    let found = ip(&["-json", "route", "get", &node.to_string()]).await.unwrap_or_default();
-    let rows: Vec<Value> = serde_json::from_str(&found).unwrap_or_default();
-    rows.iter().any(|row| row["gateway"].is_string())
-}
-
-/// Reads `ip -json route show`.
-fn present(text: &str) -> BTreeMap<String, Hop> {
-    let rows: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
-    let read = |row: &Value| {
-        let hop = Hop { gateway: row["gateway"].as_str()?.parse().ok()?, tunneled: row["dev"] == tunnel::INTERFACE };
-        Some((row["dst"].as_str()?.to_owned(), hop))
-    };
-    rows.iter().filter_map(read).collect()
+    matches!(route::gateway_to(node).await, Ok(Some(_)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     const CLUSTER: &str = "10.244.0.0/16";
 
@@ -188,7 +182,7 @@ mod tests {
             let nodes = [node("own", 9, "10.244.0.0/24"), node("old", 5, "10.244.1.0/24"), node("x", age, cidr)];
             let (routes, refused) = wanted(Family::V4, &nodes, "own", cluster);
             assert_eq!(routes.len() + refused.len(), 2, "{refused:?}");
-            routes.into_keys().collect::<Vec<_>>().join(" ")
+            routes.keys().map(IpNet::to_string).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(with("10.244.2.0/24", 7, CLUSTER), "10.244.1.0/24 10.244.2.0/24");
         let bad = [
@@ -229,13 +223,9 @@ mod tests {
         assert_eq!(
             wanted(Family::V4, &nodes, "a", CLUSTER).0,
             Routes::from([(
-                "10.244.1.0/24".to_owned(),
+                "10.244.1.0/24".parse().expect("range"),
                 Peer { address: [10, 0, 0, 2].into(), end: [10, 0, 0, 2].into() }
             )])
         );
-        let text = r#"[{"dst":"10.244.1.0/24","gateway":"10.0.0.2","dev":"eth0"},{"dst":"default"}]"#;
-        let hop = Hop { gateway: [10, 0, 0, 2].into(), tunneled: false };
-        assert_eq!(present(text), BTreeMap::from([("10.244.1.0/24".to_owned(), hop)]));
-        assert!(present("not json").is_empty());
     }
 }

@@ -9,20 +9,20 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use pintle_api::family::Family;
-use serde_json::Value;
+use pintle_netlink::{self as netlink, Mac, address, link, neighbour, route};
 
-use super::{interface_of, ip};
-use crate::program::{self, ProgramError};
-use crate::{limits, nft};
+use super::{ChangeError, netlink_family};
+use crate::nft;
+use crate::program::ProgramError;
 
 /// The VXLAN interface, shared by all peers.
 pub const INTERFACE: &str = "pintle-vx";
 pub const TABLE: &str = "pintle-tunnel";
 /// The VXLAN network identifier, which is the same on all nodes, and the standard VXLAN port.
-const ID: &str = "112";
-const PORT: &str = "4789";
+const ID: u32 = 112;
+const PORT: u16 = 4789;
 /// The encapsulation overhead in bytes.
-const OVERHEAD: u64 = 50;
+const OVERHEAD: u32 = 50;
 
 /// This node's VXLAN tunnel endpoint (VTEP).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +33,9 @@ pub struct End {
 }
 
 /// Derives the locally administered MAC address of the endpoint at `node`.
-fn hardware(node: Ipv4Addr) -> String {
+fn hardware(node: Ipv4Addr) -> Mac {
     let [a, b, c, d] = node.octets();
-    format!("02:70:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+    [0x02, 0x70, a, b, c, d]
 }
 
 /// Returns the next hop for `block`: an address in it that no pod has. For IPv6 that is the last, because the first is
@@ -60,65 +60,58 @@ pub async fn clamp_mss(family: Family) -> Result<(), ProgramError> {
 
 impl End {
     /// Sets up the interface for the family of the pod CIDR, if necessary.
-    pub async fn open(&self) -> Result<(), ProgramError> {
-        let (family, address) = (Family::of(self.block.addr()), hop(&self.block).to_string());
-        let found = ip(&["-json", "address", "show", "dev", INTERFACE]).await.unwrap_or_default();
-        if !found.contains(&hardware(self.node)) {
+    pub async fn open(&self) -> Result<(), ChangeError> {
+        let (family, own) = (Family::of(self.block.addr()), hop(&self.block));
+        if link::get(INTERFACE).await?.and_then(|link| link.mac) != Some(hardware(self.node)) {
             self.make().await?;
-        } else if found.contains(&format!("\"{address}\"")) {
+        } else if address::list_global(INTERFACE, netlink_family(family)).await?.contains(&own) {
             return Ok(());
         }
         clamp_mss(family).await?;
         // The node may have had another pod CIDR.
-        ip(&[family.choose("-4", "-6"), "address", "flush", "dev", INTERFACE, "scope", "global"]).await?;
-        ip(&["link", "set", INTERFACE, "up"]).await?;
+        address::flush_global(INTERFACE, netlink_family(family)).await?;
+        link::set_up(INTERFACE).await?;
         // Added last, because the address marks the setup as complete.
-        let mut add = vec!["address", "replace", &address, "dev", INTERFACE];
-        add.extend(family.choose(None, Some("nodad")));
-        ip(&add).await.map(|_| ())
+        Ok(address::replace(INTERFACE, own, address::Options { nodad: true, ..Default::default() }).await?)
     }
 
     /// Recreates the interface. All of its settings depend on the node's address.
-    async fn make(&self) -> Result<(), ProgramError> {
-        if ip(&["link", "show", "dev", INTERFACE]).await.is_ok() {
-            ip(&["link", "delete", INTERFACE]).await?;
+    async fn make(&self) -> Result<(), netlink::Error> {
+        if link::get(INTERFACE).await?.is_some() {
+            link::delete(INTERFACE).await?;
         }
-        let node = self.node.to_string();
-        ip(&["link", "add", INTERFACE, "type", "vxlan", "id", ID, "dstport", PORT, "local", &node, "nolearning"])
-            .await?;
-        let around = interface_of(IpAddr::V4(self.node)).await?.map_or(1500, |interface| interface.mtu);
-        let mtu = around.saturating_sub(OVERHEAD).to_string();
-        ip(&["link", "set", INTERFACE, "address", &hardware(self.node), "mtu", &mtu]).await.map(|_| ())
+        link::add_vxlan(INTERFACE, ID, PORT, self.node).await?;
+        let around = address::interface_of(self.node.into()).await?.map_or(1500, |interface| interface.mtu);
+        link::set_mac_and_mtu(INTERFACE, hardware(self.node), around.saturating_sub(OVERHEAD)).await
     }
 
     /// Routes `block` through the tunnel to `node`.
-    pub async fn add_route(&self, block: &IpNet, node: Ipv4Addr, protocol: &str) -> Result<(), ProgramError> {
+    pub async fn add_route(&self, block: IpNet, node: Ipv4Addr, protocol: u8) -> Result<(), ChangeError> {
         self.open().await?;
-        let (other, hop, node) = (hardware(node), hop(block).to_string(), node.to_string());
-        let place = ["fdb", "replace", &other, "dev", INTERFACE, "dst", &node, "self", "permanent"];
-        program::run("bridge", &place, None, limits::PROGRAM).await?;
-        ip(&["neighbour", "replace", &hop, "lladdr", &other, "dev", INTERFACE, "nud", "permanent"]).await?;
-        let block = block.to_string();
-        ip(&["route", "replace", &block, "via", &hop, "dev", INTERFACE, "onlink", "proto", protocol]).await.map(|_| ())
+        let (other, hop) = (hardware(node), hop(&block));
+        neighbour::replace_fdb(INTERFACE, other, node).await?;
+        neighbour::replace(INTERFACE, hop, other).await?;
+        Ok(route::replace_onlink(block, hop, INTERFACE, protocol).await?)
     }
 }
 
 /// Returns the hops whose neighbour entry matches `wanted`, and removes the entries of unwanted hops.
-pub async fn right_hops(family: Family, wanted: &BTreeMap<IpAddr, Ipv4Addr>) -> Result<BTreeSet<IpAddr>, ProgramError> {
-    let text = ip(&["-json", "neighbour", "show", "dev", INTERFACE, "nud", "permanent"]).await?;
-    let rows: Vec<Value> = serde_json::from_str(&text).unwrap_or_default();
+pub async fn right_hops(
+    family: Family,
+    wanted: &BTreeMap<IpAddr, Ipv4Addr>,
+) -> Result<BTreeSet<IpAddr>, netlink::Error> {
+    let entries = neighbour::list_permanent(INTERFACE).await?;
     let mut right = BTreeSet::new();
-    for row in &rows {
-        let Some(hop) = row["dst"].as_str().and_then(|hop| family.part(hop)?.parse::<IpAddr>().ok()) else { continue };
-        let leads = row["lladdr"].as_str().unwrap_or_default();
-        if wanted.get(&hop).is_some_and(|node| hardware(*node) == leads) {
+    for entry in entries.iter().filter(|entry| Family::of(entry.address) == family) {
+        let hop = entry.address;
+        if wanted.get(&hop).is_some_and(|node| Some(hardware(*node)) == entry.mac) {
             right.insert(hop);
         } else if !wanted.contains_key(&hop) {
-            ip(&["neighbour", "delete", &hop.to_string(), "dev", INTERFACE]).await?;
+            neighbour::delete(INTERFACE, hop).await?;
             // Both families share the FDB entry, which may be gone already.
-            if rows.iter().filter(|other| other["lladdr"] == leads).count() == 1 {
-                let _ =
-                    program::run("bridge", &["fdb", "delete", leads, "dev", INTERFACE], None, limits::PROGRAM).await;
+            let is_last = entries.iter().filter(|other| other.mac == entry.mac).count() == 1;
+            if let Some(mac) = entry.mac.filter(|_| is_last) {
+                let _ = neighbour::delete_fdb(INTERFACE, mac).await;
             }
         }
     }
