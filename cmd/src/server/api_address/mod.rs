@@ -87,7 +87,7 @@ async fn hold(address: IpAddr) {
         if announces {
             announced = clock::now();
         }
-        let renewed = renew(address, announces);
+        let renewed = renew(address, announces).await;
         match &renewed {
             Err(error) if !is_failing => {
                 tracing::error!(error = format!("{error:#}"), %address, "the API address is down, will retry")
@@ -100,9 +100,9 @@ async fn hold(address: IpAddr) {
     }
 }
 
-fn renew(address: IpAddr, announces: bool) -> Result<()> {
+async fn renew(address: IpAddr, announces: bool) -> Result<()> {
     let interface = interface(&networks::interfaces()?, address)?;
-    kernel::lease(&interface, address, LEASE_SECONDS).with_context(|| format!("add it to {interface}"))?;
+    kernel::lease(&interface, address, LEASE_SECONDS).await?;
     if announces {
         kernel::announce(&interface, address).with_context(|| format!("announce it on {interface}"))?;
     }
