@@ -72,7 +72,7 @@ class Key:
 def configuration_structs() -> dict[str, list[Key]]:
     """The structs of `cmd` that refuse unknown keys, which only configuration does."""
     structs = {}
-    for file in sorted((ROOT / "cmd/src").rglob("*.rs")):
+    for file in sorted([*(ROOT / "cmd/src").rglob("*.rs"), *(ROOT / "cmd/common/src").rglob("*.rs")]):
         for name, body in STRUCT.findall(file.read_text()):
             structs[name] = [
                 Key(field.replace("_", "-"), rust_type, " ".join(re.findall(r"/// (.*)", above)))

@@ -136,7 +136,7 @@ pub const CHECKPOINT_RATE: u64 = 1 << 20;
 pub const CHECKPOINT_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for reading the Node from the API before the agent rejects a pod based on its cached copy.
 pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Deadline of one helper program (nft, ip, conntrack, ctr).
+/// Deadline of one helper program (nft, conntrack, ctr).
 pub const PROGRAM: Duration = Duration::from_secs(60);
 /// Interval at which eviction signals (memory, disk) are checked. The kubelet's default.
 pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Runs a host binary (nft, ip, ctr, conntrack) to completion, with a timeout and bounded output.
+//! Runs a host binary (nft, ctr, conntrack) to completion, with a timeout and bounded output.
 
 use std::io;
 use std::process::Stdio;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pintle_base::testing::skip;
-use pintle_jepsen::history::{Answer, Change, Event, Outcome, Reader};
+use pintle_jepsen::history::{Change, Event, Outcome, Reader, Response};
 use pintle_jepsen::{disks, hosts};
 use pintle_tests::store::Store;
 use pintle_tests::{Cluster, Ran, home, pintle, ran};
@@ -52,7 +52,7 @@ fn acknowledged_in_time(history: &Path) -> i64 {
                 puts.extend(matches!(changes[..], [Change::Put(_)]).then_some(revision));
             }
             Event::End { outcome: Outcome::Done { revision, answer }, .. } if revision >= newest => {
-                let wrote = matches!(answer, Answer::Put);
+                let wrote = matches!(answer, Response::Put);
                 acknowledged.extend(wrote.then_some(revision));
             }
             _ => (),

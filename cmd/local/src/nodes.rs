@@ -18,7 +18,7 @@ use pintle_common::builtin_images;
 use pintle_common::config::Runtime;
 use pintle_common::host::find;
 use pintle_common::pki::Authority;
-use pintle_node::pressure::signals::Thresholds;
+use pintle_node::pressure_signals::Thresholds;
 
 use super::process::{Process, Program};
 use super::state::{AgentState, ClusterState, Layout};

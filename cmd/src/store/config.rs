@@ -490,7 +490,7 @@ mod tests {
         let given = http2(&["--max-concurrent-streams=0", "--grpc-keepalive-interval=2m"]);
         assert_eq!(given, Http2 { streams: u32::MAX, ping_after: second * 120, ping_answer: second * 20 });
         let given = http2(&["--grpc-keepalive-interval=0", "--grpc-keepalive-timeout=0s"]);
-        assert_eq!((given.ping_after, given.ping_answer), (limits::KEEP_ALIVE_MOST, limits::KEEP_ALIVE_ANSWER));
+        assert_eq!((given.ping_after, given.ping_answer), (limits::KEEP_ALIVE_MOST, limits::KEEP_ALIVE_TIMEOUT));
         assert_eq!(http2(&["--grpc-keepalive-interval=1ms"]).ping_after, limits::KEEP_ALIVE_LEAST);
     }
 

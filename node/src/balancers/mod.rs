@@ -29,7 +29,7 @@ use pintle_netlink::link;
 use tokio::sync::watch;
 
 use crate::network::{ChangeError, netlink_family};
-use crate::{checkpoint, limits, nft};
+use crate::{limits, nft};
 use plan::Candidate;
 
 /// The interface that has the addresses. Its kind does not matter: packets never leave through it.
@@ -47,9 +47,9 @@ pub struct Views {
 /// Announces the addresses that the node `own` holds, on the networks of its `addresses`. Runs until dropped.
 pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     tokio::join!(
-        checkpoint::settled(&views.services),
-        checkpoint::settled(&views.slices),
-        checkpoint::settled(&views.nodes)
+        pintle_dataplane::settled(&views.services),
+        pintle_dataplane::settled(&views.slices),
+        pintle_dataplane::settled(&views.nodes)
     );
     let (targets, pinged) = watch::channel(BTreeSet::new());
     let (dead, mut deaths) = watch::channel(BTreeSet::new());

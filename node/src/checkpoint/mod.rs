@@ -22,7 +22,7 @@ use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::SharedReflector;
 use pintle_client::reflector::Reflected;
-pub use pintle_dataplane::settled;
+
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 

@@ -6,5 +6,4 @@ pub mod node;
 mod probe;
 mod runtime_health;
 
-pub(crate) use crate::readiness;
 pub use probe::{Machine, allocatable};

@@ -3,7 +3,7 @@
 use pintle_base::clock::{self, Instant};
 
 use crate::limits;
-use crate::machine::readiness::Readiness;
+use crate::readiness::Readiness;
 
 /// The entry of one task in the node's [`Readiness`].
 pub(crate) struct Alarm {

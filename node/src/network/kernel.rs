@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use pintle_base::clock;
 
-use crate::machine::readiness::Readiness;
 use crate::options::AgentOptions;
+use crate::readiness::Readiness;
 use crate::{limits, program};
 
 /// The key of this module in [`Readiness`].

@@ -30,9 +30,9 @@ use pintle_netlink::{self as netlink, address};
 use tokio::sync::watch;
 
 use crate::limits;
-use crate::machine::readiness::Readiness;
 use crate::options::{AgentOptions, NetworkOptions};
 use crate::program::ProgramError;
+use crate::readiness::Readiness;
 pub(crate) use alarm::Alarm;
 pub(crate) use error::ChangeError;
 pub(crate) use host_ports::HostPorts;

@@ -168,7 +168,7 @@ fn two_servers_and_a_witness_survive_the_loss_of_any_one() {
     servers.until("no alert is left", || alerts().contains("\"c\"") && !alerts().contains("ServerDown"));
     servers.kill("c");
     servers.create('a', "without-the-witness");
-    servers.until("the witness is missed", || alerts().contains("Silent or cut off: c."));
+    servers.until("the witness is missed", || alerts().contains("Unreachable or cut off from the leader: c."));
 }
 
 #[test]

@@ -15,10 +15,10 @@ use pintle_base::clock;
 use super::Alarm;
 use super::iptables::Table;
 use crate::limits;
-use crate::machine::readiness::Readiness;
 use crate::nft::{self, ListedChain};
 use crate::options::AgentOptions;
 use crate::program::ProgramError;
+use crate::readiness::Readiness;
 use foreign::Verdict;
 
 /// The result of one check; each text names its fix.

@@ -20,13 +20,13 @@ use pintle_proto::cri_v1::PodSandboxState;
 use tokio::sync::{Notify, watch};
 
 use super::{Alarm, local_addresses, networks};
-use crate::machine::readiness::Readiness;
 use crate::options::AgentOptions;
 use crate::program::ProgramError;
 use crate::proxy::connections;
 use crate::proxy::model::Protocol;
+use crate::readiness::Readiness;
 use crate::runtime::{Runtime, RuntimeError, label};
-use crate::{checkpoint, limits, nft};
+use crate::{limits, nft};
 use rules::Mapping;
 pub(super) use rules::TABLE;
 
@@ -79,7 +79,7 @@ impl HostPorts {
 
     /// Keeps the kernel's tables up to date. Runs until dropped.
     pub(crate) async fn run(self, options: Arc<AgentOptions>, runtime: Arc<dyn Runtime>, readiness: Readiness) {
-        checkpoint::settled(&self.pods).await;
+        pintle_dataplane::settled(&self.pods).await;
         let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(&readiness, "host ports"));
         let mut tables = Tables { options, loaded: Vec::new(), is_current: false, has_portmap_rules: true };
         let (mut known, mut verify_at) = (None, clock::now());
