@@ -346,22 +346,29 @@ pub struct AgentConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_spool_size: Option<Amount>,
     /// Whether containers without a seccomp profile get the runtime's default profile.
+    /// Default: `false`.
     pub seccomp_default: bool,
     /// Whether this agent enforces NetworkPolicies; another network plugin may do it instead.
+    /// Default: `true`.
     pub network_policies: bool,
     /// The provider of the pod network.
+    /// `pintle` (the default), or `other` for another CNI plugin.
     pub pod_network: PodNetwork,
     /// When pod traffic between two nodes goes through a tunnel.
+    /// `auto` (the default) only across routers, or `always`.
     pub tunnel: Tunnel,
     /// The port on which this agent serves Ingresses; 0 disables it.
+    /// Default: 10244.
     pub ingress_port: u16,
     /// The directory with the manifests of this node's static pods.
     pub static_pod_path: Option<PathBuf>,
     /// The port of the kubelet-compatible endpoints for tools; 0 disables it.
+    /// Default: 0.
     pub kubelet_port: u16,
     /// Resources reserved for the system: `cpu`, `memory`, `ephemeral-storage`.
     pub reserved: BTreeMap<String, String>,
     /// Hard eviction thresholds for memory and disk, as in the kubelet's configuration.
+    /// Default: 100Mi of memory, and 5% of disk space and inodes.
     pub eviction_hard: BTreeMap<String, String>,
     /// Eviction thresholds that may be crossed for a grace period.
     pub eviction_soft: BTreeMap<String, String>,

@@ -29,6 +29,7 @@ pub struct ServerConfig {
     /// Directory for the store and the Raft log. Default: `/var/lib/pintle`.
     pub data_dir: PathBuf,
     /// Holds `ca.crt`, `ca.key` and `sa.key`, the same on all servers.
+    /// Default: `/etc/pintle/pki`.
     pub pki_dir: PathBuf,
     /// Where the Kubernetes API listens. Default: `0.0.0.0:6443`.
     pub listen_api: SocketAddr,
@@ -55,6 +56,7 @@ pub struct ServerConfig {
     /// Networks whose addresses Services may name as `externalIPs`; none by default.
     pub external_ip_ranges: Vec<String>,
     /// The source of addresses for Services of type LoadBalancer.
+    /// `workers` (the default) for the nodes, or `none` for another controller.
     pub load_balancers: LoadBalancers,
     /// A pool from which each such Service gets one address: `192.0.2.200-192.0.2.220` or `192.0.2.128/26`. The nodes
     /// announce the addresses.
@@ -72,6 +74,7 @@ pub struct ServerConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupConfig>,
     /// How long all servers run a new version before its upgrade is confirmed without an operator; 0 for never.
+    /// Default: `7d`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) confirm_upgrade_after: Option<Amount>,
     /// A KubeSchedulerConfiguration, the same on all servers.
@@ -81,8 +84,10 @@ pub struct ServerConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
     /// Seconds without a heartbeat after which a node counts as lost.
+    /// Default: 8.
     pub node_grace_seconds: u64,
     /// Seconds between two corruption checks, which compare the servers' data; 0 disables them.
+    /// Default: 60.
     pub corrupt_check_seconds: u64,
     /// Milliseconds between the leader's Raft heartbeats. Default: 50.
     pub heartbeat_ms: u64,
