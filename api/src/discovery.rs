@@ -54,7 +54,8 @@ pub fn api_versions(server_address: &str) -> Value {
     })
 }
 
-/// Groups in the order they are listed in, with their versions, the preferred one first. The core group is not among them.
+/// Groups in the order they are listed in, with their versions, the preferred one first. The core group is not among
+/// them.
 pub type Groups<'a> = [(&'a str, Vec<&'a str>)];
 
 /// `GET /apis`

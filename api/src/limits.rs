@@ -7,8 +7,8 @@ pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// objects, stay below 100.
 pub const DEPTH_MAX: usize = 128;
 
-/// Most values (members and elements) in one decoded object. A two-byte protobuf element or a three-byte JSON one becomes
-/// some hundred bytes of tree: without this bound 3 MiB of input would cost gigabytes.
+/// Most values (members and elements) in one decoded object. A two-byte protobuf element or a three-byte JSON one
+/// becomes some hundred bytes of tree: without this bound 3 MiB of input would cost gigabytes.
 pub const VALUES_MAX: usize = 400_000;
 
 /// Most unknown or duplicate fields reported for one body; the response must stay far smaller than the request.

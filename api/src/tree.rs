@@ -12,7 +12,8 @@ pub fn at<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
     find(value, pointer).filter(|found| !found.is_null())
 }
 
-/// The value at `pointer`, null included: [`Value::pointer`] without two new strings for every step. One write looks at hundreds of fields.
+/// The value at `pointer`, null included: [`Value::pointer`] without two new strings for every step. One write looks at
+/// hundreds of fields.
 pub fn find<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
     if pointer.is_empty() {
         return Some(value);

@@ -104,7 +104,8 @@ pub const RING_TICK: Duration = Duration::from_secs(120);
 pub const AGED_AT_ONCE: usize = 64;
 /// Revisions of history read at start-up, so that watches from other servers resume here.
 pub const HISTORY_REVISIONS: i64 = 4096;
-/// Events waiting in one watcher before it is ended. A client that is this far behind should resume from its last revision.
+/// Events waiting in one watcher before it is ended. A client that is this far behind should resume from its last
+/// revision.
 pub const WATCHER_EVENTS: usize = 4096;
 /// Bytes of object JSON queued in one watcher before it is closed, counting old and new versions. This fits several of
 /// the largest objects. Watchers share the bytes, but one that does not read would keep them all alive.

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A chunk is [`CHUNK`] bytes and a tag; the last one is shorter, and may be only a tag. Its nonce is its number and a
-//! flag for the last one, so no chunk can be changed, moved, dropped or added. The random salt gives each file its own key.
+//! flag for the last one, so no chunk can be changed, moved, dropped or added. The random salt gives each file its own
+//! key.
 //!
 //! Always holds: a reader returns only authenticated bytes, and reports the end only after the last chunk.
 

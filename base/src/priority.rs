@@ -12,8 +12,8 @@ use nix::time::{ClockId, clock_gettime};
 /// positive value lowers it. A failure is ignored.
 #[allow(unsafe_code)]
 pub fn set_niceness(niceness: i32) {
-    // SAFETY: plain system calls on the calling thread, no memory is passed. On Linux PRIO_PROCESS with a thread id changes
-    // that thread alone. A refusal is of no consequence and its errno is not read.
+    // SAFETY: plain system calls on the calling thread, no memory is passed. On Linux PRIO_PROCESS with a thread id
+    // changes that thread alone. A refusal is of no consequence and its errno is not read.
     unsafe {
         let thread = libc::gettid();
         libc::setpriority(libc::PRIO_PROCESS as _, thread as _, niceness);

@@ -54,7 +54,8 @@ pub enum TelemetryError {
 
 /// Installs the process-wide subscriber. Call once; a second call changes nothing.
 ///
-/// `filter` is a level (`info`) or directives (`info,pintle_raft=debug`). Lines go to each of `outputs`; if there is none, to standard error.
+/// `filter` is a level (`info`) or directives (`info,pintle_raft=debug`). Lines go to each of `outputs`; if there is
+/// none, to standard error.
 ///
 /// # Errors
 /// [`TelemetryError`] if `filter` cannot be parsed, or a file not be opened.

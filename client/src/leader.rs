@@ -45,8 +45,8 @@ impl LeaderGate {
 
     /// Runs `lead(term)` in each term this server leads, until `stop` is cancelled.
     ///
-    /// The future is dropped at its next await when the term ends. One that returns by itself is started again only in the
-    /// next term.
+    /// The future is dropped at its next await when the term ends. One that returns by itself is started again only in
+    /// the next term.
     pub async fn run<F, W>(mut self, stop: CancellationToken, mut lead: F)
     where
         F: FnMut(u64) -> W,

@@ -40,7 +40,8 @@ pub const RESENDS: u32 = 4;
 /// An abandoned connection may finish its open streams for this long.
 pub const DRAIN: Duration = Duration::from_secs(5);
 
-/// Receive windows: one log stream must not stall the others of the connection, and memory per connection stays bounded.
+/// Receive windows: one log stream must not stall the others of the connection, and memory per connection stays
+/// bounded.
 pub const STREAM_WINDOW: u32 = 1 << 20;
 pub const CONNECTION_WINDOW: u32 = 4 << 20;
 

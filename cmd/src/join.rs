@@ -88,7 +88,8 @@ impl NewServerArgs {
         self.directory.join("server.yaml")
     }
 
-    /// The configuration at `path`, if there is one. A flag that contradicts it is refused, since it would have no effect.
+    /// The configuration at `path`, if there is one. A flag that contradicts it is refused, since it would have no
+    /// effect.
     pub(crate) fn existing(&self, path: &Path) -> Result<Option<ServerConfig>> {
         if !path.exists() {
             return Ok(None);

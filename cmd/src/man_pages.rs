@@ -1,4 +1,5 @@
-//! The manual pages of `pintle`, one for each command, made from the same descriptions as `--help`. Packages install them.
+//! The manual pages of `pintle`, one for each command, made from the same descriptions as `--help`. Packages install
+//! them.
 
 use std::path::Path;
 

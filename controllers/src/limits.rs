@@ -117,13 +117,15 @@ pub const LARGE_ZONE: usize = 50;
 pub const ZONE_LOST_PERCENT: usize = 55;
 pub const ZONE_LOSSES: usize = 2;
 
-/// Names tried for a new revision of a pod template: two templates with one hash are rare, and more in a row are a fault.
+/// Names tried for a new revision of a pod template: two templates with one hash are rare, and more in a row are a
+/// fault.
 pub const REVISION_NAMES: usize = 10;
 /// Longest prefix of an owner's name in a ControllerRevision's name, as upstream: with the hash it must fit into 253
 /// bytes.
 pub const REVISION_PREFIX: usize = 223;
 
-/// Pods of a daemon set that one reconcile creates, and deletes, at most, as upstream: all nodes pull their images at once.
+/// Pods of a daemon set that one reconcile creates, and deletes, at most, as upstream: all nodes pull their images at
+/// once.
 pub const DAEMON_BURST: usize = 250;
 /// Backoff before a failed daemon pod is replaced, doubled with each failure on the same node: a node may keep
 /// rejecting the pod. Upstream's values.
@@ -187,7 +189,8 @@ pub const ACME_HOSTS: usize = 100;
 /// Propagation delay for a challenge to reach the agents, and for a new certificate to reach the caches. Agents do not
 /// acknowledge it (ADR 29).
 pub const ACME_SPREAD: Duration = Duration::from_secs(3);
-/// Minutes until the next order after the first, second and each further one that failed. Let's Encrypt allows five failures an hour for a host.
+/// Minutes until the next order after the first, second and each further one that failed. Let's Encrypt allows five
+/// failures an hour for a host.
 pub const ACME_RETRY_MINUTES: [u64; 4] = [1, 5, 20, 60];
 /// How often certificates are checked for renewal. They are valid for days at least.
 pub const ACME_RECHECK: Duration = Duration::from_secs(60);

@@ -69,7 +69,8 @@ impl Disk {
         must(Command::new("perl").args(["-e", SHUTDOWN, AT_ONCE]).args(disks.iter().map(|disk| &disk.at)))
     }
 
-    /// From now on every access fails, until [`Self::power_up`]. Nothing that was written is lost. Returns the error of a write.
+    /// From now on every access fails, until [`Self::power_up`]. Nothing that was written is lost. Returns the error of
+    /// a write.
     ///
     /// # Errors
     /// If a write does not fail.

@@ -206,7 +206,8 @@ impl Clients {
 /// Registers an interface with the runtime for readiness notifications.
 #[allow(unsafe_code)]
 fn wait_for(device: SyncDevice) -> Result<Interface> {
-    // SAFETY: the device keeps its descriptor open, and the same, for as long as it lives, and the runtime holds the device.
+    // SAFETY: the device keeps its descriptor open, and the same, for as long as it lives, and the runtime holds the
+    // device.
     let registered = unsafe { AsyncFd::register(device) };
     registered.map_err(io::Error::from).context("read from a network interface")
 }

@@ -114,8 +114,8 @@ pub fn watch<P: Port>(
     position
 }
 
-/// A watch that is disconnected most of the time, and resumes from an old revision. A member that restarted meanwhile has to serve it from disk,
-/// which the watches that keep up almost never cause.
+/// A watch that is disconnected most of the time, and resumes from an old revision. A member that restarted meanwhile
+/// has to serve it from disk, which the watches that keep up almost never cause.
 pub(crate) fn lagging_watch(watch: Watch, member: usize, port: impl Port, prefix: &str, group: &Group) {
     let prefix = prefix.to_owned();
     // From now on the checker keeps the revisions that this watch has not shown yet.

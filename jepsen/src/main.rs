@@ -83,7 +83,8 @@ struct RunArgs {
     /// Test running members at these comma-separated host:port addresses, instead of starting members
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["members", "beside"])]
     endpoints: Vec<String>,
-    /// Shell command that kills one of them, or sends it $SIGNAL; $MEMBER is its number from 0 on, $ENDPOINT its address
+    /// Shell command that kills one of them, or sends it $SIGNAL; $MEMBER is its number from 0 on, $ENDPOINT its
+    /// address
     #[arg(long, requires = "endpoints", requires = "start")]
     kill: Option<String>,
     /// Shell command that starts it again

@@ -107,7 +107,8 @@ impl<P: Port> Session<P> {
         for (member, client) in self.clients.iter().enumerate() {
             let [read, op] = [(); 2].map(|()| self.recorder.number());
             let put = Request::Put { key: format!("{}end", self.prefix), value: format!("{op} end"), lease: 0 };
-            // The put comes last: a read may name the revision of somebody else's key, which no watch of ours has to show.
+            // The put comes last: a read may name the revision of somebody else's key, which no watch of ours has to
+            // show.
             for (number, request) in [(read, self.all()), (op, put)] {
                 match self.recorder.send(number, client, member, &request, limit).await {
                     Outcome::Done { revision, .. } => newest = revision.max(newest),

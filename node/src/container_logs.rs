@@ -1,5 +1,5 @@
-//! Container logs: files of lines `<time> <stream> <tag> <text>`, as every CRI runtime writes them. Tag `P` marks a piece
-//! of a line that goes on in the next record.
+//! Container logs: files of lines `<time> <stream> <tag> <text>`, as every CRI runtime writes them. Tag `P` marks a
+//! piece of a line that goes on in the next record.
 
 use std::collections::VecDeque;
 use std::io::{self, SeekFrom};
@@ -65,7 +65,8 @@ struct Shaper {
     shown: bool,
     /// Bytes that may still be written.
     left: Option<u64>,
-    /// Lines that may still be written. Lines that the container adds while its log is read are not among the last ones.
+    /// Lines that may still be written. Lines that the container adds while its log is read are not among the last
+    /// ones.
     lines: Option<u64>,
 }
 

@@ -200,5 +200,6 @@ pub const IMAGE_ENTRIES: usize = 100_000;
 /// node must move within a second.
 pub const ANNOUNCEMENTS: usize = 64;
 
-/// Timeout of reading a Secret or ConfigMap that is not cached. Callers retry; a stuck read must not block their others.
+/// Timeout of reading a Secret or ConfigMap that is not cached. Callers retry; a stuck read must not block their
+/// others.
 pub(crate) const REFERENCE_READ: Duration = Duration::from_secs(15);

@@ -1,4 +1,5 @@
-//! Reasons why this node is NotReady. Each component reports its own; the heartbeat publishes them in the Ready condition.
+//! Reasons why this node is NotReady. Each component reports its own; the heartbeat publishes them in the Ready
+//! condition.
 
 use std::collections::BTreeMap;
 

@@ -186,7 +186,8 @@ impl ApplyThread {
         flushed.await.map_err(|_| stopped())?
     }
 
-    /// Waits for the thread, at most for `limit`: a state machine that hangs must not keep the process from ending. Blocks.
+    /// Waits for the thread, at most for `limit`: a state machine that hangs must not keep the process from ending.
+    /// Blocks.
     pub fn join(self, limit: Duration) -> bool {
         // Needed if there was no time to flush. If the queue is full, the thread drains it and ends with its last
         // sender.

@@ -157,7 +157,8 @@ impl ProposedEntry {
         Self(Mutex::new(State::HandedOver { batches, lost: false }))
     }
 
-    /// Takes the responder's result. `None`, a dropped responder, leaves the outcome unknown, but only if the core had taken the entry.
+    /// Takes the responder's result. `None`, a dropped responder, leaves the outcome unknown, but only if the core had
+    /// taken the entry.
     fn on_result(&self, result: Option<ClientWriteResult<TypeConfig>>) {
         let outcome = match result {
             Some(result) => from_openraft(result),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Why this member's Raft has stopped. Except after [`Fatal::Shutdown`] the process must end: what is in memory cannot be
-/// trusted, a restart reads what is on disk.
+/// Why this member's Raft has stopped. Except after [`Fatal::Shutdown`] the process must end: what is in memory cannot
+/// be trusted, a restart reads what is on disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
     /// Requested by [`crate::Handle::shutdown`].

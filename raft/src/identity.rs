@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 
 pub(crate) const FILE: &str = "identity";
-/// The format byte of a directory that releases up to `db24b0b` must not open. They check nothing else before they serve.
+/// The format byte of a directory that releases up to `db24b0b` must not open. They check nothing else before they
+/// serve.
 const UPGRADED: u8 = 2;
 
 /// Content of the identity file.

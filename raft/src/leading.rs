@@ -56,7 +56,8 @@ pub(crate) type Slot = oneshot::Sender<Batch>;
 /// A part of the next entry.
 pub(crate) enum Part {
     Batch(Batch),
-    /// Gets a slot once the entry is made, and fills it with all commands that have arrived by then. Closed if given up.
+    /// Gets a slot once the entry is made, and fills it with all commands that have arrived by then. Closed if given
+    /// up.
     Reservation(oneshot::Sender<Slot>),
 }
 

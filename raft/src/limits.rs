@@ -12,7 +12,8 @@ pub const COMMAND_BYTES: usize = 4 << 20;
 /// Commands in one batch and in one log entry: one write batch of the state machine, some milliseconds of apply time.
 pub const BATCH_COMMANDS: usize = 1024;
 
-/// Bytes of commands in one batch or log entry, unless its only command is larger: an entry must fit one message with room to spare.
+/// Bytes of commands in one batch or log entry, unless its only command is larger: an entry must fit one message with
+/// room to spare.
 pub const BATCH_BYTES: usize = 1 << 20;
 
 /// Batches that a member has proposed and that have no result yet. More do not raise throughput; they only make batches
@@ -23,8 +24,9 @@ pub const BATCHES_IN_FLIGHT: usize = 4;
 /// flight.
 pub const PROPOSAL_LINGER: Duration = Duration::from_millis(1);
 
-/// Entries that the leader has proposed and that are not yet applied. Commands that arrive while one is in flight become the next. A second one
-/// beside it makes entries smaller, costs a tenth more CPU per command and a quarter more synced writes, and does not raise throughput.
+/// Entries that the leader has proposed and that are not yet applied. Commands that arrive while one is in flight
+/// become the next. A second one beside it makes entries smaller, costs a tenth more CPU per command and a quarter more
+/// synced writes, and does not raise throughput.
 pub const ENTRIES_IN_FLIGHT: usize = 1;
 
 /// Batches that wait at the leader to become entries. Senders wait when the queue is full; each has few batches.
@@ -49,25 +51,27 @@ pub const PROPOSALS_OF_FLOW: usize = 8 * 1024;
 /// Urgent commands that may wait beyond [`PROPOSALS_WAITING`]: about the lease renewals of a member in one second.
 pub const URGENT_WAITING: usize = 16 * 1024;
 
-/// Bytes that a flow is charged for each command beside the command's own: replicating and applying the smallest command costs about as much.
+/// Bytes that a flow is charged for each command beside the command's own: replicating and applying the smallest
+/// command costs about as much.
 pub const PROPOSAL_COST: usize = 512;
 
 /// Bytes of commands waiting or in flight. Further ones are refused as `Overloaded`.
 pub const PROPOSAL_BYTES: usize = 128 << 20;
 
-/// Committed entries that are not yet applied. With more of them nothing new is proposed: openraft's core waits on a full apply queue, and must never
-/// get there.
+/// Committed entries that are not yet applied. With more of them nothing new is proposed: openraft's core waits on a
+/// full apply queue, and must never get there.
 pub const APPLY_LAG: u64 = 5000;
 
-/// Longest wait of a proposal or a read for a leader. An election takes about one election timeout, and a tenth of that after the leader's process
-/// has ended.
+/// Longest wait of a proposal or a read for a leader. An election takes about one election timeout, and a tenth of that
+/// after the leader's process has ended.
 pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Pause before a proposal or a read that was refused with "not the leader" is tried again, unless another leader becomes known before.
+/// Pause before a proposal or a read that was refused with "not the leader" is tried again, unless another leader
+/// becomes known before.
 pub const LEADER_RETRY: Duration = Duration::from_millis(20);
 
-/// Longest time from proposing an entry to its being applied. Then its outcome is called unknown: the leader may have lost its quorum after it took
-/// the entry.
+/// Longest time from proposing an entry to its being applied. Then its outcome is called unknown: the leader may have
+/// lost its quorum after it took the entry.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Timeout of a follower for the response to a forwarded batch or read index. Longer than the leader's own
@@ -92,8 +96,8 @@ pub const APPEND_ENTRIES: u64 = 1024;
 /// Bytes of a message from a peer: an append with one full batch, its largest command and protocol overhead.
 pub const MESSAGE_BYTES: usize = 16 << 20;
 
-/// Bytes of replies in one message to the follower that forwarded the commands; the rest follows in further messages. Leaves room for the framing of
-/// a full batch below [`MESSAGE_BYTES`].
+/// Bytes of replies in one message to the follower that forwarded the commands; the rest follows in further messages.
+/// Leaves room for the framing of a full batch below [`MESSAGE_BYTES`].
 pub const REPLY_BYTES: usize = 12 << 20;
 
 /// How long a commit index update is delayed when there is nothing else to send to a follower. Piggybacked on the next
@@ -108,7 +112,8 @@ pub const STREAM_REQUESTS: usize = 4096;
 /// Age at which the leader ends an append stream, for the same reason.
 pub const STREAM_AGE: Duration = Duration::from_secs(2);
 
-/// Bytes of recent entries kept in memory for replication and apply. Entries that are not yet on disk are kept beyond it.
+/// Bytes of recent entries kept in memory for replication and apply. Entries that are not yet on disk are kept beyond
+/// it.
 pub const TAIL_BYTES: usize = 32 << 20;
 
 /// Interval of tail eviction: entries that are on disk and were already in memory at the previous pass are dropped.
@@ -117,7 +122,8 @@ pub const TAIL_AGE: Duration = Duration::from_secs(60);
 /// Operations that wait for the log writer. openraft's own windows are smaller; a full queue holds Raft's core back.
 pub const WRITER_QUEUE: usize = 4096;
 
-/// Bytes of a log file, unless its only write is larger. Purged entries are removed file by file; writes wait while the next file is made.
+/// Bytes of a log file, unless its only write is larger. Purged entries are removed file by file; writes wait while the
+/// next file is made.
 pub const SEGMENT_BYTES: u64 = 32 << 20;
 
 /// Bytes of synced zeros after the last write in the log file. As many are added once half of them are used. Larger
@@ -136,10 +142,12 @@ pub const RECORD_BYTES: u64 = 32 << 20;
 /// Bytes of a small record: vote, log id, membership of a thousand members, identity.
 pub const META_BYTES: u64 = 1 << 20;
 
-/// Time by which the low-water mark trails a log that is written often; a write and the removal of a file can add to it.
+/// Time by which the low-water mark trails a log that is written often; a write and the removal of a file can add to
+/// it.
 pub const MARK_AGE: Duration = Duration::from_secs(1);
 
-/// Time by which it trails a log that is hardly written. Each mark is a write to disk, and an idle server should do few.
+/// Time by which it trails a log that is hardly written. Each mark is a write to disk, and an idle server should do
+/// few.
 pub const MARK_AGE_IDLE: Duration = Duration::from_secs(10);
 
 /// Writes after the mark from which a log counts as written often.
@@ -154,14 +162,15 @@ pub const APPLY_CHUNK: usize = 64;
 /// Messages from openraft to its apply task. A full queue would stop Raft's core; entries are not held in it.
 pub const APPLY_COMMANDS: u64 = 64 * 1024;
 
-/// Bytes applied since the last snapshot that make the next one due. Bounds the log that is replayed at a start and kept on disk.
+/// Bytes applied since the last snapshot that make the next one due. Bounds the log that is replayed at a start and
+/// kept on disk.
 pub const SNAPSHOT_LOG_BYTES: u64 = 64 << 20;
 
 /// Entries applied since the last snapshot that make the next one due.
 pub const SNAPSHOT_LOG_ENTRIES: u64 = 100_000;
 
-/// Entries kept in the log although a snapshot holds them, so that a member that was away for a short time catches up from the log. They also keep
-/// purges far from the entries that openraft is about to apply (its issue 2116).
+/// Entries kept in the log although a snapshot holds them, so that a member that was away for a short time catches up
+/// from the log. They also keep purges far from the entries that openraft is about to apply (its issue 2116).
 pub const ENTRIES_KEPT: u64 = 4096;
 
 /// Bytes of the entries kept for that reason: seconds of writing at full speed. Of large entries fewer are kept.
@@ -203,7 +212,8 @@ pub const SNAPSHOT_INSTALL: Duration = Duration::from_secs(300);
 /// Entries that a learner may lack when it is promoted to a voter.
 pub const PROMOTE_LAG: u64 = 1000;
 
-/// Longest wait of a membership change until the members that it needs are seen to be alive and to have enough of the log: several heartbeats.
+/// Longest wait of a membership change until the members that it needs are seen to be alive and to have enough of the
+/// log: several heartbeats.
 pub const READY_WAIT: Duration = Duration::from_millis(700);
 
 /// Polling interval during that wait, unless the metrics change first.
@@ -252,11 +262,12 @@ pub const PROBE_RETRY: Duration = Duration::from_millis(100);
 /// Interval at which a member without a leader asks the voters whether they belong to another history.
 pub(crate) const HISTORY_PROBE: Duration = Duration::from_secs(2);
 
-/// Heartbeat intervals that a sole founder listens before it founds. If it was a member before, its leader calls by then.
+/// Heartbeat intervals that a sole founder listens before it founds. If it was a member before, its leader calls by
+/// then.
 pub(crate) const FOUNDER_LISTENS: u32 = 2;
 
-/// Age of the oldest election that may still be running when a member joins, in election timeouts: a candidate's own, the responses in transit, and
-/// one for a clock that runs differently.
+/// Age of the oldest election that may still be running when a member joins, in election timeouts: a candidate's own,
+/// the responses in transit, and one for a clock that runs differently.
 pub const ELECTION_LIFE: u32 = 3;
 
 /// Longest wait of a membership change for the one before it, and longest time to commit it. Longer than an election.
@@ -277,7 +288,8 @@ pub const THREAD_STOP: Duration = Duration::from_secs(5);
 /// Longest wait for Raft's runtime to stop; its remaining tasks are abandoned.
 pub const RUNTIME_STOP: Duration = Duration::from_secs(5);
 
-/// Niceness of Raft's threads and of the log writer, where the system permits it: elections and writes must not wait behind requests.
+/// Niceness of Raft's threads and of the log writer, where the system permits it: elections and writes must not wait
+/// behind requests.
 pub const NICENESS: i32 = -10;
 
 /// Threads of Raft's own runtime, for its core, transport and timers. Its tasks wake each other constantly, and with a

@@ -99,8 +99,8 @@ pub struct Peer {
     /// Never reused, also after the member was removed.
     pub id: u64,
     pub name: String,
-    /// `host:port` of the peer transport; several, with commas between them, are tried at once. The host must be in the member's
-    /// certificate.
+    /// `host:port` of the peer transport; several, with commas between them, are tried at once. The host must be in the
+    /// member's certificate.
     pub peer_addr: String,
     /// Address for etcd clients.
     pub client_addr: String,

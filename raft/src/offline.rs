@@ -142,7 +142,8 @@ pub fn force_alone(dir: &Path) -> Result<Vec<u64>, OfflineError> {
         if let Some(held) = snapshot.as_ref().and_then(|snapshot| snapshot.last_log_id()).map(log_id) {
             let found =
                 log.log_id_at(held.index).map_err(|source| OfflineError::Io { what: "the raft log", source })?;
-            // What is appended below the snapshot, or after a tail that it overrules, would be dropped at the next start.
+            // What is appended below the snapshot, or after a tail that it overrules, would be dropped at the next
+            // start.
             if log.last().is_none_or(|last| last.index < held.index) || found.is_some_and(|found| found != held) {
                 return Err(OfflineError::SnapshotAhead { dir: dir.to_owned() });
             }

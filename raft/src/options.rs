@@ -49,9 +49,9 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// Addresses that peers connect to, at least one.
     pub listen: Vec<SocketAddr>,
-    /// The founders, all of them and the same everywhere, this member included. A member that is to be added to a running
-    /// cluster, with [`Options::join`] set, has itself here and at least one of the cluster's voters: it asks them for all
-    /// others.
+    /// The founders, all of them and the same everywhere, this member included. A member that is to be added to a
+    /// running cluster, with [`Options::join`] set, has itself here and at least one of the cluster's voters: it asks
+    /// them for all others.
     pub peers: Vec<Peer>,
     /// Never found a cluster: wait to be added to one.
     pub join: bool,

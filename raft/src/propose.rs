@@ -106,7 +106,8 @@ impl Batcher {
                     () = self.queue.until(1) => (),
                 }
             }
-            // Commands that arrive meanwhile stay in the queue: a wake for each would cost more than the rest of the work.
+            // Commands that arrive meanwhile stay in the queue: a wake for each would cost more than the rest of the
+            // work.
             if node.leads() {
                 tokio::select! {
                     biased;

@@ -1,5 +1,5 @@
-//! openraft's runtime: tokio's, with the randomness of [`pintle_base::rng`] (I12), so that a simulation from a seed draws the
-//! same election timeouts each time.
+//! openraft's runtime: tokio's, with the randomness of [`pintle_base::rng`] (I12), so that a simulation from a seed
+//! draws the same election timeouts each time.
 
 use std::future::Future;
 use std::io;

@@ -39,8 +39,8 @@ const TEMPORARY: &str = "tmp-";
 /// Depth of directories in a checkpoint.
 const DEPTH: usize = 4;
 
-/// Removes directories that are not needed any more. Cheap to clone. Its queue is bounded by the directories on disk: one
-/// snapshot is made, and one received, at a time.
+/// Removes directories that are not needed any more. Cheap to clone. Its queue is bounded by the directories on disk:
+/// one snapshot is made, and one received, at a time.
 #[derive(Clone, Debug)]
 struct Sweeper(mpsc::Sender<PathBuf>);
 

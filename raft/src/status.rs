@@ -32,8 +32,8 @@ pub struct PeerStatus {
 pub struct Status {
     pub id: u64,
     pub term: u64,
-    /// The leader of `term`, once it is known. None also at a leader that has lost touch with a quorum, and at a follower that has lost touch
-    /// with the leader.
+    /// The leader of `term`, once it is known. None also at a leader that has lost touch with a quorum, and at a
+    /// follower that has lost touch with the leader.
     pub leader: Option<u64>,
     pub role: Role,
     /// Not admitted yet: it receives the log, but does not vote.

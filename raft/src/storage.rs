@@ -146,7 +146,8 @@ pub(crate) fn check(
         return Err(StartError::SnapshotReplaced { snapshot, found }.into());
     }
     match applied {
-        // Entries that came in a snapshot need not be in the log; all others were synced there before they were applied.
+        // Entries that came in a snapshot need not be in the log; all others were synced there before they were
+        // applied.
         Some(applied) if next(Some(applied)) > next(snapshot) => {
             if applied.index >= next(last) {
                 return Err(StartError::StateBeyondLog { applied, last }.into());

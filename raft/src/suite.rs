@@ -18,8 +18,8 @@ use crate::snapshot::Snapshots;
 
 struct Builder;
 
-/// Keeps the threads running and the directory in place. Waits for the threads' end: a process that ends while one of them
-/// closes its database may crash doing so.
+/// Keeps the threads running and the directory in place. Waits for the threads' end: a process that ends while one of
+/// them closes its database may crash doing so.
 struct Guard {
     threads: Option<(ApplyThread, log::Writer)>,
     _dir: TempDir,

@@ -1,10 +1,10 @@
 //! Queue of the commands that wait to be proposed. Pure: [`crate::propose`] sends the batches.
 //!
-//! Urgent commands ([`Lane::Urgent`]) leave first: they keep the cluster going. The others are sorted by flows, and each flow gets the same
-//! number of bytes, so that a client that floods delays only itself.
+//! Urgent commands ([`Lane::Urgent`]) leave first: they keep the cluster going. The others are sorted by flows, and
+//! each flow gets the same number of bytes, so that a client that floods delays only itself.
 //!
-//! Always holds: the commands that wait or are in flight, and their bytes, are bounded ([`Weight`]). A batch is within its bounds. Commands that
-//! all fit into one batch keep the order in which they came.
+//! Always holds: the commands that wait or are in flight, and their bytes, are bounded ([`Weight`]). A batch is within
+//! its bounds. Commands that all fit into one batch keep the order in which they came.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::refusal::ProposeError;
 /// Queue that a command waits in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Lease renewals and commands of the members themselves. Leaves before all flows, with at most half of a batch while flows wait.
+    /// Lease renewals and commands of the members themselves. Leaves before all flows, with at most half of a batch
+    /// while flows wait.
     Urgent,
     /// Commands of one client, identified by a number. Each flow has the same share.
     Flow(u64),
@@ -161,7 +162,8 @@ mod tests {
         Bytes::from(vec![b'x'; len])
     }
 
-    /// Queues `count` commands of `len` bytes in each lane, and returns the batches made of them: their lanes in order, with the number of commands in a row.
+    /// Queues `count` commands of `len` bytes in each lane, and returns the batches made of them: their lanes in order,
+    /// with the number of commands in a row.
     fn batches(waiting: &[(Lane, usize, usize)]) -> Vec<Vec<(Lane, usize)>> {
         let (load, mut queue, mut listeners) = (Arc::new(Load::default()), Waiting::default(), Vec::new());
         for (lane, count, len) in waiting {

@@ -1,4 +1,5 @@
-//! Whole members talking TLS over loopback: elections, proposals from everywhere, crashes, snapshots, changes of members.
+//! Whole members talking TLS over loopback: elections, proposals from everywhere, crashes, snapshots, changes of
+//! members.
 
 mod support;
 
@@ -327,7 +328,8 @@ async fn a_wiped_member_does_not_vote_until_it_has_caught_up() {
     cluster.stop().await;
 }
 
-/// The leader cannot do without the wiped member's word, which it gives before it votes: else neither could ever read again.
+/// The leader cannot do without the wiped member's word, which it gives before it votes: else neither could ever read
+/// again.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_two_members_comes_back_without_its_disk() {
     let mut cluster = Cluster::start(2).await;

@@ -1,6 +1,7 @@
 //! The scheduler's requests for single objects.
 //!
-//! `kube::Api` decodes every response, with a decoder that this crate would compile again. These decode only what the caller asks for.
+//! `kube::Api` decodes every response, with a decoder that this crate would compile again. These decode only what the
+//! caller asks for.
 
 use kube::Resource;
 use kube::api::{DeleteParams, GetParams, Patch, PatchParams};

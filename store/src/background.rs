@@ -1,7 +1,8 @@
 //! The threads on which RocksDB compacts the state. The whole process shares them; they are started here once.
 //!
-//! Always holds: serving requests has priority over compaction, whose data was acknowledged long ago. Otherwise each put would wait for
-//! compaction threads whenever much was deleted. They still get a share: writes stall if a busy database is never compacted.
+//! Always holds: serving requests has priority over compaction, whose data was acknowledged long ago. Otherwise each
+//! put would wait for compaction threads whenever much was deleted. They still get a share: writes stall if a busy
+//! database is never compacted.
 
 use std::sync::Once;
 

@@ -84,7 +84,8 @@ pub(crate) fn comparison(own: Option<Fingerprint>, member: u64) -> Comparison {
     Comparison { index: own.compared_index, hash: own.compared_hash, member, anew: false }
 }
 
-/// Extends `hash` by `changes`. CRC-32C over little-endian numbers: stored fingerprints depend on this form, so it must never change.
+/// Extends `hash` by `changes`. CRC-32C over little-endian numbers: stored fingerprints depend on this form, so it must
+/// never change.
 fn hash_changes(hash: u32, changes: &[Change]) -> u32 {
     changes.iter().fold(hash, |hash, Change { key, version, .. }| {
         let (numbers, value) = match &version.live {

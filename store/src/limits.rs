@@ -9,7 +9,8 @@ pub use crate::compat::limits::*;
 pub const REQUEST_BYTES: usize = 1_572_864;
 /// Bytes above [`REQUEST_BYTES`] that the transport still accepts, so that the rejection carries etcd's own text.
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
-/// Largest JSON body of a gateway request, or object of a stream, where requests may have `request_bytes`. Base64 adds a third.
+/// Largest JSON body of a gateway request, or object of a stream, where requests may have `request_bytes`. Base64 adds
+/// a third.
 pub const fn gateway_bytes(request_bytes: usize) -> usize {
     request_bytes.saturating_add(REQUEST_OVERHEAD_BYTES).saturating_mul(2)
 }
@@ -64,8 +65,8 @@ pub const SESSION_TTL: Duration = Duration::from_secs(60);
 pub const HEAD_INDEX_BYTES: usize = 96 << 20;
 /// Bytes of the range cache: about 90,000 keys with small values.
 pub const RANGE_CACHE_BYTES: usize = 32 << 20;
-/// Maximum and minimum rows, and maximum bytes, of a new part. Each change is added to one part, so parts are small. Fewer rows than the least are
-/// as quick to read from the database.
+/// Maximum and minimum rows, and maximum bytes, of a new part. Each change is added to one part, so parts are small.
+/// Fewer rows than the least are as quick to read from the database.
 pub const CACHED_PART_ROWS: usize = 256;
 pub const CACHED_PART_ROWS_LEAST: usize = 32;
 pub const CACHED_PART_BYTES: usize = 256 << 10;
@@ -90,11 +91,13 @@ pub const HEAD_VALUE_BYTES: usize = 16 << 10;
 pub const RING_REVISIONS: usize = 8192;
 /// Bytes of events in the ring. Small events that were sent are also held in encoded form.
 pub const RING_BYTES: usize = 16 << 20;
-/// Largest event that is encoded once for all its watchers. A larger one is mostly value, which is copied for each watcher anyway.
+/// Largest event that is encoded once for all its watchers. A larger one is mostly value, which is copied for each
+/// watcher anyway.
 pub const SHARED_ENCODING_BYTES: usize = 1024;
 /// Revisions queued for one watcher. Beyond it the watcher reads history instead.
 pub const WATCHER_QUEUE_REVISIONS: usize = 1024;
-/// Bytes of events queued for one watcher. They are shared with the ring, so this bounds what a stuck watcher keeps in memory.
+/// Bytes of events queued for one watcher. They are shared with the ring, so this bounds what a stuck watcher keeps in
+/// memory.
 pub const WATCHER_QUEUE_BYTES: usize = 4 << 20;
 /// Revisions per history read and per response, as in etcd.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
@@ -117,8 +120,8 @@ pub const RANGE_READERS_OF_FLOW: usize = 4;
 pub const RANGES_WAITING: usize = 10_000;
 /// Waiting reads of one flow.
 pub const RANGES_WAITING_OF_FLOW: usize = 2_500;
-/// Bytes of keys and values that a read handles in one turn. A small read waits this long for each list before it: less than a millisecond
-/// if the data is in memory, or slightly more if cores are scarce.
+/// Bytes of keys and values that a read handles in one turn. A small read waits this long for each list before it: less
+/// than a millisecond if the data is in memory, or slightly more if cores are scarce.
 pub const SLICE_BYTES: usize = 1 << 20;
 /// Longest turn, for slow disks. Time spent waiting for a core does not count.
 pub const SLICE: Duration = Duration::from_millis(5);
@@ -159,7 +162,8 @@ pub const SCRUB_REMOVED: u64 = 2000;
 pub const SCRUB_DELETES: usize = 200;
 /// Removed versions from which disk space is reclaimed. Rewriting tables is not worth it for fewer.
 pub const RECLAIM_ROWS: u64 = 100_000;
-/// Bytes of tables rewritten in one reclaim step, which cannot be interrupted. The first step also rewrites recent tables.
+/// Bytes of tables rewritten in one reclaim step, which cannot be interrupted. The first step also rewrites recent
+/// tables.
 pub const RECLAIM_STEP_BYTES: usize = 64 << 20;
 /// Sleep after a scrub batch as a multiple of the batch's duration, with its lower and upper bound. Batches take longer
 /// on a busy machine, and so do the sleeps.
@@ -215,13 +219,15 @@ pub const TOP_WAITING: usize = 100_000;
 pub const TOP_ROWS: u32 = 1000;
 /// Time without a call after which counting for `top` ends.
 pub const TOP_IDLE: Duration = Duration::from_secs(60);
-/// Lines of the audit log that wait to be written: half a second of writes at full speed. Further ones are dropped and counted.
+/// Lines of the audit log that wait to be written: half a second of writes at full speed. Further ones are dropped and
+/// counted.
 pub const AUDIT_LINES: usize = 8192;
 /// Bytes of waiting lines.
 pub const AUDIT_BYTES: usize = 16 << 20;
 /// Time between two reports of dropped lines.
 pub const AUDIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Writes of one transaction listed in its line; further ones are only counted. By default a branch has at most half as many.
+/// Writes of one transaction listed in its line; further ones are only counted. By default a branch has at most half as
+/// many.
 pub const AUDIT_WRITES: usize = 256;
 /// Bytes of a key shown in a line.
 pub const AUDIT_KEY_BYTES: usize = 1024;
@@ -231,7 +237,8 @@ pub const CONNECTIONS: usize = 10_000;
 pub const STREAMS_PER_CONNECTION: u32 = 4096;
 /// Timeout of a TLS handshake.
 pub const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Time, and number of KiB, for which a connection stays open after a failed handshake, so that the client can read the reason.
+/// Time, and number of KiB, for which a connection stays open after a failed handshake, so that the client can read the
+/// reason.
 pub const LINGER: Duration = Duration::from_secs(1);
 pub const LINGER_READS: usize = 64;
 /// Time for a client to show its protocol, and to send its HTTP/1 headers.
@@ -259,7 +266,8 @@ pub const CONTROL_FRAME_TIME: Duration = Duration::from_millis(10);
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Time for open streams to end when the member stops.
 pub const DRAIN: Duration = Duration::from_secs(2);
-/// Maximum levels of branches in a bbolt file. Each branch has at least two children; etcd's trees have fewer than ten levels.
+/// Maximum levels of branches in a bbolt file. Each branch has at least two children; etcd's trees have fewer than ten
+/// levels.
 pub const BOLT_DEPTH: usize = 32;
 /// Largest branch page of a bbolt file. A page is at most 64 KiB, larger only if two keys of up to 32 KiB need it.
 pub const BOLT_BRANCH_BYTES: usize = 1 << 20;
@@ -270,7 +278,8 @@ pub const BOLT_BUCKETS: usize = 1000;
 /// Bytes over which a bbolt file's checksum is computed at a time.
 pub const BOLT_CHECK_BYTES: usize = 1 << 20;
 
-/// Keys of a new census bucket. A count reads up to one bucket at each end of its interval, which takes about a tenth of a millisecond.
+/// Keys of a new census bucket. A count reads up to one bucket at each end of its interval, which takes about a tenth
+/// of a millisecond.
 pub const CENSUS_BUCKET: i64 = 256;
 
 /// Bytes read beyond an interval to complete its last bucket.
@@ -279,15 +288,15 @@ pub const CENSUS_BEYOND_BYTES: usize = 64 << 10;
 /// Buckets of the census: some megabytes. Beyond sixteen million keys buckets become larger.
 pub const CENSUS_BUCKETS: usize = 1 << 16;
 
-/// Created and deleted keys that are kept to count at earlier revisions. A count looks at all of them, for at most a tenth of a
-/// millisecond.
+/// Created and deleted keys that are kept to count at earlier revisions. A count looks at all of them, for at most a
+/// tenth of a millisecond.
 pub const CENSUS_RECENT: usize = 8192;
 
 /// Flow control window of a stream: the largest request fits.
 pub const STREAM_WINDOW: u32 = 2 << 20;
 
-/// Flow control window of a connection. With less, a client that opened a few hundred watches at once was cut off for flooding, since the
-/// window also bounds small messages.
+/// Flow control window of a connection. With less, a client that opened a few hundred watches at once was cut off for
+/// flooding, since the window also bounds small messages.
 pub const CONNECTION_WINDOW: u32 = 8 << 20;
 
 /// Bytes read ahead while a database is verified from end to end.

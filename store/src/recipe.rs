@@ -135,8 +135,8 @@ impl Contender {
         }
     }
 
-    /// Waits for the older keys one after the other, youngest first. So each contender watches one key, and deleting a key wakes one
-    /// contender.
+    /// Waits for the older keys one after the other, youngest first. So each contender watches one key, and deleting a
+    /// key wakes one contender.
     async fn wait_for_turn(&self) -> Result<Option<ResponseHeader>, RecipeError> {
         loop {
             let older = RangeRequest {

@@ -140,7 +140,8 @@ impl Store {
         }
     }
 
-    /// Makes history before `revision` unreadable. With `physical` it also waits until this member has removed it from disk.
+    /// Makes history before `revision` unreadable. With `physical` it also waits until this member has removed it from
+    /// disk.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, StoreError> {
         let (mut response, revision): (CompactionResponse, _) =
             self.write(Operation::Compact(request.revision), None).await?;
@@ -335,7 +336,8 @@ impl Store {
         response
     }
 
-    /// The lane of an operation. Leases, membership and other small entries that keep the cluster alive never wait behind data.
+    /// The lane of an operation. Leases, membership and other small entries that keep the cluster alive never wait
+    /// behind data.
     fn lane(&self, operation: &Operation) -> Lane {
         match operation {
             Operation::LeaseRenew(_)

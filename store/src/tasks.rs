@@ -158,8 +158,8 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
     });
 }
 
-/// Reclaims disk space after enough history was removed: half as much as is left, and at least [`limits::RECLAIM_ROWS`] versions. First the
-/// tables are compacted, then a new checkpoint replaces the one that still holds the old tables.
+/// Reclaims disk space after enough history was removed: half as much as is left, and at least [`limits::RECLAIM_ROWS`]
+/// versions. First the tables are compacted, then a new checkpoint replaces the one that still holds the old tables.
 pub(crate) fn reclaim_after_compaction(store: &Store, group: &task::Group) {
     let (store, stop) = (store.clone(), group.token());
     group.spawn_until_stopped("store-give-back", async move {
@@ -318,8 +318,8 @@ pub(crate) fn raise_corruption(store: &Store, group: &task::Group) {
     });
 }
 
-/// Checks the last comparison again before raising the alarm: an older one may have been applied late, and its leader may have been
-/// removed.
+/// Checks the last comparison again before raising the alarm: an older one may have been applied late, and its leader
+/// may have been removed.
 pub(crate) async fn raise_if_differing(store: &Store, me: u64) -> Result<(), StoreError> {
     store.read_barrier().await?;
     let differs_from = store.shared().corruption.last().borrow().differs_from;

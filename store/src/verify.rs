@@ -1,9 +1,10 @@
-//! Verifies the data directory of a member that is not running, without changing it: all checksums, whether log, snapshots and state belong
-//! to one history, and whether the state is consistent.
+//! Verifies the data directory of a member that is not running, without changing it: all checksums, whether log,
+//! snapshots and state belong to one history, and whether the state is consistent.
 //!
-//! A consistent state has a version in `kv` for each change in `rev`, and the reverse. The versions of a key count up from its creation,
-//! without gaps above the compact revision. Nothing is newer than the revision. A key is attached to the lease that its newest version
-//! names, if that lease exists, and to no other. Users, members and alarms can be read.
+//! A consistent state has a version in `kv` for each change in `rev`, and the reverse. The versions of a key count up
+//! from its creation, without gaps above the compact revision. Nothing is newer than the revision. A key is attached to
+//! the lease that its newest version names, if that lease exists, and to no other. Users, members and alarms can be
+//! read.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -295,8 +296,8 @@ impl<'a> Check<'a> {
         Ok(count)
     }
 
-    /// Checks that the versions of each key follow each other. Returns the number of versions, of live keys, and of live keys with an
-    /// existing lease.
+    /// Checks that the versions of each key follow each other. Returns the number of versions, of live keys, and of
+    /// live keys with an existing lease.
     fn versions(
         &mut self,
         leases: &BTreeMap<i64, LeaseRecord>,

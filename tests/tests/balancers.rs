@@ -63,7 +63,8 @@ impl Site {
     }
 }
 
-/// A Gateway with TLS, whose route sends the prefix `/old` to `/` of the pods, and everything else elsewhere. Returns its address.
+/// A Gateway with TLS, whose route sends the prefix `/old` to `/` of the pods, and everything else elsewhere. Returns
+/// its address.
 fn gateway(cluster: &Cluster) -> String {
     gateways::install(cluster);
     let api = "gateway.networking.k8s.io/v1";

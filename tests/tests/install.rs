@@ -1,4 +1,5 @@
-//! `pintle install`, `check`, `status` and `uninstall` in namespaces: a real server and agents with simulated containers.
+//! `pintle install`, `check`, `status` and `uninstall` in namespaces: a real server and agents with simulated
+//! containers.
 //!
 //! A small script stands in for systemd. `make machines` runs the same commands with systemd and containerd.
 

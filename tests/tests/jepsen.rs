@@ -40,8 +40,8 @@ fn verdict(out: &Path) -> Value {
     serde_json::from_str::<Value>(&text).expect("JSON")[0].take()
 }
 
-/// The revision of a put that was acknowledged before a watch showed a later one. Without such a revision the first violation is its loss; without
-/// another it may be a later write that built on it, which takes long to shrink.
+/// The revision of a put that was acknowledged before a watch showed a later one. Without such a revision the first
+/// violation is its loss; without another it may be a later write that built on it, which takes long to shrink.
 fn acknowledged_in_time(history: &Path) -> i64 {
     let (mut reader, mut newest) = (Reader::open(history).expect("a history"), 0);
     let (mut acknowledged, mut puts) = (BTreeSet::new(), BTreeSet::new());

@@ -322,7 +322,8 @@ fn mint(cluster: &Cluster, authority: &Cluster, from: &str, until: &str) -> (Pat
     (path("crt"), path("key"))
 }
 
-/// A server whose disk is full stops and says so; the others go on; with space again it catches up, and nothing is lost.
+/// A server whose disk is full stops and says so; the others go on; with space again it catches up, and nothing is
+/// lost.
 #[test]
 fn a_full_disk_stops_one_server_and_loses_nothing() {
     if !nix::unistd::geteuid().is_root() {

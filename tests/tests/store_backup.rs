@@ -360,8 +360,9 @@ fn nothing_is_forced_where_no_member_is() {
     assert!(store.log(0).contains("holds no member"), "{}", store.log(0));
 }
 
-/// Data directories as released versions left them, by the number of their format. Each holds the same: five keys with history and a lease,
-/// users, a quota, a snapshot and entries behind it. A new format adds a row; none is ever removed.
+/// Data directories as released versions left them, by the number of their format. Each holds the same: five keys with
+/// history and a lease, users, a quota, a snapshot and entries behind it. A new format adds a row; none is ever
+/// removed.
 const FORMATS: [(&str, u32); 1] = [("format-1", 2_882_284_541)];
 
 #[test]

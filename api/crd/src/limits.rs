@@ -1,6 +1,7 @@
 //! Limits on the cost of one CRD or one custom resource, each with its reason (I11).
 
-/// Deepest nesting of a schema. Schemas, and objects along them, are walked by recursion; the deepest real ones stay below 40.
+/// Deepest nesting of a schema. Schemas, and objects along them, are walked by recursion; the deepest real ones stay
+/// below 40.
 pub const SCHEMA_DEPTH_MAX: usize = 100;
 
 /// Most comparisons of a value with a schema in one validation. Alternatives (`anyOf`) visit the same value repeatedly,

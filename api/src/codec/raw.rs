@@ -1,6 +1,7 @@
 //! First step of decoding text: bytes into a plain tree, noting keys that occur twice.
 //!
-//! JSON and YAML share one visitor. Bounds: depth, number of values (I11). The last of several equal keys wins, as in Go.
+//! JSON and YAML share one visitor. Bounds: depth, number of values (I11). The last of several equal keys wins, as in
+//! Go.
 
 use std::{cell::Cell, fmt};
 

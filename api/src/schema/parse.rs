@@ -1,6 +1,7 @@
 //! Reads `tables.txt` (format: `scripts/gen-api-tables.py`) into [`Schema`].
 //!
-//! The input is part of the binary, so a malformed line is a bug of this tree and panics; nothing from outside comes here.
+//! The input is part of the binary, so a malformed line is a bug of this tree and panics; nothing from outside comes
+//! here.
 
 use std::collections::HashMap;
 

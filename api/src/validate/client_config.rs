@@ -36,8 +36,8 @@ pub fn url(address: &str, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// The errors of a webhook's `service`. `required` are the fields that must not be empty, each with the name under which it is
-/// reported.
+/// The errors of a webhook's `service`. `required` are the fields that must not be empty, each with the name under
+/// which it is reported.
 pub fn service(service: &Value, required: [(&str, &str); 2], path: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (key, reported) in required {

@@ -245,8 +245,8 @@ impl Metrics {
         TextEncoder::new().encode_to_string(&self.slis.gather()).unwrap_or_default()
     }
 
-    /// The text of `/metrics`. `objects` are the numbers of cached objects per resource, `services` the APIServices and whether
-    /// they are available.
+    /// The text of `/metrics`. `objects` are the numbers of cached objects per resource, `services` the APIServices and
+    /// whether they are available.
     pub fn text<'a>(
         &self,
         objects: impl Iterator<Item = (String, usize)>,

@@ -1,8 +1,9 @@
 //! Compiles the JSON codecs and reflectors of the kinds that several crates use, once for all of them.
 //!
-//! rustc compiles a generic function again in every crate that uses it, unless a dependency has it already. Crates that are optimised
-//! for size reuse any such function; the others only those marked `#[inline(never)]`. A crate opts in with `use pintle_kinds as _`.
-//! Leaving a kind out of the list costs only build time and binary size (docs/internals/adr/0037-code-is-compiled-once.md).
+//! rustc compiles a generic function again in every crate that uses it, unless a dependency has it already. Crates that
+//! are optimised for size reuse any such function; the others only those marked `#[inline(never)]`. A crate opts in
+//! with `use pintle_kinds as _`. Leaving a kind out of the list costs only build time and binary size
+//! (docs/internals/adr/0037-code-is-compiled-once.md).
 
 use std::hint::black_box;
 

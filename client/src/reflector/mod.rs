@@ -281,8 +281,8 @@ impl<K: Reflected> SharedReflector<K> {
         self.inner.advance(version);
     }
 
-    /// True once the cache holds everything of `listed` (keys and versions of a consistent list at `version`) and nothing
-    /// older that the list did not have any more.
+    /// True once the cache holds everything of `listed` (keys and versions of a consistent list at `version`) and
+    /// nothing older that the list did not have any more.
     fn covers(&self, listed: &BTreeMap<Key, u64>, version: u64) -> bool {
         let newest = listed.values().copied().max().unwrap_or(0);
         let objects = self.inner.objects.read();

@@ -37,8 +37,8 @@ impl Reflectors {
         self.selected(Selection::all())
     }
 
-    /// The reflector of those objects of kind `K` that `selection` names: for kinds of which most objects are no concern of
-    /// the reader.
+    /// The reflector of those objects of kind `K` that `selection` names: for kinds of which most objects are no
+    /// concern of the reader.
     #[inline(never)] // so that other crates reuse the copies in `pintle-kinds`
     pub fn selected<K: Reflected>(&self, selection: Selection) -> SharedReflector<K> {
         let mut kinds = self.kinds.lock();

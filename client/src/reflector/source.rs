@@ -1,7 +1,7 @@
 //! The requests of a reflector: lists and watches of one kind, with the objects left as JSON text.
 //!
-//! Nothing here is generic over the kind, so it is compiled once. kube's `watcher` would be compiled for every kind in every crate
-//! that reflects it, each time with a second deserializer for its watch events.
+//! Nothing here is generic over the kind, so it is compiled once. kube's `watcher` would be compiled for every kind in
+//! every crate that reflects it, each time with a second deserializer for its watch events.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

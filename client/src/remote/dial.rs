@@ -1,5 +1,5 @@
-//! Makes one connection: TCP, TLS with ALPN `h2`, HTTP/2 handshake. Several servers are tried with a stagger, so that one
-//! that swallows packets does not hold up the others.
+//! Makes one connection: TCP, TLS with ALPN `h2`, HTTP/2 handshake. Several servers are tried with a stagger, so that
+//! one that swallows packets does not hold up the others.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
-//! Paths and JSON bodies of the administration API. Servers and command lines of different versions meet here, so unknown
-//! fields are ignored and missing ones have defaults.
+//! Paths and JSON bodies of the administration API. Servers and command lines of different versions meet here, so
+//! unknown fields are ignored and missing ones have defaults.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -27,7 +27,8 @@ impl Reservations {
         Self { directory: DIRECTORY.into() }
     }
 
-    /// Reserves network `octet` for the cluster recorded in `record`; if another cluster has it, returns that one's record.
+    /// Reserves network `octet` for the cluster recorded in `record`; if another cluster has it, returns that one's
+    /// record.
     pub fn take(&self, octet: u8, record: &Path) -> Result<Option<PathBuf>> {
         fs::create_dir_all(&self.directory).with_context(|| format!("create {}", self.directory.display()))?;
         let file = self.file(octet);

@@ -1,4 +1,5 @@
-//! Backups of a Kubernetes cluster. `pintle-backup` has the file format and the targets; this module decides what goes in.
+//! Backups of a Kubernetes cluster. `pintle-backup` has the file format and the targets; this module decides what goes
+//! in.
 //!
 //! On a server, [`service`] takes backups and uploads them, and [`shipper`] records the changes in between. [`history`]
 //! reads both back, for `pintle restore`. [`command`] is `pintle backup`.

@@ -190,7 +190,8 @@ impl Installer {
         if plan.server.is_none() {
             self.verify_networks(&client, plan, options).await?;
         }
-        // Only now, so that a wrong address, token or network leaves no configuration that the next attempt would contradict.
+        // Only now, so that a wrong address, token or network leaves no configuration that the next attempt would
+        // contradict.
         if let Some(file) = &plan.new_agent_file {
             pki::private_directory(Path::new(SERVICE_DIRECTORY))?;
             pki::write_private(&config_path(AGENT_CONFIG), file)?;
@@ -245,7 +246,8 @@ impl Installer {
         Ok(())
     }
 
-    /// The node's certificate: the existing one, unless it has expired; one from this server's CA; or one that the token obtains.
+    /// The node's certificate: the existing one, unless it has expired; one from this server's CA; or one that the
+    /// token obtains.
     async fn identity(&self, server: Option<&ServerConfig>, options: &AgentOptions) -> Result<Identity> {
         let mut options = options.clone();
         let own_ca = server.filter(|_| options.trust.is_none());

@@ -19,7 +19,8 @@ use crate::server::ServerConfig;
 
 #[derive(clap::Args)]
 pub(crate) struct UninstallArgs {
-    /// Also delete the configuration, the cluster's keys, the server's database and backups, and the node's local volumes
+    /// Also delete the configuration, the cluster's keys, the server's database and backups, and the node's local
+    /// volumes
     #[arg(long)]
     delete_data: bool,
 }

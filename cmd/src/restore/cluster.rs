@@ -1,5 +1,5 @@
-//! Finds the state that a whole cluster is restored to: in a backup with its recorded changes, a plain snapshot, or the data
-//! directory of a survivor.
+//! Finds the state that a whole cluster is restored to: in a backup with its recorded changes, a plain snapshot, or the
+//! data directory of a survivor.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The stopped server that a restore or an import writes to. It becomes a cluster of one, which the others then join.
 //!
-//! Invariant: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees a
-//! part of it.
+//! Invariant: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees
+//! a part of it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -67,8 +67,9 @@ impl Contents {
     }
 }
 
-/// How far to move `revision`, so that it exceeds all that a client can have seen, and the highest that is `recorded`: the
-/// change segments of two histories must never continue each other. The clock covers earlier restores that left no segments.
+/// How far to move `revision`, so that it exceeds all that a client can have seen, and the highest that is `recorded`:
+/// the change segments of two histories must never continue each other. The clock covers earlier restores that left no
+/// segments.
 pub(super) fn bump(revision: i64, recorded: i64, unix_seconds: i64) -> i64 {
     let by_clock = (unix_seconds - EPOCH).saturating_mul(REVISIONS_PER_SECOND);
     by_clock.max(revision.max(recorded).saturating_add(MIN_BUMP)).saturating_sub(revision)

@@ -1,7 +1,7 @@
 //! A server's part in a key rotation: applies each phase to its files, puts it into effect, and acknowledges it.
 //!
-//! Invariant: a phase is acknowledged only when it is on disk, in effect, and in a backup. `admin/rotation` starts the next
-//! phase only when all members have acknowledged, so no two servers are more than one phase apart.
+//! Invariant: a phase is acknowledged only when it is on disk, in effect, and in a backup. `admin/rotation` starts the
+//! next phase only when all members have acknowledged, so no two servers are more than one phase apart.
 
 use std::io::Write;
 use std::sync::Arc;

@@ -100,8 +100,8 @@ fn end_of(authority: &Authority) -> Result<SystemTime, String> {
 
 /// The draft with the subject and the key of the request, byte by byte, signed again.
 ///
-/// The library that makes the draft keeps one value of each kind in a subject: of several groups it would drop all but one.
-/// Subject and key are neighbours in a certificate (RFC 5280, 4.1).
+/// The library that makes the draft keeps one value of each kind in a subject: of several groups it would drop all but
+/// one. Subject and key are neighbours in a certificate (RFC 5280, 4.1).
 fn complete(draft: &[u8], asked: &X509CertificationRequest<'_>, key: &KeyPair) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(draft).ok()?;
     let body: &[u8] = parsed.tbs_certificate.as_ref();

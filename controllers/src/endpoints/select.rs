@@ -34,7 +34,8 @@ pub struct Port {
     pub app_protocol: Option<String>,
 }
 
-/// The pods of `pods` behind `service`, which must be of its namespace and match its selector: each once for each family of the Service.
+/// The pods of `pods` behind `service`, which must be of its namespace and match its selector: each once for each
+/// family of the Service.
 pub fn backends<'a>(service: &Service, pods: impl IntoIterator<Item = &'a Pod>) -> Vec<Backend> {
     let families = families(service);
     let each = |pod| families.iter().filter_map(move |family| backend(service, pod, *family));

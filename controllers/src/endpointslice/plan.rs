@@ -1,5 +1,5 @@
-//! The EndpointSlices that a Service or hand-made Endpoints should have, changing as few of the existing ones as possible.
-//! Pure.
+//! The EndpointSlices that a Service or hand-made Endpoints should have, changing as few of the existing ones as
+//! possible. Pure.
 //!
 //! Invariant: an endpoint is in one slice per list of ports and address family; a slice holds no more than its parent
 //! allows; slices that are right are not touched; a slice that is not needed any more becomes one that is.
@@ -178,7 +178,8 @@ fn reuse(parent: &Parent, plan: &mut Plan, unused: &mut Vec<&EndpointSlice>) {
     }
 }
 
-/// Distributes the endpoints of one group: each stays where it is, new ones fill slices that change anyway, then new slices.
+/// Distributes the endpoints of one group: each stays where it is, new ones fill slices that change anyway, then new
+/// slices.
 ///
 /// Returns how many slices the group has then. Slices without endpoints go to `unused`.
 fn distribute<'a>(

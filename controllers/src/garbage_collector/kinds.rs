@@ -92,8 +92,8 @@ pub(super) struct Change {
     pub gone: Vec<usize>,
 }
 
-/// Discovers the kinds of the API every [`limits::KINDS_PERIOD`], and soon after `redefined`; does not return. Runs beside the
-/// watches, which must not wait for a slow group.
+/// Discovers the kinds of the API every [`limits::KINDS_PERIOD`], and soon after `redefined`; does not return. Runs
+/// beside the watches, which must not wait for a slow group.
 pub(super) async fn discover(lead: &Lead, redefined: &Notify, found: mpsc::Sender<Kinds>) {
     let mut ticker = clock::ticker(limits::KINDS_PERIOD);
     loop {

@@ -61,8 +61,8 @@ fn standing(snapshot: &Snapshot, revisions: &[Arc<ControllerRevision>]) -> Stand
     }
 }
 
-/// The revision of the present template: found among `revisions`, which are in order, moved to their end if it comes back,
-/// or created. `collisions` counts names that were taken by other templates.
+/// The revision of the present template: found among `revisions`, which are in order, moved to their end if it comes
+/// back, or created. `collisions` counts names that were taken by other templates.
 ///
 /// # Errors
 /// [`ReconcileError`] if a write fails, also because the cache is behind: the next try has it newer.

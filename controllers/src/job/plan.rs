@@ -36,7 +36,8 @@ pub(super) struct Observation {
     /// The last failed pod of each index that has no other: its successor inherits its count of failures.
     pub unreplaced: BTreeMap<i32, Arc<Pod>>,
     pub backoff: Backoff,
-    /// How the job ends: `SuccessCriteriaMet` or `FailureTarget` when it is new, `Failed` if the target is in the status.
+    /// How the job ends: `SuccessCriteriaMet` or `FailureTarget` when it is new, `Failed` if the target is in the
+    /// status.
     pub verdict: Option<JobCondition>,
     /// The time until `activeDeadlineSeconds` is exceeded.
     pub deadline: Option<Duration>,

@@ -156,7 +156,8 @@ impl Settled {
         (uncounted.succeeded.unwrap_or_default(), uncounted.failed.unwrap_or_default())
     }
 
-    /// Puts a new verdict into the status, and remembers what the job will end with; not yet if pods are left to account for.
+    /// Puts a new verdict into the status, and remembers what the job will end with; not yet if pods are left to
+    /// account for.
     fn conclude(&mut self, verdict: Option<JobCondition>, all: bool, now: Timestamp) {
         let Some(verdict) = verdict else { return };
         let text = |text: &Option<String>| text.clone().unwrap_or_default();

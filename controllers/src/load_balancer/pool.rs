@@ -11,7 +11,8 @@ use pintle_api::family::{Family, number};
 pub struct Pool(Vec<(IpAddr, IpAddr)>);
 
 impl Pool {
-    /// Reads ranges such as `192.0.2.200-192.0.2.220`, `192.0.2.128/26` and `2001:db8::100/120`. `others` are networks of the cluster.
+    /// Reads ranges such as `192.0.2.200-192.0.2.220`, `192.0.2.128/26` and `2001:db8::100/120`. `others` are networks
+    /// of the cluster.
     ///
     /// # Errors
     /// A text that names the range at fault.

@@ -49,8 +49,8 @@ impl Range {
         Ok(Self { v4: Blocks::new(v4, block)?, v6: v6.map(|v6| Blocks::new(v6, BLOCK_V6)).transpose()? })
     }
 
-    /// Blocks for `count` nodes that have none, given the ones in use; fewer if the range is exhausted. With dual stack a node gets two, with a
-    /// comma between.
+    /// Blocks for `count` nodes that have none, given the ones in use; fewer if the range is exhausted. With dual stack
+    /// a node gets two, with a comma between.
     pub fn assign<'a>(&self, used: impl IntoIterator<Item = &'a str>, count: usize) -> Vec<String> {
         let used: Vec<IpNet> = used.into_iter().flat_map(family::parts).filter_map(parse).collect();
         let first = self.v4.free(&used).take(count);

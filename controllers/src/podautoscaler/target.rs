@@ -66,7 +66,8 @@ impl Target {
     }
 }
 
-/// The resource of the kind that `reference` names. It counts in every version in which it is served, not only in that one.
+/// The resource of the kind that `reference` names. It counts in every version in which it is served, not only in that
+/// one.
 pub async fn resource_of(
     client: &kube::Client,
     reference: &CrossVersionObjectReference,

@@ -66,8 +66,8 @@ pub fn serves(claim: &ResourceClaim, pod: &Pod, entry: &str) -> bool {
     is_made_for(claim, pod) && noted.is_some_and(|noted| noted == entry)
 }
 
-/// The name of the claim for an entry of the pod. Every leader finds the same, so no claim is made twice; another `attempt` gives
-/// another name.
+/// The name of the claim for an entry of the pod. Every leader finds the same, so no claim is made twice; another
+/// `attempt` gives another name.
 pub fn name_for(pod: &Pod, entry: &str, attempt: u8) -> String {
     let stem = format!("{}-{entry}", pod.metadata.name.as_deref().unwrap_or_default());
     let stem = stem[..stem.floor_char_boundary(STEM_MAX)].trim_end_matches(['.', '-']);
@@ -126,7 +126,8 @@ pub fn plan<'a>(
         }
     }
     let has_changed = staying != consumers(claim);
-    // A claim that never had a consumer keeps its finalizer and its allocation: the scheduler may be between two writes.
+    // A claim that never had a consumer keeps its finalizer and its allocation: the scheduler may be between two
+    // writes.
     let releases = is_ours && staying.is_empty() && (has_changed || is_deleted);
     let status = if releases && (is_allocated || has_changed) {
         Some(json!({"allocation": null, "devices": null, "reservedFor": null}))

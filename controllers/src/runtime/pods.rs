@@ -110,8 +110,8 @@ pub struct Ranked<'a> {
     pub neighbours: usize,
 }
 
-/// Orders pods so that those to delete first come first: unassigned, pending, not ready, cheap, crowded, recently ready,
-/// restarting, young.
+/// Orders pods so that those to delete first come first: unassigned, pending, not ready, cheap, crowded, recently
+/// ready, restarting, young.
 pub fn deletion_order(a: &Ranked<'_>, b: &Ranked<'_>, now: Timestamp) -> Ordering {
     let assigned =
         |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref().is_some_and(|n| !n.is_empty()));
@@ -143,7 +143,8 @@ fn created(pod: &Pod) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|time| time.0)
 }
 
-/// Ages by powers of two, so that among pods of about the same age the choice is spread (by uid) and not always the same.
+/// Ages by powers of two, so that among pods of about the same age the choice is spread (by uid) and not always the
+/// same.
 fn age_bucket(at: Option<Timestamp>, now: Timestamp) -> u32 {
     at.map_or(0, |at| {
         u64::try_from(since(now, at).as_nanos()).unwrap_or(u64::MAX).checked_ilog2().map_or(0, |log| log + 1)

@@ -101,8 +101,8 @@ impl Controller for ServiceAccountTokens {
 }
 
 impl ServiceAccountTokens {
-    /// The account that `secret` is of. If the cache does not have it the API is asked: the account may have been made just
-    /// before the Secret, and its event be under way.
+    /// The account that `secret` is of. If the cache does not have it the API is asked: the account may have been made
+    /// just before the Secret, and its event be under way.
     async fn account(
         &self,
         secret: &Secret,

@@ -14,7 +14,8 @@ use crate::limits;
 use crate::runtime::{Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, message};
 
 impl StatefulSets {
-    /// Takes the steps one by one, or, if they do not depend on each other, in batches that double as long as none fails.
+    /// Takes the steps one by one, or, if they do not depend on each other, in batches that double as long as none
+    /// fails.
     pub(super) async fn execute(
         &self,
         key: &Key,

@@ -60,7 +60,8 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// `stores` are the same members' ports for etcd's clients; `opening` and `store` begin and name the history of the store.
+    /// `stores` are the same members' ports for etcd's clients; `opening` and `store` begin and name the history of the
+    /// store.
     ///
     /// # Errors
     /// If the history cannot be made.

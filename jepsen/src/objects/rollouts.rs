@@ -1,4 +1,5 @@
-//! A Deployment that gets new versions while faults are made. Its controllers must make no pod twice, and finish in the end.
+//! A Deployment that gets new versions while faults are made. Its controllers must make no pod twice, and finish in the
+//! end.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

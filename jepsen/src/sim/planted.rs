@@ -1,4 +1,5 @@
-//! The self-test of the simulation: it finds every bug that a test build can plant into itself, and none in the same build without one.
+//! The self-test of the simulation: it finds every bug that a test build can plant into itself, and none in the same
+//! build without one.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -44,7 +44,8 @@ fn threads() -> u64 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
 }
 
-/// Runs `count` seeds from that of `plan` on, with files below `dir`. Histories and reports of those that did not pass are left in `out`.
+/// Runs `count` seeds from that of `plan` on, with files below `dir`. Histories and reports of those that did not pass
+/// are left in `out`.
 ///
 /// # Errors
 /// If a simulation itself fails.

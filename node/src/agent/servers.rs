@@ -59,8 +59,9 @@ pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<
     }
 }
 
-/// A server that is cut off from the others, or was removed, still responds to pings, and the node would become NotReady
-/// on it. `is_late` is notified when the node's Lease is not renewed in time. A server that is only slow is not left.
+/// A server that is cut off from the others, or was removed, still responds to pings, and the node would become
+/// NotReady on it. `is_late` is notified when the node's Lease is not renewed in time. A server that is only slow is
+/// not left.
 pub(super) async fn leave_without_quorum(connection: Connection, is_late: Arc<Notify>) {
     let (client, mut server) = (connection.kube_client(), connection.current());
     let (mut backoff, mut moved) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), clock::now());

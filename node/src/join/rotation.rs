@@ -3,8 +3,8 @@
 use super::{Identity, JoinError, certificate};
 use crate::options::AgentOptions;
 
-/// Annotation of a Node. A new value asks its agent to fetch the CA bundle, to get a certificate from the first CA in it,
-/// and to renew its pods' tokens.
+/// Annotation of a Node. A new value asks its agent to fetch the CA bundle, to get a certificate from the first CA in
+/// it, and to renew its pods' tokens.
 pub const REQUESTED: &str = "pintle.io/renewal-requested";
 /// Annotation of a Node: the last value of [`REQUESTED`] that its agent has carried out.
 pub const COMPLETED: &str = "pintle.io/renewal-completed";

@@ -158,7 +158,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn image(&self, name: &str) -> Result<Option<cri_api::Image>, RuntimeError>;
     /// Mounts an image at `target`, for runtimes without [`Features::image_mounts`].
     async fn mount_image(&self, reference: &str, target: &Path) -> Result<(), RuntimeError>;
-    /// Fetches an image and returns its reference. There is no deadline: the runtime ends a pull that makes no progress.
+    /// Fetches an image and returns its reference. There is no deadline: the runtime ends a pull that makes no
+    /// progress.
     async fn pull(&self, name: &str, auth: Option<cri_api::AuthConfig>) -> Result<String, RuntimeError>;
     async fn images(&self) -> Result<Vec<cri_api::Image>, RuntimeError>;
     /// Removes an image with all its names. Layers that containers still use stay.

@@ -435,8 +435,8 @@ impl SimulatedContainer {
     }
 }
 
-/// After how many seconds `command` ends, and with which code: `true`, `false`, `sleep 5`, `exit 3`, and a shell (`sh -c`)
-/// with several of them. `None` for all others, which run until they are stopped.
+/// After how many seconds `command` ends, and with which code: `true`, `false`, `sleep 5`, `exit 3`, and a shell
+/// (`sh -c`) with several of them. `None` for all others, which run until they are stopped.
 fn end_of(command: &[&str]) -> Option<(i64, i32)> {
     match command {
         ["true" | "/bin/true"] => Some((0, 0)),

@@ -14,7 +14,8 @@ use super::text::{Families, escaped};
 /// The columns of `/proc/stat`, which counts hundredths of a second.
 const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
 const MEMORY: [&str; 8] = ["MemTotal", "MemFree", "MemAvailable", "Buffers", "Cached", "Slab", "SwapTotal", "SwapFree"];
-/// Metric, column of `/proc/diskstats` after the name, and how to get from the column's unit to the metric's: factor and divisor.
+/// Metric, column of `/proc/diskstats` after the name, and how to get from the column's unit to the metric's: factor
+/// and divisor.
 const DISKS: [(&str, usize, f64, f64); 6] = [
     ("node_disk_reads_completed_total", 0, 1.0, 1.0),
     ("node_disk_read_bytes_total", 2, 512.0, 1.0),

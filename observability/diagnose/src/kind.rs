@@ -23,7 +23,8 @@ pub enum Kind {
     Node,
 }
 
-/// In the order of [`Kind`]: the API's name, the root of its paths, and short names. Singular and plural follow from the API's name.
+/// In the order of [`Kind`]: the API's name, the root of its paths, and short names. Singular and plural follow from
+/// the API's name.
 const KINDS: [(Kind, &str, &str, &[&str]); 10] = [
     (Kind::Pod, "Pod", "/api/v1", &["po"]),
     (Kind::Deployment, "Deployment", "/apis/apps/v1", &["deploy"]),

@@ -70,7 +70,8 @@ pub fn is_ready(pod: &Value) -> bool {
     condition(pod, "Ready", "True").is_some()
 }
 
-/// Of `pods` that are not ready, the one most likely to show a cause: one that has failed before one that is just starting, then the newest.
+/// Of `pods` that are not ready, the one most likely to show a cause: one that has failed before one that is just
+/// starting, then the newest.
 pub fn worst(pods: &[Value]) -> Option<&Value> {
     let has_failed = |pod: &Value| {
         let is_stuck = |status: &Value| !container::STARTING.contains(&text(status, "/state/waiting/reason"));

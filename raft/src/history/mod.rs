@@ -1,8 +1,8 @@
 //! Keeps the members of two histories apart, such as those of a cluster before and after a restore.
 //!
-//! Cluster and member ids follow from flags, so they repeat. The history id is random: every founding, restore and forced
-//! restart makes a new one, and every call to a peer carries it. [`tag`] has the rules, [`file`] the stored form, and
-//! [`crate::history_guard`] applies them to a running member. docs/internals/adr/0038 has the argument.
+//! Cluster and member ids follow from flags, so they repeat. The history id is random: every founding, restore and
+//! forced restart makes a new one, and every call to a peer carries it. [`tag`] has the rules, [`file`] the stored
+//! form, and [`crate::history_guard`] applies them to a running member. docs/internals/adr/0038 has the argument.
 //!
 //! Always holds: a member has settled its history on disk before it logs a command, and never changes it afterwards.
 
@@ -40,8 +40,8 @@ impl History {
         self.state.lock().tag
     }
 
-    /// Adopts the tag of the leader of `term`, unless this member has settled or has followed a newer leader. Returns the
-    /// tag that holds afterwards.
+    /// Adopts the tag of the leader of `term`, unless this member has settled or has followed a newer leader. Returns
+    /// the tag that holds afterwards.
     pub fn adopt(&self, leader: Tag, term: u64) -> io::Result<Tag> {
         let mut state = self.state.lock();
         if !state.tag.settled && term >= state.term {

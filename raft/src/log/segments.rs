@@ -444,8 +444,8 @@ impl Appender {
         !self.gone.stuck && !self.gone.paths.is_empty()
     }
 
-    /// Removes one retired file. The oldest first, and durably before the next: what is left has no gaps. One at a time, as this takes
-    /// as long as a write or longer.
+    /// Removes one retired file. The oldest first, and durably before the next: what is left has no gaps. One at a
+    /// time, as this takes as long as a write or longer.
     pub fn remove_gone(&mut self) {
         if !self.has_gone() {
             return;

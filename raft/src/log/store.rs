@@ -99,8 +99,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.tail.truncate(from);
             state.last = last;
             state.truncations += 1;
-            // The entries that replace these have the same indexes and are not synced yet, so the number must go down at once. The writer cannot
-            // raise it meanwhile: it does so under the same lock.
+            // The entries that replace these have the same indexes and are not synced yet, so the number must go down
+            // at once. The writer cannot raise it meanwhile: it does so under the same lock.
             self.0.flushed.send_if_modified(|flushed| {
                 let lowered = *flushed > from;
                 *flushed = from.min(*flushed);

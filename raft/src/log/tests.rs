@@ -410,7 +410,8 @@ async fn a_file_that_is_missing_is_named() {
     assert_eq!(reopen(&dir).expect("open").read(0, 1000).await.len(), 80);
 }
 
-/// Entries that were truncated are never read, whether they were in the same write as what replaced them or in an earlier one.
+/// Entries that were truncated are never read, whether they were in the same write as what replaced them or in an
+/// earlier one.
 #[tokio::test]
 async fn what_was_truncated_is_read_as_what_replaced_it() {
     let dir = filled().await;

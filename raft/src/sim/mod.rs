@@ -1,18 +1,21 @@
-//! Members, mostly three, in one process on a simulated clock and a simulated network ([`crate::simulated`]), with faults drawn from a seed.
+//! Members, mostly three, in one process on a simulated clock and a simulated network ([`crate::simulated`]), with
+//! faults drawn from a seed.
 //!
-//! Randomness is seeded (`pintle_base::rng`). The network delays, loses and doubles messages, and is cut, also one-way. Checked: at most one leader for a term, all
-//! apply the same entries at the same indexes and without gaps, logs agree, no acknowledged write is lost, reads and writes
-//! are linearizable ([`history`]), everything works again once it is healed, every member opens what its crash left behind.
+//! Randomness is seeded (`pintle_base::rng`). The network delays, loses and doubles messages, and is cut, also one-way.
+//! Checked: at most one leader for a term, all apply the same entries at the same indexes and without gaps, logs agree,
+//! no acknowledged write is lost, reads and writes are linearizable ([`history`]), everything works again once it is
+//! healed, every member opens what its crash left behind.
 //!
-//! Not simulated: the disk's faults. What is written to files takes no time but what is drawn for a sync, a crash cannot tear
-//! files, and disks neither fail nor fill up (the tests of `log` damage files instead). Snapshots are read and written by
-//! tokio's blocking threads, during which the simulated clock stands still. TLS and HTTP/2 are left to `tests/cluster.rs`.
+//! Not simulated: the disk's faults. What is written to files takes no time but what is drawn for a sync, a crash
+//! cannot tear files, and disks neither fail nor fill up (the tests of `log` damage files instead). Snapshots are read
+//! and written by tokio's blocking threads, during which the simulated clock stands still. TLS and HTTP/2 are left to
+//! `tests/cluster.rs`.
 //!
-//! Not exact: tokio chooses at random in which order it wakes several waiters of one watch channel, and lets that be seeded
-//! only where it is built as unstable. So a seed repeats what is drawn for faults, network, disks, clients and election
-//! timeouts, but two of its runs drift apart in time. A run that fails names its seed;
-//! `PINTLE_RAFT_SEED=<seed> cargo test --release -p pintle-raft sim::nothing` runs that seed alone, many times over, until
-//! it fails again; `RAFT_TEST_LOG=debug` shows what happens. `PINTLE_RAFT_SEEDS=<count>` runs more seeds.
+//! Not exact: tokio chooses at random in which order it wakes several waiters of one watch channel, and lets that be
+//! seeded only where it is built as unstable. So a seed repeats what is drawn for faults, network, disks, clients and
+//! election timeouts, but two of its runs drift apart in time. A run that fails names its seed;
+//! `PINTLE_RAFT_SEED=<seed> cargo test --release -p pintle-raft sim::nothing` runs that seed alone, many times over,
+//! until it fails again; `RAFT_TEST_LOG=debug` shows what happens. `PINTLE_RAFT_SEEDS=<count>` runs more seeds.
 
 mod histories;
 mod history;
@@ -128,8 +131,8 @@ fn a_wiped_member_does_not_help_an_old_leader_to_undo_what_a_newer_one_acknowled
     }
 }
 
-/// A leader that was cut off does not know that it was replaced: what makes it sure of itself is what the others say when it asks, and none
-/// of them speaks for it who may have forgotten a vote.
+/// A leader that was cut off does not know that it was replaced: what makes it sure of itself is what the others say
+/// when it asks, and none of them speaks for it who may have forgotten a vote.
 #[test]
 fn a_leader_that_was_replaced_is_confirmed_by_nobody() {
     log();
@@ -186,7 +189,8 @@ fn a_leader_whose_process_has_ended_is_followed_at_once() {
     }
 }
 
-/// A busy machine delays messages, and some break their connection. A leader that speaks leads on, even if its port refuses new connections.
+/// A busy machine delays messages, and some break their connection. A leader that speaks leads on, even if its port
+/// refuses new connections.
 #[test]
 fn nobody_stands_for_election_while_the_leader_lives() {
     log();
@@ -309,9 +313,10 @@ fn a_leader_knows_at_whom_somebody_waits_for_what_is_applied() {
     assert_eq!(report.violations, [""; 0]);
 }
 
-/// A member of etcd that was alone answered its clients while its log was still being written: the quorum of one was itself, and it counted
-/// before its sync. A crash then lost what was acknowledged. Here an entry counts only from the callback of the synced write, however many
-/// members there are: what a crash leaves of a member alone holds all that was acknowledged, and all that anybody has read.
+/// A member of etcd that was alone answered its clients while its log was still being written: the quorum of one was
+/// itself, and it counted before its sync. A crash then lost what was acknowledged. Here an entry counts only from the
+/// callback of the synced write, however many members there are: what a crash leaves of a member alone holds all that
+/// was acknowledged, and all that anybody has read.
 #[test]
 fn etcd_14370_a_member_alone_acknowledges_and_shows_nothing_before_it_is_synced() {
     log();

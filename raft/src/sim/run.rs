@@ -199,7 +199,8 @@ impl Cluster {
                     let all = self.members.iter().map(|member| self.restart(member.id(), pause, false));
                     futures::future::join_all(all).await;
                 }
-                // Once: a second member that loses its disk before the first has joined again is more than three can bear.
+                // Once: a second member that loses its disk before the first has joined again is more than three can
+                // bear.
                 _ if !wiped && self.established() => {
                     wiped = true;
                     self.restart(someone, dice.millis(1, 2000), true).await;

@@ -1,8 +1,9 @@
-//! One simulated member: the real log on real files, the real apply worker, the real node; but their threads are tasks on the simulated clock,
-//! and a sync takes simulated time.
+//! One simulated member: the real log on real files, the real apply worker, the real node; but their threads are tasks
+//! on the simulated clock, and a sync takes simulated time.
 //!
-//! A crash keeps what was synced. What waits for the writer is lost; what the writer is syncing is there afterwards or is not; records that are
-//! written without a sync are there only if a later sync came. What the state machine keeps is its own business.
+//! A crash keeps what was synced. What waits for the writer is lost; what the writer is syncing is there afterwards or
+//! is not; records that are written without a sync are there only if a later sync came. What the state machine keeps is
+//! its own business.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -91,8 +92,8 @@ pub async fn start(
 }
 
 impl Running {
-    /// Ends it at this moment, as a loss of power does. Returns once its files are closed; false if something still holds them, which is a fault
-    /// of whoever does.
+    /// Ends it at this moment, as a loss of power does. Returns once its files are closed; false if something still
+    /// holds them, which is a fault of whoever does.
     pub async fn crash(self) -> bool {
         let Self { handle, log, address, net, alive } = self;
         alive.cancel();

@@ -1,8 +1,8 @@
 //! The simulated network: requests go to the other member's gRPC service in this process, late, or not at all.
 //!
-//! Messages are the real ones, encoded and decoded by tonic; what is missing is HTTP/2, TLS and TCP. As on a TCP connection,
-//! messages of one stream keep their order, and a message that is lost takes its stream or call with it. Across streams and
-//! calls anything may overtake anything. Calls that a peer may repeat are sometimes delivered twice.
+//! Messages are the real ones, encoded and decoded by tonic; what is missing is HTTP/2, TLS and TCP. As on a TCP
+//! connection, messages of one stream keep their order, and a message that is lost takes its stream or call with it.
+//! Across streams and calls anything may overtake anything. Calls that a peer may repeat are sometimes delivered twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -63,7 +63,8 @@ impl Verdicts {
         found
     }
 
-    /// Where `ours` differs from these, which are upstream's. Points and victims are compared only if the same nodes fit.
+    /// Where `ours` differs from these, which are upstream's. Points and victims are compared only if the same nodes
+    /// fit.
     pub fn differences(&self, ours: &Self) -> Differences {
         let mut found = Differences::new();
         let mut note = |about: String, place: &str, theirs: &dyn Debug, ours: &dyn Debug| {

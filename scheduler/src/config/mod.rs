@@ -98,7 +98,8 @@ impl Configuration {
     /// Makes the plugins of all profiles.
     ///
     /// # Errors
-    /// As [`parse`](Self::parse): only if [`named`](Self::named) gave a wrong name, or a file of an extender has changed.
+    /// As [`parse`](Self::parse): only if [`named`](Self::named) gave a wrong name, or a file of an extender has
+    /// changed.
     pub fn build(&self, sources: &Sources) -> Result<Setup, String> {
         self.build_from(PLUGINS, sources, Extenders::read(&self.extenders, sources)?)
     }

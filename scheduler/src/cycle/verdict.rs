@@ -11,7 +11,8 @@ use crate::state::{NodeInfo, PodInfo, Snapshot};
 #[derive(Clone, Debug)]
 pub struct Verdict {
     pub node: Arc<NodeInfo>,
-    /// The points of each plugin that scores the pod, with its weight; or the first plugin that rejects the node, and why.
+    /// The points of each plugin that scores the pod, with its weight; or the first plugin that rejects the node, and
+    /// why.
     pub outcome: Result<Vec<(&'static str, i64)>, (&'static str, Rejection)>,
 }
 

@@ -32,7 +32,8 @@ use endpoint::{Endpoint, Verb};
 /// The protocol's maximum score. As upstream, higher scores count too, because real extenders return them.
 const BEST: i64 = 10;
 
-/// Points that one extender adds to a node or takes from it at most: more than all plugins together, and far from an overflow.
+/// Points that one extender adds to a node or takes from it at most: more than all plugins together, and far from an
+/// overflow.
 const POINTS_MAX: i64 = 1 << 40;
 
 /// Victims that are read concurrently, for an extender that needs full pod objects.
@@ -61,7 +62,8 @@ struct Hook {
 }
 
 impl Extenders {
-    /// Reads the `extenders` of a KubeSchedulerConfiguration and the certificate files that they name. Needs no runtime.
+    /// Reads the `extenders` of a KubeSchedulerConfiguration and the certificate files that they name. Needs no
+    /// runtime.
     ///
     /// # Errors
     /// The field that is wrong, beginning with `extenders`.
@@ -200,7 +202,8 @@ impl Plugin for Extenders {
 }
 
 impl Bind for Extenders {
-    /// Also false if an ignorable binder fails. The next binder cannot bind the pod a second time: the API refuses that.
+    /// Also false if an ignorable binder fails. The next binder cannot bind the pod a second time: the API refuses
+    /// that.
     fn bind<'a>(
         &'a self,
         _: &'a kube::Client,

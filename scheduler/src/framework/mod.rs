@@ -137,7 +137,8 @@ pub struct Gang {
 
 /// Orders waiting pods.
 pub trait QueueSort: Plugin {
-    /// Becomes [`Waiting::rank`] when the pod enters the queue or changes: the order of waiting pods must not change by itself.
+    /// Becomes [`Waiting::rank`] when the pod enters the queue or changes: the order of waiting pods must not change by
+    /// itself.
     fn rank(&self, _pod: &PodInfo) -> i64 {
         0
     }

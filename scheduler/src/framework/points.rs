@@ -10,7 +10,8 @@ use super::{
     Rebalance, Reserve, Score, Sources,
 };
 
-/// Makes a plugin from its `args` of the configuration, which are null if there are none. The error names the field that is wrong.
+/// Makes a plugin from its `args` of the configuration, which are null if there are none. The error names the field
+/// that is wrong.
 pub type Build = fn(args: &Value, sources: &Sources) -> Result<Points, String>;
 
 /// One plugin, at each point that it implements.

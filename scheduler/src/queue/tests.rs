@@ -27,8 +27,9 @@ fn pod(name: &str, flags: &[&str]) -> Arc<PodInfo> {
     Arc::new(PodInfo::new(Arc::new(pod)))
 }
 
-/// Lines: `set NAME flags`, `remove NAME`, `pop`, `full NAME` (no node: Insufficient), `stuck NAME` (only a new node can
-/// help), `error NAME`, `done NAME`, `lost NAME` (was it deleted in flight?), `retry NAME`, `gone` (a pod left a node), `labels` (a node's labels changed), `wait MS`, `flush`, `restart`, `counts`.
+/// Lines: `set NAME flags`, `remove NAME`, `pop`, `full NAME` (no node: Insufficient), `stuck NAME` (only a new node
+/// can help), `error NAME`, `done NAME`, `lost NAME` (was it deleted in flight?), `retry NAME`, `gone` (a pod left a
+/// node), `labels` (a node's labels changed), `wait MS`, `flush`, `restart`, `counts`.
 fn run(script: &str) -> String {
     let profile = Arc::new(Profile::standard("default-scheduler", SpreadDefaults::none(), Budgets::none()));
     let mut world = World { queue: Queue::new(profile), start: clock::now(), millis: 0, out: Vec::new() };

@@ -169,8 +169,8 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Init containers run one after the other, each beside the sidecars started before it; then all containers at once.
-    /// A container gets of `minimum` what it does not name.
+    /// Init containers run one after the other, each beside the sidecars started before it; then all containers at
+    /// once. A container gets of `minimum` what it does not name.
     fn total(&self, minimum: &List<'a>) -> List<'a> {
         let filled = |list: &List<'a>| {
             let mut list = list.clone();

@@ -76,7 +76,8 @@ pub(crate) struct Policies {
     pub quotas: Arc<Quotas>,
 }
 
-/// Called after each command with its name and whether it succeeded. Compacting what is compacted already counts as success, as in etcd.
+/// Called after each command with its name and whether it succeeded. Compacting what is compacted already counts as
+/// success, as in etcd.
 pub(crate) type OnApplied<'a> = dyn FnMut(&'static str, bool) + 'a;
 
 /// Plans every command of one entry of `term`, each on top of those before it.

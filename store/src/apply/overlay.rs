@@ -240,8 +240,8 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Adds a change. [`crate::check`] lets a key change only once per revision; if it does so twice all the same, the last change counts,
-    /// in the position of the first.
+    /// Adds a change. [`crate::check`] lets a key change only once per revision; if it does so twice all the same, the
+    /// last change counts, in the position of the first.
     fn record(&mut self, mut change: Change) {
         self.key_count += i64::from(change.version.live.is_some()) - i64::from(change.previous.is_some());
         let versions = self.keys.entry(change.key.clone()).or_default();

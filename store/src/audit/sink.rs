@@ -1,4 +1,5 @@
-//! The files of the audit log: lines are appended to the newest. When it is full, all files move up by one and the oldest is deleted.
+//! The files of the audit log: lines are appended to the newest. When it is full, all files move up by one and the
+//! oldest is deleted.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! Permission checks of requests: one visitor collects everything a request touches, and every access must be allowed.
 //!
-//! All branches and comparisons of a transaction count, whichever is taken. A put that returns the previous value also reads. A put with a
-//! lease also writes all keys of that lease, since they end with it.
+//! All branches and comparisons of a transaction count, whichever is taken. A put that returns the previous value also
+//! reads. A put with a lease also writes all keys of that lease, since they end with it.
 
 use std::io;
 

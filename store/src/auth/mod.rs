@@ -49,8 +49,8 @@ pub(crate) struct Peer {
     pub address: SocketAddr,
 }
 
-/// The flow of an actor: work is shared fairly among flows. Each user is one; without a login, each connection is. Flow 0 is the member
-/// itself.
+/// The flow of an actor: work is shared fairly among flows. Each user is one; without a login, each connection is. Flow
+/// 0 is the member itself.
 pub(crate) fn flow(actor: &Actor, peer: Option<Peer>) -> u64 {
     const OF_USER: u64 = 1 << 63;
     match actor {

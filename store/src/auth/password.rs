@@ -1,5 +1,5 @@
-//! Password hashing, before a password is proposed and when a user logs in. Each hash takes a core for tens of milliseconds by design, so a
-//! bounded number is computed at once, on threads where nothing else waits.
+//! Password hashing, before a password is proposed and when a user logs in. Each hash takes a core for tens of
+//! milliseconds by design, so a bounded number is computed at once, on threads where nothing else waits.
 
 use std::sync::{Arc, OnceLock};
 

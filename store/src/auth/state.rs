@@ -1,7 +1,7 @@
 //! The replicated state of authentication: users, roles, whether it is on, and their rows in the database.
 //!
-//! Pure (I4): a change is a function of state and request. Passwords arrive hashed, and the proposer chooses signing keys. All checks of a
-//! change come before its first write.
+//! Pure (I4): a change is a function of state and request. Passwords arrive hashed, and the proposer chooses signing
+//! keys. All checks of a change come before its first write.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,9 @@
 //! Login tokens.
 //!
-//! `simple` tokens are signed with a key that is replicated with the users: every member accepts them at once, and they survive restarts.
-//! They end when they were not used for their time to live, when the user's password changes, and when authentication is switched off.
-//! `jwt` tokens are signed with the operator's keys and end at the time that they state.
+//! `simple` tokens are signed with a key that is replicated with the users: every member accepts them at once, and they
+//! survive restarts. They end when they were not used for their time to live, when the user's password changes, and
+//! when authentication is switched off. `jwt` tokens are signed with the operator's keys and end at the time that they
+//! state.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -60,8 +61,8 @@ impl Tokens {
         }
     }
 
-    /// The signature to replicate with a login, for tokens of the `simple` kind. Their own timestamp is not enough: members' clocks may
-    /// differ and jump.
+    /// The signature to replicate with a login, for tokens of the `simple` kind. Their own timestamp is not enough:
+    /// members' clocks may differ and jump.
     pub fn signature(&self, token: &str) -> Option<Bytes> {
         match self {
             Self::Simple(_) => URL_SAFE_NO_PAD.decode(token.split_once('.')?.0).ok().map(Bytes::from),

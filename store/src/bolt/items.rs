@@ -1,7 +1,7 @@
 //! The items of one bucket in ascending order of their keys.
 //!
-//! Always holds: iterating ends. No more pages are read than the file has, keys ascend across all of them, and no page below the root is
-//! empty; a tree with a loop fails one of these checks.
+//! Always holds: iterating ends. No more pages are read than the file has, keys ascend across all of them, and no page
+//! below the root is empty; a tree with a loop fails one of these checks.
 
 use bytes::Bytes;
 

@@ -1,4 +1,5 @@
-//! Meta pages: the root of the tree of buckets, and the number of pages. A file has two, so that one is valid after an interrupted write.
+//! Meta pages: the root of the tree of buckets, and the number of pages. A file has two, so that one is valid after an
+//! interrupted write.
 
 use super::format::{HEADER, KIND_META, META, PAGE_MAX, PAGE_MIN, fnv, header, u16_at, u32_at, u64_at};
 

@@ -1,10 +1,10 @@
 //! Reads and writes bbolt files, the format of etcd's database and snapshots. Writing is a stream.
 //!
-//! Flow: [`Layout`] (lengths only) → [`Emitter`] (the same items with their bytes) → a sink; a file → [`Bolt`] → [`Items`]. The meaning of
-//! the buckets is not known here.
+//! Flow: [`Layout`] (lengths only) → [`Emitter`] (the same items with their bytes) → a sink; a file → [`Bolt`] →
+//! [`Items`]. The meaning of the buckets is not known here.
 //!
-//! - Memory does not grow with the data: writing holds one page per level of one tree, reading one page per level of the bucket that is
-//!   read.
+//! - Memory does not grow with the data: writing holds one page per level of one tree, reading one page per level of
+//!   the bucket that is read.
 //! - The output depends on the items alone, so the length is known before the first byte.
 //! - Input files are hostile: whatever their pages say, the result is data or an error that names the page.
 // Rule: go.etcd.io/bbolt, format version 2: internal/common/{page,meta,inode,bucket}.go.

@@ -1,14 +1,15 @@
 //! The shape of one tree, built from left to right: which items share a page, and the number of each page.
 //!
-//! Both passes use it, one with the lengths of keys and one with the keys themselves, so their shapes cannot differ. A page gets its number
-//! and goes to [`Pages`] when it is full: children come before parents, and each level has one open page.
+//! Both passes use it, one with the lengths of keys and one with the keys themselves, so their shapes cannot differ. A
+//! page gets its number and goes to [`Pages`] when it is full: children come before parents, and each level has one
+//! open page.
 
 use std::io;
 
 use super::format::{ELEMENT, HEADER, PAGE};
 
-/// Maximum pages of a leaf, unless its first item needs more. Longer leaves waste less space, but finding an item touches more pages, and
-/// changing one rewrites them all.
+/// Maximum pages of a leaf, unless its first item needs more. Longer leaves waste less space, but finding an item
+/// touches more pages, and changing one rewrites them all.
 const LEAF_PAGES: u64 = 16;
 /// A leaf is closed once less than one part in this many of its pages would stay empty, or once it has [`LEAF_PAGES`].
 const LEAF_EMPTY: usize = 16;
@@ -82,8 +83,8 @@ impl<K: Key> Tree<K> {
         Ok(())
     }
 
-    /// Whether the open leaf ends before an item of `next` bytes. Without this rule, items of about one page each would leave half of the
-    /// file empty.
+    /// Whether the open leaf ends before an item of `next` bytes. Without this rule, items of about one page each would
+    /// leave half of the file empty.
     fn is_full(&self, next: usize) -> bool {
         let capacity = usize::try_from(span(self.leaf_bytes)).unwrap_or(usize::MAX).saturating_mul(PAGE);
         let (empty, after) = (capacity.saturating_sub(self.leaf_bytes), self.leaf_bytes.saturating_add(next));

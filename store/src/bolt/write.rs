@@ -51,8 +51,8 @@ impl<W: Write> Emitter<W> {
     /// Writes the next item. Keys ascend.
     ///
     /// # Errors
-    /// There is no bucket, the key is not above the one before, or the sink fails. Lengths that differ from the layout are reported at the
-    /// end of the bucket.
+    /// There is no bucket, the key is not above the one before, or the sink fails. Lengths that differ from the layout
+    /// are reported at the end of the bucket.
     pub fn item(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let open = self.open.as_mut().ok_or_else(|| invalid("an item before the first bucket"))?;
         if open.last.as_slice() >= key {

@@ -1,12 +1,13 @@
-//! The range cache: newest versions of recently listed keys, in memory and in key order. A list costs only what it returns, however many
-//! old versions its keys have.
+//! The range cache: newest versions of recently listed keys, in memory and in key order. A list costs only what it
+//! returns, however many old versions its keys have.
 //!
-//! The key space is cached in parts of some hundred keys. Each part holds the rows of one revision and the changes since. The apply thread
-//! reports changes before they are written; readers add the parts that they had to read from the database, and rebuild parts with many
-//! changes. Parts that are written more often than read are dropped.
+//! The key space is cached in parts of some hundred keys. Each part holds the rows of one revision and the changes
+//! since. The apply thread reports changes before they are written; readers add the parts that they had to read from
+//! the database, and rebuild parts with many changes. Parts that are written more often than read are dropped.
 //!
-//! Always holds: a read gets from here exactly what its view of the database has at its revision. A part has every change since it was
-//! read, because a reader registers for changes before it takes its view. Applying never depends on this cache (I4).
+//! Always holds: a read gets from here exactly what its view of the database has at its revision. A part has every
+//! change since it was read, because a reader registers for changes before it takes its view. Applying never depends on
+//! this cache (I4).
 
 mod part;
 
@@ -158,8 +159,8 @@ impl RangeCache {
 }
 
 impl Inner {
-    /// Drops recent changes that no read needs, and the oldest ones beyond the bounds. Those reported last stay: a read that begins now may
-    /// not find them in the database.
+    /// Drops recent changes that no read needs, and the oldest ones beyond the bounds. Those reported last stay: a read
+    /// that begins now may not find them in the database.
     fn trim(&mut self, sizes: Sizes) {
         let needed = self.reading.keys().next().map_or(self.last, |first| self.last.min(*first));
         while self.first < self.last {
@@ -265,8 +266,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Visits the live keys of `interval` at revision `at`, or now if that revision does not exist yet, in key order. Keys that are not
-    /// cached are read from `source`, the view of the read.
+    /// Visits the live keys of `interval` at revision `at`, or now if that revision does not exist yet, in key order.
+    /// Keys that are not cached are read from `source`, the view of the read.
     pub fn scan(&self, source: &dyn Source, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
         let Some(mut left) = Span::of(interval).filter(|_| self.epoch.is_some()) else {
             return source.scan(interval, at, visit);

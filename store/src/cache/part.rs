@@ -195,7 +195,8 @@ impl Draft {
         let Some(from) = self.from.take() else { return };
         let mut rows = std::mem::take(&mut self.rows);
         if rows.positions.len() < self.sizes.rows_least && rows.bytes.len() < self.sizes.part_bytes {
-            // Reading a few small rows is as fast as finding them here. They are cached only if they extend the part before.
+            // Reading a few small rows is as fast as finding them here. They are cached only if they extend the part
+            // before.
             let Some(before) = self.parts.last_mut().filter(|part| part.span.to.as_ref() == Some(&from)) else {
                 return;
             };

@@ -131,8 +131,8 @@ impl World {
 enum Step {
     Change(Vec<(u8, bool)>, bool),
     Begin,
-    /// The read, first key, end (or `None`), revisions back (`None` asks for a revision that does not exist yet), limit, and whether the
-    /// read ends afterwards.
+    /// The read, first key, end (or `None`), revisions back (`None` asks for a revision that does not exist yet),
+    /// limit, and whether the read ends afterwards.
     List(usize, u8, Option<u8>, Option<i64>, usize, bool),
     Replace,
 }

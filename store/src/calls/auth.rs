@@ -64,7 +64,8 @@ impl Store {
         if !self.passwords().matches(password, hash).await? {
             return Err(refusal(AuthFailure::Login));
         }
-        // The token carries the revision of the password that was compared: if the password changed meanwhile, the token is void.
+        // The token carries the revision of the password that was compared: if the password changed meanwhile, the
+        // token is void.
         let token = self.tokens().mint(&state, &name, credential_revision)?;
         if let Some(signature) = self.tokens().signature(&token) {
             self.acting_for(Actor::Member, None).propose(Operation::Login(signature), None).await?;

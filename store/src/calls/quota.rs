@@ -16,8 +16,8 @@ use crate::quota::Size;
 use crate::store::Store;
 
 impl Store {
-    /// Sets a quota or changes its limits, and returns the revision from which it applies. The quota of a prefix is enforced once the keys
-    /// under it have been counted.
+    /// Sets a quota or changes its limits, and returns the revision from which it applies. The quota of a prefix is
+    /// enforced once the keys under it have been counted.
     pub async fn set_quota(&self, quota: Quota) -> Result<i64, StoreError> {
         let limited = match &quota.of {
             Some(quota::Of::Prefix(quota)) => (quota.keys, quota.bytes) != (None, None),
@@ -55,7 +55,8 @@ impl Store {
         self.shared().quotas.load().uncounted()
     }
 
-    /// Counts the keys that lived under `prefix` at revision `since`, and records the result if this member still leads in `term`.
+    /// Counts the keys that lived under `prefix` at revision `since`, and records the result if this member still leads
+    /// in `term`.
     pub(crate) async fn count_quota(&self, prefix: Bytes, since: i64, term: u64) -> Result<(), StoreError> {
         let interval = Interval::new(&prefix, &prefix_end(&prefix));
         let counted = self.read_long(move |view| {

@@ -31,8 +31,8 @@ use crate::{apply, check, limits, metrics};
 pub(crate) enum Extent {
     /// A few rows: the read runs at once.
     Few,
-    /// Unknown: the read is tried at once, and moves to the readers' threads if it takes long. Everything that it reads must count against
-    /// its view.
+    /// Unknown: the read is tried at once, and moves to the readers' threads if it takes long. Everything that it reads
+    /// must count against its view.
     Unknown,
     Many,
 }
@@ -79,8 +79,8 @@ impl Store {
         .await
     }
 
-    /// Reads keys, in turns if there are many. A single key is read in its newest version, from memory if possible, and `one` converts the
-    /// response.
+    /// Reads keys, in turns if there are many. A single key is read in its newest version, from memory if possible, and
+    /// `one` converts the response.
     async fn range_with<T, F>(
         &self,
         request: RangeRequest,
@@ -141,8 +141,8 @@ impl Store {
         Ok(RangeResponse { header: apply::header(view.revision()), ..range::of_one(request, version.as_ref()) })
     }
 
-    /// The CRC-32C of the key space up to `revision`, computed as etcd does, with the revision it was computed at. Revision 0 means now; a
-    /// negative one hashes nothing.
+    /// The CRC-32C of the key space up to `revision`, computed as etcd does, with the revision it was computed at.
+    /// Revision 0 means now; a negative one hashes nothing.
     pub async fn hash_kv(&self, revision: i64) -> Result<(u32, i64), StoreError> {
         self.read(Extent::Many, move |view| {
             let at = if revision < 0 { revision } else { readable(view, revision)? };
@@ -169,8 +169,8 @@ impl Store {
         Ok(response)
     }
 
-    /// Runs `read` on a consistent view: at once if it is short, otherwise in turns on another thread. `read` may be run again from the
-    /// start.
+    /// Runs `read` on a consistent view: at once if it is short, otherwise in turns on another thread. `read` may be
+    /// run again from the start.
     pub(crate) async fn read<T, F>(&self, extent: Extent, read: F) -> Result<T, StoreError>
     where
         T: Send + 'static,

@@ -1,6 +1,7 @@
 //! Range streams: a range sent in bounded parts, all of one revision, so that a large list needs little memory.
 //!
-//! No snapshot is held between parts. Versions never change, so the revision is enough; compacting it ends the stream with an error.
+//! No snapshot is held between parts. Versions never change, so the revision is enough; compacting it ends the stream
+//! with an error.
 
 use std::ops::ControlFlow;
 
@@ -36,7 +37,8 @@ struct Cursor {
 }
 
 impl Store {
-    /// Reads keys in bounded parts, all of the first part's revision. Only the last part has header, `more` and `count`.
+    /// Reads keys in bounded parts, all of the first part's revision. Only the last part has header, `more` and
+    /// `count`.
     pub async fn range_stream(
         &self,
         request: RangeRequest,

@@ -36,7 +36,8 @@ struct Sizes {
 }
 
 struct Inner {
-    /// Number of keys of each bucket, by its first key; `None` was never counted. A bucket reaches to the next one, the last has no end.
+    /// Number of keys of each bucket, by its first key; `None` was never counted. A bucket reaches to the next one, the
+    /// last has no end.
     buckets: BTreeMap<Bytes, Option<i64>>,
     /// Keys of a new bucket now.
     size: i64,
@@ -144,8 +145,8 @@ impl Census {
         }
     }
 
-    /// Counts uncounted buckets in pieces and shares each piece, until it meets one that another reader has counted. Returns the number of
-    /// requested keys and the key where it stopped.
+    /// Counts uncounted buckets in pieces and shares each piece, until it meets one that another reader has counted.
+    /// Returns the number of requested keys and the key where it stopped.
     fn read_fresh(
         &self,
         source: &dyn Source,
@@ -211,8 +212,8 @@ impl Inner {
         self.recent.push_back(happened);
     }
 
-    /// Adds up counted keys from the beginning of `rest` on, and returns the part that has to be read next. `None` if it is too late to
-    /// count at that moment.
+    /// Adds up counted keys from the beginning of `rest` on, and returns the part that has to be read next. `None` if
+    /// it is too late to count at that moment.
     fn survey(&mut self, rest: &Span, moment: Moment) -> Option<(i64, Option<Unread>)> {
         if moment.epoch != self.epoch || moment.at < self.since {
             return None;
@@ -249,7 +250,8 @@ impl Inner {
             keys += self.later(piece, moment.at);
             if let Some(to) = &piece.to {
                 match self.buckets.get(to) {
-                    // Without merging, requests whose intervals each begin a little earlier would fill the table with small buckets.
+                    // Without merging, requests whose intervals each begin a little earlier would fill the table with
+                    // small buckets.
                     Some(Some(next)) if keys + next <= self.size * 2 => {
                         keys += next;
                         self.buckets.remove(to);

@@ -1,7 +1,7 @@
 //! The state database: one RocksDB without a write-ahead log, and the installation of a received checkpoint.
 //!
-//! Always holds: the Raft log replays what was not flushed before the process died. All column families are flushed together, so a crash leaves the
-//! state after some entry, never between two.
+//! Always holds: the Raft log replays what was not flushed before the process died. All column families are flushed
+//! together, so a crash leaves the state after some entry, never between two.
 
 mod directories;
 
@@ -63,11 +63,13 @@ const RECENT_TABLES: i32 = 8;
 pub struct EngineOptions {
     /// Bytes of decompressed blocks kept in memory.
     pub block_cache_bytes: usize,
-    /// Bytes of recent writes in memory, per column family; half as much again for all together. Bounds what a restart has to replay.
+    /// Bytes of recent writes in memory, per column family; half as much again for all together. Bounds what a restart
+    /// has to replay.
     pub write_buffer_bytes: usize,
     pub max_open_files: i32,
     pub background_jobs: i32,
-    /// For simulations: closing leaves what a crash would, and long reads run on threads for which a simulated clock waits.
+    /// For simulations: closing leaves what a crash would, and long reads run on threads for which a simulated clock
+    /// waits.
     pub simulated: bool,
 }
 
@@ -152,7 +154,8 @@ impl Engine {
         self.current.load_full()
     }
 
-    /// Replaces the state by the checkpoint in `dir`. The checkpoint itself stays; its data files are shared by hard links.
+    /// Replaces the state by the checkpoint in `dir`. The checkpoint itself stays; its data files are shared by hard
+    /// links.
     pub fn install(&self, dir: &Path) -> io::Result<()> {
         let number = self.current.load().number + 1;
         let target = generation_dir(&self.root, number);
@@ -182,7 +185,8 @@ impl Generation {
             return Err(no_database(&dir));
         }
         db_options.create_if_missing(fresh);
-        // An interrupted first start may have created only some of the families. Rows without a state record are rejected by the caller.
+        // An interrupted first start may have created only some of the families. Rows without a state record are
+        // rejected by the caller.
         db_options.create_missing_column_families(make);
         if options.simulated {
             let changed = db_options.get_options_from_string("avoid_flush_during_shutdown=true");
@@ -195,8 +199,8 @@ impl Generation {
         Ok(generation)
     }
 
-    /// Delays RocksDB's rewriting of bottommost files. By default it rewrites each file once more as soon as no older snapshot exists, to
-    /// clear sequence numbers; with constant reads that gains nothing.
+    /// Delays RocksDB's rewriting of bottommost files. By default it rewrites each file once more as soon as no older
+    /// snapshot exists, to clear sequence numbers; with constant reads that gains nothing.
     fn leave_settled_files(&self) -> io::Result<()> {
         for name in [KV, REV] {
             let delay = [("bottommost_file_compaction_delay", SETTLED_SECONDS)];
@@ -259,8 +263,8 @@ impl Generation {
         self.db().flush_cfs_opt(&families, &options).map_err(io::Error::other)
     }
 
-    /// Compacts the database, so that the space of deleted rows is freed now. This takes long. It runs in steps and stops soon after
-    /// `going` returns false, because RocksDB does not let a process end during a compaction.
+    /// Compacts the database, so that the space of deleted rows is freed now. This takes long. It runs in steps and
+    /// stops soon after `going` returns false, because RocksDB does not let a process end during a compaction.
     pub fn reclaim(&self, going: &dyn Fn() -> bool) -> io::Result<()> {
         self.flush()?;
         let mut options = CompactOptions::default();
@@ -273,7 +277,8 @@ impl Generation {
                     return Ok(());
                 }
                 self.db().compact_range_cf_opt(family, from.as_ref(), until.as_ref(), &options);
-                // Both ends of a step are inclusive; without this the next step would rewrite the last file of this one.
+                // Both ends of a step are inclusive; without this the next step would rewrite the last file of this
+                // one.
                 from = until.map(|key| [key.as_slice(), &[0]].concat());
             }
         }
@@ -391,8 +396,8 @@ pub(crate) fn read_state(raw: Option<&[u8]>) -> io::Result<StateRecord> {
 
 fn rocksdb_options(options: &EngineOptions) -> (Options, Options, (Cache, usize)) {
     let mut table = BlockBasedOptions::default();
-    // A block that is larger than its shard of the cache is read and unpacked for each seek. So there are few shards, for the filters, and
-    // the index of a table, which has megabytes if its values pack well, is in parts of 4 KB.
+    // A block that is larger than its shard of the cache is read and unpacked for each seek. So there are few shards,
+    // for the filters, and the index of a table, which has megabytes if its values pack well, is in parts of 4 KB.
     let mut cache = LruCacheOptions::default();
     cache.set_capacity(options.block_cache_bytes);
     cache.set_num_shard_bits(3);

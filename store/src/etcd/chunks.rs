@@ -1,6 +1,8 @@
-//! Sends streams of messages that are encoded before tonic sees them. The stream takes the place of the empty one that the call returned.
+//! Sends streams of messages that are encoded before tonic sees them. The stream takes the place of the empty one that
+//! the call returned.
 //!
-//! One event for thousands of watchers is thousands of small messages, and tonic's own stream would cost more than each message itself.
+//! One event for thousands of watchers is thousands of small messages, and tonic's own stream would cost more than each
+//! message itself.
 
 use std::convert::Infallible;
 use std::pin::Pin;

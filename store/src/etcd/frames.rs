@@ -9,8 +9,8 @@ use pin_project_lite::pin_project;
 
 use super::chunks::HEAD;
 
-/// Wraps `body` so that `on_frame` is called with each frame. `on_frame` is dropped with the body: after the last frame, or when the client has
-/// gone.
+/// Wraps `body` so that `on_frame` is called with each frame. `on_frame` is dropped with the body: after the last
+/// frame, or when the client has gone.
 pub(super) fn inspect_frames<F>(body: Body, on_frame: F) -> Body
 where
     F: FnMut(&Frame<Bytes>) + Send + 'static,

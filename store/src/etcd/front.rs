@@ -1,7 +1,7 @@
 //! The service of a port: calls of KV go straight to their service, everything else through a router.
 //!
-//! A router keeps each service behind several boxed layers, and every request costs an allocation and a clone per layer. For a get that was
-//! a tenth of the work of the serving thread.
+//! A router keeps each service behind several boxed layers, and every request costs an allocation and a clone per
+//! layer. For a get that was a tenth of the work of the serving thread.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -53,8 +53,8 @@ impl Default for Http2 {
 }
 
 impl Http2 {
-    /// Settings as requested, within limits. In etcd 0 means gRPC's default: unlimited streams, and a ping after two hours. Here intervals
-    /// stay between [`limits::KEEP_ALIVE_LEAST`] and [`limits::KEEP_ALIVE_MOST`].
+    /// Settings as requested, within limits. In etcd 0 means gRPC's default: unlimited streams, and a ping after two
+    /// hours. Here intervals stay between [`limits::KEEP_ALIVE_LEAST`] and [`limits::KEEP_ALIVE_MOST`].
     pub fn new(streams: u32, ping_after: Duration, ping_answer: Duration) -> Self {
         let or = |time: Duration, otherwise| if time.is_zero() { otherwise } else { time };
         Self {

@@ -156,7 +156,8 @@ fn admit(store: &Store, path: &str) -> Result<(), StoreError> {
     }
 }
 
-/// The caller of a request. A token takes precedence over a certificate. The certificate of a gateway's connection is not its caller's.
+/// The caller of a request. A token takes precedence over a certificate. The certificate of a gateway's connection is
+/// not its caller's.
 fn actor(store: &Store, request: &Request<Body>) -> Actor {
     let headers = request.headers();
     if let Some(token) = token(headers) {

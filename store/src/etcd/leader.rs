@@ -31,7 +31,8 @@ pub(super) fn lost(store: &Store, metadata: &MetadataMap) -> BoxFuture<'static, 
     }
 }
 
-/// Passes `responses` on until the leader is `lost`, then ends them with an error, so that the client tries another member.
+/// Passes `responses` on until the leader is `lost`, then ends them with an error, so that the client tries another
+/// member.
 pub(super) fn until_lost<T: Send + 'static>(
     responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
     lost: BoxFuture<'static, ()>,

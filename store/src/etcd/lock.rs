@@ -82,8 +82,8 @@ where
     receiver.await.unwrap_or(Err(RecipeError::Store(StoreError::Stopped))).map_err(status)
 }
 
-/// The status of a failed lock or election. As in etcd's recipes, errors of the store get the code `Unknown`, except those that clients may
-/// retry.
+/// The status of a failed lock or election. As in etcd's recipes, errors of the store get the code `Unknown`, except
+/// those that clients may retry.
 pub(super) fn status(error: RecipeError) -> Status {
     match error {
         RecipeError::Store(error) if error.code() == tonic::Code::Unavailable => error.into(),

@@ -119,8 +119,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Opening<S> {
         }
         let left = this.pace.0.left.load(Ordering::Relaxed);
         if left == 0 {
-            // HTTP/2 consumes everything available before it yields, which may be thousands of requests. This read returns early and wakes
-            // the task again.
+            // HTTP/2 consumes everything available before it yields, which may be thousands of requests. This read
+            // returns early and wakes the task again.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

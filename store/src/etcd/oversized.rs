@@ -1,5 +1,5 @@
-//! Requests that are too large or nested too deeply are rejected by the transport, before a service sees them. Clients recognise these
-//! errors by their text, so the rejection gets etcd's code and text here.
+//! Requests that are too large or nested too deeply are rejected by the transport, before a service sees them. Clients
+//! recognise these errors by their text, so the rejection gets etcd's code and text here.
 
 use axum::http::HeaderValue;
 use axum::response::Response;
@@ -24,7 +24,8 @@ pub(super) fn reworded(mut response: Response) -> Response {
     response
 }
 
-/// Reads both sizes from a percent-encoded text such as `Error, decoded message length too large: found N bytes, the limit is: M bytes`.
+/// Reads both sizes from a percent-encoded text such as `Error, decoded message length too large: found N bytes, the
+/// limit is: M bytes`.
 fn too_large(encoded: &str) -> Option<HeaderValue> {
     let text = encoded.replace("%20", " ");
     let (_, sizes) = text.split_once("message length too large: found ")?;
@@ -35,7 +36,8 @@ fn too_large(encoded: &str) -> Option<HeaderValue> {
     HeaderValue::from_str(&words.replace(' ', "%20")).ok()
 }
 
-/// Only some fifty nested transactions are so deep. etcd rejects those for their number of operations, which is limited to 128.
+/// Only some fifty nested transactions are so deep. etcd rejects those for their number of operations, which is limited
+/// to 128.
 fn too_deep(encoded: &str) -> Option<HeaderValue> {
     let refused = encoded.replace("%20", " ").ends_with("recursion limit reached");
     refused.then(|| HeaderValue::from_static("etcdserver:%20too%20many%20operations%20in%20txn%20request"))

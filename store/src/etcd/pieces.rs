@@ -1,5 +1,5 @@
-//! Sends responses that are encoded before tonic sees them, in pieces or as a stream. They replace the empty responses that their calls
-//! returned.
+//! Sends responses that are encoded before tonic sees them, in pieces or as a stream. They replace the empty responses
+//! that their calls returned.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -1,10 +1,10 @@
 //! Memory accounting for large responses. A response stays in memory until its client has read it, so a client that
 //! requests much and reads nothing could exhaust a member's memory.
 //!
-//! Always holds: all unsent responses together take at most [`limits::RESPONSES_BYTES`], those of one connection at most
-//! [`limits::RESPONSES_BYTES_PER_CONNECTION`]; a response that was rebuilt after a wait may be slightly larger. A request that
-//! needs more waits, without holding its response, and is rejected if no memory is free in time. A connection that does
-//! not read its response in time is closed, much earlier if it reads nothing while others wait.
+//! Always holds: all unsent responses together take at most [`limits::RESPONSES_BYTES`], those of one connection at
+//! most [`limits::RESPONSES_BYTES_PER_CONNECTION`]; a response that was rebuilt after a wait may be slightly larger. A
+//! request that needs more waits, without holding its response, and is rejected if no memory is free in time. A
+//! connection that does not read its response in time is closed, much earlier if it reads nothing while others wait.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -74,7 +74,8 @@ impl LastTaken {
     }
 }
 
-/// Builds a response and reserves its memory, of `bytes`. The response's extensions hold the reservation. `make_one` only reads.
+/// Builds a response and reserves its memory, of `bytes`. The response's extensions hold the reservation. `make_one`
+/// only reads.
 pub(super) async fn respond<T, F>(
     store: &Store,
     client: Option<Client>,
@@ -89,8 +90,8 @@ where
     Ok(Response::from_parts(MetadataMap::new(), response, extensions))
 }
 
-/// Builds a response and reserves its memory, of `bytes`. The returned extensions hold the reservation. `make` may be called twice and must
-/// not change anything.
+/// Builds a response and reserves its memory, of `bytes`. The returned extensions hold the reservation. `make` may be
+/// called twice and must not change anything.
 async fn make<T, F>(
     all: &MemoryBudget,
     client: Option<Client>,

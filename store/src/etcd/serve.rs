@@ -1,7 +1,8 @@
-//! The client port: accepts connections, with TLS handshakes under a deadline, and serves HTTP/1 and HTTP/2 on one listener.
+//! The client port: accepts connections, with TLS handshakes under a deadline, and serves HTTP/1 and HTTP/2 on one
+//! listener.
 //!
-//! Always holds: over TLS, only clients whose certificates [`Tls::admit`] accepts are served. An authority also signs for others who may
-//! not read the store, such as the nodes of a cluster.
+//! Always holds: over TLS, only clients whose certificates [`Tls::admit`] accepts are served. An authority also signs
+//! for others who may not read the store, such as the nodes of a cluster.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -167,8 +168,8 @@ async fn connection(front: Front, stream: TcpStream, known: ConnectionInfo, tls:
     }
 }
 
-/// Lets a client read the TLS alert that explains the rejection. The client has sent its first request by now. Closing a connection with
-/// unread data resets it, and the client would lose the alert.
+/// Lets a client read the TLS alert that explains the rejection. The client has sent its first request by now. Closing
+/// a connection with unread data resets it, and the client would lose the alert.
 async fn linger(mut stream: TcpStream) {
     let drained = async {
         stream.shutdown().await?;

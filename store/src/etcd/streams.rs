@@ -1,8 +1,8 @@
 //! Runs the requests of a connection within the task of the connection.
 //!
-//! A task per request would cost a spawn and a wake-up each, and a client with thousands of requests would get thousands of turns for each
-//! one of others. Long ranges are read and encoded elsewhere (`crate::readers`). JSON and large responses of transactions are made here, and
-//! delay the other requests of their connection.
+//! A task per request would cost a spawn and a wake-up each, and a client with thousands of requests would get
+//! thousands of turns for each one of others. Long ranges are read and encoded elsewhere (`crate::readers`). JSON and
+//! large responses of transactions are made here, and delay the other requests of their connection.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -38,8 +38,8 @@ where
     }
 }
 
-/// A request that is not polled once the connection has used up its budget in the runtime: it could make no progress, and neither could
-/// those after it.
+/// A request that is not polled once the connection has used up its budget in the runtime: it could make no progress,
+/// and neither could those after it.
 struct Paced(BoxFuture<'static, ()>);
 
 impl Future for Paced {

@@ -80,7 +80,8 @@ struct Session {
     responses: Messages,
     /// Number of events in `responses`.
     pending_events: u64,
-    /// Progress notifications to send: revision and watch. Each follows the events it covers; nothing else happens until then.
+    /// Progress notifications to send: revision and watch. Each follows the events it covers; nothing else happens
+    /// until then.
     reports: VecDeque<(i64, i64)>,
     /// The client sends no more requests. Its watches go on.
     half_closed: bool,
@@ -247,8 +248,8 @@ impl Session {
         }
     }
 
-    /// Sends a batch, together with those queued behind it up to a bound. An event with thousands of watchers is sent without looking at
-    /// requests, timers and the leader in between.
+    /// Sends a batch, together with those queued behind it up to a bound. An event with thousands of watchers is sent
+    /// without looking at requests, timers and the leader in between.
     fn on_batches(&mut self, feed_id: u64, batch: Result<WatchBatch, WatchError>) {
         let mut next = Some((feed_id, batch));
         let mut bytes = 0;

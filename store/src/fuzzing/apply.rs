@@ -1,5 +1,5 @@
-//! Fuzzes applying entries: commands in one entry and one by one must have the same result, and commands that clients can send must do what
-//! the [`model`](super::model) says.
+//! Fuzzes applying entries: commands in one entry and one by one must have the same result, and commands that clients
+//! can send must do what the [`model`](super::model) says.
 
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

@@ -1,5 +1,6 @@
-//! Fuzz targets: every decoder of this crate that reads input of clients, the log or files; and applying, compared with a model. Built only
-//! for tests and with debug assertions, as the fuzzer is. A target panics if something is wrong. The first byte often chooses the decoder.
+//! Fuzz targets: every decoder of this crate that reads input of clients, the log or files; and applying, compared with
+//! a model. Built only for tests and with debug assertions, as the fuzzer is. A target panics if something is wrong.
+//! The first byte often chooses the decoder.
 
 mod apply;
 mod memory;

@@ -1,4 +1,5 @@
-//! A simple model of the key space: it keeps every state whole, and states each rule a second time, after etcd's documentation.
+//! A simple model of the key space: it keeps every state whole, and states each rule a second time, after etcd's
+//! documentation.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Time that planning the commands of an entry takes, by operation. The apply thread collects it and publishes it once per entry.
+//! Time that planning the commands of an entry takes, by operation. The apply thread collects it and publishes it once
+//! per entry.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// The method with this path. `None` for unknown ones, so that clients cannot create metrics with paths of their own.
+    /// The method with this path. `None` for unknown ones, so that clients cannot create metrics with paths of their
+    /// own.
     pub fn of(path: &str) -> Option<Self> {
         CALLS.get(path).copied()
     }
@@ -104,8 +105,8 @@ impl Calls {
     }
 }
 
-/// Requests by the version that clients state. Only the first few versions get their own counters, so that clients cannot create metrics
-/// without end.
+/// Requests by the version that clients state. Only the first few versions get their own counters, so that clients
+/// cannot create metrics without end.
 struct Versions {
     requests: IntCounterVec,
     known: [OnceLock<Version>; limits::CLIENT_VERSIONS],

@@ -1,7 +1,7 @@
 //! The metrics of a member, under the names that etcd's dashboards and alerts use. Served as `/metrics`.
 //!
-//! Counters and histograms are updated where something happens ([`tables`], [`calls`], [`applying`]). [`readings`] are taken when the
-//! metrics are requested.
+//! Counters and histograms are updated where something happens ([`tables`], [`calls`], [`applying`]). [`readings`] are
+//! taken when the metrics are requested.
 
 mod applying;
 mod calls;

@@ -1,4 +1,5 @@
-//! Log lines about slow operations: a few each second, however many are slow, so that logging does not slow them further.
+//! Log lines about slow operations: a few each second, however many are slow, so that logging does not slow them
+//! further.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ impl Slow {
         Self { limit, second: Mutex::default() }
     }
 
-    /// Whether an operation that `took` this long was slow. If so, calls `log` with the limit and the number of slow operations not logged
-    /// before, unless this second had enough lines.
+    /// Whether an operation that `took` this long was slow. If so, calls `log` with the limit and the number of slow
+    /// operations not logged before, unless this second had enough lines.
     pub fn observe(&self, took: Duration, log: impl FnOnce(Duration, u64)) -> bool {
         if took <= self.limit {
             return false;

@@ -4,8 +4,8 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry, expon
 
 use super::registered;
 
-/// Generates a struct with a field for each line, and its registration. A histogram's numbers are its first bucket and the number of
-/// buckets; each bucket is twice the one before.
+/// Generates a struct with a field for each line, and its registration. A histogram's numbers are its first bucket and
+/// the number of buckets; each bucket is twice the one before.
 macro_rules! measured {
     ($($field:ident: $kind:ident = $name:literal $(in $buckets:expr)?, $help:literal;)*) => {
         /// Metrics that are updated where something happens.

@@ -1,8 +1,8 @@
-//! The hash of the key space up to a revision. It is computed as etcd does, so that members can be compared, also with an etcd that got the
-//! same requests.
+//! The hash of the key space up to a revision. It is computed as etcd does, so that members can be compared, also with
+//! an etcd that got the same requests.
 //!
-//! The result depends on the replicated compact revision, and never on how much history a member has removed: removable versions are left
-//! out.
+//! The result depends on the replicated compact revision, and never on how much history a member has removed: removable
+//! versions are left out.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -19,8 +19,9 @@ const BUCKET: &[u8] = b"key";
 
 /// The CRC-32C over all retained changes up to `revision`.
 ///
-/// Of the changes up to the compact revision it counts those that a compaction at `revision` would keep. If no key lives at `revision`, it
-/// counts those that the last compaction kept. `pace` is called for every change and may stop the read.
+/// Of the changes up to the compact revision it counts those that a compaction at `revision` would keep. If no key
+/// lives at `revision`, it counts those that the last compaction kept. `pace` is called for every change and may stop
+/// the read.
 pub(crate) fn hash_kv(view: &View<'_>, revision: i64, pace: impl Fn(usize) -> ControlFlow<()>) -> io::Result<u32> {
     if revision < 0 {
         return Ok(crc32c::crc32c(BUCKET)); // negative revisions come before any change

@@ -91,7 +91,8 @@ impl Heads {
     }
 }
 
-/// The versions of a shard, in two generations. When the young one has half the budget, the old one is dropped and replaced by it.
+/// The versions of a shard, in two generations. When the young one has half the budget, the old one is dropped and
+/// replaced by it.
 struct HeadIndex {
     young: Versions,
     old: Versions,

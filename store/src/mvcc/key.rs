@@ -1,8 +1,8 @@
 //! The encoding of keys in RocksDB, and the intervals of etcd's requests.
 //!
-//! `kv`: the user's key escaped (00 becomes 00 FF), the terminator 00 01, and the modification revision inverted. So keys keep their order,
-//! no key is a prefix of another, and the newest version comes first.
-//! `rev`: revision and sub-revision, both big-endian.
+//! `kv`: the user's key escaped (00 becomes 00 FF), the terminator 00 01, and the modification revision inverted. So
+//! keys keep their order, no key is a prefix of another, and the newest version comes first. `rev`: revision and
+//! sub-revision, both big-endian.
 
 use std::ops::Bound;
 

@@ -1,5 +1,5 @@
-//! Responses to large ranges, encoded in pieces by the thread that reads. The sending thread is never busy for long, and keys are copied only
-//! once.
+//! Responses to large ranges, encoded in pieces by the thread that reads. The sending thread is never busy for long,
+//! and keys are copied only once.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -69,7 +69,8 @@ impl Pieces {
     }
 }
 
-/// Builds an encoded response in the order of its fields: header, keys as they are read, and the fields known only at the end.
+/// Builds an encoded response in the order of its fields: header, keys as they are read, and the fields known only at
+/// the end.
 pub(crate) struct Draft {
     pieces: Vec<Bytes>,
     bytes: usize,

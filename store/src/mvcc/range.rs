@@ -1,7 +1,7 @@
 //! Range reads over any [`Source`]: the interval, then filters, order and limit as etcd defines them.
 //!
-//! Behaviour kept for compatibility: `count` ignores limit and filters. Sorting by another target than the key without a direction sorts
-//! only the first `limit + 1` keys. Filters and directions read the whole interval first.
+//! Behaviour kept for compatibility: `count` ignores limit and filters. Sorting by another target than the key without
+//! a direction sorts only the first `limit + 1` keys. Filters and directions read the whole interval first.
 
 use std::cmp::Ordering;
 use std::io;

@@ -1,5 +1,5 @@
-//! Records in RocksDB. Each begins with a format byte. RocksDB's checksums guard blocks on disk; records about the whole state also have a
-//! CRC-32C of their own.
+//! Records in RocksDB. Each begins with a format byte. RocksDB's checksums guard blocks on disk; records about the
+//! whole state also have a CRC-32C of their own.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Deletes the rows that the scrub found, in small writes on a thread of its own.
 //!
-//! RocksDB groups concurrent writes, and one thread performs them for all. The scrub thread has a low priority: if it wrote itself,
-//! applying would wait for it on a busy machine.
+//! RocksDB groups concurrent writes, and one thread performs them for all. The scrub thread has a low priority: if it
+//! wrote itself, applying would wait for it on a busy machine.
 
 use std::io;
 use std::sync::Arc;

@@ -180,7 +180,8 @@ enum Strategy {
 }
 
 impl Strategy {
-    /// Chooses the cheaper way from estimated numbers: changes, of which a revision may have hundreds, and all versions.
+    /// Chooses the cheaper way from estimated numbers: changes, of which a revision may have hundreds, and all
+    /// versions.
     fn cheaper(from: i64, target: i64, changes: u64, rows: u64) -> Self {
         // There is at least one change per revision; the estimate lacks changes that are not flushed yet.
         let changes = changes.max(u64::try_from(target.saturating_sub(from)).unwrap_or(0));
@@ -308,8 +309,8 @@ fn changes(removal: &mut Removal<'_>, at: [u8; 16], target: i64) -> io::Result<O
     Ok(next)
 }
 
-/// Removes the versions of `changed` that are older than `main`, if `main` is its newest version not after `target`. A tombstone before
-/// `target` goes last, so that no removed version becomes visible again.
+/// Removes the versions of `changed` that are older than `main`, if `main` is its newest version not after `target`. A
+/// tombstone before `target` goes last, so that no removed version becomes visible again.
 fn remove_superseded(
     versions: &mut RawIterator<'_>,
     removal: &mut Removal<'_>,

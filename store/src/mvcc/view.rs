@@ -64,7 +64,8 @@ impl<'a> View<'a> {
         Ok(Self { generation, snapshot, state, passes: Cell::new(u64::MAX) })
     }
 
-    /// Limits scans to passing over `keys` deleted keys, which visitors never see. Beyond it they end with [`io::ErrorKind::Interrupted`].
+    /// Limits scans to passing over `keys` deleted keys, which visitors never see. Beyond it they end with
+    /// [`io::ErrorKind::Interrupted`].
     pub fn passing_few(self, keys: u64) -> Self {
         self.passes.set(keys);
         self

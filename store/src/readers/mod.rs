@@ -100,7 +100,8 @@ impl Parked {
 }
 
 impl Readers {
-    /// Starts the threads; in a simulation those of the runtime do their work. One core always stays free for everything else.
+    /// Starts the threads; in a simulation those of the runtime do their work. One core always stays free for
+    /// everything else.
     pub fn start(simulated: bool) -> io::Result<Arc<Self>> {
         if simulated {
             return Ok(Arc::new(Self::new(1, Pool::Runtime)));

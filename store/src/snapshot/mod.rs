@@ -1,8 +1,9 @@
-//! Snapshots: the whole state in one file, which `Maintenance.Snapshot` sends and from which a cluster is restored. The file is a bbolt
-//! database in etcd's schema, so etcd's tools can read it, and snapshots of etcd can be restored here.
+//! Snapshots: the whole state in one file, which `Maintenance.Snapshot` sends and from which a cluster is restored. The
+//! file is a bbolt database in etcd's schema, so etcd's tools can read it, and snapshots of etcd can be restored here.
 //!
-//! [`schema`] has the buckets and their rows. [`save`] writes a view of the state, [`send`] streams it to a client, [`write`] to
-//! a sink in this process, and [`restore`] creates a member's directory from a file. [`scan`] only reads one.
+//! [`schema`] has the buckets and their rows. [`save`] writes a view of the state, [`send`] streams it to a client,
+//! [`write`] to a sink in this process, and [`restore`] creates a member's directory from a file. [`scan`] only reads
+//! one.
 
 pub(crate) mod restore;
 pub(crate) mod save;

@@ -1,7 +1,8 @@
 //! Creates the data directory of a new cluster's member from a snapshot of this store or of an etcd.
 //!
-//! Always holds: the directory appears complete, by a rename, or not at all. All members restored from one file with the same member list
-//! hold the same state. The file is not trusted: a row that is impossible or contradicts those before it is an error.
+//! Always holds: the directory appears complete, by a rename, or not at all. All members restored from one file with
+//! the same member list hold the same state. The file is not trusted: a row that is impossible or contradicts those
+//! before it is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};

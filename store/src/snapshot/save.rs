@@ -1,8 +1,8 @@
-//! Writes a view of the state as a bbolt file in two passes. The first computes the layout from sizes alone, the second writes the pages,
-//! so memory does not grow with the data and nothing is spooled to disk.
+//! Writes a view of the state as a bbolt file in two passes. The first computes the layout from sizes alone, the second
+//! writes the pages, so memory does not grow with the data and nothing is spooled to disk.
 //!
-//! Always holds: both passes use one view, and a difference between them is an error, never a wrong file. Compacted versions are left out,
-//! whether they were removed from disk yet or not.
+//! Always holds: both passes use one view, and a difference between them is an error, never a wrong file. Compacted
+//! versions are left out, whether they were removed from disk yet or not.
 
 use std::io::{self, Write};
 
@@ -137,8 +137,8 @@ fn stored(view: &View<'_>, position: ChangeKey, change: &Change<'_>) -> io::Resu
     Ok(version.to_stored_kv(change.key))
 }
 
-/// Visits the readable changes in order: all after the compact revision, and for each key the newest one up to it, unless that is a
-/// deletion. A deletion exactly at the compact revision stays, because a watch may begin there.
+/// Visits the readable changes in order: all after the compact revision, and for each key the newest one up to it,
+/// unless that is a deletion. A deletion exactly at the compact revision stays, because a watch may begin there.
 fn for_each_kept(view: &View<'_>, visit: &mut dyn FnMut(ChangeKey, &Change<'_>) -> io::Result<()>) -> io::Result<()> {
     let compacted = view.compacted();
     let mut changes = view.changes(0)?;

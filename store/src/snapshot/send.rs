@@ -1,7 +1,7 @@
 //! Streams a snapshot as `Maintenance.Snapshot` sends it: the file in pieces, then its SHA-256.
 //!
-//! Always holds: a separate thread reads the state and waits a bounded time for the client to take each piece. If the client does not, or
-//! has gone, the thread ends and releases its view.
+//! Always holds: a separate thread reads the state and waits a bounded time for the client to take each piece. If the
+//! client does not, or has gone, the thread ends and releases its view.
 
 use std::io::{self, Write};
 use std::sync::Arc;

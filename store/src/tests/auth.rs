@@ -1,5 +1,5 @@
-//! Users, roles and permissions over a real connection, as scripts of gateway calls. The expected responses are those of an etcd 3.5.30; rows
-//! where this store differs say why.
+//! Users, roles and permissions over a real connection, as scripts of gateway calls. The expected responses are those
+//! of an etcd 3.5.30; rows where this store differs say why.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -200,7 +200,8 @@ async fn users_and_roles_change_as_in_etcd() {
     run(address, &root, "before", &[("auth/status", json!({}), INVALID)]).await;
 }
 
-/// One call of every kind, with its rejections for an anonymous caller, a bad token and the user `u`. `root` is never rejected.
+/// One call of every kind, with its rejections for an anonymous caller, a bad token and the user `u`. `root` is never
+/// rejected.
 fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
     let key = |key: &str| json!({"key": b64(key)});
     let span = |key: &str, end: &str| json!({"key": b64(key), "range_end": b64(end)});
@@ -410,8 +411,8 @@ async fn a_watch_needs_the_right_to_read_what_it_watches() {
             ..WatchCreateRequest::default()
         })),
     };
-    // The third watch asks for all keys from its own on, which permissions for a key or a range must not cover. The last one is rejected for
-    // its range before it is rejected as empty.
+    // The third watch asks for all keys from its own on, which permissions for a key or a range must not cover. The
+    // last one is rejected for its range before it is rejected as empty.
     let asked = vec![create(b"a", b"c"), create(b"z", b""), create(b"c", b"\0"), create(b"z", b"a")];
     let requests = futures::StreamExt::chain(futures::stream::iter(asked), futures::stream::pending());
     let mut responses = client.watch(requests).await.unwrap().into_inner();

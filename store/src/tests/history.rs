@@ -65,7 +65,8 @@ impl Source for History {
     }
 }
 
-/// The changes of a revision that puts (`true`) and deletes keys, and the live keys after it. Each value names its revision.
+/// The changes of a revision that puts (`true`) and deletes keys, and the live keys after it. Each value names its
+/// revision.
 pub(crate) fn change(
     history: &History,
     revision: i64,

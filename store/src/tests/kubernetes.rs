@@ -1,5 +1,5 @@
-//! The requests of an unmodified kube-apiserver in their exact form, over a real connection. `pintle-tests`, `differential`, compares the
-//! responses with those of a real etcd.
+//! The requests of an unmodified kube-apiserver in their exact form, over a real connection. `pintle-tests`,
+//! `differential`, compares the responses with those of a real etcd.
 
 use std::time::Duration;
 
@@ -44,7 +44,8 @@ fn put(key: &str, value: &str, lease: i64) -> Op {
     Op::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
 }
 
-/// A transaction that does `then` if `key` has the expected revision or version, and otherwise reads the key, unless it creates it.
+/// A transaction that does `then` if `key` has the expected revision or version, and otherwise reads the key, unless it
+/// creates it.
 fn guarded(key: &str, target: TargetUnion, then: Op) -> TxnRequest {
     let kind = if matches!(target, TargetUnion::Version(_)) { CompareTarget::Version } else { CompareTarget::Mod };
     let created = matches!(target, TargetUnion::ModRevision(0));

@@ -1,4 +1,5 @@
-//! Tests of the whole store without Raft, on a log that is a queue in memory: scripts, a model, the etcd front, and incidents of etcd.
+//! Tests of the whole store without Raft, on a log that is a queue in memory: scripts, a model, the etcd front, and
+//! incidents of etcd.
 
 mod auth;
 mod front;

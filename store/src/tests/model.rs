@@ -1,5 +1,6 @@
-//! Random operations compared with a model that remembers everything. Two members apply the same commands in differently cut entries, one
-//! of them removing history as it goes. Both must agree with the model and with each other.
+//! Random operations compared with a model that remembers everything. Two members apply the same commands in
+//! differently cut entries, one of them removing history as it goes. Both must agree with the model and with each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -1,4 +1,5 @@
-//! Quotas: their use always equals the data, and exactly the writes that exceed them are rejected, across restarts, snapshots and restores.
+//! Quotas: their use always equals the data, and exactly the writes that exceed them are rejected, across restarts,
+//! snapshots and restores.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

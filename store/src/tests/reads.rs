@@ -50,7 +50,8 @@ async fn a_stale_read_of_one_key_shows_no_less_than_a_range_before_it() {
     assert_eq!(newest.header.expect("header").revision, 2, "nothing after it was acknowledged");
 }
 
-/// A limited list returns the number of all keys. The first list has to count them, and concurrent ones wait for its result.
+/// A limited list returns the number of all keys. The first list has to count them, and concurrent ones wait for its
+/// result.
 #[tokio::test(flavor = "multi_thread")]
 async fn first_lists_at_the_same_time_all_know_how_many_keys_there_are() {
     const KEYS: usize = 3000;

@@ -1,5 +1,5 @@
-//! Snapshot files: their contents besides keys, and files that are rejected. The comparison with the model checks that all revisions, leases
-//! and watches are restored.
+//! Snapshot files: their contents besides keys, and files that are rejected. The comparison with the model checks that
+//! all revisions, leases and watches are restored.
 
 use std::path::Path;
 

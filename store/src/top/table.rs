@@ -1,5 +1,6 @@
-//! Counts by prefix, cut at slashes, for a bounded number of prefixes. When there are too many, the smallest are counted as part of the
-//! prefix above from then on. So sums are exact at every depth, and only small prefixes lose detail.
+//! Counts by prefix, cut at slashes, for a bounded number of prefixes. When there are too many, the smallest are
+//! counted as part of the prefix above from then on. So sums are exact at every depth, and only small prefixes lose
+//! detail.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -112,7 +113,8 @@ impl Table {
     }
 }
 
-/// The first parts of a key, each ended by a slash. A leading slash does not count as an end. Long prefixes are cut earlier.
+/// The first parts of a key, each ended by a slash. A leading slash does not count as an end. Long prefixes are cut
+/// earlier.
 fn cut(key: &[u8], parts: usize) -> &[u8] {
     let key = &key[..key.len().min(limits::TOP_PREFIX_BYTES)];
     let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
@@ -128,7 +130,8 @@ fn above(prefix: &[u8]) -> &[u8] {
     cut(prefix, depth(prefix).saturating_sub(1))
 }
 
-/// The prefix under which a range is counted: the one that it reads completely or in pages, otherwise the common prefix of both ends.
+/// The prefix under which a range is counted: the one that it reads completely or in pages, otherwise the common prefix
+/// of both ends.
 pub(super) fn prefix_of_range<'a>(key: &'a [u8], range_end: &[u8]) -> &'a [u8] {
     let Some((last, head)) = range_end.split_last().filter(|(last, _)| **last > 0) else {
         return if range_end.is_empty() { key } else { &[] }; // one key, or all keys from it on

@@ -104,7 +104,8 @@ impl Feed {
         }
     }
 
-    /// Waits for the next batch of any watch. Dropping the future loses nothing. An ended watch stays until it is removed.
+    /// Waits for the next batch of any watch. Dropping the future loses nothing. An ended watch stays until it is
+    /// removed.
     pub async fn next(&mut self) -> (u64, Result<WatchBatch, WatchError>) {
         loop {
             let subscription = match &mut self.reading {

@@ -1,7 +1,7 @@
 //! The hub: hands each applied revision to the matching subscriptions, and keeps the latest ones in a ring.
 //!
-//! Always holds: `published` is the last revision handed out. A synced subscription has everything up to it queued or delivered. Lock
-//! order: hub, then queue.
+//! Always holds: `published` is the last revision handed out. A synced subscription has everything up to it queued or
+//! delivered. Lock order: hub, then queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -98,8 +98,8 @@ impl Hub {
         self.open.store(inner.index.len(), Ordering::Relaxed);
     }
 
-    /// Asserts that the revisions of `changes` ascend from the one published last. The apply thread calls it before it writes an entry, so
-    /// that no member stores revisions that it cannot hand out.
+    /// Asserts that the revisions of `changes` ascend from the one published last. The apply thread calls it before it
+    /// writes an entry, so that no member stores revisions that it cannot hand out.
     pub fn assert_next(&self, changes: &[Change]) {
         let Some(first) = changes.first() else { return };
         let published = self.inner.lock().published;
@@ -129,7 +129,8 @@ impl Hub {
         }
     }
 
-    /// Continues with a new state at revision `published`. The events in between are unknown here, so all subscriptions read history.
+    /// Continues with a new state at revision `published`. The events in between are unknown here, so all subscriptions
+    /// read history.
     pub fn reset(&self, published: i64) {
         let mut inner = self.inner.lock();
         let before = inner.published;

@@ -57,8 +57,8 @@ pub struct Filters {
     pub no_delete: bool,
 }
 
-/// Events of whole revisions, in order. After this batch everything up to `revision` is delivered. A batch without events only reports
-/// progress.
+/// Events of whole revisions, in order. After this batch everything up to `revision` is delivered. A batch without
+/// events only reports progress.
 #[derive(Clone, Debug, Default)]
 pub struct WatchBatch {
     pub revision: i64,
@@ -105,7 +105,8 @@ impl Watcher {
         }
     }
 
-    /// Reports progress. Events that arrived since the watch was found idle come first, because the report covers them (I8).
+    /// Reports progress. Events that arrived since the watch was found idle come first, because the report covers them
+    /// (I8).
     pub(crate) fn report(&mut self) -> Option<Result<WatchBatch, WatchError>> {
         let revision = self.feed.progress(&[self.id])?;
         match self.feed.next_within(revision) {

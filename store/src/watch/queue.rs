@@ -113,8 +113,8 @@ impl Subscription {
         self.list(&mut queue);
     }
 
-    /// Takes queued batches, several revisions at once up to a bound, but none after `within`. The subscription stays in the ready list
-    /// while something is left.
+    /// Takes queued batches, several revisions at once up to a bound, but none after `within`. The subscription stays
+    /// in the ready list while something is left.
     pub fn take(self: &Arc<Self>, within: i64) -> ReadyItem {
         let mut queue = self.lock();
         queue.listed = false;

@@ -1,5 +1,5 @@
-//! The hub, its queues and its index compared with models that remember everything: random watches come and go, fall behind and catch up,
-//! while revisions are published and states replaced.
+//! The hub, its queues and its index compared with models that remember everything: random watches come and go, fall
+//! behind and catch up, while revisions are published and states replaced.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,11 +4,14 @@
 //! - Transactions that change a key twice in one revision: pintle refuses more of them (`twice`).
 //! - Sort orders and targets that are none: 3.6 and pintle refuse them, older ones take some and end at others.
 //! - The first compaction at 0, which etcd lets through as it begins at -1; it changes nothing.
-//! - HashKV of a revision that was compacted at: of those etcd remembers a hash over what the compaction removed, once it is through.
+//! - HashKV of a revision that was compacted at: of those etcd remembers a hash over what the compaction removed, once
+//!   it is through.
 //! - Puts with a lease whose id the server chose: the ids differ, and hashes and events hold them.
-//! - Empty intervals where callers have to be allowed them: pintle allows them to nobody but root, etcd by what lies around them.
-//! - Of 3.4: a watch from the compacted revision itself (it loses the delete there), from a negative one (it takes it), and one that
-//!   begins in the past and gets nothing of it (nothing tells when it has caught up, and a compaction would end it until then).
+//! - Empty intervals where callers have to be allowed them: pintle allows them to nobody but root, etcd by what lies
+//!   around them.
+//! - Of 3.4: a watch from the compacted revision itself (it loses the delete there), from a negative one (it takes it),
+//!   and one that begins in the past and gets nothing of it (nothing tells when it has caught up, and a compaction
+//!   would end it until then).
 
 use pintle_proto::etcdserverpb::range_request::SortTarget;
 use pintle_proto::etcdserverpb::{

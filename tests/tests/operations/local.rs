@@ -1,4 +1,5 @@
-//! A local cluster with real containers changes all its servers while clients write and watch, is restored, and rotates its CA.
+//! A local cluster with real containers changes all its servers while clients write and watch, is restored, and rotates
+//! its CA.
 
 use std::time::Duration;
 

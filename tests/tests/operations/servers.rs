@@ -51,7 +51,8 @@ fn counted_from(first: Ipv4Addr, name: char) -> String {
 }
 
 impl Servers {
-    /// Founds a cluster of `names`. `settings` is added to each configuration, with `HOME` replaced by the home directory.
+    /// Founds a cluster of `names`. `settings` is added to each configuration, with `HOME` replaced by the home
+    /// directory.
     pub fn found(names: &str, settings: &str) -> Self {
         let servers = Self::new();
         servers.init(names, settings);

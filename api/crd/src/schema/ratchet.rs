@@ -78,7 +78,8 @@ fn is_keyed(node: &Node) -> bool {
     node.ty == Type::Array && node.list == ListType::Map && !node.keys().is_empty()
 }
 
-/// The items of `list` by key if `node` is a list of type `map`, else none. Of items with the same key the first counts.
+/// The items of `list` by key if `node` is a list of type `map`, else none. Of items with the same key the first
+/// counts.
 pub(crate) fn by_key<'a>(node: &'a Node, list: &'a Value) -> Keyed<'a> {
     let (keys, mut items) = (node.keys(), HashMap::new());
     if is_keyed(node) {

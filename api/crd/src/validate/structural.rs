@@ -1,4 +1,5 @@
-//! Whether a schema is structural: each value has exactly one type, stated outside of `allOf`, `anyOf`, `oneOf` and `not`.
+//! Whether a schema is structural: each value has exactly one type, stated outside of `allOf`, `anyOf`, `oneOf` and
+//! `not`.
 //!
 //! Those four may only restrict values that are described elsewhere. The one exception is `x-kubernetes-int-or-string`.
 

@@ -44,8 +44,8 @@ pub(super) fn job(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// A job without a selector of its own must select by its uid, and its pods carry its uid and name: labels of another job would
-/// have the two count each other's pods.
+/// A job without a selector of its own must select by its uid, and its pods carry its uid and name: labels of another
+/// job would have the two count each other's pods.
 pub(super) fn own_pods(object: &Value, errors: &mut Errors) {
     if tree::flag(object, "/spec/manualSelector") {
         return;

@@ -40,7 +40,8 @@ impl Network {
         Family::of(self.0.addr())
     }
 
-    /// True for addresses that can be given out: neither the network's own nor the broadcast address, which IPv6 does not have.
+    /// True for addresses that can be given out: neither the network's own nor the broadcast address, which IPv6 does
+    /// not have.
     pub fn holds(&self, ip: IpAddr) -> bool {
         self.0.contains(&ip) && ip != self.0.network() && (ip.is_ipv6() || ip != self.0.broadcast())
     }

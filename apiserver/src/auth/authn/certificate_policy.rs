@@ -23,8 +23,8 @@ impl CertificatePolicy {
     }
 }
 
-/// A serial number that records the time of issue. `notBefore` is backdated, so it cannot tell a certificate issued just
-/// after a revocation from one issued before it.
+/// A serial number that records the time of issue. `notBefore` is backdated, so it cannot tell a certificate issued
+/// just after a revocation from one issued before it.
 pub fn serial_number(issued_millis: u64, random: [u8; 10]) -> Vec<u8> {
     [&SERIAL_MAGIC[..], &issued_millis.to_be_bytes()[2..], &random].concat()
 }

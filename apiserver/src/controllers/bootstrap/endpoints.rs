@@ -1,7 +1,7 @@
 //! Endpoints and EndpointSlices of `default/kubernetes`: the API addresses of the servers that live.
 //!
-//! Pure: addresses in, objects out. Servers on one machine differ by port; addresses are grouped by it. Loopback, which no
-//! pod could reach and validation refuses, is left out: a cluster that listens only there has no endpoints.
+//! Pure: addresses in, objects out. Servers on one machine differ by port; addresses are grouped by it. Loopback, which
+//! no pod could reach and validation refuses, is left out: a cluster that listens only there has no endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,5 @@
-//! Keys that `pintle rotate encryption-key` has made. They are layered over the `EncryptionConfiguration`, which belongs to the
-//! operator and is never rewritten.
+//! Keys that `pintle rotate encryption-key` has made. They are layered over the `EncryptionConfiguration`, which
+//! belongs to the operator and is never rewritten.
 //!
 //! Invariant: every rule can read every rotated key, so no edit of the file loses data that one of them encrypted.
 

@@ -113,7 +113,8 @@ impl Cache {
         Some(Snapshot { revision: state.revision, objects })
     }
 
-    /// The first `most` objects of `part` as they were at `revision`; `None` if the recent events do not reach back to it.
+    /// The first `most` objects of `part` as they were at `revision`; `None` if the recent events do not reach back to
+    /// it.
     pub fn objects_at(&self, kind: &Kind, part: &Part<'_>, revision: i64, most: usize) -> Option<Vec<Arc<Object>>> {
         self.at(kind, revision, |kind| kind.objects_at(part, revision, most))
     }

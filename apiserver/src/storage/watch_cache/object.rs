@@ -382,7 +382,8 @@ impl Object {
     }
 }
 
-/// Length of `{"kind":"...","apiVersion":"...",` at the beginning of `text`, in either order; 0 if it begins with anything else.
+/// Length of `{"kind":"...","apiVersion":"...",` at the beginning of `text`, in either order; 0 if it begins with
+/// anything else.
 fn typed(text: &[u8]) -> usize {
     let mut at = 1;
     for _ in 0..2 {

@@ -31,7 +31,8 @@ impl Packed {
                 continue;
             }
             let difference = compress_with_dict(text, dictionary);
-            // Any JSON has names and punctuation in common with it; only a good fit is worth keeping the dictionary alive.
+            // Any JSON has names and punctuation in common with it; only a good fit is worth keeping the dictionary
+            // alive.
             if difference.len() * 5 <= length * 2 {
                 return Self { dictionary: Arc::clone(dictionary), difference: difference.as_slice().into(), length };
             }

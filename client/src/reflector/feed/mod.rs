@@ -1,7 +1,7 @@
 //! Feeds a reflector from the server: one list, then watches that each resume at the last resource version.
 //!
-//! The kind is listed again only when that version is compacted (410) or is from before a restore. Lists are streamed, or read in pages
-//! from a server that does not stream them.
+//! The kind is listed again only when that version is compacted (410) or is from before a restore. Lists are streamed,
+//! or read in pages from a server that does not stream them.
 
 use futures::future::BoxFuture;
 use pintle_base::backoff::Backoff;

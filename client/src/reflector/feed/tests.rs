@@ -62,8 +62,8 @@ fn not_reached(asked: u64, current: u64) -> String {
 /// A substring of the expected request, and the status code and body of the response.
 type Step = (&'static str, u16, String);
 
-/// Runs a reflector through `steps`; later requests are not answered. Returns the reflector and the requests that did not
-/// fit their step.
+/// Runs a reflector through `steps`; later requests are not answered. Returns the reflector and the requests that did
+/// not fit their step.
 async fn run(steps: Vec<Step>) -> (SharedReflector<ConfigMap>, Vec<String>) {
     let (done, mut finished) = tokio::sync::watch::channel(false);
     let (script, wrong) = (Arc::new(Mutex::new(VecDeque::from(steps))), Arc::new(Mutex::new(Vec::new())));

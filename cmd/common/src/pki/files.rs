@@ -1,7 +1,7 @@
 //! Reads and replaces the files of a key directory.
 //!
-//! Invariant: a crash at any point of a replacement leaves a directory that loads, with its old serial and a CA key that
-//! fits the first certificate. Local servers share one directory, so it is locked.
+//! Invariant: a crash at any point of a replacement leaves a directory that loads, with its old serial and a CA key
+//! that fits the first certificate. Local servers share one directory, so it is locked.
 
 use std::fs::File;
 use std::path::Path;

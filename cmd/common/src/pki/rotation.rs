@@ -1,6 +1,7 @@
 //! The three phases in which a key is replaced. No I/O.
 //!
-//! Invariant: servers that are one phase apart accept what the other signs or encrypts. Each phase can be applied twice.
+//! Invariant: servers that are one phase apart accept what the other signs or encrypts. Each phase can be applied
+//! twice.
 
 use std::fmt;
 

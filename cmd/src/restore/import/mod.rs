@@ -1,4 +1,5 @@
-//! `pintle import`: makes a pintle cluster of one server from the etcd snapshot and the keys of a kubeadm or k3s cluster.
+//! `pintle import`: makes a pintle cluster of one server from the etcd snapshot and the keys of a kubeadm or k3s
+//! cluster.
 //!
 //! Flow: [`keys`] and [`objects`] → report → a temporary store → [`Destination::install`], as for a restore. Invariant:
 //! what cannot be imported is reported before anything is installed, and is left out only on request.

@@ -48,7 +48,8 @@ pub(super) enum Next {
     },
 }
 
-/// Brings `status` up to date with `jobs`, all that `cron_job` controls. `missing` are active ones that the API does not know.
+/// Brings `status` up to date with `jobs`, all that `cron_job` controls. `missing` are active ones that the API does
+/// not know.
 pub(super) fn follow(
     cron_job: &CronJob,
     jobs: &[Arc<Job>],

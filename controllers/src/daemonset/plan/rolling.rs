@@ -22,7 +22,8 @@ impl<'a> View<'a> {
         if surge == 0 { (Vec::new(), self.replace(size(unavailable))) } else { self.surge(size(surge), wanted) }
     }
 
-    /// Nodes that have a pod or want one, with their pods; `None` if there are more than two, which are sorted out before.
+    /// Nodes that have a pod or want one, with their pods; `None` if there are more than two, which are sorted out
+    /// before.
     fn pairs(&self) -> impl Iterator<Item = (&NodePods<'a>, Option<Pair<'a>>)> {
         let concerned = self.nodes.iter().filter(|node| node.fit == Fit::Runs || !node.pods.is_empty());
         concerned.map(|node| (node, self.pair(node)))

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Nodes as words: the name, `!` if a taint keeps new pods off, `!!` if it drives all away; then the pods that are there:
-/// `o`ld or `n`ew, a capital if ready, `f`ailed, `s`ucceeded, `d`eleted.
+/// Nodes as words: the name, `!` if a taint keeps new pods off, `!!` if it drives all away; then the pods that are
+/// there: `o`ld or `n`ew, a capital if ready, `f`ailed, `s`ucceeded, `d`eleted.
 fn cluster(text: &str) -> (Vec<Arc<Node>>, Vec<Arc<Pod>>) {
     let (mut nodes, mut pods) = (Vec::new(), Vec::new());
     for word in text.split_whitespace() {

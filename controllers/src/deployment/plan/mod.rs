@@ -1,7 +1,7 @@
 //! One step of a deployment towards its template and size. Pure: objects in, writes out.
 //!
-//! Sits between the cache and the API. Invariant: a rolling update never plans more than `replicas + maxSurge` pods, and
-//! never takes away a pod that would leave fewer than `replicas - maxUnavailable` available.
+//! Sits between the cache and the API. Invariant: a rolling update never plans more than `replicas + maxSurge` pods,
+//! and never takes away a pod that would leave fewer than `replicas - maxUnavailable` available.
 
 use std::collections::HashSet;
 use std::sync::Arc;

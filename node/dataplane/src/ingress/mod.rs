@@ -93,7 +93,8 @@ struct Shared {
 
 /// Serves at `addresses` until the group stops.
 ///
-/// `topology` yields this node's name and zone, at once and after each change. Traffic follows the endpoints' hints for them.
+/// `topology` yields this node's name and zone, at once and after each change. Traffic follows the endpoints' hints for
+/// them.
 pub fn start(
     views: Views,
     secrets: Box<dyn Secrets>,

@@ -193,7 +193,8 @@ mod tests {
         address
     }
 
-    /// Serves one Ingress for the host `a`, with an address where nobody listens beside the pod's. `/none` leads to a Service without pods.
+    /// Serves one Ingress for the host `a`, with an address where nobody listens beside the pod's. `/none` leads to a
+    /// Service without pods.
     async fn served(group: &Group) -> SocketAddr {
         let (pod, closed) = (pod().await, pintle_base::ports::free().expect("a port"));
         let slice = |port: u16| {

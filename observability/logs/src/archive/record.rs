@@ -1,6 +1,7 @@
 //! A record of the log: one append, with its cursor and its lines. Pure.
 //!
-//! Format: length and CRC-32C of the rest, four bytes each; the time of arrival; source; cursor; then for each stream its labels, times and text.
+//! Format: length and CRC-32C of the rest, four bytes each; the time of arrival; source; cursor; then for each stream
+//! its labels, times and text.
 
 use std::io;
 

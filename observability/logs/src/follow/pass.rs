@@ -83,7 +83,8 @@ impl Collector {
         }
     }
 
-    /// Returns whether more is left to read, and the first error. Containers with little to read go first, then those that waited longest.
+    /// Returns whether more is left to read, and the first error. Containers with little to read go first, then those
+    /// that waited longest.
     fn read(&mut self, purpose: Purpose<'_>, now: Now) -> (bool, io::Result<()>) {
         let leaving = if let Purpose::Leaving(paths) = purpose { Some(paths) } else { None };
         let mut result = self.tree.scan(leaving, now);

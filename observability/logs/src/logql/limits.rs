@@ -6,7 +6,8 @@ use crate::batch::LINE_BYTES;
 pub(crate) const QUERY_BYTES: usize = 32 << 10;
 /// Maximum nesting of brackets in a query, and of JSON objects in a line. Both are parsed recursively.
 pub(crate) const DEPTH: usize = 32;
-/// Matchers, stages, names and operands of a query. Bounds the work for each line, and the depth of a chain such as `1 + 1 + 1`.
+/// Matchers, stages, names and operands of a query. Bounds the work for each line, and the depth of a chain such as
+/// `1 + 1 + 1`.
 pub(crate) const PARTS: usize = 256;
 /// Total cost of the regular expressions of a query. A character class costs one part, since folding its case can take
 /// milliseconds.

@@ -15,7 +15,8 @@ pub struct Page {
     pub cursor: String,
     /// Whether the spool already has further batches.
     pub has_more: bool,
-    /// Batches that were dropped or damaged before this reader got them. A reader without a cursor missed all that were ever dropped.
+    /// Batches that were dropped or damaged before this reader got them. A reader without a cursor missed all that were
+    /// ever dropped.
     pub missed: u64,
     body: Vec<u8>,
     count: usize,

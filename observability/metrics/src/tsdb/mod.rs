@@ -2,8 +2,8 @@
 //!
 //! Flow: [`Tsdb::scrape`] → `head` and `log` → [`Tsdb::maintain`] → `block` → `join` → [`Source`]. Always holds: memory
 //! grows with the live series, not with the data on disk. A query copies what it needs of the head, and holds no lock
-//! while it reads blocks or calls back. Lock order: `maintenance`, `intake`, `data`. No file content prevents the database
-//! from opening.
+//! while it reads blocks or calls back. Lock order: `maintenance`, `intake`, `data`. No file content prevents the
+//! database from opening.
 
 mod scrape;
 

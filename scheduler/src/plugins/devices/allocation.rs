@@ -106,7 +106,8 @@ fn result(choice: &Choice, item: &Item) -> DeviceRequestAllocationResult {
     }
 }
 
-/// The configuration of each class that is used, then what the claim has for the chosen requests: a later entry wins at the driver.
+/// The configuration of each class that is used, then what the claim has for the chosen requests: a later entry wins at
+/// the driver.
 fn config(claim: &ResourceClaim, choices: &[&Choice]) -> Vec<DeviceAllocationConfiguration> {
     let mut all = Vec::new();
     for (at, choice) in choices.iter().enumerate() {

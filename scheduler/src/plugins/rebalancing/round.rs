@@ -73,7 +73,8 @@ impl Round {
         self.open.insert(made.workload.clone(), false);
     }
 
-    /// Uids are random, so their order mixes nodes and workloads; and it holds from round to round, so every pod gets its turn.
+    /// Uids are random, so their order mixes nodes and workloads; and it holds from round to round, so every pod gets
+    /// its turn.
     fn choose(&self) -> Vec<Arc<PodInfo>> {
         let all = self.snapshot.nodes.iter().filter(|node| !is_cordoned(node)).flat_map(|node| &node.pods);
         let ours = all.filter(|pod| pod.scheduler_name() == self.profile.scheduler_name);

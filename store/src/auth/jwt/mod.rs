@@ -1,5 +1,5 @@
-//! JSON web tokens, signed with the operator's key, so that other programs can issue them too. Claims are etcd's: `username`, `revision`,
-//! `exp`.
+//! JSON web tokens, signed with the operator's key, so that other programs can issue them too. Claims are etcd's:
+//! `username`, `revision`, `exp`.
 
 mod crypto;
 
@@ -55,8 +55,8 @@ impl fmt::Debug for JwtOptions {
 }
 
 impl JwtOptions {
-    /// Reads the keys. HS methods have one secret, in the file of the private key. The others have a pair; its public half is enough to
-    /// verify tokens.
+    /// Reads the keys. HS methods have one secret, in the file of the private key. The others have a pair; its public
+    /// half is enough to verify tokens.
     pub fn read(
         method: &str,
         public_key: Option<&Path>,

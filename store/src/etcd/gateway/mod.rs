@@ -1,8 +1,9 @@
 //! The JSON gateway: every gRPC call as `POST /v3/...` with JSON, for clients without gRPC.
 //!
-//! Generic: the protocol's descriptors turn JSON into the request message, which then goes through the same router as any gRPC request, so
-//! no call can behave differently here. Names and numbers follow the JSON mapping of protocol buffers, with the field names of the protocol
-//! files. A stream is one JSON object per line; a websocket carries both directions.
+//! Generic: the protocol's descriptors turn JSON into the request message, which then goes through the same router as
+//! any gRPC request, so no call can behave differently here. Names and numbers follow the JSON mapping of protocol
+//! buffers, with the field names of the protocol files. A stream is one JSON object per line; a websocket carries both
+//! directions.
 
 mod frames;
 mod table;
@@ -222,7 +223,8 @@ impl Call {
     }
 }
 
-/// Serves a call over a websocket. Each text message is a request object; each line of the response becomes a text message.
+/// Serves a call over a websocket. Each text message is a request object; each line of the response becomes a text
+/// message.
 async fn over_websocket(call: Call, headers: HeaderMap, known: ClientInfo, socket: WebSocket) {
     let client = known.client.clone(); // the upgraded socket replaces the client's connection
     let (sink, requests) = socket.split();
@@ -239,7 +241,8 @@ async fn over_websocket(call: Call, headers: HeaderMap, known: ClientInfo, socke
             _ => return,
         },
     };
-    // A client that closes its side of a websocket has gone. Without this its watch would notice only at the next event.
+    // A client that closes its side of a websocket has gone. Without this its watch would notice only at the next
+    // event.
     let gone = async move {
         while let Some(rest) = &mut rest
             && rest.next().await.is_some()
@@ -473,8 +476,8 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Converts fuzzed input to a message and back: from JSON, or from an encoded message if the highest bit of the first byte is set. Also
-/// cuts a stream of objects into parts, which must not change where the objects are found.
+/// Converts fuzzed input to a message and back: from JSON, or from an encoded message if the highest bit of the first
+/// byte is set. Also cuts a stream of objects into parts, which must not change where the objects are found.
 #[cfg(any(test, debug_assertions))]
 pub(crate) fn fuzz(data: &[u8]) {
     static CALLS: LazyLock<Vec<MethodDescriptor>> =

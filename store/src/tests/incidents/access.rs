@@ -196,9 +196,9 @@ fn put_is_granted(put: &PutRequest, grants: &[(Type, Bytes, Bytes)], leased: &dy
         && attached.iter().all(|key| may(Type::Write, key))
 }
 
-/// etcd did not check nested transactions, nor previous values and leases of puts in transactions (CVE-2026-44283), so users could hide
-/// forbidden requests there. Here one visitor checks the whole tree: a transaction is allowed exactly if each of its operations is allowed
-/// by itself.
+/// etcd did not check nested transactions, nor previous values and leases of puts in transactions (CVE-2026-44283), so
+/// users could hide forbidden requests there. Here one visitor checks the whole tree: a transaction is allowed exactly
+/// if each of its operations is allowed by itself.
 #[test]
 fn cve_2026_33343_a_transaction_is_allowed_if_and_only_if_all_in_it_is() {
     let local = Local::open();

@@ -1,5 +1,5 @@
-//! Crashes: copies of the state on disk at some moment are opened like any state. Each must be the state after some entry, from which the
-//! log can be replayed.
+//! Crashes: copies of the state on disk at some moment are opened like any state. Each must be the state after some
+//! entry, from which the log can be replayed.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -189,9 +189,9 @@ fn operations(number: usize) -> Vec<Operation> {
     all
 }
 
-/// etcd 3.5.0 to 3.5.2 committed data and its applied index in two transactions: after a crash between them an entry was applied twice or
-/// never. Here both are in one write batch, and all column families are flushed together (I5): after a crash the disk has the state after a
-/// whole entry, and its index.
+/// etcd 3.5.0 to 3.5.2 committed data and its applied index in two transactions: after a crash between them an entry
+/// was applied twice or never. Here both are in one write batch, and all column families are flushed together (I5):
+/// after a crash the disk has the state after a whole entry, and its index.
 #[test]
 fn etcd_13766_a_crash_at_any_moment_leaves_the_state_after_a_whole_entry() {
     let mut logged = Logged::new();
@@ -208,8 +208,8 @@ fn etcd_13766_a_crash_at_any_moment_leaves_the_state_after_a_whole_entry() {
     assert!(found.len() > 3, "RocksDB wrote files at several moments: {found:?}");
 }
 
-/// A crash during defragmentation left etcd with a copied database and the wrong index. Here nothing is copied: reclaiming space rewrites
-/// tables below a state that stays the same.
+/// A crash during defragmentation left etcd with a copied database and the wrong index. Here nothing is copied:
+/// reclaiming space rewrites tables below a state that stays the same.
 #[test]
 fn etcd_14685_a_crash_while_space_is_given_back_changes_nothing() {
     let mut logged = Logged::new();
@@ -228,9 +228,9 @@ fn etcd_14685_a_crash_while_space_is_given_back_changes_nothing() {
     assert_eq!(found.last(), Some(&60), "everything was written by then");
 }
 
-/// etcd derived its revision from the data after a restart. After a crash during a compaction whose last revision was a deleted key, that
-/// revision was gone and the store went back in time. Here revision and compact revision are records of their own, in the same write as the
-/// data.
+/// etcd derived its revision from the data after a restart. After a crash during a compaction whose last revision was a
+/// deleted key, that revision was gone and the store went back in time. Here revision and compact revision are records
+/// of their own, in the same write as the data.
 #[test]
 fn etcd_17780_the_revision_stays_when_a_compaction_removed_all_there_was() {
     let mut logged = Logged::new();
@@ -269,8 +269,8 @@ fn etcd_17780_the_revision_stays_when_a_compaction_removed_all_there_was() {
     assert_eq!(store.revision(), revision + 1);
 }
 
-/// etcd opened a received database before it was complete. Here a checkpoint replaces the state only after it is complete, synced, opened
-/// and read, by renaming one file. A damaged one is rejected, and the state stays as it was.
+/// etcd opened a received database before it was complete. Here a checkpoint replaces the state only after it is
+/// complete, synced, opened and read, by renaming one file. A damaged one is rejected, and the state stays as it was.
 #[test]
 fn etcd_20271_a_damaged_checkpoint_or_half_an_installation_leaves_the_state_as_it_was() {
     let donor = Local::open();

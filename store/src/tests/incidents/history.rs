@@ -55,8 +55,9 @@ fn everything(start_revision: i64) -> WatchOptions {
     WatchOptions { range_end: Bytes::from_static(&[0]), start_revision, prev_kv: true, ..WatchOptions::default() }
 }
 
-/// etcd reused the result of one operation of a transaction for a later one, and reported a change twice to watchers. Here events are the
-/// changes of the entry, created once: live watches, reads from memory and reads from disk all return every change once.
+/// etcd reused the result of one operation of a transaction for a later one, and reported a change twice to watchers.
+/// Here events are the changes of the entry, created once: live watches, reads from memory and reads from disk all
+/// return every change once.
 #[tokio::test]
 async fn etcd_17247_a_transaction_is_told_once_and_to_all_alike() {
     let local = Local::open();
@@ -193,9 +194,10 @@ fn text(key: &Bytes) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// A compaction at the revision of a deletion, or just before it, removed the deletion: a watch from there never reported it, and its
-/// client believed that the key lived. Here a deletion at the compact revision stays, and so do all later ones. For every short sequence of
-/// changes, compacted at every revision, all watches and reads are correct before and after history is removed.
+/// A compaction at the revision of a deletion, or just before it, removed the deletion: a watch from there never
+/// reported it, and its client believed that the key lived. Here a deletion at the compact revision stays, and so do
+/// all later ones. For every short sequence of changes, compacted at every revision, all watches and reads are correct
+/// before and after history is removed.
 #[tokio::test]
 async fn etcd_18089_19179_no_compaction_takes_a_deletion_that_can_still_be_watched() {
     let local = Local::open();
@@ -219,8 +221,9 @@ async fn etcd_18089_19179_no_compaction_takes_a_deletion_that_can_still_be_watch
     }
 }
 
-/// A read within a transaction failed on members that had already removed the history it needed, and succeeded on the others, so their data
-/// diverged. Here the replicated compact revision decides, and never a member's progress in removing history.
+/// A read within a transaction failed on members that had already removed the history it needed, and succeeded on the
+/// others, so their data diverged. Here the replicated compact revision decides, and never a member's progress in
+/// removing history.
 #[test]
 fn etcd_18667_how_far_the_removal_of_history_is_decides_nothing() {
     let (slow, quick) = (Local::open(), Local::open());

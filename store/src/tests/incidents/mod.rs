@@ -1,5 +1,5 @@
-//! One test for each incident of etcd's that could happen in a system like this one, named after etcd's issue, CVE or advisory. Each
-//! says what happened there and what keeps it from happening here.
+//! One test for each incident of etcd's that could happen in a system like this one, named after etcd's issue, CVE or
+//! advisory. Each says what happened there and what keeps it from happening here.
 //!
 //! Incidents that another test covers already, or that need several members or real processes:
 //!

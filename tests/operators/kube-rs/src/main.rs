@@ -1,5 +1,6 @@
-//! An operator for poems: it writes each into a ConfigMap, says so in the status, and removes the ConfigMap before the poem goes.
-//! The program defines the kind, runs the operator against the cluster of `KUBECONFIG`, and ends with an error if a step goes wrong.
+//! An operator for poems: it writes each into a ConfigMap, says so in the status, and removes the ConfigMap before the
+//! poem goes. The program defines the kind, runs the operator against the cluster of `KUBECONFIG`, and ends with an
+//! error if a step goes wrong.
 
 use std::sync::Arc;
 use std::time::Duration;

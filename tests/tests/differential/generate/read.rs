@@ -51,7 +51,8 @@ impl Generator {
         Step::Call(Call::Compact(CompactionRequest { revision, physical: self.once_in(2) }))
     }
 
-    /// Not at a revision that was compacted at: of those etcd remembers a hash over what the compaction removed, once it is through.
+    /// Not at a revision that was compacted at: of those etcd remembers a hash over what the compaction removed, once
+    /// it is through.
     pub(super) fn hash(&mut self, world: &World) -> Step {
         let revision = self.revision(world);
         let revision = if world.compactions.contains(&revision) { 0 } else { revision };

@@ -10,7 +10,8 @@ use crate::step::Call;
 use crate::system::STREAMS;
 use crate::world::World;
 
-/// Keys and bytes of each value of a change that does not fit one message of a watch together with what was there before.
+/// Keys and bytes of each value of a change that does not fit one message of a watch together with what was there
+/// before.
 const FRAGMENT_KEYS: usize = 25;
 const FRAGMENT_VALUE: usize = 50_000;
 

@@ -17,7 +17,8 @@ use super::requests::{Data, Fill, Generator, Workload};
 use super::wire::{Event, Messages, Wire};
 use crate::stats::Sample;
 
-/// Clients that share one connection, unless that makes fewer connections than `CONNECTIONS_MIN`, as a kube-apiserver's callers do.
+/// Clients that share one connection, unless that makes fewer connections than `CONNECTIONS_MIN`, as a kube-apiserver's
+/// callers do.
 const PER_CONNECTION: usize = 16;
 const CONNECTIONS_MIN: usize = 6;
 /// The timeout for outstanding responses.

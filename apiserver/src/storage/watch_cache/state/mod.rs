@@ -442,7 +442,8 @@ impl KindState {
         self.walk(interest, after).cloned().collect()
     }
 
-    /// The first `most` of [`Self::objects`] as they were at `revision`; `None` if the events since then are no longer kept.
+    /// The first `most` of [`Self::objects`] as they were at `revision`; `None` if the events since then are no longer
+    /// kept.
     pub fn objects_at(&self, part: &Part<'_>, revision: i64, most: usize) -> Option<Vec<Arc<Object>>> {
         let then = self.changed_since(revision)?;
         let unchanged = self.walk(part.interest, part.after).filter(|object| !then.contains_key(&*object.key));

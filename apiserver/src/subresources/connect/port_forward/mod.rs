@@ -1,7 +1,7 @@
 //! `pods/portforward`: connections to ports of a pod, each a stream of its own to the pod's node.
 //!
-//! kubectl speaks SPDY ([`spdy`]), since 1.31 inside a WebSocket. kube-rs and browsers use WebSocket channels: per port one
-//! for data and one for an error, each opened by its port number.
+//! kubectl speaks SPDY ([`spdy`]), since 1.31 inside a WebSocket. kube-rs and browsers use WebSocket channels: per port
+//! one for data and one for an error, each opened by its port number.
 
 mod spdy;
 

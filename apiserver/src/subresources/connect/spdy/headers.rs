@@ -1,5 +1,5 @@
-//! Header blocks of SPDY/3.1: names and values, compressed. All blocks of one direction share a zlib stream, so each has
-//! to be read, in order, wanted or not.
+//! Header blocks of SPDY/3.1: names and values, compressed. All blocks of one direction share a zlib stream, so each
+//! has to be read, in order, wanted or not.
 
 use std::collections::BTreeMap;
 

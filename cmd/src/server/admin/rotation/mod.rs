@@ -1,5 +1,5 @@
-//! Advances a key rotation by one step for each request. `pintle rotate` repeats the request; all state is in the store, so any
-//! server can take the next one.
+//! Advances a key rotation by one step for each request. `pintle rotate` repeats the request; all state is in the
+//! store, so any server can take the next one.
 //!
 //! | key | Add | Use | Retire |
 //! |---|---|---|---|
