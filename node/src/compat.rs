@@ -91,6 +91,29 @@ pub mod model {
     pub type Way = crate::proxy::model::PortRoute;
 }
 
+pub mod network {
+    use std::io;
+
+    use crate::program::ProgramError;
+
+    /// No function returns this error.
+    #[derive(Debug, thiserror::Error)]
+    pub enum NetworkError {
+        #[error("write CNI configuration")]
+        Configuration(#[source] io::Error),
+        #[error("{cidr:?} is not a range of IPv4 addresses")]
+        Range { cidr: String },
+        #[error("set {path}")]
+        Kernel {
+            path: &'static str,
+            #[source]
+            source: io::Error,
+        },
+        #[error("give the loopback device the address of cluster DNS")]
+        DnsAddress(#[source] ProgramError),
+    }
+}
+
 pub mod nft {
     use crate::nft::{Shape, Table};
 

@@ -29,9 +29,10 @@ use pintle_client::{Key, SharedReflector, addresses};
 use pintle_netlink::{self as netlink, address};
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use crate::compat::network::*;
 use crate::limits;
 use crate::options::{AgentOptions, NetworkOptions};
-use crate::program::ProgramError;
 use crate::readiness::Readiness;
 pub(crate) use alarm::Alarm;
 pub(crate) use error::ChangeError;
@@ -51,24 +52,6 @@ enum SetupError {
     Range { cidr: String },
     #[error("give the loopback device the address of cluster DNS")]
     DnsAddress(#[source] netlink::Error),
-}
-
-/// A type of earlier releases, kept so that code written against them compiles. No function returns it.
-#[doc(hidden)]
-#[derive(Debug, thiserror::Error)]
-pub enum NetworkError {
-    #[error("write CNI configuration")]
-    Configuration(#[source] io::Error),
-    #[error("{cidr:?} is not a range of IPv4 addresses")]
-    Range { cidr: String },
-    #[error("set {path}")]
-    Kernel {
-        path: &'static str,
-        #[source]
-        source: io::Error,
-    },
-    #[error("give the loopback device the address of cluster DNS")]
-    DnsAddress(#[source] ProgramError),
 }
 
 /// Parses a pod CIDR such as `10.244.3.0/24`. Rejects one that is larger than a private network or too small for a pod.
