@@ -12,7 +12,7 @@ DEB = $(shell scripts/package --deb-path)
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
-.PHONY: help setup link build up down check test parts page pictures package previous release-check machines fuzz differential foreign-clients \
+.PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference machines fuzz differential foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus
 
 help: ## Show this list
@@ -61,11 +61,18 @@ endif
 machines: setup-machines package ## Install the package on Debian 13 under qemu and test it there; needs root
 	tests/machines/run $(DEB)
 
-release-check: previous setup-run setup-test setup-upgrade setup-machines package ## Cluster, upgrade and machine tests against the package (PREVIOUS=last.deb); needs root
+release-check: previous rust-api setup-run setup-test setup-upgrade setup-machines package ## Cluster, upgrade and machine tests against the package (PREVIOUS=last.deb); needs root
 	scripts/release-check "$(PREVIOUS)" $(DEB)
 
 previous: # Fails before an hour of building, not after it
 	@[ -f "$(PREVIOUS)" ] || { echo "release-check: name the package or binary of the last release: make release-check PREVIOUS=FILE" >&2; exit 2; }
+
+rust-api: setup-build ## Fail if a public Rust item of a release is gone or has another type
+	scripts/rust-api check
+
+reference: setup-build link ## Write the command and configuration references, after a change to either
+	@scripts/compile > /dev/null
+	scripts/gen-reference.py target/test/release/pintle
 
 page: ## Build observability/dashboard/built from observability/dashboard/page, after a change there
 	@scripts/page build
