@@ -114,9 +114,9 @@ pub mod modules {
     pub mod services {}
 }
 
-// Not deprecated, because `cmd` calls it.
 impl Audit {
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `start_with_sink`")]
     pub fn start_keeping(options: &Options, keep: Option<Sink>, group: &Group) -> Result<Self, StartError> {
         Self::start_with_sink(options, keep, group)
     }

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use pintle_api::status::Status;
-use pintle_apiserver::negotiate;
+use pintle_apiserver::protocol::negotiate;
 use pintle_base::task::Group;
 use pintle_dashboard::PAGE;
 

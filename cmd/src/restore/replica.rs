@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::{TryStreamExt, stream};
-use pintle_apiserver::authz::SERVERS;
+use pintle_apiserver::auth::authz::SERVERS;
 use pintle_base::task::Group;
 use pintle_common::pki::{Authority, LEAF_LIFETIME};
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};

@@ -23,10 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use pintle_apiserver::audit::Keep;
-use pintle_apiserver::authz::SERVERS;
-use pintle_apiserver::edge::{ClientCertificates, Tls};
-use pintle_apiserver::encryption::Encryption;
+use pintle_apiserver::auth::audit::Sink;
+use pintle_apiserver::auth::authz::SERVERS;
+use pintle_apiserver::endpoints::edge::{ClientCertificates, Tls};
+use pintle_apiserver::storage::encryption::Encryption;
 use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
@@ -130,7 +130,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let retention = config.records()?;
     let records = Records::new(config.data_dir.join("records"), retention.clone());
     let audit_sink = Arc::clone(&records);
-    let keep_audit: Keep = Arc::new(move |events| audit_sink.keep_audit(events));
+    let keep_audit: Sink = Arc::new(move |events| audit_sink.keep_audit(events));
     let guards =
         config.security.start(&issuer(&config), (retention.audit_bytes > 0).then_some(keep_audit), &server).await?;
     let encryption = guards.encryption.clone();

@@ -6,16 +6,16 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use pintle_apiserver::audit::{Audit, Keep};
-use pintle_apiserver::authn::outside::Outside;
-use pintle_apiserver::encryption::Encryption;
+use pintle_apiserver::auth::audit::{Audit, Sink};
+use pintle_apiserver::auth::authn::external::ExternalAuthenticator;
+use pintle_apiserver::storage::encryption::Encryption;
 use pintle_base::task::Group;
 use serde::{Deserialize, Serialize};
 
 /// The running encryption, authentication and audit components.
 pub struct Guards {
     pub encryption: Encryption,
-    pub outside: Outside,
+    pub outside: ExternalAuthenticator,
     pub audit: Audit,
 }
 
@@ -197,9 +197,9 @@ impl Security {
         serde_json::to_value(self).is_ok_and(|settings| settings.as_object().is_some_and(serde_json::Map::is_empty))
     }
 
-    /// Starts encryption, authentication and auditing. `own` is the issuer of the cluster's tokens, and `keep` receives
+    /// Starts encryption, authentication and auditing. `own` is the issuer of the cluster's tokens, and `sink` receives
     /// audit events.
-    pub async fn start(&self, own: &str, keep: Option<Keep>, group: &Group) -> Result<Guards> {
+    pub async fn start(&self, own: &str, sink: Option<Sink>, group: &Group) -> Result<Guards> {
         let encryption = match &self.encryption_provider_config {
             Some(path) => {
                 let reload = self.encryption_provider_config_automatic_reload.unwrap_or(false);
@@ -209,9 +209,9 @@ impl Security {
         };
         // The authentication and audit modules deserialize their settings under the same names.
         let settings = serde_json::to_value(self)?;
-        let outside =
-            Outside::start(&serde_json::from_value(settings.clone())?, own, group).context("authentication")?;
-        let audit = Audit::start_keeping(&serde_json::from_value(settings)?, keep, group).context("audit")?;
+        let outside = ExternalAuthenticator::start(&serde_json::from_value(settings.clone())?, own, group)
+            .context("authentication")?;
+        let audit = Audit::start_with_sink(&serde_json::from_value(settings)?, sink, group).context("audit")?;
         Ok(Guards { encryption, outside, audit })
     }
 }

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use pintle_apiserver::edge::{CertificatePolicy, ClientCertificates};
-use pintle_apiserver::encryption::{Encryption, NO_KEY};
+use pintle_apiserver::endpoints::edge::{CertificatePolicy, ClientCertificates};
 use pintle_apiserver::skew;
+use pintle_apiserver::storage::encryption::{Encryption, NO_KEY};
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
 use pintle_common::admin_api::BackupState;

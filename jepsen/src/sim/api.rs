@@ -20,7 +20,7 @@ pub(super) fn serve(_: &Store, _: &Group, _: &CancellationToken) -> Option<Api> 
 pub(super) fn serve(store: &Store, group: &Group, alive: &CancellationToken) -> Option<Api> {
     use futures::{StreamExt, TryStreamExt};
     use http_body_util::{BodyExt, StreamBody};
-    use pintle_apiserver::terms::{MASTERS, UserInfo};
+    use pintle_apiserver::types::{MASTERS, UserInfo};
     use pintle_apiserver::{ApiServer, hooks};
     use tower::Service;
 
@@ -46,7 +46,7 @@ pub(super) fn serve(store: &Store, group: &Group, alive: &CancellationToken) -> 
 
 #[cfg(feature = "api-server")]
 fn config() -> Option<pintle_apiserver::Config> {
-    use pintle_apiserver::terms::ServiceAccountConfig;
+    use pintle_apiserver::types::ServiceAccountConfig;
 
     let service_accounts = ServiceAccountConfig {
         issuer: String::new(),

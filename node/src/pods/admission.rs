@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
-use pintle_client::placement::{HostPort, NodeQuery, host_ports, tolerates};
+use pintle_rules::placement::{HostPort, NodeQuery, host_ports, tolerates};
 
 use super::config;
 use super::plan::Verdict;

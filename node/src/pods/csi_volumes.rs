@@ -12,8 +12,8 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::Key;
 use pintle_client::attachments::{attachment_name, unique_name};
-use pintle_client::claims::{claim_of, size_of};
 use pintle_client::object::reference;
+use pintle_rules::claims::{claim_of, size_of};
 
 use super::references::{Loaded, SECRET_AGE};
 use super::{Context, expansion};

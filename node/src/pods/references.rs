@@ -16,8 +16,8 @@ use kube::Api;
 use parking_lot::Mutex;
 use pintle_api::names::dns_subdomain;
 use pintle_base::clock::{self, Instant};
-use pintle_client::claims;
 use pintle_client::object::controller_of;
+use pintle_rules::claims;
 use tokio::sync::Notify;
 
 use super::expansion;

@@ -11,10 +11,10 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use pintle_api::quantity::Quantity;
 use pintle_base::error::Chain;
 use pintle_client::Key;
-use pintle_client::claims::claim_of;
 use pintle_client::object::reference;
 use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
+use pintle_rules::claims::claim_of;
 use tokio::sync::{AcquireError, SemaphorePermit};
 
 use super::admission::{self, Allocation, Host};

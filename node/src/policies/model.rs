@@ -14,7 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy};
 use pintle_api::family::Family;
 use pintle_client::LabelQuery;
-use pintle_client::policies::{self, Direction, NamedPort, PEER, Party, PortRange, Ports, Rule};
+use pintle_rules::policies::{self, Direction, NamedPort, PEER, Party, PortRange, Ports, Rule};
 
 use crate::nft::{self, Content, Shape, Table, digest};
 use crate::options::BRIDGE;

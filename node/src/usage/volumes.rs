@@ -11,7 +11,8 @@ use std::sync::{Arc, Weak};
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::statvfs::statvfs;
 use pintle_base::clock;
-use pintle_client::{Key, claims};
+use pintle_client::Key;
+use pintle_rules::claims;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 

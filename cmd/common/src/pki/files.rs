@@ -7,7 +7,7 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use pintle_apiserver::encryption::RotatedKeys;
+use pintle_apiserver::storage::encryption::RotatedKeys;
 use pintle_backup::Secret;
 use pintle_base::{durable, text};
 use serde::{Deserialize, Serialize};

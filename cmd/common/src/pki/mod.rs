@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use pintle_apiserver::edge::ClientCertificates;
+use pintle_apiserver::endpoints::edge::ClientCertificates;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
@@ -385,7 +385,7 @@ fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     params.not_after = (now + lifetime).into();
     let mut random = [0u8; 10];
     pintle_base::rng::fill(&mut random);
-    let serial = pintle_apiserver::edge::serial_number(pintle_base::clock::unix_millis(), random);
+    let serial = pintle_apiserver::endpoints::edge::serial_number(pintle_base::clock::unix_millis(), random);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
 

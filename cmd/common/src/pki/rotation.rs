@@ -6,7 +6,7 @@
 use std::fmt;
 
 use anyhow::{Context, Result, anyhow, bail};
-use pintle_apiserver::encryption::RotatedKey;
+use pintle_apiserver::storage::encryption::RotatedKey;
 use rcgen::{Issuer, KeyPair};
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
-use pintle_apiserver::encryption::Encryption;
+use pintle_apiserver::storage::encryption::Encryption;
 use pintle_base::task::Group;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;

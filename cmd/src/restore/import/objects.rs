@@ -6,8 +6,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use pintle_api::codec;
 use pintle_api::kinds;
-use pintle_apiserver::cache::layout;
-use pintle_apiserver::encryption::Encryption;
+use pintle_apiserver::storage::encryption::Encryption;
+use pintle_apiserver::storage::keys;
 use serde_json::Value;
 
 /// kube-apiserver's own bookkeeping, which pintle derives again, and Events, which expire within the hour.
@@ -46,7 +46,7 @@ pub(super) async fn convert(stored: BTreeMap<Bytes, Bytes>, encryption: &Encrypt
     for (key, value) in stored {
         let name = String::from_utf8_lossy(&key).into_owned();
         let mut new = None;
-        if name.starts_with(layout::ROOT) && !DROPPED.iter().any(|prefix| name.starts_with(prefix)) {
+        if name.starts_with(keys::ROOT) && !DROPPED.iter().any(|prefix| name.starts_with(prefix)) {
             let encoded = decode(&key, &value, encryption).await.and_then(|object| {
                 converted.networks.note(&name, &object);
                 Ok(encryption.encrypt(&key, codec::encode_json(&object))?)
@@ -64,7 +64,7 @@ pub(super) async fn convert(stored: BTreeMap<Bytes, Bytes>, encryption: &Encrypt
 
 /// The object in pintle's stored form.
 async fn decode(key: &[u8], value: &Bytes, encryption: &Encryption) -> Result<Value> {
-    let (slot, _) = layout::split(key).context("pintle does not serve this resource")?;
+    let (slot, _) = keys::split(key).context("pintle does not serve this resource")?;
     let plain = encryption.decrypt(key, value).await;
     let plain =
         plain.map_err(|sealed| anyhow!("it cannot be decrypted ({}); see --encryption-provider-config", sealed.why))?;
@@ -73,12 +73,12 @@ async fn decode(key: &[u8], value: &Bytes, encryption: &Encryption) -> Result<Va
         false => serde_json::from_slice(&plain).context("it is neither protobuf nor JSON")?,
     };
     ensure!(object["metadata"].is_object(), "it has no metadata");
-    let Some(stored_kind) = layout::stored_kind(slot) else { return Ok(object) };
+    let Some(stored_kind) = keys::stored_kind(slot) else { return Ok(object) };
     super::crd::to_v1(&mut object);
     let (api_version, name) =
         (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
     let kind = kinds::split_api_version(api_version).and_then(|(group, version)| kinds::by_gvk(group, version, name));
-    let kind = kind.filter(|kind| layout::slot(kind) == Some(slot));
+    let kind = kind.filter(|kind| keys::slot(kind) == Some(slot));
     let kind =
         kind.with_context(|| format!("it is stored as {api_version}; write it once as {}", stored_kind.api_version()))?;
     // kube-apiserver sets defaults when it reads, also those of fields that are newer than the object.

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 use pintle_api::status::Status;
 use pintle_api::{kinds, names};
-use pintle_apiserver::cache::Object;
+use pintle_apiserver::storage::watch_cache::Object;
 use pintle_apiserver::{UserInfo, skew};
 use pintle_base::rng;
 use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
-use pintle_apiserver::cache::layout;
+use pintle_apiserver::storage::keys;
 use pintle_apiserver::types::Response;
 use pintle_backup::Target;
 use pintle_common::admin_api::{Action, NamespaceRestore, RestoreReport, RestoredObject};
@@ -58,7 +58,7 @@ impl Routes {
         }
         let mut objects = Vec::new();
         for (key, value) in stored? {
-            let Some((_, resource)) = layout::resource(&key) else { continue };
+            let Some((_, resource)) = keys::resource(&key) else { continue };
             let value = self.parts.encryption.decrypt(&key, &value).await?;
             let object = serde_json::from_slice(&value).with_context(|| format!("decode {}", key.escape_ascii()))?;
             objects.push(Old { resource: resource.to_owned(), object });
@@ -102,9 +102,9 @@ impl Routes {
 
 /// Whether `key` is that of the namespace, or of an object in it.
 fn belongs_to(namespace: &str, key: &[u8]) -> bool {
-    layout::split(key).is_some_and(|(_, local)| match local.split_once('/') {
+    keys::split(key).is_some_and(|(_, local)| match local.split_once('/') {
         Some((own, _)) => own == namespace,
-        None => local == namespace && layout::resource(key) == Some(("", "namespaces")),
+        None => local == namespace && keys::resource(key) == Some(("", "namespaces")),
     })
 }
 
