@@ -26,9 +26,9 @@ fn the_official_suite_finds_nothing_wrong_with_the_api() {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=60", DEADLINE]).arg(root().join("scripts/conformance"));
     command.args(["--part", "parallel", "--focus", FOCUS]).env("PINTLE", pintle()).env("PINTLE_HOME", home.path());
-    let told = ran(&mut command).ok();
-    let count = told
+    let output = ran(&mut command).ok();
+    let count = output
         .lines()
         .find_map(|line| line.strip_prefix("conformance: ")?.split_once(" passed, 0 failed")?.0.parse().ok());
-    assert!(count.is_some_and(|count: u32| count > 50), "{told}");
+    assert!(count.is_some_and(|count: u32| count > 50), "{output}");
 }

@@ -95,7 +95,7 @@ mod tests {
         retire(data.path(), "pvc-1").expect("gone already");
         assert!(!path.exists());
         sweep(data.path()).expect("swept");
-        assert_eq!(fs::read_dir(base_dir(data.path())).expect("shelf").count(), 0);
+        assert_eq!(fs::read_dir(base_dir(data.path())).expect("the base directory").count(), 0);
     }
 
     #[test]

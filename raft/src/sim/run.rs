@@ -236,7 +236,7 @@ impl Cluster {
             Ok(list) => list,
             Err(_) => {
                 let states: Vec<_> = self.members.iter().filter_map(Member::running).map(|r| r.node.fresh()).collect();
-                self.world.violated(format!("no progress {RECOVERY:?} after everything was mended: {states:?}"));
+                self.world.violated(format!("no progress {RECOVERY:?} after all faults were healed: {states:?}"));
                 self.members[0].running().map(|running| running.ledger.commands()).unwrap_or_default()
             }
         };

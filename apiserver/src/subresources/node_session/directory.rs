@@ -286,22 +286,22 @@ mod tests {
         crate::tests::with_store(async |store| {
             let of = |server| Directory::new(store.clone(), server, ([127, 0, 0, 1], 0).into());
             let (here, there, sessions) = (of(71), of(72), Sessions::default());
-            for node in ["mend-lost", "mend-moved", "mend-moves"] {
+            for node in ["repair-lost", "repair-moved", "repair-moves"] {
                 let (messages, _) = tokio::sync::mpsc::channel(1);
                 sessions.enter(node, messages).expect("room for it");
             }
-            there.enter("mend-moved").await.expect("entered");
-            here.enter("mend-late").await.expect("entered"); // after its session had ended
-            here.repair(&sessions).await.expect("mended");
-            assert_eq!(here.holder("mend-late").await.expect("read"), None);
+            there.enter("repair-moved").await.expect("entered");
+            here.enter("repair-late").await.expect("entered"); // after its session had ended
+            here.repair(&sessions).await.expect("repaired");
+            assert_eq!(here.holder("repair-late").await.expect("read"), None);
             let holders = async || {
-                let nodes = ["mend-lost", "mend-moved", "mend-moves"].map(|node| here.holder(node));
+                let nodes = ["repair-lost", "repair-moved", "repair-moves"].map(|node| here.holder(node));
                 futures::future::try_join_all(nodes).await.expect("read")
             };
             assert_eq!(holders().await, [Some(71), Some(72), Some(71)]);
             // An agent that moves on after the directory was read.
-            there.enter("mend-moves").await.expect("entered");
-            here.enter_missing("mend-moves").await.expect("looked");
+            there.enter("repair-moves").await.expect("entered");
+            here.enter_missing("repair-moves").await.expect("looked");
             assert_eq!(holders().await, [Some(71), Some(72), Some(72)]);
             for directory in [here.clone(), there] {
                 directory.close().await;
