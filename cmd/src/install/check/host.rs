@@ -132,10 +132,8 @@ fn rate_cgroups(version: &str, has: impl Fn(&str) -> bool) -> Outcome {
 
 pub(super) fn programs() -> Outcome {
     let missing = |name: &str| host::find(name).is_none();
-    for (name, apt, dnf) in [("nft", "nftables", "nftables"), ("ip", "iproute2", "iproute")] {
-        if missing(name) {
-            return Outcome::Failure(format!("{name} is not installed; run: {}", install_command(apt, dnf)));
-        }
+    if missing("nft") {
+        return Outcome::Failure(format!("nft is not installed; run: {}", install_command("nftables", "nftables")));
     }
     let optional = [
         ("conntrack", "UDP clients stay with a deleted pod", "conntrack", "conntrack-tools"),
@@ -145,7 +143,7 @@ pub(super) fn programs() -> Outcome {
         Some((name, effect, apt, dnf)) => {
             Outcome::Warning(format!("{name} is not installed, so {effect}; run: {}", install_command(apt, dnf)))
         }
-        None => Outcome::Ok("nft, ip, conntrack and arping are installed".to_owned()),
+        None => Outcome::Ok("nft, conntrack and arping are installed".to_owned()),
     }
 }
 
