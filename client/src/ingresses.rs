@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use pintle_api::ingress::{CONTROLLER, OLD_CLASS, Restrictions, class_of};
 
-use crate::{Key, SharedReflector};
+use crate::object::Key;
+use crate::reflector::SharedReflector;
 
 /// The Service in `kube-system` that routes clients to the agents.
 pub const SERVICE: &str = "pintle-ingress";

@@ -76,6 +76,7 @@ pub use read::ReadError;
 pub use refusal::ProposeError;
 pub use start::start;
 pub use status::{PeerStatus, Role, Status};
+pub use transport::tls::CERTIFICATE_NAME_PREFIX;
 pub use waiting::Lane;
 
 #[cfg(test)]
@@ -87,6 +88,3 @@ mod ledger;
 mod sim;
 #[cfg(test)]
 mod suite;
-
-/// Prefix of a server's name in the common name of its certificate.
-pub const CERTIFICATE_NAME_PREFIX: &str = "system:pintle:server:";

@@ -22,6 +22,7 @@ use crate::machine::{Peer, share_address};
 use crate::node::Node;
 use crate::readiness::View;
 use crate::refusal::{Refused, failed, not_leader, refused};
+use crate::status::PeerStatus;
 use crate::wire::{self, WireError};
 
 /// Why a change was not made.
@@ -247,14 +248,14 @@ impl Node {
 }
 
 /// Rejects an address that another member has: the two would be mistaken for each other.
-fn check_address(peer: &Peer, known: &[crate::PeerStatus]) -> Result<(), Refused> {
+fn check_address(peer: &Peer, known: &[PeerStatus]) -> Result<(), Refused> {
     match known.iter().find(|other| other.peer.id != peer.id && share_address(&other.peer.peer_addr, &peer.peer_addr)) {
         Some(other) => Err(Refused::Invalid(format!("member {} is at {}", other.peer.id, peer.peer_addr))),
         None => Ok(()),
     }
 }
 
-fn check_new(peer: &Peer, known: &[crate::PeerStatus]) -> Result<(), Refused> {
+fn check_new(peer: &Peer, known: &[PeerStatus]) -> Result<(), Refused> {
     if peer.id == 0 || peer.peer_addr.is_empty() {
         return Err(Refused::Invalid("a member needs an id and a peer address".to_owned()));
     }

@@ -16,6 +16,7 @@ pub mod framework;
 mod intake;
 pub mod limits;
 mod metrics;
+mod options;
 pub mod plugins;
 pub mod published;
 pub mod queue;
@@ -23,38 +24,13 @@ mod requests;
 pub mod state;
 pub mod trial;
 
-use std::time::Duration;
-
 use pintle_base::task;
 use pintle_client::{Clients, LeaderGate, Recorder, Reflectors};
 use pintle_kinds as _;
 
 use crate::config::Configuration;
-use crate::framework::{Profiles, Sources};
-
-/// Settings of the scheduler.
-#[derive(Clone, Debug, serde::Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Options {
-    /// Name of this server, as the published Lease shows it.
-    #[serde(skip)]
-    pub server: String,
-    /// Pods with this `spec.schedulerName` are scheduled.
-    pub scheduler_name: String,
-    /// The percentage of nodes to find feasible before the search stops; 0 adapts it to the size of the cluster.
-    pub percentage_of_nodes_to_score: u8,
-    /// Profiles and extenders that replace the default profile. Its scheduler names, and any percentages that it sets,
-    /// override the fields above.
-    #[serde(skip)]
-    pub configuration: Option<Configuration>,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        let (server, scheduler_name) = (String::new(), "default-scheduler".to_owned());
-        Self { server, scheduler_name, percentage_of_nodes_to_score: 0, configuration: None }
-    }
-}
+use crate::framework::Sources;
+pub use crate::options::Options;
 
 /// Starts the scheduler in `group`; it schedules while `gate` is open.
 ///
@@ -72,7 +48,7 @@ pub fn run(
     let (group, sources) = (group.child("scheduler"), Sources::new(&reflectors));
     let configuration = options.configuration.clone();
     let configuration = configuration.unwrap_or_else(|| Configuration::default().named(&options.scheduler_name));
-    let (profiles, backoff) = profiles(&configuration, &sources)?;
+    let (profiles, backoff) = configuration.profiles(&sources)?;
     let recorders =
         profiles.all().iter().map(|one| Recorder::start(clients.unfenced(), &one.scheduler_name, "", &group));
     let (recorders, shared) = (recorders.collect(), intake::Shared::new(profiles, backoff));
@@ -80,10 +56,4 @@ pub fn run(
     let driver = driver::Driver::new(clients, reflectors, recorders, shared, options);
     group.spawn("scheduler", driver.run(gate, group.token()));
     Ok(())
-}
-
-/// Builds the profiles of a configuration, and returns them with the initial and maximum backoff.
-fn profiles(configuration: &Configuration, sources: &Sources) -> Result<(Profiles, (Duration, Duration)), String> {
-    let setup = configuration.build(sources)?;
-    Ok((Profiles::new(setup.profiles).ok_or("profiles: Required value")?, setup.backoff))
 }

@@ -42,7 +42,7 @@ impl Trial {
     /// If the configuration is invalid.
     pub async fn with(reflectors: &Reflectors, configuration: &Configuration) -> Result<Self, String> {
         // Older servers have no PodGroups.
-        let profiles = crate::profiles(configuration, &Sources::new(reflectors).without::<PodGroup>())?.0;
+        let profiles = configuration.profiles(&Sources::new(reflectors).without::<PodGroup>())?.0;
         let (namespaces, nodes, pods) = (reflectors.of::<Namespace>(), reflectors.of::<Node>(), reflectors.of::<Pod>());
         reflectors.ready().await;
         let mut cache = Cache::default();

@@ -261,7 +261,7 @@ impl Observer {
         }
     }
 
-    fn take(&mut self, batch: crate::WatchBatch) {
+    fn take(&mut self, batch: crate::watch::WatchBatch) {
         for event in &batch.events {
             let Some(kv) = &event.kv else { continue };
             match event.r#type() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::{ObjectEvent, Reflected, SharedReflector};
-use crate::Key;
+use crate::object::Key;
 use crate::object::controller_of;
 
 /// Maps index values to keys, and keys to their values. Each string is stored once, because a server has several

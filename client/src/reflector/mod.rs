@@ -32,7 +32,7 @@ pub use registry::Reflectors;
 pub use source::Selection;
 use source::Source;
 
-use crate::Key;
+use crate::object::Key;
 use crate::object::resource_version;
 
 /// A kind that can be reflected.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Changes, Reflected, SharedReflector};
-use crate::Key;
+use crate::object::Key;
 
 /// Type-erased access to a cache.
 pub(super) trait Cache: Send + Sync {

@@ -18,8 +18,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::Reflected;
+use crate::limits;
+use crate::object::Key;
 use crate::object::resource_version;
-use crate::{Key, limits};
 
 /// The annotation of the bookmark that ends a streamed list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";

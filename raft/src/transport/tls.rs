@@ -17,11 +17,13 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
-use crate::CERTIFICATE_NAME_PREFIX;
 use crate::limits;
 use crate::machine::Peer;
 use crate::metrics::Traffic;
 use crate::options::{Peering, Tls};
+
+/// Prefix of a server's name in the common name of its certificate.
+pub const CERTIFICATE_NAME_PREFIX: &str = "system:pintle:server:";
 
 /// A connection could not be made: nothing was sent on it.
 #[derive(Debug, thiserror::Error)]

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::extenders::Extenders;
 use crate::field::Field;
-use crate::framework::{Profile, Sources};
+use crate::framework::{Profile, Profiles, Sources};
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX};
 use crate::plugins::registry::{PLUGINS, Row};
 
@@ -102,6 +102,12 @@ impl Configuration {
     /// changed.
     pub fn build(&self, sources: &Sources) -> Result<Setup, String> {
         self.build_from(PLUGINS, sources, Extenders::read(&self.extenders, sources)?)
+    }
+
+    /// Builds the profiles, and returns them with the initial and maximum backoff.
+    pub(crate) fn profiles(&self, sources: &Sources) -> Result<(Profiles, (Duration, Duration)), String> {
+        let setup = self.build(sources)?;
+        Ok((Profiles::new(setup.profiles).ok_or("profiles: Required value")?, setup.backoff))
     }
 
     fn build_from(&self, rows: &[Row], sources: &Sources, extenders: Option<Arc<Extenders>>) -> Result<Setup, String> {

@@ -22,8 +22,9 @@ use self::attempt::Attempts;
 use crate::cycle::gang::Member;
 use crate::framework::{Gang, Profile};
 use crate::intake::Shared;
+use crate::options::Options;
 use crate::state::PodInfo;
-use crate::{Options, limits, metrics, published};
+use crate::{limits, metrics, published};
 
 pub(crate) struct Driver {
     clients: Clients,

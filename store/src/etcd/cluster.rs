@@ -81,7 +81,7 @@ impl ClusterService for Cluster {
     }
 }
 
-fn member(member: crate::Member, scheme: &str) -> Member {
+fn member(member: crate::consensus::Member, scheme: &str) -> Member {
     let urls = |addresses: &str| {
         let addresses = addresses.split(',').filter(|address| !address.is_empty());
         addresses.map(|address| format!("{scheme}://{address}")).collect()

@@ -11,7 +11,8 @@ use serde_json::value::RawValue;
 
 use super::sink::{Cache, Change, Sink};
 use super::source::{Error, Event, Page, Partial, Selection, Source, Watch};
-use crate::{Key, limits};
+use crate::limits;
+use crate::object::Key;
 
 /// How to recover from an error.
 #[derive(Debug, PartialEq, Eq)]
