@@ -149,59 +149,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pintle-fuzz", &["pintle-jepsen", "pintle-store", "pintle-raft", "pintle-cel", "pintle-custom"]),
 ];
 
-/// A crate's folder and its modules, lowest layer first. A module may import only those before it.
-///
-/// Submodules may be listed to order a folder within; the folder itself then follows them.
-const MODULE_LAYERS: &[(&str, &[&str])] = &[(
-    "apiserver",
-    &[
-        "limits",
-        "skew",
-        "config_file",
-        "types",
-        "protocol",
-        "webhook",
-        "hooks",
-        "storage::keys",
-        "storage::encryption",
-        "storage::transaction",
-        "storage::watch_cache",
-        "storage::lister",
-        "storage",
-        "auth::audit",
-        "auth::tokens",
-        "auth::authz",
-        "auth::authn",
-        "auth",
-        "config",
-        "registry",
-        "admission",
-        "subresources::conditions",
-        "subresources::binding",
-        "subresources::eviction",
-        "subresources::reviews",
-        "subresources::node_session",
-        "subresources::connect",
-        "subresources",
-        "aggregation",
-        "context",
-        "endpoints::call",
-        "endpoints::encode",
-        "endpoints::mounts",
-        "endpoints::flow_control",
-        "endpoints::metrics",
-        "endpoints::watch",
-        "endpoints::resource_metrics",
-        "endpoints::discovery",
-        "endpoints::health",
-        "endpoints::handlers",
-        "endpoints::edge",
-        "endpoints",
-        "controllers",
-        "server",
-    ],
-)];
-
 /// Libraries that one crate alone may see.
 const CONFINED: &[(&str, &[&str])] = &[
     ("openraft", &["pintle-raft"]),
@@ -247,16 +194,16 @@ fn imports_only_point_downwards() {
 
 #[test]
 fn imports_within_a_crate_only_point_downwards() {
-    for (folder, layers) in MODULE_LAYERS {
+    for (folder, layers) in imports::MODULE_LAYERS {
         let read =
             |file: &str| fs::read_to_string(format!("{}/../{folder}/src/{file}", env!("CARGO_MANIFEST_DIR"))).ok();
-        let violations = imports::violations(layers, &read);
+        let violations = imports::violations(&layers.split_whitespace().collect::<Vec<_>>(), &read);
         assert!(violations.is_empty(), "in {folder}/src:\n{}", violations.join("\n"));
     }
 }
 
 #[test]
-fn every_crate_has_its_place() {
+fn every_crate_has_a_layer() {
     for name in dependencies().keys() {
         let known = LAYERS.iter().any(|(layer, _)| layer == name) || name == "pintle-tests";
         assert!(known, "{name} is missing in the layer table");

@@ -3,9 +3,12 @@
 //! The scanner follows the `mod` declarations from the crate root. It ignores comments, literals and `#[cfg(test)]`
 //! items. The root itself and `compat` may import anything, and a module may re-export its old names from `compat`.
 
+mod table;
 #[cfg(test)]
 mod tests;
 mod tokens;
+
+pub use table::MODULE_LAYERS;
 
 /// The module that holds the names of earlier releases.
 const COMPAT: &str = "compat";
@@ -21,13 +24,15 @@ pub fn violations(layers: &[&str], read: Read<'_>) -> Vec<String> {
     let mut scan = Scan { read, modules: Vec::new(), imports: Vec::new() };
     scan.file(&[], if read("lib.rs").is_some() { "lib.rs" } else { "main.rs" });
     let layer_of = |path: &[String]| {
-        (1..=path.len()).rev().find_map(|length| layers.iter().position(|layer| *layer == path[..length].join("::")))
+        let position = |name: String| layers.iter().position(|layer| layer.split('+').any(|module| module == name));
+        (1..=path.len()).rev().find_map(|length| position(path[..length].join("::")))
     };
     let mut found = Vec::new();
     for module in scan.modules.iter().filter(|module| module.len() == 1 && layer_of(module).is_none()) {
         found.push(format!("module {} is missing in the layer table", module[0]));
     }
-    for layer in layers.iter().filter(|layer| !scan.modules.iter().any(|module| module.join("::") == **layer)) {
+    let listed = layers.iter().flat_map(|layer| layer.split('+'));
+    for layer in listed.filter(|layer| !scan.modules.iter().any(|module| module.join("::") == *layer)) {
         found.push(format!("layer {layer} is not a module"));
     }
     for Import { file, from, to } in &scan.imports {

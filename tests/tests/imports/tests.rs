@@ -72,3 +72,8 @@ fn a_submodule_can_have_a_layer_of_its_own() {
 fn the_table_must_match_the_modules() {
     assert_eq!(scan(&["low", "gone"], ""), ["module high is missing in the layer table", "layer gone is not a module"]);
 }
+
+#[test]
+fn modules_of_one_layer_may_import_each_other() {
+    assert_eq!(scan(&["low+high"], "use crate::high::Top;"), [""; 0]);
+}

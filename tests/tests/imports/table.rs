@@ -1,0 +1,106 @@
+//! The order of the modules within each crate, lowest first. A module may import only those before it.
+//!
+//! `a+b` is one layer: two modules of one topic that import each other. `a::b` orders a folder within; the folder
+//! itself then follows its submodules.
+
+/// A crate's folder and its layers.
+pub const MODULE_LAYERS: &[(&str, &str)] = &[
+    (
+        "raft",
+        "arrivals fatal machine metrics runtime thread
+         core limits
+         codec liveness recent status wire
+         mark snapshot
+         apply log
+         identity
+         options
+         history
+         offline storage transport
+         inspect refusal
+         leading readiness waiting
+         node
+         confirm describe entries fence history_guard members propose read round_trips stall
+         bootstrap handle server succession
+         start
+         simulated
+         fuzzing",
+    ),
+    (
+        "store",
+        "budget cluster_info consensus error version
+         limits
+         background bolt compaction lease metrics
+         engine+mvcc
+         auth check planted quota
+         apply audit
+         cache census corruption options top watch
+         readers
+         shared
+         machine
+         store
+         calls recipe snapshot tasks
+         etcd verify
+         fuzzing",
+    ),
+    (
+        "client",
+        "addresses attachments balancers json leader object
+         limits
+         clients events lease reflector work_queue
+         ingresses remote",
+    ),
+    (
+        "apiserver",
+        "limits skew config_file types protocol webhook hooks
+         storage::keys storage::encryption storage::transaction storage::watch_cache storage::lister storage
+         auth::audit auth::tokens auth::authz auth::authn auth
+         config registry admission
+         subresources::conditions subresources::binding subresources::eviction subresources::reviews
+         subresources::node_session subresources::connect subresources
+         aggregation context
+         endpoints::call endpoints::encode endpoints::mounts endpoints::flow_control endpoints::metrics
+         endpoints::watch endpoints::resource_metrics endpoints::discovery endpoints::health endpoints::handlers
+         endpoints::edge endpoints
+         controllers server",
+    ),
+    (
+        "scheduler",
+        "field requests
+         limits
+         state
+         framework+queue
+         cycle extenders intake metrics
+         plugins
+         config options
+         published trial
+         driver",
+    ),
+    (
+        "controllers",
+        "replaceable
+         limits
+         runtime
+         cluster_dns clusterroleaggregation csr deployment endpoints garbage_collector gateways history job
+         namespace node_ipam podautoscaler replicaset resource_claim root_ca service_account_token serviceaccount
+         servicecidrs token_cleaner volume_attachments volume_protection
+         cronjob daemonset disruption endpointslice keys node_lifecycle replicationcontroller resource_quota
+         statefulset ttl_after_finished
+         endpointslicemirroring ingresses load_balancer network_policies persistent_volumes pod_gc
+         acme",
+    ),
+    (
+        "node",
+        "readiness retained_logs run_dir
+         limits pod_spec
+         container_logs plugins pressure_signals program shutdown
+         devices images manifests nft options
+         join runtime
+         balancers+network+policies+proxy cgroups containerd
+         psi volumes
+         csi usage
+         pods+pressure
+         checkpoint cleanup machine
+         streams
+         agent",
+    ),
+];
