@@ -9,8 +9,11 @@ use pintle_tests::{Ran, pintle, tool};
 use crate::servers::{Servers, is_long_run, refused};
 
 /// The process `n`: a bridge with the client's addresses, and a namespace for each server.
+///
+/// The bridge has a fixed MAC address. It would otherwise take the lowest of its ports, so a partition could change the
+/// client's, and IPv6 neighbours need up to 50 s to notice that.
 const NETWORK: &str = "mount -t tmpfs tmpfs /run; mount -t sysfs sysfs /sys; ip link set lo up
-    ip link add switch type bridge forward_delay 0; ip link set switch up
+    ip link add switch address 02:00:00:00:00:09 type bridge forward_delay 0; ip link set switch up
     ip address add 192.168.77.9/24 dev switch; ip address add fd77::9/64 dev switch nodad
     n=1; for name in a b c; do
         ip netns add $name; ip link add name to-$name master switch up type veth peer name eth0 netns $name
