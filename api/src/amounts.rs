@@ -227,8 +227,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(pod: &Value, asked: &str, held: &str) {
-        assert_eq!(super::asked(pod, Side::Requests).to_string(), asked);
+    fn check(pod: &Value, requests: &str, held: &str) {
+        assert_eq!(super::asked(pod, Side::Requests).to_string(), requests);
         assert_eq!(super::held(pod, Side::Requests).to_string(), held);
     }
 

@@ -433,11 +433,11 @@ mod tests {
     #[test]
     fn a_flipped_bit_is_damage_wherever_it_is() {
         let (bytes, ends) = log(&[10, 300, BLOCK + 100, 600]);
-        let mut places: Vec<usize> = (0..bytes.len()).step_by(211).collect();
+        let mut offsets: Vec<usize> = (0..bytes.len()).step_by(211).collect();
         let begins = [0].into_iter().chain(ends.iter().copied()).filter(|at| *at < bytes.len());
-        places.extend(begins.flat_map(|at| at..at + HEADER + 4));
-        places.extend(bytes.len() - 20..bytes.len());
-        for at in places {
+        offsets.extend(begins.flat_map(|at| at..at + HEADER + 4));
+        offsets.extend(bytes.len() - 20..bytes.len());
+        for at in offsets {
             for bit in 0..8 {
                 let mut broken = bytes.clone();
                 broken[at] ^= 1 << bit;

@@ -139,8 +139,8 @@ mod tests {
             async move {
                 let (head, body) = request.into_parts();
                 let body = body.collect().await?.to_bytes();
-                let (code, answer) = server.lock().answer(&Request::from_parts(head, ()), &body);
-                Ok::<_, tower::BoxError>(Response::builder().status(code).body(answer.to_string())?)
+                let (code, response) = server.lock().answer(&Request::from_parts(head, ()), &body);
+                Ok::<_, tower::BoxError>(Response::builder().status(code).body(response.to_string())?)
             }
         });
         in_process(service, Some(term))

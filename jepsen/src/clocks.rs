@@ -97,10 +97,10 @@ async fn date(address: &str) -> Result<Timestamp> {
     stream
         .write_all(format!("GET /health HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())
         .await?;
-    let mut answer = String::new();
-    stream.take(64 << 10).read_to_string(&mut answer).await?;
+    let mut response = String::new();
+    stream.take(64 << 10).read_to_string(&mut response).await?;
     let date =
-        answer.lines().find_map(|line| line.split_once(": ").filter(|(name, _)| name.eq_ignore_ascii_case("date")));
+        response.lines().find_map(|line| line.split_once(": ").filter(|(name, _)| name.eq_ignore_ascii_case("date")));
     let (_, date) = date.context("the response has no date")?;
     Ok(jiff::fmt::rfc2822::parse(date)?.timestamp())
 }

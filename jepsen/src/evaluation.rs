@@ -112,9 +112,9 @@ pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
     for fault in summary.faults.values().filter(|fault| fault.state == FaultState::Failed) {
         doubts.push(format!("{} was not seen to take effect: {}", fault.kind, fault.evidence));
     }
-    for promised in &opening.promised {
-        if !summary.faults.values().any(|fault| fault.kind == *promised) {
-            doubts.push(format!("the run ended before {promised} had its turn"));
+    for planned in &opening.promised {
+        if !summary.faults.values().any(|fault| fault.kind == *planned) {
+            doubts.push(format!("the run ended before {planned} had its turn"));
         }
     }
     let done = verdict.checked.requests - verdict.checked.refused - verdict.checked.unknown;
@@ -169,16 +169,16 @@ mod tests {
         let expected = expected.parse().expect("expectations");
         let opening = Opening { promised: vec!["kill-leader".into()], ..Opening::default() };
         let ran = Ran { opening, verdict: verdict(rule, requests), summary: summary(state), unhealed: Vec::new() };
-        let judged = evaluate(&ran, &expected);
-        (judged.outcome, judged.sentence)
+        let evaluated = evaluate(&ran, &expected);
+        (evaluated.outcome, evaluated.sentence)
     }
 
     #[test]
     fn a_run_is_judged_by_what_it_showed() {
         use FaultState::{Confirmed, Failed};
         assert_eq!(outcome(None, 900, Confirmed, "").0, Outcome::Passed);
-        let (judged, sentence) = outcome(Some(Rule::Lost), 900, Confirmed, "");
-        assert_eq!(judged, Outcome::Violated);
+        let (evaluated, sentence) = outcome(Some(Rule::Lost), 900, Confirmed, "");
+        assert_eq!(evaluated, Outcome::Violated);
         assert_eq!(sentence, "Violated in 900 acknowledged writes and 1 faults: 1 lost: request 7 is lost.");
         assert_eq!(outcome(Some(Rule::Lost), 900, Confirmed, "lost=1").0, Outcome::Passed);
         assert_eq!(outcome(None, 900, Failed, "").0, Outcome::Unknown);

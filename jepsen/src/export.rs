@@ -46,11 +46,11 @@ pub fn edn(path: &Path, mut out: impl Write) -> Result<()> {
             _ => continue,
         };
         // {"put": {…}} becomes `:f :put, :value {…}`.
-        let asked = serde_json::to_value(&request)?;
-        let (name, asked) =
-            asked.as_object().and_then(|fields| fields.iter().next()).context("a request has a name")?;
+        let encoded = serde_json::to_value(&request)?;
+        let (name, encoded) =
+            encoded.as_object().and_then(|fields| fields.iter().next()).context("a request has a name")?;
         let mut line = format!("{{:index {index}, :type :{kind}, :process {process}, :f :{name}, :value ");
-        value_of(&mut line, asked);
+        value_of(&mut line, encoded);
         if let Some(value) = &value {
             line.push_str(", :outcome ");
             value_of(&mut line, value);

@@ -84,9 +84,9 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
     println!("{writes} writes acknowledged, {} lost", lost.len());
     if let Some(path) = &args.json {
         let ms = |list: &[Duration]| -> Vec<u128> { list.iter().map(Duration::as_millis).collect() };
-        let figures =
+        let results =
             json!({"write_gap_ms": ms(&gaps), "controllers_ms": ms(&away), "acknowledged": writes, "lost": lost});
-        std::fs::write(path, serde_json::to_string_pretty(&figures)?).context("write the results")?;
+        std::fs::write(path, serde_json::to_string_pretty(&results)?).context("write the results")?;
     }
     let namespaces: Api<Namespace> = Api::all(client);
     namespaces.delete(NAMESPACE, &DeleteParams::default()).await.context("remove the namespace")?;

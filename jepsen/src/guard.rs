@@ -262,8 +262,8 @@ mod tests {
         let foreign = run("other", String::new());
         // The guard is given a directory that is none of a run.
         assert_eq!(clean_up(&foreign), 0);
-        let told = clean(parent.path()).expect("clean");
-        assert_eq!(told, [format!("{}: 1 processes ended, removed", ended.display())]);
+        let removed = clean(parent.path()).expect("clean");
+        assert_eq!(removed, [format!("{}: 1 processes ended, removed", ended.display())]);
         assert!(!ended.exists() && busy.exists() && foreign.exists());
         assert_eq!([left, stranger, living].map(|id| start_of(id).is_some()), [false, true, true]);
         // A run that was killed while a member of its user was down, and another was well again.

@@ -175,7 +175,7 @@ impl Hosts {
 impl Clients {
     /// A socket belongs to the network of the thread that makes it, so one thread stays there.
     fn begin(host: Host) -> Result<Self> {
-        let (asks, mut asked) = mpsc::unbounded_channel::<(SocketAddr, oneshot::Sender<_>)>();
+        let (asks, mut requests) = mpsc::unbounded_channel::<(SocketAddr, oneshot::Sender<_>)>();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let work = move || {
             if let Err(error) = host.enter() {
@@ -183,10 +183,10 @@ impl Clients {
                 return;
             }
             runtime.block_on(async {
-                while let Some((to, answer)) = asked.recv().await {
+                while let Some((to, reply)) = requests.recv().await {
                     tokio::spawn(async move {
                         // Nobody waits any more if the run has ended.
-                        let _ = answer.send(TcpStream::connect(to).await.and_then(TcpStream::into_std));
+                        let _ = reply.send(TcpStream::connect(to).await.and_then(TcpStream::into_std));
                     });
                 }
             });
@@ -196,10 +196,10 @@ impl Clients {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, replied) = oneshot::channel();
         let ended = |_| io::Error::from(io::ErrorKind::NetworkDown);
-        self.0.send((to, answer)).map_err(|_| io::Error::from(io::ErrorKind::NetworkDown))?;
-        TcpStream::from_std(answered.await.map_err(ended)??)
+        self.0.send((to, reply)).map_err(|_| io::Error::from(io::ErrorKind::NetworkDown))?;
+        TcpStream::from_std(replied.await.map_err(ended)??)
     }
 }
 

@@ -150,8 +150,8 @@ impl Links {
     pub fn counts(&self, ways: &[(usize, usize)]) -> (u64, u64) {
         let ways = ways.iter().filter_map(|pair| self.ways.get(pair));
         ways.fold((0, 0), |(passed, held), way| {
-            let Counters { passed: more, held: kept } = &way.counters;
-            (passed + more.load(Ordering::Relaxed), held + kept.load(Ordering::Relaxed))
+            let Counters { passed: more, held: more_held } = &way.counters;
+            (passed + more.load(Ordering::Relaxed), held + more_held.load(Ordering::Relaxed))
         })
     }
 

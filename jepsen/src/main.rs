@@ -256,8 +256,8 @@ fn find_pintle(named: Option<PathBuf>) -> Result<PathBuf> {
     let beside = std::env::current_exe().ok().map(|program| program.with_file_name("pintle"));
     let in_path = std::env::var_os("PATH").map(|path| std::env::split_paths(&path).collect::<Vec<_>>());
     let in_path = in_path.unwrap_or_default().into_iter().map(|dir| dir.join("pintle"));
-    let mut places = std::iter::once(PathBuf::from("target/release/pintle")).chain(beside).chain(in_path);
-    places.find(|path| path.is_file()).context("no pintle binary found; name one with --pintle PATH")
+    let mut candidates = std::iter::once(PathBuf::from("target/release/pintle")).chain(beside).chain(in_path);
+    candidates.find(|path| path.is_file()).context("no pintle binary found; name one with --pintle PATH")
 }
 
 async fn run(args: RunArgs, pintle: Option<PathBuf>) -> Result<u8> {
@@ -428,10 +428,10 @@ async fn end_on_signals(stop: CancellationToken) {
 
 fn check(history: &Path, expected: &Expectations) -> Result<u8> {
     let ran = results::read(history)?;
-    let judged = evaluate(&ran, expected);
-    println!("{}", judged.sentence);
-    judged.reasons.iter().skip(1).for_each(|reason| println!("{reason}"));
-    Ok(judged.outcome.exit_code())
+    let evaluated = evaluate(&ran, expected);
+    println!("{}", evaluated.sentence);
+    evaluated.reasons.iter().skip(1).for_each(|reason| println!("{reason}"));
+    Ok(evaluated.outcome.exit_code())
 }
 
 fn shorten(history: &Path, out: Option<PathBuf>) -> Result<u8> {
@@ -454,8 +454,8 @@ fn shorten(history: &Path, out: Option<PathBuf>) -> Result<u8> {
 
 fn report(history: &Path) -> Result<u8> {
     let dir = history.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let judged = results::write(dir, &[(&results::read(history)?, history)], &Expectations::default())?;
-    let Some(judged) = judged.first() else { bail!("the history has no verdict") };
-    println!("{}\nreport: {}", judged.sentence, dir.join("report.html").display());
-    Ok(if judged.outcome == Outcome::Violated { 1 } else { 0 })
+    let evaluated = results::write(dir, &[(&results::read(history)?, history)], &Expectations::default())?;
+    let Some(evaluated) = evaluated.first() else { bail!("the history has no verdict") };
+    println!("{}\nreport: {}", evaluated.sentence, dir.join("report.html").display());
+    Ok(if evaluated.outcome == Outcome::Violated { 1 } else { 0 })
 }

@@ -141,8 +141,8 @@ impl Mix {
     }
 
     /// Updates the client's view from a response.
-    pub fn learn(&mut self, request: &Request, revision: i64, answer: &Response) {
-        match (request, answer) {
+    pub fn learn(&mut self, request: &Request, revision: i64, response: &Response) {
+        match (request, response) {
             (Request::Grant { lease, .. } | Request::Renew { lease }, Response::Lease(left)) => {
                 self.lease = Some(*lease).filter(|_| *left > 0);
             }
@@ -150,7 +150,7 @@ impl Mix {
             (Request::Get { keys, .. }, Response::Items(items)) => self.saw(keys, items),
             (Request::Txn { then, otherwise, .. }, Response::Txn { held, answers }) => {
                 let branch = if *held { then } else { otherwise };
-                branch.iter().zip(answers).for_each(|(request, answer)| self.learn(request, revision, answer));
+                branch.iter().zip(answers).for_each(|(request, response)| self.learn(request, revision, response));
             }
             _ => (),
         }

@@ -243,8 +243,8 @@ mod tests {
         effect.answer
     }
 
-    fn shown(answer: &Response) -> String {
-        let Response::Items(items) = answer else { panic!("no items: {answer:?}") };
+    fn shown(response: &Response) -> String {
+        let Response::Items(items) = response else { panic!("no items: {response:?}") };
         let text =
             |item: &Item| format!("{}={} {}/{}/{}", item.key, item.value, item.created, item.modified, item.version);
         items.iter().map(text).collect::<Vec<_>>().join(", ")

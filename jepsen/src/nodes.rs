@@ -157,8 +157,8 @@ impl Nodes {
     ///
     /// # Errors
     /// If there are no free ports, or their directories cannot be created.
-    pub async fn place(program: &Program, places: &Layout<'_>, guard: &Guard, group: &Group) -> Result<Self> {
-        let Layout { members, timing, dir, hosts, disks, clocks } = *places;
+    pub async fn place(program: &Program, layout: &Layout<'_>, guard: &Guard, group: &Group) -> Result<Self> {
+        let Layout { members, timing, dir, hosts, disks, clocks } = *layout;
         let ports = ports::several(3 * members).context("no free ports")?;
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let links = Links::new(members);

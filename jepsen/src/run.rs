@@ -121,8 +121,8 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
             let timing = (plan.heartbeat, plan.election);
             let clocks = plan.faults.iter().any(|name| name == JUMP);
             let hosts = hosts.then_some(plan.seed);
-            let places = Layout { members: plan.members, timing, dir: &dir, hosts, disks: *disks, clocks };
-            (Nodes::place(program, &places, guard, &links).await?, program.version()?)
+            let layout = Layout { members: plan.members, timing, dir: &dir, hosts, disks: *disks, clocks };
+            (Nodes::place(program, &layout, guard, &links).await?, program.version()?)
         }
         System::Elsewhere(elsewhere) => {
             prefix = format!("{prefix}{:08x}/", rng::below(u64::from(u32::MAX)));
@@ -231,8 +231,8 @@ impl Run {
         }
         self.pause(CALM).await;
         // Each fault that was requested by name runs once, however long that takes. No faults are skipped in that case.
-        let promised = u32::try_from(plan.faults.len())?;
-        while (begin.elapsed() < plan.time || number < promised) && !self.stop.is_cancelled() {
+        let planned = u32::try_from(plan.faults.len())?;
+        while (begin.elapsed() < plan.time || number < planned) && !self.stop.is_cancelled() {
             let Some((fault, lasts)) = schedule.next_fault() else { break };
             number += 1;
             let which: Vec<&Fault> = schedule.during().into_iter().chain([fault]).collect();
@@ -334,8 +334,8 @@ impl Run {
                 None => drop(self.nodes.end(member, Signal::SIGTERM, WHOLE).await?),
             }
             if let Some(log) = self.nodes.log(member) {
-                let kept = history.with_file_name(format!("{name}-m{member}.log"));
-                std::fs::copy(log, kept).context("keep a log")?;
+                let saved = history.with_file_name(format!("{name}-m{member}.log"));
+                std::fs::copy(log, saved).context("keep a log")?;
             }
         }
         Ok(ended)

@@ -171,12 +171,12 @@ fn restrict(mut reader: Reader, keys: Option<&BTreeSet<String>>) -> Result<Vec<R
 }
 
 /// Removes other keys from a request and its response. Returns false if nothing is left.
-fn narrow(request: &mut Request, mut answer: Option<&mut Response>, has: &impl Fn(&str) -> bool) -> bool {
+fn narrow(request: &mut Request, mut response: Option<&mut Response>, has: &impl Fn(&str) -> bool) -> bool {
     match request {
         Request::Put { key, .. } => has(key),
         Request::Delete(Keys { key, end: None }) | Request::Get { keys: Keys { key, end: None }, .. } => has(key),
         Request::Get { .. } => {
-            if let Some(Response::Items(items)) = &mut answer {
+            if let Some(Response::Items(items)) = &mut response {
                 items.retain(|item| has(&item.key));
             }
             true
@@ -184,7 +184,7 @@ fn narrow(request: &mut Request, mut answer: Option<&mut Response>, has: &impl F
         Request::Txn { when, then, otherwise } => {
             let other = when.iter().any(|condition| !has(condition.key()));
             when.retain(|condition| has(condition.key()));
-            if let Some(Response::Txn { held, answers }) = answer {
+            if let Some(Response::Txn { held, answers }) = response {
                 if other && !*held {
                     // A comparison on another key may have failed, so only the executed branch is known.
                     (*held, *then) = (true, std::mem::take(otherwise));
@@ -195,9 +195,9 @@ fn narrow(request: &mut Request, mut answer: Option<&mut Response>, has: &impl F
                 let mut kept = Vec::new();
                 let mut answers_left = std::mem::take(answers).into_iter();
                 taken.retain_mut(|request| {
-                    let Some(mut answer) = answers_left.next() else { return false };
-                    let stays = narrow(request, Some(&mut answer), has);
-                    kept.extend(stays.then_some(answer));
+                    let Some(mut response) = answers_left.next() else { return false };
+                    let stays = narrow(request, Some(&mut response), has);
+                    kept.extend(stays.then_some(response));
                     stays
                 });
                 *answers = kept;
@@ -286,8 +286,8 @@ fn groups(records: &[Record]) -> Vec<Vec<usize>> {
     groups
 }
 
-fn deletes(answer: &Response) -> bool {
-    match answer {
+fn deletes(response: &Response) -> bool {
+    match response {
         Response::Deleted(count) => *count > 0,
         Response::Txn { answers, .. } => answers.iter().any(deletes),
         _ => false,

@@ -108,21 +108,22 @@ fn logs(history: &Path, begun: Timestamp, at: u64) -> Vec<String> {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect();
     files.sort();
     let moment = i64::try_from(at).unwrap_or(i64::MAX);
-    let mut told: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
+    let mut stories: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for path in files {
         let Ok(file) = File::open(&path) else { continue };
         for line in BufReader::new(file).split(b'\n').map_while(Result::ok) {
             let line = String::from_utf8_lossy(&line).into_owned();
             let Some(time) = time_of(&line) else { continue };
             let since = time.as_microsecond() - begun.as_microsecond();
-            let lines = told.entry(path.clone()).or_default();
+            let lines = stories.entry(path.clone()).or_default();
             if since.abs_diff(moment) < LOG_AROUND && lines.len() < LOG_LINES {
                 lines.push(short(&line));
             }
         }
     }
     let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    told.into_iter()
+    stories
+        .into_iter()
         .flat_map(|(path, lines)| lines.into_iter().map(move |line| format!("{}: {line}", name(&path))))
         .collect()
 }

@@ -89,29 +89,29 @@ impl Client {
                 (kv.put(put(key, value, *lease)).await?.into_inner().header, Response::Put)
             }
             Request::Delete(keys) => {
-                let answer = kv.delete_range(delete(keys)).await?.into_inner();
-                (answer.header, Response::Deleted(answer.deleted))
+                let response = kv.delete_range(delete(keys)).await?.into_inner();
+                (response.header, Response::Deleted(response.deleted))
             }
             Request::Get { keys, revision, serializable } => {
-                let answer = kv.range(range(keys, *revision, *serializable)).await?.into_inner();
-                (answer.header, Response::Items(answer.kvs.iter().map(item).collect()))
+                let response = kv.range(range(keys, *revision, *serializable)).await?.into_inner();
+                (response.header, Response::Items(response.kvs.iter().map(item).collect()))
             }
             Request::Txn { when, then, otherwise } => {
                 let ops = |requests: &[Request]| requests.iter().filter_map(op).collect();
                 let compare = when.iter().map(compare).collect();
-                let answer = kv.txn(TxnRequest { compare, success: ops(then), failure: ops(otherwise) }).await?;
-                let answer = answer.into_inner();
-                (answer.header, txn_answer(&answer))
+                let response = kv.txn(TxnRequest { compare, success: ops(then), failure: ops(otherwise) }).await?;
+                let response = response.into_inner();
+                (response.header, txn_answer(&response))
             }
             Request::Grant { lease, seconds } => {
-                let answer = leases.lease_grant(LeaseGrantRequest { ttl: *seconds, id: *lease }).await?.into_inner();
-                (answer.header, Response::Lease(answer.ttl))
+                let response = leases.lease_grant(LeaseGrantRequest { ttl: *seconds, id: *lease }).await?.into_inner();
+                (response.header, Response::Lease(response.ttl))
             }
             Request::Renew { lease } => {
                 let once = tokio_stream::once(LeaseKeepAliveRequest { id: *lease });
-                let mut answers = leases.lease_keep_alive(once).await?.into_inner();
-                let answer = answers.message().await?.ok_or_else(|| Status::unknown("the stream ended"))?;
-                (answer.header, Response::Lease(answer.ttl))
+                let mut responses = leases.lease_keep_alive(once).await?.into_inner();
+                let response = responses.message().await?.ok_or_else(|| Status::unknown("the stream ended"))?;
+                (response.header, Response::Lease(response.ttl))
             }
             Request::Revoke { lease } => {
                 (leases.lease_revoke(LeaseRevokeRequest { id: *lease }).await?.into_inner().header, Response::Revoked)
@@ -129,11 +129,11 @@ impl Client {
     /// If it does not respond.
     pub async fn status(&self, limit: Duration) -> Result<Member> {
         let mut client = MaintenanceClient::new(self.channel());
-        let answer = pintle_base::clock::timeout(limit, client.status(StatusRequest::default())).await??.into_inner();
-        let header = answer.header.context("a status has a header")?;
-        let leads = answer.leader != 0 && answer.leader == header.member_id;
-        let status = history::Status { up: true, leads, term: answer.raft_term, revision: header.revision };
-        Ok(Member { id: header.member_id, leader: answer.leader, status })
+        let response = pintle_base::clock::timeout(limit, client.status(StatusRequest::default())).await??.into_inner();
+        let header = response.header.context("a status has a header")?;
+        let leads = response.leader != 0 && response.leader == header.member_id;
+        let status = history::Status { up: true, leads, term: response.raft_term, revision: header.revision };
+        Ok(Member { id: header.member_id, leader: response.leader, status })
     }
 
     /// The hash of the member's data at a revision (`HashKV`).
@@ -163,8 +163,8 @@ impl Client {
     pub async fn add_member(&self, peer: &str, limit: Duration) -> Result<u64> {
         let mut client = ClusterClient::new(self.channel());
         let request = MemberAddRequest { peer_ur_ls: vec![peer.to_owned()], is_learner: false };
-        let answer = pintle_base::clock::timeout(limit, client.member_add(request)).await??.into_inner();
-        Ok(answer.member.context("a member that was added has an id")?.id)
+        let response = pintle_base::clock::timeout(limit, client.member_add(request)).await??.into_inner();
+        Ok(response.member.context("a member that was added has an id")?.id)
     }
 
     /// Asks this member, which must lead, to transfer leadership.
@@ -206,15 +206,15 @@ impl Port for Client {
         // Without a leader a member would keep the watch silent for ever.
         let mut request = tonic::Request::new(requests);
         request.metadata_mut().insert("hasleader", "true".parse()?);
-        let mut answers = WatchClient::new(self.channel()).watch(request).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
-            if answer.canceled {
-                if answer.compact_revision > 0 {
-                    watch.skip_to(answer.compact_revision);
+        let mut responses = WatchClient::new(self.channel()).watch(request).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            if response.canceled {
+                if response.compact_revision > 0 {
+                    watch.skip_to(response.compact_revision);
                 }
                 break;
             }
-            show(&answer, watch);
+            show(&response, watch);
         }
         Ok(())
     }
@@ -224,13 +224,13 @@ impl Port for Client {
     }
 }
 
-fn show(answer: &WatchResponse, watch: &Watch) {
-    for events in answer.events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
+fn show(response: &WatchResponse, watch: &Watch) {
+    for events in response.events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
         watch.show(revision_of(&events[0]), events.iter().filter_map(change).collect());
     }
     // A response without events is a progress notification, unless it confirms the creation.
-    if answer.events.is_empty() && !answer.created {
-        watch.pass(answer.header.as_ref().map_or(0, |header| header.revision));
+    if response.events.is_empty() && !response.created {
+        watch.pass(response.header.as_ref().map_or(0, |header| header.revision));
     }
 }
 
@@ -336,12 +336,12 @@ fn compare(condition: &Condition) -> Compare {
     }
 }
 
-fn txn_answer(answer: &TxnResponse) -> Response {
-    let answers = answer.responses.iter().filter_map(|reply| reply.response.as_ref()).map(|reply| match reply {
+fn txn_answer(response: &TxnResponse) -> Response {
+    let responses = response.responses.iter().filter_map(|reply| reply.response.as_ref()).map(|reply| match reply {
         Reply::ResponsePut(_) => Response::Put,
-        Reply::ResponseDeleteRange(answer) => Response::Deleted(answer.deleted),
-        Reply::ResponseRange(answer) => Response::Items(answer.kvs.iter().map(item).collect()),
-        Reply::ResponseTxn(answer) => txn_answer(answer),
+        Reply::ResponseDeleteRange(response) => Response::Deleted(response.deleted),
+        Reply::ResponseRange(response) => Response::Items(response.kvs.iter().map(item).collect()),
+        Reply::ResponseTxn(response) => txn_answer(response),
     });
-    Response::Txn { held: answer.succeeded, answers: answers.collect() }
+    Response::Txn { held: response.succeeded, answers: responses.collect() }
 }

@@ -136,9 +136,10 @@ impl Shaper {
 
     fn write(&mut self, is_stderr: bool, text: &[u8], ends: bool, out: &mut Outgoing) -> bool {
         for part in [text, if ends { b"\n".as_slice() } else { b"" }] {
-            let room = self.left.map_or(part.len(), |left| usize::try_from(left).unwrap_or(usize::MAX).min(part.len()));
-            out.push(is_stderr, &part[..room]);
-            self.left = self.left.map(|left| left - room as u64);
+            let length =
+                self.left.map_or(part.len(), |left| usize::try_from(left).unwrap_or(usize::MAX).min(part.len()));
+            out.push(is_stderr, &part[..length]);
+            self.left = self.left.map(|left| left - length as u64);
         }
         self.left != Some(0)
     }

@@ -203,8 +203,8 @@ pub async fn ready(layout: &Layout, child: &mut Child, limit: Duration) -> Resul
         if let Ok(Some(status)) = child.try_wait() {
             return Err(ContainerdError::Ended { status: status.to_string(), log: layout.log.clone() });
         }
-        let answer = runtime.version().await;
-        match answer {
+        let result = runtime.version().await;
+        match result {
             Ok(_) => return Ok(()),
             Err(error) if clock::now() >= deadline => {
                 return Err(ContainerdError::NotReady { limit, log: layout.log.clone(), source: Some(error) });

@@ -52,8 +52,8 @@ pub async fn run(
     let (mut changes, mut logged) = (pods.changes(), BTreeMap::new());
     loop {
         if let Some(own) = nodes.get(&Key::cluster(node.as_str())).filter(|_| !shutdown.has_begun()) {
-            let (place, of) = (directory.clone(), Arc::clone(&own));
-            let wanted = tokio::task::spawn_blocking(move || read(&place, &of)).await.unwrap_or_default();
+            let (dir, of) = (directory.clone(), Arc::clone(&own));
+            let wanted = tokio::task::spawn_blocking(move || read(&dir, &of)).await.unwrap_or_default();
             for (file, error) in wanted.broken.iter().filter(|(file, error)| logged.get(*file) != Some(*error)) {
                 tracing::warn!(file, error, "cannot use a static pod manifest");
             }

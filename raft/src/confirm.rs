@@ -156,10 +156,10 @@ impl Node {
     }
 }
 
-/// How long to wait for the voters in `asked` before asking the others too. A peer that was late before does not extend
+/// How long to wait for the voters in `links` before asking the others too. A peer that was late before does not extend
 /// it.
-fn hedge_delay(asked: &[Arc<Link>]) -> Duration {
-    let rtts = asked.iter().map(|link| link.rtt_micros()).filter(|rtt_micros| *rtt_micros < u64::MAX);
+fn hedge_delay(links: &[Arc<Link>]) -> Duration {
+    let rtts = links.iter().map(|link| link.rtt_micros()).filter(|rtt_micros| *rtt_micros < u64::MAX);
     let twice = Duration::from_micros(rtts.max().unwrap_or(0).saturating_mul(2));
     twice.clamp(limits::CONFIRM_HEDGE_MIN, limits::CONFIRM_HEDGE_MAX)
 }

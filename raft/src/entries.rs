@@ -307,14 +307,14 @@ mod tests {
     #[test]
     fn the_first_answer_counts_and_a_responder_that_is_dropped_is_one() {
         let (sender, mut first) = oneshot::channel();
-        let told = Arc::new(Mutex::new(None));
-        let tell = Arc::clone(&told);
+        let slot = Arc::new(Mutex::new(None));
+        let tell = Arc::clone(&slot);
         let second = ReplyTo::Callback(Box::new(move |outcome| *tell.lock() = Some(outcome)));
         let entry = entry_of(vec![(1, ReplyTo::Task(sender)), (1, second)]);
         entry.settle(Ok(vec![reply("a"), reply("b")]));
         entry.settle(Err(Refused::Stopped));
         assert_eq!(first.try_recv(), Ok(Ok(vec![reply("a")])));
-        assert_eq!(told.lock().take(), Some(Ok(vec![reply("b")])));
+        assert_eq!(slot.lock().take(), Some(Ok(vec![reply("b")])));
 
         // The core drops a responder that it never took, one that it had taken, and one that it takes this moment.
         for (taken, dropped_first) in [(false, true), (true, false), (true, true)] {

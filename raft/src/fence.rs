@@ -78,11 +78,12 @@ impl Round {
         };
         let of = |set: &BTreeSet<u64>| {
             let others = set.iter().filter(|id| **id != me);
-            let (total, answered) = others
-                .fold((0, 0), |(total, answered), id| (total + 1, answered + usize::from(self.votes.contains_key(id))));
-            match (total, answered) {
-                (total, answered) if total == answered => Coverage::All,
-                (total, answered) if answered > total / 2 => Coverage::Majority,
+            let (total, responded) = others.fold((0, 0), |(total, responded), id| {
+                (total + 1, responded + usize::from(self.votes.contains_key(id)))
+            });
+            match (total, responded) {
+                (total, responded) if total == responded => Coverage::All,
+                (total, responded) if responded > total / 2 => Coverage::Majority,
                 _ => Coverage::TooFew,
             }
         };
@@ -147,10 +148,10 @@ async fn adopt_term(node: &Node, term: Option<u64>) -> bool {
     let mut request = VoteRequest::new(Vote::new(term, 0), Some(RaftLogId::new_term_index(u64::MAX, u64::MAX)));
     // Bypasses the leader lease, in case this member followed a leader before a restart.
     request.leadership_transfer = true;
-    let asked = node.raft.vote(request).await;
+    let result = node.raft.vote(request).await;
     let newest = node.persisted_vote().map(|vote| vote.leader_id.term);
     tracing::info!(term, ?newest, "fenced off leaders of earlier terms");
-    asked.is_ok() && newest >= Some(term)
+    result.is_ok() && newest >= Some(term)
 }
 
 #[cfg(test)]
@@ -204,8 +205,8 @@ mod tests {
     fn the_majority_meets_every_quorum_that_this_member_may_have_been_part_of() {
         for voters in 1..=9_usize {
             let (quorum, others) = (voters / 2 + 1, voters - 1);
-            let asked = if others == 0 { 0 } else { others / 2 + 1 };
-            assert!(asked + (quorum - 1) > others || others == 0, "{voters} voters");
+            let needed = if others == 0 { 0 } else { others / 2 + 1 };
+            assert!(needed + (quorum - 1) > others || others == 0, "{voters} voters");
         }
     }
 

@@ -165,10 +165,10 @@ impl Drop for Transfer {
 impl SnapshotMetrics {
     fn new(registrar: &Registrar<'_>) -> prometheus::Result<Self> {
         let made = "Time until a snapshot that this member made was on stable storage.";
-        let kept = "Time until the last of a snapshot that was received was on stable storage.";
+        let flushed_help = "Time until the last of a snapshot that was received was on stable storage.";
         Ok(Self {
             made: registrar.histogram("etcd_snap_fsync_duration_seconds", made, DISK)?,
-            kept: registrar.histogram("etcd_snap_db_fsync_duration_seconds", kept, DISK)?,
+            kept: registrar.histogram("etcd_snap_db_fsync_duration_seconds", flushed_help, DISK)?,
             received: registrar.histogram(
                 "etcd_snap_db_save_total_duration_seconds",
                 "Time it took to receive a snapshot and to have it on stable storage.",
@@ -185,8 +185,8 @@ impl SnapshotMetrics {
     }
 
     /// Records how long a received snapshot took to reach stable storage: from its last byte, and from its first.
-    pub fn received(&self, kept: Duration, took: Duration) {
-        self.kept.observe(kept.as_secs_f64());
+    pub fn received(&self, flushed: Duration, took: Duration) {
+        self.kept.observe(flushed.as_secs_f64());
         self.received.observe(took.as_secs_f64());
     }
 

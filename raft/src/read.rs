@@ -184,7 +184,7 @@ mod tests {
         let take = async |wanted: usize, arriving: usize| {
             let began = clock::now();
             let asking: Vec<_> = (0..arriving).map(|_| reads.read_index()).collect();
-            let (taken, answers) = tokio::join!(
+            let (taken, responses) = tokio::join!(
                 async {
                     let taken = rounds.gather(&stop, wanted).await.expect("reads");
                     let count = taken.len();
@@ -193,7 +193,7 @@ mod tests {
                 },
                 join_all(asking)
             );
-            assert!(answers.iter().all(|response| *response == Ok(7)));
+            assert!(responses.iter().all(|response| *response == Ok(7)));
             (taken, began.elapsed() >= limits::READ_LINGER)
         };
         assert_eq!(take(0, 1).await, (1, false));

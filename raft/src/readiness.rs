@@ -108,8 +108,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(judged: &Result<(), Refused>, want: &str) {
-        let found = match judged {
+    fn check(result: &Result<(), Refused>, want: &str) {
+        let found = match result {
             Ok(()) => String::new(),
             Err(Refused::Invalid(reason) | Refused::Unhealthy(reason)) => reason.clone(),
             Err(other) => format!("{other:?}"),

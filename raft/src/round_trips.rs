@@ -14,7 +14,7 @@ use crate::node::Node;
 /// Measures until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut ticker = clock::ticker(limits::ROUND_TRIP_EVERY);
-    let mut asked = BTreeSet::new();
+    let mut probed = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
@@ -24,13 +24,13 @@ pub(crate) async fn run(node: Arc<Node>) {
         let peers = Arc::clone(&node.watch().borrow().peers);
         let others: BTreeSet<u64> =
             peers.iter().map(|status| status.peer.id).filter(|id| *id != node.me().id).collect();
-        asked.difference(&others).for_each(|gone| node.links.metrics.forget(*gone));
+        probed.difference(&others).for_each(|gone| node.links.metrics.forget(*gone));
         let links: Vec<_> = others.iter().filter_map(|id| node.link(*id)).collect();
         tokio::select! {
             biased;
             () = node.stop.cancelled() => return,
             _ = join_all(links.iter().map(|link| link.measure())) => (),
         }
-        asked = others;
+        probed = others;
     }
 }

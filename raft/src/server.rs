@@ -305,12 +305,12 @@ async fn serve_request(
     sender: Tag,
     ask: Result<pb::Ask, Status>,
 ) -> Vec<Result<pb::Answer, Status>> {
-    let (id, question) = match ask {
-        Ok(pb::Ask { id, question: Some(question) }) => (id, question),
+    let (id, request) = match ask {
+        Ok(pb::Ask { id, question: Some(request) }) => (id, request),
         Ok(pb::Ask { question: None, .. }) => return vec![Err(invalid(WireError::Missing("question")))],
         Err(status) => return vec![Err(status)],
     };
-    let outcomes = match question {
+    let outcomes = match request {
         Question::Hello(_) => return vec![Err(Status::invalid_argument("a second hello"))],
         Question::Heartbeat(append) => match heartbeat(&node, sender, append).await {
             Ok(response) => vec![Outcome::Appended(response)],

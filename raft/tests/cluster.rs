@@ -115,8 +115,8 @@ async fn what_goes_between_members_is_measured_at_both_ends() {
         let both = || {
             let sent = measured(&cluster.members[leader], "etcd_network_peer_sent_bytes_total", Some(to));
             let received = measured(&cluster.members[*other], "etcd_network_peer_received_bytes_total", Some(from));
-            let answers = measured(&cluster.members[leader], "etcd_network_peer_round_trip_time_seconds", Some(to));
-            sent > 100_000.0 && received > 100_000.0 && answers > 0.0
+            let responses = measured(&cluster.members[leader], "etcd_network_peer_round_trip_time_seconds", Some(to));
+            sent > 100_000.0 && received > 100_000.0 && responses > 0.0
         };
         eventually("the command is counted, and the way measured", both).await;
     }
@@ -138,9 +138,9 @@ async fn leadership_can_be_handed_over_from_any_member() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
-    let asked = (leader + 2) % 3;
+    let member = (leader + 2) % 3;
     let id = cluster.members[target].options.id;
-    cluster.members[asked].handle().transfer_leader(Some(id)).await.expect("transfer");
+    cluster.members[member].handle().transfer_leader(Some(id)).await.expect("transfer");
     assert_eq!(cluster.leader().await, target);
     cluster.members[leader].propose("after").await;
     cluster.stop().await;

@@ -21,7 +21,9 @@ impl AutoCompaction {
     /// hour at most.
     pub(crate) fn pause(self) -> Duration {
         match self {
-            Self::Periodic(kept) => (kept.min(limits::COMPACTION_PERIOD) / 10).max(limits::COMPACTION_PAUSE_MIN),
+            Self::Periodic(retention) => {
+                (retention.min(limits::COMPACTION_PERIOD) / 10).max(limits::COMPACTION_PAUSE_MIN)
+            }
             Self::Revisions(_) => limits::COMPACTION_TICK,
         }
     }
@@ -42,12 +44,12 @@ impl Plan {
     /// Records the revision at `now`. Returns the revision to compact at, if it is beyond `compacted`.
     pub fn next(&mut self, now: Instant, revision: i64, compacted: i64) -> Option<i64> {
         let due = match self.mode {
-            AutoCompaction::Revisions(kept) => revision - kept,
-            AutoCompaction::Periodic(kept) => {
+            AutoCompaction::Revisions(retention) => revision - retention,
+            AutoCompaction::Periodic(retention) => {
                 self.seen.push_back((now, revision));
                 let mut due = 0;
                 while let Some((at, old)) = self.seen.front().copied()
-                    && now.duration_since(at) >= kept
+                    && now.duration_since(at) >= retention
                 {
                     due = old;
                     self.seen.pop_front();

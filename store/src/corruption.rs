@@ -94,8 +94,8 @@ fn hash_changes(hash: u32, changes: &[Change]) -> u32 {
         };
         let mut head = [0; 40];
         let lengths = (key.len() as u64) << 32 | value.len() as u64;
-        for (place, number) in head.chunks_exact_mut(8).zip(numbers.into_iter().chain([lengths.cast_signed()])) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (slot, number) in head.chunks_exact_mut(8).zip(numbers.into_iter().chain([lengths.cast_signed()])) {
+            slot.copy_from_slice(&number.to_le_bytes());
         }
         let hash = crc32c::crc32c_append(hash, &head);
         crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value)
@@ -184,10 +184,10 @@ mod tests {
         let own = Fingerprint { hash: 7, compared_index: 3, compared_hash: 5, compared_revision: 2 };
         let leaders = comparison(Some(own), 1);
         assert_eq!(advance(None, &[], Some(&leaders), (9, 4)), None);
-        let anew = comparison(None, 2);
-        let aligned = [None, Some(own)].map(|own| advance(own, &[], Some(&anew), (9, 4)));
+        let fresh = comparison(None, 2);
+        let aligned = [None, Some(own)].map(|own| advance(own, &[], Some(&fresh), (9, 4)));
         assert_eq!((aligned[0], aligned[0].unwrap().compared_index), (aligned[1], 9));
-        assert!(!differs(&own, &anew) && differs(&own, &Comparison { hash: 6, ..leaders }));
+        assert!(!differs(&own, &fresh) && differs(&own, &Comparison { hash: 6, ..leaders }));
     }
 
     fn is_raised(local: &Local) -> bool {

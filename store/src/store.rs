@@ -291,12 +291,12 @@ impl Store {
     /// Begins an audit log line, if auditing is on and the handle acts for a client that has to authenticate.
     pub(crate) fn audit(&self, describe: impl FnOnce() -> Option<Description>) -> Option<AuditLine<'_>> {
         let log = self.shared.audit.as_ref()?;
-        let asked = match &self.actor {
+        let needs_auth = match &self.actor {
             Actor::Member => false,
             Actor::User(_) => true,
             Actor::Anonymous | Actor::BadToken => self.shared.auth.load().enabled,
         };
-        if asked { Some(log.begin(&self.actor, self.peer, describe()?)) } else { None }
+        if needs_auth { Some(log.begin(&self.actor, self.peer, describe()?)) } else { None }
     }
 
     /// Proposes an operation. Retries only while it is certain that nothing was logged: after a lost response, a retry

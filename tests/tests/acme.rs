@@ -83,8 +83,8 @@ impl Pebble {
 
     /// Whether `host` is served at `address` with a certificate from this CA.
     fn vouches(&self, host: &str, address: &str) -> Option<()> {
-        let asked = ["--resolve", &format!("{host}:443:{address}"), &format!("https://{host}/"), "--cacert"];
-        (ran(curl().args(asked).arg(&self.root)).code == 0).then_some(())
+        let arguments = ["--resolve", &format!("{host}:443:{address}"), &format!("https://{host}/"), "--cacert"];
+        (ran(curl().args(arguments).arg(&self.root)).code == 0).then_some(())
     }
 }
 

@@ -55,9 +55,9 @@ impl Site {
     }
 
     fn ask(&self, address: &str, scheme: &str, path: &str, more: &[&str]) -> Option<String> {
-        let place = format!("{HOST}:{}:{address}", if scheme == "https" { 443 } else { 80 });
+        let resolve = format!("{HOST}:{}:{address}", if scheme == "https" { 443 } else { 80 });
         let mut curl = Command::new("curl");
-        curl.args(["-sf", "--max-time", "2", "--resolve", &place, "--cacert"]).arg(&self.certificate);
+        curl.args(["-sf", "--max-time", "2", "--resolve", &resolve, "--cacert"]).arg(&self.certificate);
         let output = curl.args(more).arg(format!("{scheme}://{HOST}{path}")).output().expect("curl runs");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
@@ -127,8 +127,8 @@ fn an_address_outlives_its_worker() {
     let gate = gateway(&cluster);
     assert!(gate != address && gate != site.address, "{gate}");
     cluster.until("the Gateway answers", 30, || site.ask(&gate, "https", "/old/", &[]));
-    let told = site.ask(&gate, "https", "/x?y", &["-o", "/dev/null", "-w", "%{http_code} %{redirect_url}"]);
-    assert_eq!(told.as_deref(), Some("302 https://new.example.com/x?y"));
+    let output = site.ask(&gate, "https", "/x?y", &["-o", "/dev/null", "-w", "%{http_code} %{redirect_url}"]);
+    assert_eq!(output.as_deref(), Some("302 https://new.example.com/x?y"));
 
     println!("step: the worker that has it loses its network");
     ip(&["-n", &format!("pintle{network}-w{holder}"), "link", "set", "eth0", "down"]);

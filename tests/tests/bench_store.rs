@@ -58,14 +58,14 @@ fn every_row_has_figures_of_both_and_the_documents_are_written() {
     command.args(["--load-keys=700", "--keys=600", "--size-gb=0.002", "--overwrite-keys=200", "--overwrite-times=3"]);
     command.args(["--rate=200", "--value-bytes=64"]).arg("--against").arg(etcd);
     command.arg("--json").arg(out("json")).arg("--svg").arg(out("svg")).arg("--markdown").arg(out("md"));
-    let told = ran(&mut command).ok();
+    let output = ran(&mut command).ok();
     assert_eq!((running(data.path()), entries(data.path())), (Vec::new(), 0), "something is left");
 
     let read = |name: &str| std::fs::read_to_string(out(name)).expect("a file");
     let json: Value = serde_json::from_str(&read("json")).expect("JSON");
     let rows = json["rows"].as_array().expect("rows");
     let names: Vec<&str> = rows.iter().filter_map(|row| row["row"].as_str()).collect();
-    assert_eq!(names, ["put", "list-paged", "keep-alive", "fan-out", "fan-out-keys"], "{told}");
+    assert_eq!(names, ["put", "list-paged", "keep-alive", "fan-out", "fan-out-keys"], "{output}");
     for (row, system) in rows.iter().flat_map(|row| [(row, "pintle"), (row, "etcd")]) {
         let figure = |name: &str| row[system][name].as_f64().expect("a figure");
         assert!(figure("per_second") > 0.0 && figure("p50_ms") > 0.0 && figure("p50_ms") <= figure("p999_ms"), "{row}");
@@ -76,12 +76,12 @@ fn every_row_has_figures_of_both_and_the_documents_are_written() {
     let databases = json["databases"].as_array().expect("databases");
     for row in ["memory", "restart", "compaction", "database", "overwrite"] {
         let of_row: Vec<&Value> = databases.iter().filter(|pair| pair["row"] == row).collect();
-        assert!(!of_row.is_empty(), "{row}: {told}");
+        assert!(!of_row.is_empty(), "{row}: {output}");
         for pair in of_row {
             let both = ["pintle", "etcd"].map(|system| pair[system].as_f64().expect("a figure"));
             assert!(both.iter().all(|value| value.is_finite() && *value > 0.0), "{pair}");
             let label = pair["what"].as_str().expect("a label");
-            assert!(told.contains(label) && read("md").contains(label), "{label}");
+            assert!(output.contains(label) && read("md").contains(label), "{label}");
         }
     }
     let verdicts = json["goals"].as_array().expect("goals");
@@ -114,8 +114,8 @@ fn interrupted_it_ends_its_members_and_removes_their_data() {
         command.arg("--against").arg(&etcd).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut bench = Bench(command.spawn().expect("start a benchmark"));
         let began = Instant::now();
-        let place = format!("/{system}/m2/");
-        while !running(data.path()).iter().any(|line| line.contains(&place)) {
+        let path = format!("/{system}/m2/");
+        while !running(data.path()).iter().any(|line| line.contains(&path)) {
             assert!(began.elapsed() < DEADLINE, "no third member of {system}: {:?}", running(data.path()));
             std::thread::park_timeout(Duration::from_millis(20));
         }

@@ -53,8 +53,8 @@ fn etcdutl(programs: &Path, arguments: &[&str]) -> Ran {
 }
 
 fn status(programs: &Path, path: &Path) -> Value {
-    let told = etcdutl(programs, &["snapshot", "status", path.to_str().expect("a path"), "-w", "json"]).ok();
-    serde_json::from_str(&told).unwrap_or_else(|error| panic!("status: {error}: {told}"))
+    let output = etcdutl(programs, &["snapshot", "status", path.to_str().expect("a path"), "-w", "json"]).ok();
+    serde_json::from_str(&output).unwrap_or_else(|error| panic!("status: {error}: {output}"))
 }
 
 /// etcd's hash of a file's contents, and the number of items.
@@ -114,9 +114,9 @@ fn a_snapshot_of_a_real_etcd_is_read_whole() {
     assert!(rows.iter().any(|(row, kv)| row.len() == 18 && kv.key == b"gone"[..]), "a tombstone");
     assert_eq!((buckets["lease"].len(), buckets["authUsers"].len(), buckets["authRoles"].len()), (1, 1, 1));
 
-    let (told, (sum, items)) = (status(&programs, &path), hash(&buckets));
-    assert_eq!((&told["hash"], &told["totalKey"]), (&json!(sum), &json!(items)));
-    assert_eq!(told["totalSize"], bolt.pages() * bolt.page_size() as u64);
+    let (reported, (sum, items)) = (status(&programs, &path), hash(&buckets));
+    assert_eq!((&reported["hash"], &reported["totalKey"]), (&json!(sum), &json!(items)));
+    assert_eq!(reported["totalSize"], bolt.pages() * bolt.page_size() as u64);
 
     // A copied database has no checksum, is longer than its pages, and holds the same once it is closed.
     etcd.kill();
@@ -186,10 +186,10 @@ fn what_is_written_here_is_a_snapshot_to_etcdutl_and_serves_in_a_real_etcd() {
         let (buckets, revision) = made(keys);
         let path = home.path().join(format!("{keys}.db"));
         write(&path, &buckets);
-        let (told, (sum, items)) = (status(&programs, &path), hash(&buckets));
-        assert_eq!(told["hash"], sum);
-        assert_eq!((&told["totalKey"], &told["revision"]), (&json!(items), &json!(revision)));
-        assert_eq!(told["totalSize"], std::fs::metadata(&path).expect("the file").len());
+        let (reported, (sum, items)) = (status(&programs, &path), hash(&buckets));
+        assert_eq!(reported["hash"], sum);
+        assert_eq!((&reported["totalKey"], &reported["revision"]), (&json!(items), &json!(revision)));
+        assert_eq!(reported["totalSize"], std::fs::metadata(&path).expect("the file").len());
 
         let config = MemberConfig::new(&home.path().join(format!("restored{keys}")));
         let flags = [

@@ -203,9 +203,9 @@ impl World {
         debugger["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
         let patch = json!({"spec": {"ephemeralContainers": [debugger]}}).to_string();
         let path = "/api/v1/namespaces/default/pods/idle/ephemeralcontainers";
-        let (code, told) =
+        let (code, body) =
             self.cluster.curl(path, &["-X", "PATCH", "-H", "Content-Type: application/merge-patch+json", "-d", &patch]);
-        assert_eq!(code, 200, "{told}");
+        assert_eq!(code, 200, "{body}");
         self.cluster.until("it has read the volume", 40, || {
             self.cluster.kubectl(&["logs", "idle", "-c", "debug"]).stdout.contains("later").then_some(())
         });

@@ -44,7 +44,7 @@ fn people_find_their_way_through_the_page() {
     journeys.args(["--kill-after=10", DEADLINE, "node", "tests/journeys.js"]).current_dir(page);
     journeys.env("PINTLE", pintle()).env("KUBECTL", tool("sid", "kubectl")).env("KUBECONFIG", cluster.kubeconfig());
     journeys.env("PINTLE_HOME", cluster.kubeconfig().with_file_name("")).env("CLUSTER", cluster.name());
-    let told = ran(&mut journeys);
-    println!("{}", told.stdout);
-    assert!(told.code == 0 && told.stdout.ends_with("all journeys passed\n"), "{}", told.stderr);
+    let result = ran(&mut journeys);
+    println!("{}", result.stdout);
+    assert!(result.code == 0 && result.stdout.ends_with("all journeys passed\n"), "{}", result.stderr);
 }

@@ -58,7 +58,7 @@ impl DevicePlugin for Plugin {
         &self,
         request: Request<api::AllocateRequest>,
     ) -> Result<Response<api::AllocateResponse>, Status> {
-        let answer = |wish: api::ContainerAllocateRequest| api::ContainerAllocateResponse {
+        let output = |wish: api::ContainerAllocateRequest| api::ContainerAllocateResponse {
             envs: HashMap::from([("PROBES".to_owned(), wish.devices_ids.join(","))]),
             devices: vec![api::DeviceSpec {
                 container_path: "/dev/probe".into(),
@@ -67,7 +67,7 @@ impl DevicePlugin for Plugin {
             }],
             ..Default::default()
         };
-        let container_responses = request.into_inner().container_requests.into_iter().map(answer).collect();
+        let container_responses = request.into_inner().container_requests.into_iter().map(output).collect();
         Ok(Response::new(api::AllocateResponse { container_responses }))
     }
 

@@ -28,8 +28,8 @@ fn client(store: &Store, at: usize) -> KvClient<Channel> {
 
 async fn read(kv: &mut KvClient<Channel>) -> Option<i64> {
     let request = RangeRequest { key: Bytes::from_static(b"counter"), ..RangeRequest::default() };
-    let answer = tokio::time::timeout(TIMEOUT, kv.range(request)).await.ok()?.ok()?.into_inner();
-    let value = answer.kvs.first().map_or("0", |kv| std::str::from_utf8(&kv.value).expect("text"));
+    let response = tokio::time::timeout(TIMEOUT, kv.range(request)).await.ok()?.ok()?.into_inner();
+    let value = response.kvs.first().map_or("0", |kv| std::str::from_utf8(&kv.value).expect("text"));
     Some(value.parse().expect("a number"))
 }
 
@@ -76,7 +76,7 @@ async fn read_with(kv: &mut KvClient<Channel>, token: &str) -> Result<i64, tonic
     let mut request =
         tonic::Request::new(RangeRequest { key: Bytes::from_static(b"counter"), ..RangeRequest::default() });
     request.metadata_mut().insert("token", token.parse().expect("a token"));
-    kv.range(request).await.map(|answer| answer.into_inner().count)
+    kv.range(request).await.map(|response| response.into_inner().count)
 }
 
 /// Leases, authentication and ordering do not depend on wall clocks, even if these differ by hours or jump.
@@ -100,8 +100,8 @@ fn clocks_that_differ_by_hours_and_jump_end_no_lease_and_no_login() {
         let address = format!("http://127.0.0.1:{}", store.members[at].client);
         let channel = Channel::from_shared(address).expect("an address").connect_lazy();
         let request = AuthenticateRequest { name: "root".to_owned(), password: "secret".to_owned() };
-        let answer = runtime.block_on(AuthClient::new(channel).authenticate(request)).expect("a login");
-        answer.into_inner().token
+        let response = runtime.block_on(AuthClient::new(channel).authenticate(request)).expect("a login");
+        response.into_inner().token
     };
     let is_good = |token: &str, at: usize| runtime.block_on(read_with(&mut client(&store, at), token)).is_ok();
     let tokens = [0, 1, 2].map(login);
@@ -130,7 +130,7 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     let acknowledged = Arc::new(AtomicI64::new(0));
     // Per round, the number of reads that were sent to the frozen member and got a response.
-    let answered: Arc<Vec<AtomicU64>> = Arc::new((0..=ROUNDS).map(|_| AtomicU64::default()).collect());
+    let completed: Arc<Vec<AtomicU64>> = Arc::new((0..=ROUNDS).map(|_| AtomicU64::default()).collect());
     for round in 1..=ROUNDS {
         let leader = store.leader();
         let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
@@ -139,14 +139,14 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
             let readers: Vec<_> = (0..READERS)
                 .map(|_| {
                     let (mut kv, floor, stop) = (client(&store, leader), Arc::clone(&acknowledged), Arc::clone(&stop));
-                    let answered = Arc::clone(&answered);
+                    let completed = Arc::clone(&completed);
                     tokio::spawn(async move {
                         while !stop.load(Ordering::Relaxed) {
                             let least = floor.load(Ordering::SeqCst);
                             let Some(found) = read(&mut kv).await else { continue };
                             assert!(found >= least, "read {found} after {least} was acknowledged");
                             if least == round {
-                                answered[usize::try_from(round).expect("small")].fetch_add(1, Ordering::Relaxed);
+                                completed[usize::try_from(round).expect("small")].fetch_add(1, Ordering::Relaxed);
                             }
                         }
                     })
@@ -170,7 +170,7 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
                 assert!(found.is_none_or(|found| found == round), "read {found:?} after {round} was acknowledged");
             }
             let began = Instant::now();
-            while answered[usize::try_from(round).expect("small")].load(Ordering::Relaxed) < 20 {
+            while completed[usize::try_from(round).expect("small")].load(Ordering::Relaxed) < 20 {
                 assert!(began.elapsed() < DEADLINE, "the member that was frozen answers again");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -184,8 +184,8 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
 
 /// The member list as one member reports it: each name, and whether it is a learner.
 fn members_seen_by(store: &Store, at: usize) -> Option<Vec<(String, bool)>> {
-    let told = store.etcdctl_of(&[at], &["member", "list", "-w", "json"]);
-    let list: Value = serde_json::from_str(&told.stdout).ok().filter(|_| told.code == 0)?;
+    let output = store.etcdctl_of(&[at], &["member", "list", "-w", "json"]);
+    let list: Value = serde_json::from_str(&output.stdout).ok().filter(|_| output.code == 0)?;
     let name = |member: &Value| member["name"].as_str().unwrap_or_default().to_owned();
     let mut members: Vec<(String, bool)> = list["members"]
         .as_array()?

@@ -74,9 +74,9 @@ fn a_store_under_faults_keeps_its_promises_and_the_history_shows_it() {
     let arguments = ["--time", "25s", "--seed", "11", "--faults", &faults, "--heartbeat-interval", "50"];
     let timing = ["--election-timeout", "250", "--out"];
     let mut command = jepsen(home.path(), &[&arguments[..], &timing].concat());
-    let told = ran(command.arg(&out));
-    assert_eq!(told.code, 0, "{told:?}");
-    assert!(told.stdout.contains("Passed: nothing was lost, stale or doubled in "), "{told:?}");
+    let output = ran(command.arg(&out));
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.stdout.contains("Passed: nothing was lost, stale or doubled in "), "{output:?}");
     let verdict = verdict(&out);
     let seen: Vec<_> =
         verdict["faults"].as_array().expect("faults").iter().map(|fault| fault["kind"].as_str()).collect();
@@ -110,8 +110,8 @@ fn a_cluster_keeps_the_promises_of_its_api() {
     let faults = "kill-leader,pause-leader,terminate-leader";
     let mut command = cluster.command(&program());
     command.env("TMPDIR", cluster.path("")).arg("--pintle").arg(pintle()).args(["--cluster", cluster.name()]);
-    let told = ran(command.args(["--time", "15s", "--seed", "7", "--faults", faults, "--out"]).arg(&out));
-    assert!(told.code == 0 && told.stdout.contains("Kubernetes API: Passed"), "{told:?}");
+    let output = ran(command.args(["--time", "15s", "--seed", "7", "--faults", faults, "--out"]).arg(&out));
+    assert!(output.code == 0 && output.stdout.contains("Kubernetes API: Passed"), "{output:?}");
     // Objects of the run are gone, and its Deployment made pods.
     let namespaces = cluster.kubectl(&["get", "namespaces", "-o", "name"]).ok();
     assert!(!namespaces.contains("pintle-jepsen"), "{namespaces}");
@@ -128,9 +128,9 @@ fn a_cluster_keeps_the_promises_of_its_api() {
         doubled.push_str(&format!("{pod}\n"));
     }
     std::fs::write(&history, text + &doubled).expect("write");
-    let told = ran(Command::new(program()).arg("shrink").arg(&history));
-    assert!(told.code == 1 && told.stdout.contains("which asked for "), "{told:?}");
-    assert!(told.stdout.contains("\n0 requests are left of "), "{told:?}");
+    let output = ran(Command::new(program()).arg("shrink").arg(&history));
+    assert!(output.code == 1 && output.stdout.contains("which asked for "), "{output:?}");
+    assert!(output.stdout.contains("\n0 requests are left of "), "{output:?}");
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn simulated_members_keep_their_promises() {
     let home = home();
     let out = home.path().join("out").display().to_string();
     let arguments = ["sim", "--seed", "1", "--seeds", "4", "--time", "60s", "--out", &out];
-    let told = ran(Command::new(program()).args(arguments));
-    assert!(told.code == 0 && told.stdout.contains("4 seeds, 0.07 simulated hours"), "{told:?}");
+    let output = ran(Command::new(program()).args(arguments));
+    assert!(output.code == 0 && output.stdout.contains("4 seeds, 0.07 simulated hours"), "{output:?}");
 }
 
 #[test]
@@ -147,8 +147,8 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     let home = home();
     let out = home.path().join("out").display().to_string();
     let check = |arguments: &[&str], code, text: &str| {
-        let told: Ran = ran(&mut jepsen(home.path(), &[arguments, &["--out", &out]].concat()));
-        assert!(told.code == code && told.stderr.contains(text), "{arguments:?}: {told:?}");
+        let output: Ran = ran(&mut jepsen(home.path(), &[arguments, &["--out", &out]].concat()));
+        assert!(output.code == code && output.stderr.contains(text), "{arguments:?}: {output:?}");
         assert_eq!(left(home.path()), Vec::<PathBuf>::new(), "{arguments:?}");
     };
     check(&["--time", "soon"], 2, "soon is no time; write 500ms, 90s, 2m or 1h");
@@ -156,14 +156,14 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     check(&["--members", "0"], 2, "0 is not in 1..=7");
     check(&["--faults", "earthquake"], 2, "there is no fault earthquake; there are kill-leader,");
     check(&["--members", "1", "--faults", "cut-leader"], 2, "cut-leader needs 3 members");
-    let told =
+    let output =
         ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/nowhere/pintle", "--out", &out]));
-    assert!(told.code == 4 && told.stderr.contains("run /nowhere/pintle"), "{told:?}");
+    assert!(output.code == 4 && output.stderr.contains("run /nowhere/pintle"), "{output:?}");
     // This binary accepts the flags and exits at once.
-    let told = ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/bin/true", "--out", &out]));
-    assert!(told.code == 4 && told.stderr.contains("m0 ended (exit status: 0)"), "{told:?}");
-    let told = ran(Command::new(program()).args(["check", "/etc/passwd"]));
-    assert!(told.code == 4 && told.stderr.contains("is no history of pintle-jepsen"), "{told:?}");
+    let output = ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/bin/true", "--out", &out]));
+    assert!(output.code == 4 && output.stderr.contains("m0 ended (exit status: 0)"), "{output:?}");
+    let output = ran(Command::new(program()).args(["check", "/etc/passwd"]));
+    assert!(output.code == 4 && output.stderr.contains("is no history of pintle-jepsen"), "{output:?}");
     assert_eq!(left(home.path()), Vec::<PathBuf>::new());
 }
 
@@ -217,10 +217,10 @@ fn a_store_of_ones_own_is_tested_by_its_address() {
     // The first start fails, as it does while the old process still holds its ports.
     let start_it = format!("mkdir {0}.tried || sh {0} $MEMBER $ENDPOINT", start.display());
     let mut command = jepsen(home.path(), &["--endpoints", &endpoint, "--kill", &kill_it, "--start", &start_it]);
-    let told = ran(command.args(["--time", "6s", "--faults", "kill-leader", "--out"]).arg(&out));
+    let output = ran(command.args(["--time", "6s", "--faults", "kill-leader", "--out"]).arg(&out));
     let last: i32 = std::fs::read_to_string(home.path().join("pid")).expect("a pid").trim().parse().expect("a pid");
     let keys = store.etcdctl(&["get", "", "--prefix", "--keys-only"]);
     kill(Pid::from_raw(last), Signal::SIGKILL).expect("end the member");
-    assert!(told.code == 0 && told.stdout.contains(&format!("{endpoint} does not answer")), "{told:?}");
+    assert!(output.code == 0 && output.stdout.contains(&format!("{endpoint} does not answer")), "{output:?}");
     assert_eq!(keys.stdout.trim(), "", "its keys are gone");
 }

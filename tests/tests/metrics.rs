@@ -57,23 +57,23 @@ struct Family {
 type Families = BTreeMap<String, Family>;
 
 fn told(store: &Store, at: usize) -> Families {
-    let mut told = Families::new();
+    let mut families = Families::new();
     let mut current = String::new();
     for line in get(store, at, "/metrics").lines() {
         if let Some(kind) = line.strip_prefix("# TYPE ") {
             let (name, kind) = kind.split_once(' ').expect("a name and a kind");
             name.clone_into(&mut current);
-            kind.clone_into(&mut told.entry(current.clone()).or_default().kind);
+            kind.clone_into(&mut families.entry(current.clone()).or_default().kind);
         } else if !line.starts_with('#') {
             let (series, value) = line.rsplit_once(' ').expect("a name and a value");
-            let family = told.get_mut(&current).expect("its kind came before it");
+            let family = families.get_mut(&current).expect("its kind came before it");
             let labels = series.split_once('{').map_or("", |(_, labels)| labels.trim_end_matches('}'));
             let names = labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0.to_owned()));
             family.labels.extend(names);
             family.values.insert(series.to_owned(), value.parse().expect("a number"));
         }
     }
-    told
+    families
 }
 
 fn get(store: &Store, at: usize, path: &str) -> String {
@@ -131,8 +131,8 @@ fn watching(store: &Store) -> KillOnDrop {
         .spawn();
     let watch = KillOnDrop(spawned.expect("start a watch"));
     store.until("the watch was told everything", || {
-        let told = told(store, 0);
-        let value = |name: &str| told[name].values[name];
+        let families = families(store, 0);
+        let value = |name: &str| families[name].values[name];
         value("etcd_debugging_mvcc_events_total") >= value("etcd_debugging_mvcc_current_revision") - 4.0
             && value("etcd_debugging_mvcc_slow_watcher_total") == 0.0
     });
@@ -148,13 +148,13 @@ fn everything_is_measured_that_etcd_measures_and_counted_as_it_counts() {
     let stores = [used(Some(&programs.join("etcd"))), used(None)];
     let _watches = stores.each_ref().map(watching);
     // The round-trip time to the peer is measured every few seconds.
-    let measured = |told: &Families| {
-        told.get("etcd_network_active_peers").is_some_and(|family| family.values.values().any(|value| *value > 0.0))
+    let measured = |families: &Families| {
+        families.get("etcd_network_active_peers").is_some_and(|family| family.values.values().any(|value| *value > 0.0))
     };
     for store in &stores {
-        store.until("the other member answers", || measured(&told(store, 0)));
+        store.until("the other member answers", || measured(&families(store, 0)));
     }
-    let [want, got] = stores.each_ref().map(|store| told(store, 0));
+    let [want, got] = stores.each_ref().map(|store| families(store, 0));
     let mut differences = String::new();
     for (name, family) in &want {
         if ABSENT.iter().any(|(beginning, _)| name.starts_with(beginning)) {

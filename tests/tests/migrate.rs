@@ -87,7 +87,7 @@ fn a_running_etcd_is_copied_with_its_leases() {
     let Filled { etcd: source, lease } = filled(home.path(), &programs);
     let target = Etcd::pintle(&home.path().join("target"));
     let from = format!("http://{}", source.address);
-    let told = migrate(&from, &target, &[]).ok();
+    let output = migrate(&from, &target, &[]).ok();
     for text in [
         "2509 keys",
         "1 leases with their ids\n",
@@ -96,7 +96,7 @@ fn a_running_etcd_is_copied_with_its_leases() {
         "  pintle store role grant-permission reads read app/ --prefix\n",
         "  pintle store user grant-role root root\n",
     ] {
-        assert!(told.contains(text), "{text}: {told}");
+        assert!(output.contains(text), "{text}: {output}");
     }
     same(&source, &target);
     let there = granted(&target, &lease);
@@ -140,10 +140,10 @@ fn a_snapshot_is_copied_as_the_etcd_was() {
     let name = path.to_str().expect("a path");
     source.ctl(&["snapshot", "save", name]).ok();
     let target = Etcd::pintle(&home.path().join("target"));
-    let told = migrate(name, &target, &["--lease-ttl=granted", "--max-txn-ops=50"]).ok();
+    let output = migrate(name, &target, &["--lease-ttl=granted", "--max-txn-ops=50"]).ok();
     assert!(
-        told.contains("Verified: the target has the same 2504 keys") && told.contains("1 users and 1 roles"),
-        "{told}"
+        output.contains("Verified: the target has the same 2504 keys") && output.contains("1 users and 1 roles"),
+        "{output}"
     );
     same(&source, &target);
     assert_eq!(granted(&target, &lease)["granted-ttl"], 1000);

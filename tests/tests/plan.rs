@@ -104,17 +104,17 @@ fn a_plan_changes_nothing_and_comes_true() {
             .ok()
     };
     let before = all();
-    let told = plan(&cluster, &objects, &["-o", "json"]);
-    assert_eq!((told.code, all()), (5, before), "{told:?}");
+    let output = plan(&cluster, &objects, &["-o", "json"]);
+    assert_eq!((output.code, all()), (5, before), "{output:?}");
     println!("{}", plan(&cluster, &objects, &[]).stdout);
-    let told: Vec<Value> = serde_json::from_str(&told.stdout).expect("JSON");
-    let actions: Vec<&Value> = told.iter().map(|one| &one["action"]).collect();
+    let output: Vec<Value> = serde_json::from_str(&output.stdout).expect("JSON");
+    let actions: Vec<&Value> = output.iter().map(|one| &one["action"]).collect();
     assert_eq!(
         actions,
         ["keep", "create", "create", "create", "create", "create", "create", "refuse", "refuse"],
-        "{told:?}"
+        "{output:?}"
     );
-    let [many, rest, high] = [1, 5, 6].map(|at| &told[at]["pods"]);
+    let [many, rest, high] = [1, 5, 6].map(|at| &output[at]["pods"]);
     assert!(
         many["nodes"] == json!({"w2": 1})
             && many["refused"] == 2
@@ -131,7 +131,7 @@ fn a_plan_changes_nothing_and_comes_true() {
             && high["evicted"][1].is_null(),
         "{high}"
     );
-    assert!(told[7]["reason"].to_string().contains("unknown field"), "{}", told[7]);
+    assert!(output[7]["reason"].to_string().contains("unknown field"), "{}", output[7]);
 
     println!("step: it comes true");
     for (part, app, want) in [(0..2, "many", "w2"), (2..6, "rest", "w2"), (6..7, "high", "w1"), (0..1, "low", "w1")] {

@@ -69,7 +69,7 @@ impl<'a> Database<'a> {
         self.cluster
             .until(&format!("{} answers", self.name), 150, || {
                 Some(ran(self.cluster.command(&self.psql).args(["-XAtq", "-c", query, &self.url])))
-                    .filter(|told| told.code == 0)
+                    .filter(|output| output.code == 0)
             })
             .stdout
     }

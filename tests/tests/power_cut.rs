@@ -103,10 +103,10 @@ impl Powered {
             let content = std::fs::read(&newest).expect("read the log");
             let written = content.iter().rposition(|byte| *byte != 0).expect("writes") >> 10;
             let mut command = Command::new("filefrag");
-            let told = ran(command.args(["-v", "-k"]).arg(&newest));
-            let aside = told.stdout.lines().filter(|line| line.contains("unwritten"));
+            let output = ran(command.args(["-v", "-k"]).arg(&newest));
+            let aside = output.stdout.lines().filter(|line| line.contains("unwritten"));
             let first = aside.filter_map(|line| line.split(':').nth(1)?.split('.').next()?.trim().parse().ok()).min();
-            assert!(first.is_some_and(|first: usize| first > written + 64), "{written} KiB are written: {told:?}");
+            assert!(first.is_some_and(|first: usize| first > written + 64), "{written} KiB are written: {output:?}");
         }
     }
 
@@ -114,8 +114,8 @@ impl Powered {
     fn agree(&self) {
         let mut seen = Value::Null;
         self.store.until("the members agree", || {
-            let told = self.store.etcdctl(&["endpoint", "hashkv", "-w", "json"]);
-            seen = serde_json::from_str(&told.stdout).unwrap_or_default();
+            let output = self.store.etcdctl(&["endpoint", "hashkv", "-w", "json"]);
+            seen = serde_json::from_str(&output.stdout).unwrap_or_default();
             let Some(hashes) = seen.as_array() else { return false };
             let of = |one: &Value| (one["HashKV"]["hash"].clone(), one["HashKV"]["header"]["revision"].clone());
             let first = of(&hashes[0]);
@@ -229,9 +229,9 @@ async fn write_one(
             let key = format!("w/{round}/{writer}/{number}");
             let value = format!("{key}{}", "v".repeat(number * 31 % 2000));
             let put = PutRequest { key: key.clone().into(), value: value.clone().into(), ..PutRequest::default() };
-            let answer = tokio::time::timeout(Duration::from_secs(2), client.put(put)).await;
+            let response = tokio::time::timeout(Duration::from_secs(2), client.put(put)).await;
             // After any other response, the outcome is unknown.
-            let Ok(Ok(_)) = answer else { break };
+            let Ok(Ok(_)) = response else { break };
             written.insert(key, value);
             count.fetch_add(1, Ordering::Relaxed);
             if stop.load(Ordering::Relaxed) {

@@ -224,7 +224,7 @@ fn kept(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {
 /// Starts a webhook receiver. Returns its URL, and the documents that are posted to exactly that URL.
 fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
     let (listener, heard) = (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::<Mutex<Vec<Value>>>::default());
-    let (url, told) =
+    let (url, received) =
         (format!("http://{}/hook?key=password", listener.local_addr().expect("address")), Arc::clone(&heard));
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten().map(BufReader::new) {
@@ -235,7 +235,7 @@ fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
             if stream.read_exact(&mut body).is_ok()
                 && head.first().is_some_and(|line| line.starts_with("POST /hook?key=password "))
             {
-                told.lock().expect("lock").extend(serde_json::from_slice(&body));
+                received.lock().expect("lock").extend(serde_json::from_slice(&body));
             }
             let _ = stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
         }

@@ -103,10 +103,10 @@ fn a_server_of_another_cluster_disturbs_nobody() {
     stranger.until_prints("server runs", 20);
     // It reports this after waiting seconds for a leader; an election takes a third of a second.
     stranger.until_prints("request timed out", 40);
-    let asked = ran(Command::new("curl")
+    let output = ran(Command::new("curl")
         .args(["-sk", "--max-time", "5", "-o", "/dev/null", "-w", "%{http_code}"])
         .arg(format!("https://{free}/readyz")));
-    assert_ne!(asked.stdout, "200", "it serves nothing: {}", stranger.output());
+    assert_ne!(output.stdout, "200", "it serves nothing: {}", stranger.output());
     assert_eq!(terms(), before, "no term moved, nobody changed its role");
     assert!(before.iter().any(|(role, _)| role == "leader"));
     cluster.kubectl(&["create", "configmap", "written"]).ok();
@@ -133,11 +133,11 @@ fn bodies_that_are_broken_are_bad_requests() {
     for (name, kind, body) in broken {
         let file = format!("@{}", cluster.file(name, body).display());
         let header = format!("Content-Type: {kind}");
-        let (code, answer) = cluster.curl(maps, &["-X", "POST", "-H", &header, "--data-binary", &file]);
-        let status: Value = serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{name}: {code} {answer}"));
-        let told = (code, &status["kind"], &status["reason"], &status["code"]);
-        assert_eq!(told, (400, &json!("Status"), &json!("BadRequest"), &json!(400)), "{name}: {answer}");
-        assert!(status["message"].as_str().is_some_and(|message| !message.is_empty()), "{name}: {answer}");
+        let (code, response) = cluster.curl(maps, &["-X", "POST", "-H", &header, "--data-binary", &file]);
+        let status: Value = serde_json::from_str(&response).unwrap_or_else(|_| panic!("{name}: {code} {response}"));
+        let actual = (code, &status["kind"], &status["reason"], &status["code"]);
+        assert_eq!(actual, (400, &json!("Status"), &json!("BadRequest"), &json!(400)), "{name}: {response}");
+        assert!(status["message"].as_str().is_some_and(|message| !message.is_empty()), "{name}: {response}");
     }
     let other = ["-X", "POST", "-H", "Content-Type: text/plain", "--data-binary", "x"];
     assert_eq!(cluster.curl(maps, &other).0, 415, "a media type that nobody reads");

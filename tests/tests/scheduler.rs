@@ -56,9 +56,10 @@ fn extender() -> u16 {
             let mut body = vec![0; length];
             reader.read_exact(&mut body).ok()?;
             if serde_json::from_slice::<Value>(&body).ok()?["Pod"]["metadata"]["name"] != "stuck" {
-                let answer =
+                let response =
                     json!({"NodeNames": ["w3"], "FailedNodes": {"w1": "no licence", "w2": "no licence"}}).to_string();
-                write!(&mut &*stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{answer}", answer.len()).ok()?;
+                write!(&mut &*stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{response}", response.len())
+                    .ok()?;
             }
         }
     }

@@ -145,9 +145,9 @@ fn reached_through_the_api(cluster: &Cluster) {
         };
         drop(ask().expect("connected")); // one client disconnects, which must not affect the others
         for mut stream in [ask(), ask()].map(|stream| stream.expect("connected")) {
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).expect("an answer");
-            assert!(answer.trim_end().ends_with(&name), "{answer}");
+            let mut response = String::new();
+            stream.read_to_string(&mut response).expect("an answer");
+            assert!(response.trim_end().ends_with(&name), "{response}");
         }
         let (there, back) = (cluster.file("there", &[b'x'; 300_000]), cluster.path("back"));
         let (there, back) = (there.to_str().expect("path"), back.to_str().expect("path"));
@@ -158,8 +158,8 @@ fn reached_through_the_api(cluster: &Cluster) {
         assert_eq!(ran(&mut kubectl(&["exec", &name, "--", "sh", "-c", "exit 7"])).code, 7);
     }
     for path in [format!("pods/{name}:80"), "services/web:80".to_owned()] {
-        let answer = cluster.kubectl(&["get", "--raw", &format!("/api/v1/namespaces/default/{path}/proxy/")]).ok();
-        assert!(answer.starts_with("web-"), "{answer}");
+        let response = cluster.kubectl(&["get", "--raw", &format!("/api/v1/namespaces/default/{path}/proxy/")]).ok();
+        assert!(response.starts_with("web-"), "{response}");
     }
     assert_eq!(cluster.kubectl(&["get", "--raw", "/api/v1/nodes/w1/proxy/healthz"]).ok(), "ok");
 }
@@ -329,8 +329,8 @@ fn reached_in_other_ways(cluster: &Cluster) {
     for (worker, other) in [("w1", address(1)), ("w2", address(0))] {
         cluster.until("all pods answer at the other worker's port", 20, || {
             let url = format!("http://{other}:{port}");
-            let answers = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
-            (answers.map(|answer| answer.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
+            let responses = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
+            (responses.map(|response| response.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
     }
 
@@ -339,8 +339,8 @@ fn reached_in_other_ways(cluster: &Cluster) {
     for (from, _) in answerers {
         let ask = ["exec", from, "--", "chroot", "/host", "perl", "-MIO::Socket::INET", "-e", ASK, &service];
         cluster.until("both pods answer datagrams", 20, || {
-            let answers: BTreeSet<String> = (0..4).map(|_| cluster.kubectl(&ask).stdout).collect();
-            (answers == answerers.map(|(name, _)| format!("{name} heard hello")).into()).then_some(())
+            let responses: BTreeSet<String> = (0..4).map(|_| cluster.kubectl(&ask).stdout).collect();
+            (responses == answerers.map(|(name, _)| format!("{name} heard hello")).into()).then_some(())
         });
     }
 
@@ -528,12 +528,12 @@ fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     let all_answer = |worker: &str| {
         cluster.until("the Service answers without a server", 20, || {
             let url = format!("http://{service}");
-            let answers = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
-            (answers.map(|answer| answer.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
+            let responses = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
+            (responses.map(|response| response.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
         cluster.until("names are resolved without a server", 20, || {
-            let asked = ["busybox", "nslookup", "web.default.svc.cluster.local", "10.96.0.10"];
-            cluster.on_node(worker, &asked).stdout.contains(service).then_some(())
+            let command = ["busybox", "nslookup", "web.default.svc.cluster.local", "10.96.0.10"];
+            cluster.on_node(worker, &command).stdout.contains(service).then_some(())
         });
     };
     all_answer("w1");

@@ -170,8 +170,8 @@ fn a_lost_member_is_replaced_in_one_command_also_at_its_own_address() {
     let replaced = replacing(&store, "m2", "m3", 3);
     store.until("the new one is added", || listed(&store, 3).is_some());
     store.start(3, &[]);
-    let told = replaced.join().expect("it ends");
-    assert!(told.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\"") && told.contains(" replaced by "), "{told}");
+    let output = replaced.join().expect("it ends");
+    assert!(output.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\"") && output.contains(" replaced by "), "{output}");
     assert!(listed(&store, 2).is_none(), "the old one is gone");
     let new = listed(&store, 3).expect("the new one is there");
     assert_eq!((&new["name"], &new["isLearner"]), (&json!("m3"), &Value::Null), "{new}");

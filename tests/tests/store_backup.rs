@@ -78,11 +78,11 @@ fn a_snapshot_is_restored_into_a_new_cluster_of_three_that_can_grow() {
     let mut after = Store::new(4);
     after.founders = 3;
     after.members.truncate(3);
-    let told = restore(&after, &file);
-    assert!(told[0].contains(&format!("revision {at}, compacted at 4, 4 keys")), "{}", told[0]);
+    let output = restore(&after, &file);
+    assert!(output[0].contains(&format!("revision {at}, compacted at 4, 4 keys")), "{}", output[0]);
     // All three hold the same, down to the hash.
-    let what = |told: &String| told.split_once(": ").expect("a summary").1.to_owned();
-    assert_eq!((what(&told[1]), what(&told[2])), (what(&told[0]), what(&told[0])));
+    let what = |output: &String| output.split_once(": ").expect("a summary").1.to_owned();
+    assert_eq!((what(&output[1]), what(&output[2])), (what(&output[0]), what(&output[0])));
     after.start_all();
     assert_eq!(contents(&after, &[1]), saved);
     assert_eq!(after.json(&["endpoint", "hashkv"])[2]["HashKV"]["hash"], hash);
@@ -189,8 +189,8 @@ fn what_an_etcd_saved_is_restored_here() {
     let saved = all(&theirs);
 
     let mut ours = Store::new(1);
-    let told = restore(&ours, &file);
-    assert!(told[0].contains("everybody has to log in again"), "{}", told[0]);
+    let output = restore(&ours, &file);
+    assert!(output[0].contains("everybody has to log in again"), "{}", output[0]);
     ours.start_all();
     ours.until("a key to sign logins with is made", || root(&ours, &["get", "a"]).code == 0);
     assert_eq!(all(&ours), saved);

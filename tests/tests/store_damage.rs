@@ -148,9 +148,12 @@ impl Filled {
         assert!(may.contains(&outcome), "{file}, {what}: {outcome:?}\n{}", self.store.log(0));
         if outcome != Serves {
             assert_eq!(verified.code, 1, "{file}, {what}: {verified:?}");
-            let told = verified.stdout.lines().filter(|line| line.starts_with("damaged: "));
-            let told: Vec<&str> = told.filter(|line| line.contains("; next: ")).collect();
-            assert!(!told.is_empty() && told.iter().all(|line| line.contains("/m0")), "{file}, {what}: {verified:?}");
+            let damaged = verified.stdout.lines().filter(|line| line.starts_with("damaged: "));
+            let damaged: Vec<&str> = damaged.filter(|line| line.contains("; next: ")).collect();
+            assert!(
+                !damaged.is_empty() && damaged.iter().all(|line| line.contains("/m0")),
+                "{file}, {what}: {verified:?}"
+            );
         }
         outcome
     }
@@ -347,18 +350,21 @@ fn sound_data_is_told_with_its_hash_and_a_running_member_is_left_alone() {
     let mut filled = Filled::new();
     let dir = filled.store.home.path().join("m0");
     for copied in [&filled.stopped, &filled.killed] {
-        let told = verify(&copied.dir, &[]);
-        assert!(told.stdout.ends_with("sound\n") && told.code == 0, "{told:?}");
-        assert_eq!(told.stderr, "", "it took no time");
+        let output = verify(&copied.dir, &[]);
+        assert!(output.stdout.ends_with("sound\n") && output.code == 0, "{output:?}");
+        assert_eq!(output.stderr, "", "it took no time");
     }
-    let told = verify(&filled.stopped.dir, &["-w", "json"]).ok();
-    let told: Value = serde_json::from_str(&told).expect("JSON");
+    let output = verify(&filled.stopped.dir, &["-w", "json"]).ok();
+    let output: Value = serde_json::from_str(&output).expect("JSON");
     let all = &filled.stopped.all;
-    assert_eq!(told["hash"], all["hash"]["hash"], "{told}");
-    assert_eq!(told["revision"], all["hash"]["revision"], "{told}");
-    assert_eq!((&told["keys"], &told["leases"], &told["sound"]), (&all["hash"]["count"], &1.into(), &true.into()));
-    assert_eq!(told["raftIndex"], told["raftAppliedIndex"], "it was stopped: {told}");
-    assert!(told["logEntries"].as_u64() > Some(20) && told["snapshots"] == 1, "{told}");
+    assert_eq!(output["hash"], all["hash"]["hash"], "{output}");
+    assert_eq!(output["revision"], all["hash"]["revision"], "{output}");
+    assert_eq!(
+        (&output["keys"], &output["leases"], &output["sound"]),
+        (&all["hash"]["count"], &1.into(), &true.into())
+    );
+    assert_eq!(output["raftIndex"], output["raftAppliedIndex"], "it was stopped: {output}");
+    assert!(output["logEntries"].as_u64() > Some(20) && output["snapshots"] == 1, "{output}");
     assert!(verify(&filled.stopped.dir, &["-w", "table"]).ok().contains("true"));
     let refused = verify(&filled.stopped.dir, &["-w", "fields"]);
     assert_eq!(refused.code, 4, "{refused:?}");

@@ -101,8 +101,8 @@ async fn list_on(channel: Channel, until: Instant) -> u64 {
     while Instant::now() < until {
         grpc.ready().await.expect("connected");
         let path = "/etcdserverpb.KV/Range".parse().expect("a path");
-        let asked = grpc.unary(tonic::Request::new(list()), path, Discard);
-        let bytes = tokio::time::timeout(TIMEOUT, asked).await.expect("in time").expect("a list").into_inner();
+        let call = grpc.unary(tonic::Request::new(list()), path, Discard);
+        let bytes = tokio::time::timeout(TIMEOUT, call).await.expect("in time").expect("a list").into_inner();
         assert!(bytes > KEYS * VALUE, "a list of {bytes} bytes");
         lists += 1;
     }
@@ -165,8 +165,8 @@ impl Others {
             while Instant::now() < until {
                 let began = Instant::now();
                 self.renew.send(LeaseKeepAliveRequest { id: self.lease }).await.expect("the stream is open");
-                let answer = tokio::time::timeout(TIMEOUT, self.renewed.message()).await.expect("in time");
-                assert!(answer.expect("an answer").expect("renewed").ttl > 0);
+                let response = tokio::time::timeout(TIMEOUT, self.renewed.message()).await.expect("in time");
+                assert!(response.expect("an answer").expect("renewed").ttl > 0);
                 slowest = slowest.max(began.elapsed());
                 count += 1;
             }

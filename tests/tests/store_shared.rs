@@ -69,13 +69,13 @@ fn the_audit_log_says_who_wrote_what_and_no_secrets() {
     store.etcdctl(&[ROOT, "lease", "grant", "100"]).ok();
     client(&store, &[0], &[ROOT, "quota", "set", "a/", "--keys=5"]).ok();
 
-    let told = |line: &Value| {
+    let summary = |line: &Value| {
         let field = |name: &str| line[name].as_str().unwrap_or("-").to_owned();
         (field("user"), field("method"), field("code"))
     };
     store.until("all is written", || lines(&log).iter().any(|line| line["method"] == "QuotaSet"));
     let found = lines(&log);
-    let all: Vec<(String, String, String)> = found.iter().map(told).collect();
+    let all: Vec<(String, String, String)> = found.iter().map(summary).collect();
     let want = [
         ("alice", "Put", "OK"),
         ("alice", "Put", "PermissionDenied"),
@@ -191,7 +191,7 @@ fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
     store.etcdctl_of(&[0], &["snapshot", "save", file.to_str().expect("path")]).ok();
     let mut other = Store::new(1);
     let url = format!("http://127.0.0.1:{}", other.members[0].peer);
-    let told = ran(Command::new(pintle()).args(["store", "snapshot", "restore"]).arg(&file).args([
+    let output = ran(Command::new(pintle()).args(["store", "snapshot", "restore"]).arg(&file).args([
         "--name=m0".to_owned(),
         format!("--data-dir={}", other.home.path().join("m0").display()),
         format!("--initial-cluster=m0={url}"),
@@ -199,7 +199,7 @@ fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
         format!("--initial-advertise-peer-urls={url}"),
     ]))
     .ok();
-    assert!(told.contains("2 quotas"), "{told}");
+    assert!(output.contains("2 quotas"), "{output}");
     other.start_all();
     assert_eq!(used(&list(&other, &[0])), before);
     assert!(other.etcdctl(&["put", "/tenants/a/7", "x"]).fails().contains(too_many));
@@ -244,9 +244,9 @@ fn top_shows_what_is_large_and_what_is_busy() {
     store.etcdctl(&["put", "/registry/leases/default/a", "x"]).ok();
     let top =
         |arguments: &[&str]| json_of(client(&store, &[0], &[&["top", "--once", "-w", "json"], arguments].concat()));
-    let row = |answer: &Value, prefix: &str| {
-        let rows = answer["prefixes"].as_array().expect("a list");
-        rows.iter().find(|row| row["prefix"] == prefix).cloned().unwrap_or_else(|| panic!("{prefix}: {answer:#}"))
+    let row = |response: &Value, prefix: &str| {
+        let rows = response["prefixes"].as_array().expect("a list");
+        rows.iter().find(|row| row["prefix"] == prefix).cloned().unwrap_or_else(|| panic!("{prefix}: {response:#}"))
     };
     let first = top(&["--interval=100ms"]);
     let pods = row(&first, "/registry/pods/");

@@ -203,8 +203,8 @@ fn the_common_name_of_a_certificate_logs_in_but_not_through_the_gateway() {
     assert_eq!(as_user("root", &["put", "app/a", "2"]).ok(), "OK\n");
     let (ca, certificate, key) = (file(&store, "ca.crt"), file(&store, "reader.crt"), file(&store, "reader.key"));
     let url = format!("https://127.0.0.1:{}/v3/kv/range", store.members[0].client);
-    let asked = curl(&["--cacert", &ca, "--cert", &certificate, "--key", &key, "-d", r#"{"key":"YXBwL2E="}"#, &url]);
-    assert!(asked.stdout.contains("etcdserver: user name is empty"), "{asked:?}");
+    let output = curl(&["--cacert", &ca, "--cert", &certificate, "--key", &key, "-d", r#"{"key":"YXBwL2E="}"#, &url]);
+    assert!(output.stdout.contains("etcdserver: user name is empty"), "{output:?}");
 }
 
 #[test]

@@ -176,16 +176,16 @@ fn a_worker_is_asked_directly(cluster: &Cluster) {
     let ask = |path: &str, token: &str| {
         let (url, login) = (format!("{at}{path}"), format!("Authorization: Bearer {}", token.trim()));
         let mut curl = Command::new("curl");
-        let asked = curl
+        let output = curl
             .args(["-sk", "--max-time", "10", "-w", "%{http_code}", "-H", &login, &url])
             .output()
             .expect("curl runs");
-        String::from_utf8_lossy(&asked.stdout).into_owned()
+        String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    let told = cluster.until("the worker answers", 30, || {
-        Some(ask("/metrics/cadvisor", &token)).filter(|told| told.ends_with("200"))
+    let result = cluster.until("the worker answers", 30, || {
+        Some(ask("/metrics/cadvisor", &token)).filter(|result| result.ends_with("200"))
     });
-    assert!(told.contains("container_memory_working_set_bytes{container=\"c\""), "{told}");
+    assert!(result.contains("container_memory_working_set_bytes{container=\"c\""), "{result}");
     assert!(ask("/pods", &token).ends_with("403"), "that takes another right");
     assert!(ask("/metrics", "nobody").ends_with("401"));
 }

@@ -24,8 +24,8 @@ fn step(name: &str) {
 }
 
 fn json(cluster: &Cluster, arguments: &[&str]) -> Value {
-    let answer = cluster.kubectl(&[&["get", "-o", "json"], arguments].concat()).ok();
-    serde_json::from_str(&answer).expect("JSON")
+    let response = cluster.kubectl(&[&["get", "-o", "json"], arguments].concat()).ok();
+    serde_json::from_str(&response).expect("JSON")
 }
 
 /// Waits until a pod runs; returns its node.

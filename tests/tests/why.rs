@@ -57,17 +57,17 @@ fn pod(script: &str, container: Value, mut spec: Value) -> Value {
     spec
 }
 
-fn object(version: &str, kind: &str, place: &str, spec: Value) -> Value {
-    let (namespace, name) = place.split_once('/').unwrap_or(("default", place));
+fn object(version: &str, kind: &str, key: &str, spec: Value) -> Value {
+    let (namespace, name) = key.split_once('/').unwrap_or(("default", key));
     json!({"apiVersion": version, "kind": kind, "metadata": {"namespace": namespace, "name": name}, "spec": spec})
 }
 
-fn deployment(place: &str, spec: Value) -> Value {
-    let labels = json!({"app": place.rsplit('/').next()});
+fn deployment(name: &str, spec: Value) -> Value {
+    let labels = json!({"app": name.rsplit('/').next()});
     object(
         "apps/v1",
         "Deployment",
-        place,
+        name,
         json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}),
     )
 }
@@ -148,8 +148,8 @@ fn objects() -> Vec<Value> {
             json!({"podSelector": {"matchLabels": {"app": name}}, "policyTypes": [direction]}),
         )
     };
-    let held = |place| {
-        let mut held = object("v1", "Pod", place, placed(json!({"schedulerName": "other"})));
+    let held = |key| {
+        let mut held = object("v1", "Pod", key, placed(json!({"schedulerName": "other"})));
         held["metadata"]["finalizers"] = json!(["example.com/keep"]);
         held
     };
@@ -169,7 +169,7 @@ fn objects() -> Vec<Value> {
         held("held"),
         held("stuck/held"),
     ];
-    others.into_iter().chain(workloads.into_iter().map(|(place, spec)| deployment(place, spec))).collect()
+    others.into_iter().chain(workloads.into_iter().map(|(key, spec)| deployment(key, spec))).collect()
 }
 
 fn why(cluster: &Cluster, arguments: &[&str]) -> Ran {
@@ -207,13 +207,14 @@ fn every_broken_workload_is_told_its_cause() {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
     while !open.is_empty() {
         open.retain_mut(|((object, cause, words), said)| {
-            let told: Value = serde_json::from_str(&why(&cluster, &[object, "-o", "json"]).stdout).unwrap_or_default();
+            let report: Value =
+                serde_json::from_str(&why(&cluster, &[object, "-o", "json"]).stdout).unwrap_or_default();
             let plain = why(&cluster, &[object]);
             *said = format!(
                 "{object}, not {cause} with {words:?} but {}:\n{}{}",
-                told["cause"], plain.stdout, plain.stderr
+                report["cause"], plain.stdout, plain.stderr
             );
-            let is_right = told["cause"] == *cause
+            let is_right = report["cause"] == *cause
                 && plain.stdout.contains(*words)
                 && plain.code == if *cause == "none" { 0 } else { 5 };
             if is_right {
@@ -234,8 +235,8 @@ fn every_broken_workload_is_told_its_cause() {
 
 fn what_cannot_be_asked_says_so(cluster: &Cluster) {
     let refused = |arguments: &[&str], code: i32, words: &str| {
-        let told = why(cluster, arguments);
-        assert!(told.code == code && told.stderr.contains(words), "{told:?}");
+        let output = why(cluster, arguments);
+        assert!(output.code == code && output.stderr.contains(words), "{output:?}");
     };
     refused(&["pod/absent"], 3, "the namespace default has no pod/absent");
     refused(&["pod"], 2, "name one object");
@@ -248,8 +249,8 @@ fn what_cannot_be_asked_says_so(cluster: &Cluster) {
     refused(&guest, 1, "cannot get resource \"deployments\"");
     cluster.kubectl(&["create", "role", "guest", "--verb=get,list", "--resource=deployments,replicasets,pods"]).ok();
     cluster.kubectl(&["create", "rolebinding", "guest", "--role=guest", "--user=guest"]).ok();
-    let told = cluster.until("the guest is told", 20, || {
-        Some(why(cluster, &guest).stdout).filter(|told| told.contains("exit code 1"))
+    let output = cluster.until("the guest is told", 20, || {
+        Some(why(cluster, &guest).stdout).filter(|output| output.contains("exit code 1"))
     });
-    assert!(told.contains("Not read:") && !told.contains("the database is"), "{told}");
+    assert!(output.contains("Not read:") && !output.contains("the database is"), "{output}");
 }

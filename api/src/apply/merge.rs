@@ -45,14 +45,15 @@ enum Position {
 fn elements<T: Type>(list: T, live: Vec<Value>, config: &[Value]) -> Result<Vec<Value>, Invalid> {
     let numbered = number(list, &live, config)?;
     let (old, new) = numbered.split_at(live.len());
-    let mut places = vec![Position::Nowhere; numbered.len()];
+    let mut positions = vec![Position::Nowhere; numbered.len()];
     for (at, number) in old.iter().enumerate() {
-        places[*number] = if places[*number] == Position::Nowhere { Position::At(at) } else { Position::Ambiguous };
+        positions[*number] =
+            if positions[*number] == Position::Nowhere { Position::At(at) } else { Position::Ambiguous };
     }
     let mut named = vec![false; numbered.len()];
     new.iter().for_each(|number| named[*number] = true);
     let mut merged = vec![false; numbered.len()];
-    let mut shared = new.iter().copied().filter(|number| places[*number] != Position::Nowhere);
+    let mut shared = new.iter().copied().filter(|number| positions[*number] != Position::Nowhere);
     let mut next = shared.next();
 
     let mut items: Vec<Option<Value>> = live.into_iter().map(Some).collect();
@@ -77,7 +78,7 @@ fn elements<T: Type>(list: T, live: Vec<Value>, config: &[Value]) -> Result<Vec<
         }
         let Some(number) = new.get(right).copied() else { continue };
         merged[number] = true;
-        let present = match places[number] {
+        let present = match positions[number] {
             Position::At(at) => items[at].take(),
             Position::Nowhere | Position::Ambiguous => None,
         };

@@ -50,12 +50,12 @@ fn patch_operations_offer_what_kubectl_looks_for() {
 
 #[test]
 fn every_reference_has_its_component() {
-    let check = |body: &Value, place: &str, components: &Value| {
+    let check = |body: &Value, path: &str, components: &Value| {
         let mut found = Vec::new();
         references(body, &mut found);
         assert!(found.len() > 10);
         for reference in found {
-            let name = reference.strip_prefix(place).unwrap();
+            let name = reference.strip_prefix(path).unwrap();
             assert!(components.get(name).is_some(), "{name}");
         }
     };

@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn refusals_say_what_is_missing() {
-        let told =
+        let refusal =
             |document: Value, operation: Value| json(document, &j!([operation])).expect_err("refused").to_string();
         for (document, operation, want) in [
             (
@@ -361,7 +361,7 @@ mod tests {
                 "error decoding patch: json: cannot unmarshal number into Go struct field jsonPatchOp.op of type string",
             ),
         ] {
-            assert_eq!(told(document, operation), want);
+            assert_eq!(refusal(document, operation), want);
         }
     }
 

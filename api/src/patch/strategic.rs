@@ -235,11 +235,11 @@ fn merge_elements(mut old: Vec<Value>, new: &[Value], rule: Rule) -> Result<Vec<
     if let Some(element) = old.iter().find(|item| item.get(rule.key).is_none()) {
         return Err(no_merge_key(element, rule.key));
     }
-    let mut places = order::positions(&old, rule.key);
+    let mut positions = order::positions(&old, rule.key);
     for item in new {
         let identity = order::identity(item, rule.key).ok_or_else(|| no_merge_key(item, rule.key))?;
         let Value::Object(element) = item.clone() else { continue };
-        match places.get(&identity).copied() {
+        match positions.get(&identity).copied() {
             Some(at) => {
                 let Value::Object(present) = old[at].take() else {
                     return Err(malformed(format!("value for key {at} is not a map")));
@@ -247,7 +247,7 @@ fn merge_elements(mut old: Vec<Value>, new: &[Value], rule: Rule) -> Result<Vec<
                 old[at] = Value::Object(merge_map(present, element, rule.inner)?);
             }
             None => {
-                places.insert(identity, old.len());
+                positions.insert(identity, old.len());
                 let mut element = Value::Object(element);
                 strip_nulls(&mut element);
                 old.extend(without_directives(element));

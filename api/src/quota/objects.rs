@@ -56,7 +56,8 @@ pub(super) fn claim_usage(claim: &Value) -> Amounts {
     let storage = |pointer: &str| Amounts::at(claim, pointer).get("storage");
     // A volume that was expanded beyond its current request still uses the allocated size.
     let allocated = storage("/status/allocatedResources");
-    let size = storage("/spec/resources/requests").map(|asked| allocated.map_or(asked, |has| has.max(asked)));
+    let size =
+        storage("/spec/resources/requests").map(|requested| allocated.map_or(requested, |has| has.max(requested)));
     let mut usage = Amounts::default();
     usage.set(PVCS, count(1));
     if let Some(size) = size {

@@ -29,11 +29,12 @@ const ENTRIES: &[&str] = &[
 const DEMANDED: &[&str] = &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 pub(super) fn limited_by(name: &str) -> bool {
-    let asked = name.strip_prefix(REQUESTS);
+    let requested = name.strip_prefix(REQUESTS);
     ENTRIES.contains(&name)
         || name.starts_with(HUGE_PAGES)
-        || asked
-            .is_some_and(|asked| asked.starts_with(HUGE_PAGES) || asked.starts_with(DEVICE_CLASS) || is_foreign(asked))
+        || requested.is_some_and(|requested| {
+            requested.starts_with(HUGE_PAGES) || requested.starts_with(DEVICE_CLASS) || is_foreign(requested)
+        })
 }
 
 /// True for resources that are not Kubernetes' own.

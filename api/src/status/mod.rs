@@ -295,8 +295,8 @@ impl Status {
     }
 
     /// A watch or list asked for a revision that is compacted.
-    pub fn resource_version_too_old(asked: u64, oldest: u64) -> Self {
-        Self::expired(format!("too old resource version: {asked} ({oldest})"))
+    pub fn resource_version_too_old(requested: u64, oldest: u64) -> Self {
+        Self::expired(format!("too old resource version: {requested} ({oldest})"))
     }
 
     /// A continue token is older than the last compaction. `inconsistent` is a token that resumes at the newest
@@ -322,8 +322,8 @@ impl Status {
     }
 
     /// A read asked for a revision that this server has not reached in time.
-    pub fn too_large_resource_version(asked: u64, current: u64) -> Self {
-        let mut status = Self::timeout(format_args!("Too large resource version: {asked}, current: {current}"), 1);
+    pub fn too_large_resource_version(requested: u64, current: u64) -> Self {
+        let mut status = Self::timeout(format_args!("Too large resource version: {requested}, current: {current}"), 1);
         if let Some(details) = &mut status.details {
             details.causes = vec![Cause {
                 reason: "ResourceVersionTooLarge".into(),

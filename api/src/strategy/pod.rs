@@ -100,11 +100,11 @@ fn keep_observed(new: &mut Value, old: &Value) {
 
 /// Takes only the containers' `resources` and `resizePolicy` from `new`.
 pub(super) fn resized_only(new: &mut Value, old: &Value) {
-    let asked = new.clone();
+    let updated = new.clone();
     super::take_from_old(new, old, &[]);
     for list in ["/spec/containers", "/spec/initContainers"] {
         let wanted: HashMap<&str, &Value> =
-            tree::list(&asked, list).iter().map(|container| (tree::text(container, "/name"), container)).collect();
+            tree::list(&updated, list).iter().map(|container| (tree::text(container, "/name"), container)).collect();
         for container in tree::list_mut(new, list) {
             let Some(source) = wanted.get(tree::text(container, "/name")) else { continue };
             for key in ["resources", "resizePolicy"] {

@@ -42,9 +42,9 @@ pub(super) fn quota(write: &Write<'_>, warnings: &mut Warnings) {
     let Some(hard) = tree::map(write.new, "/spec/hard").filter(|_| write.old.is_none()) else { return };
     let amount = |name: &str| hard.get(name).and_then(|value| Quantity::from_value(value).ok());
     for resource in ["cpu", "memory", "storage", "ephemeral-storage"] {
-        let asked = format!("requests.{resource}");
+        let request_name = format!("requests.{resource}");
         let plain = matches!(resource, "cpu" | "memory").then(|| resource.to_owned());
-        let request = [Some(asked), plain].into_iter().flatten().find_map(|name| Some((amount(&name)?, name)));
+        let request = [Some(request_name), plain].into_iter().flatten().find_map(|name| Some((amount(&name)?, name)));
         let limited = format!("limits.{resource}");
         if let (Some((request, name)), Some(limit)) = (request, amount(&limited))
             && request > limit

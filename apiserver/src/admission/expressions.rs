@@ -146,19 +146,19 @@ struct Permissions<'a> {
 }
 
 impl Answers for Permissions<'_> {
-    fn authorize(&self, question: &AccessCheck) -> Decision {
-        let account = question.service_account.as_ref();
+    fn authorize(&self, check: &AccessCheck) -> Decision {
+        let account = check.service_account.as_ref();
         let account = account.map(|(namespace, name)| account_identity(namespace, name));
         let action = Action {
-            verb: &question.verb,
-            group: &question.group,
+            verb: &check.verb,
+            group: &check.group,
             version: "*",
-            resource: &question.resource,
-            subresource: &question.subresource,
-            namespace: &question.namespace,
-            name: &question.name,
-            path: question.path.as_deref(),
-            field_selector: &question.field_selector,
+            resource: &check.resource,
+            subresource: &check.subresource,
+            namespace: &check.namespace,
+            name: &check.name,
+            path: check.path.as_deref(),
+            field_selector: &check.field_selector,
         };
         let verdict = self.authorizer.decide(account.as_ref().unwrap_or(self.user), &action);
         Decision { allowed: verdict.allowed, reason: verdict.reason, error: None }

@@ -122,12 +122,12 @@ fn check_pod(range: &Value, pod: &Value, errors: &mut Vec<String>) {
 /// Checks a PVC, which has a storage request but no limits.
 fn check_claim(range: &Value, claim: &Value, errors: &mut Vec<String>) {
     let requests = Amounts::at(claim, "/spec/resources/requests");
-    let asked = Requirements { of: "PersistentVolumeClaim", requests, limits: Amounts::default() };
+    let requested = Requirements { of: "PersistentVolumeClaim", requests, limits: Amounts::default() };
     for limit in limits(range, "PersistentVolumeClaim") {
-        errors.extend(Amounts::at(limit, "/min").iter().filter_map(|(name, least)| asked.below(name, least)));
+        errors.extend(Amounts::at(limit, "/min").iter().filter_map(|(name, least)| requested.below(name, least)));
         for (name, most) in Amounts::at(limit, "/max").iter() {
-            let rule = format!("maximum {name} usage per {} is {most}", asked.of);
-            errors.extend(match asked.requests.get(name) {
+            let rule = format!("maximum {name} usage per {} is {most}", requested.of);
+            errors.extend(match requested.requests.get(name) {
                 None => Some(format!("{rule}.  No request is specified")),
                 Some(request) if request > most => Some(format!("{rule}, but request is {request}")),
                 Some(_) => None,

@@ -119,16 +119,16 @@ impl Rule {
         }
     }
 
-    fn matches(&self, asked: &Attributes<'_>) -> bool {
+    fn matches(&self, attributes: &Attributes<'_>) -> bool {
         let has = |words: &[String], word: &str| words.iter().any(|one| one == "*" || one == word);
-        self.namespaced.is_none_or(|namespaced| namespaced == asked.namespaced)
-            && has(&self.operations, asked.operation)
-            && has(&self.groups, asked.group)
-            && has(&self.versions, asked.version)
-            && (self.names.is_empty() || self.names.iter().any(|name| name == asked.name))
+        self.namespaced.is_none_or(|namespaced| namespaced == attributes.namespaced)
+            && has(&self.operations, attributes.operation)
+            && has(&self.groups, attributes.group)
+            && has(&self.versions, attributes.version)
+            && (self.names.is_empty() || self.names.iter().any(|name| name == attributes.name))
             && self.resources.iter().any(|(resource, subresource)| {
-                (resource == "*" || resource == asked.resource)
-                    && (subresource == "*" || subresource == asked.subresource)
+                (resource == "*" || resource == attributes.resource)
+                    && (subresource == "*" || subresource == attributes.subresource)
             })
     }
 }
@@ -176,7 +176,7 @@ impl Selection {
             return None;
         }
         let matches = |kind: &Arc<Kind>| {
-            let asked = Attributes {
+            let attributes = Attributes {
                 operation: operation(review),
                 group: kind.group(),
                 version: kind.version(),
@@ -185,7 +185,7 @@ impl Selection {
                 namespaced: !is_namespace(review) && !review.namespace.is_empty(),
                 name: review.name,
             };
-            rules.iter().position(|rule| rule.matches(&asked))
+            rules.iter().position(|rule| rule.matches(&attributes))
         };
         if matches(review.kind).is_some() {
             return Some(Arc::clone(review.kind));

@@ -309,8 +309,8 @@ pub(crate) mod tests {
 
     /// A create of `object` by `user`, not yet run.
     pub(crate) fn creation<'a>(kind: &'a Arc<Kind>, object: &'a Value, user: &'a UserInfo) -> Review<'a> {
-        let place = (crate::storage::lister::namespace_of(object), name_of(object), "");
-        Review::new(Operation::Create, kind, place, user, object.clone(), None)
+        let key = (crate::storage::lister::namespace_of(object), name_of(object), "");
+        Review::new(Operation::Create, kind, key, user, object.clone(), None)
     }
 
     /// Runs the whole chain on a create and returns the object as it would be stored.

@@ -99,13 +99,13 @@ mod tests {
 
     #[test]
     fn a_pod_knows_where_it_runs() {
-        let place = json!({"topology.kubernetes.io/zone": "z1"});
+        let zone = json!({"topology.kubernetes.io/zone": "z1"});
         let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "z1", "other": "x"}}});
         let (chain, user) = (chain(FakeLister::default().with(NODES, node)), UserInfo::internal());
         for (subresource, body, want) in [
-            ("", json!({"metadata": {}, "spec": {"nodeName": "n"}}), &place),
+            ("", json!({"metadata": {}, "spec": {"nodeName": "n"}}), &zone),
             ("", json!({"metadata": {}, "spec": {}}), &Value::Null),
-            ("binding", json!({"metadata": {}, "target": {"kind": "Node", "name": "n"}}), &place),
+            ("binding", json!({"metadata": {}, "target": {"kind": "Node", "name": "n"}}), &zone),
             ("binding", json!({"metadata": {}, "target": {"kind": "Node", "name": "m"}}), &Value::Null),
         ] {
             let mut review = creation(kind("", "pods"), &body, &user);

@@ -173,19 +173,19 @@ fn of_list(document: &Value) -> Vec<Value> {
     for entry in tree::list(document, "/resources") {
         let (name, sub) = tree::text(entry, "/name").split_once('/').unwrap_or((tree::text(entry, "/name"), ""));
         let scope = if tree::flag(entry, "/namespaced") { "Namespaced" } else { "Cluster" };
-        let mut told = json!({
+        let mut converted = json!({
             "resource": name, "subresource": sub, "scope": scope, "singularResource": entry["singularName"],
             "responseKind": { "group": entry["group"], "version": entry["version"], "kind": entry["kind"] },
         });
         for key in ["verbs", "shortNames", "categories"] {
-            tree::set(&mut told, key, entry[key].clone());
+            tree::set(&mut converted, key, entry[key].clone());
         }
         let parent = found.iter().position(|one| one["resource"] == name);
         if sub.is_empty() && parent.is_none() {
-            found.extend(read(&told, "resource"));
-        } else if let (Some(at), Some(told)) = (parent, read(&told, "subresource")) {
+            found.extend(read(&converted, "resource"));
+        } else if let (Some(at), Some(converted)) = (parent, read(&converted, "subresource")) {
             let mut all = tree::list(&found[at], "/subresources").to_vec();
-            all.push(told);
+            all.push(converted);
             tree::set(&mut found[at], "subresources", all);
         }
     }
@@ -194,28 +194,28 @@ fn of_list(document: &Value) -> Vec<Value> {
 
 /// Sanitizes a resource or subresource to the fields and types that clients expect. Returns `None` if its name is
 /// invalid.
-fn read(told: &Value, key: &str) -> Option<Value> {
-    let name = tree::text(told, &format!("/{key}"));
+fn read(entry: &Value, key: &str) -> Option<Value> {
+    let name = tree::text(entry, &format!("/{key}"));
     if name.is_empty() || !names::path_segment(name).is_empty() {
         return None;
     }
-    let kind = |part: &str| tree::text(told, &format!("/responseKind/{part}"));
+    let kind = |part: &str| tree::text(entry, &format!("/responseKind/{part}"));
     let mut read = Map::new();
     read.insert(key.into(), name.into());
     let response = json!({ "group": kind("group"), "version": kind("version"), "kind": kind("kind") });
     read.insert("responseKind".into(), response);
     if key == "resource" {
-        let scope = if told["scope"] == "Namespaced" { "Namespaced" } else { "Cluster" };
+        let scope = if entry["scope"] == "Namespaced" { "Namespaced" } else { "Cluster" };
         read.insert("scope".into(), scope.into());
-        read.insert("singularResource".into(), tree::text(told, "/singularResource").into());
+        read.insert("singularResource".into(), tree::text(entry, "/singularResource").into());
     }
     for list in ["verbs", "shortNames", "categories"] {
-        let words: Vec<&str> = tree::list(told, &format!("/{list}")).iter().filter_map(Value::as_str).collect();
+        let words: Vec<&str> = tree::list(entry, &format!("/{list}")).iter().filter_map(Value::as_str).collect();
         if list == "verbs" || !words.is_empty() {
             read.insert(list.into(), words.into());
         }
     }
-    let subresources = tree::list(told, "/subresources").iter().filter(|_| key == "resource");
+    let subresources = tree::list(entry, "/subresources").iter().filter(|_| key == "resource");
     let subresources: Vec<Value> = subresources.filter_map(|sub| self::read(sub, "subresource")).collect();
     if !subresources.is_empty() {
         read.insert("subresources".into(), subresources.into());

@@ -209,7 +209,7 @@ struct More {
 async fn openapi_v2(call: &Call, more: Option<More>) -> Result<Response, Status> {
     let protobuf = negotiate::clauses(call.headers()).into_iter().find_map(|clause| match clause.media_type.as_str() {
         JSON | "*/*" | "application/*" => Some(false),
-        asked => openapi::V2_PROTOBUF_ASKED.contains(&asked).then_some(true),
+        accepted => openapi::V2_PROTOBUF_ASKED.contains(&accepted).then_some(true),
     });
     let build = move |protobuf: bool| match more {
         Some(More { documents, tag, parts, others }) => {

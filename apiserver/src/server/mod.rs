@@ -168,8 +168,8 @@ impl ApiServer {
     /// Whether `user` may send `method` to this path.
     pub fn allows_method(&self, user: &UserInfo, method: &http::Method, path: &str) -> bool {
         let ctx = &self.handler.ctx;
-        let asked = request::resolve(&ctx.registry.kinds(), method, path, &Query::default());
-        asked.is_ok_and(|info| ctx.hooks().authz.authorize(user, &info) == Decision::Allow)
+        let resolved = request::resolve(&ctx.registry.kinds(), method, path, &Query::default());
+        resolved.is_ok_and(|info| ctx.hooks().authz.authorize(user, &info) == Decision::Allow)
     }
 
     /// Returns a client for repeatedly collecting data from agents and peer servers.

@@ -153,9 +153,9 @@ impl Lister for CacheLister {
     fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool {
         let Some(kind) = PODS.kind() else { return false };
         let pods = self.cache.snapshot(kind, &Interest::Node(node.into()), None).map(|found| found.objects);
-        let asked = |pod: &Object| namespace.is_none_or(|namespace| pod.namespace() == namespace);
+        let in_namespace = |pod: &Object| namespace.is_none_or(|namespace| pod.namespace() == namespace);
         let pods = pods.unwrap_or_default();
-        pods.iter().any(|pod| asked(pod) && holds(&pod.text(false), mention.as_bytes()) && test(&pod.tree()))
+        pods.iter().any(|pod| in_namespace(pod) && holds(&pod.text(false), mention.as_bytes()) && test(&pod.tree()))
     }
 
     fn version(&self, res: GroupResource) -> u64 {

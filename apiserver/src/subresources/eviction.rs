@@ -230,14 +230,14 @@ fn still_processed(budget: &str) -> Status {
 /// Builds the error for a PDB that allows no disruptions.
 fn exhausted(budget: &Value) -> Status {
     let (name, healthy, desired) = (name_of(budget), count(budget, "currentHealthy"), count(budget, "desiredHealthy"));
-    let told = items(budget, "/status/conditions").find(|condition| {
+    let reported = items(budget, "/status/conditions").find(|condition| {
         text(condition, "/type") == "DisruptionAllowed"
             && text(condition, "/status") == "False"
             && !text(condition, "/message").is_empty()
     });
-    let told = told.map(|condition| (text(condition, "/reason"), text(condition, "/message")));
+    let reported = reported.map(|condition| (text(condition, "/reason"), text(condition, "/message")));
     let refused = format!("The disruption budget {name} does not allow evicting pods currently");
-    let cause = match told {
+    let cause = match reported {
         // The counts are not to be trusted then.
         Some(("SyncFailed", message)) => format!("{refused} because it failed sync: {message}"),
         _ if healthy <= desired => {
@@ -345,8 +345,8 @@ mod tests {
         let refused = decrement(budget, "web-1", 0).expect_err("refused");
         assert_eq!(refused.http_code(), code);
         let causes = refused.details.map(|details| details.causes).unwrap_or_default();
-        let told = causes.first().map(|cause| format!("{} {}", cause.reason, cause.message));
-        assert_eq!(told.unwrap_or_default(), cause);
+        let message = causes.first().map(|cause| format!("{} {}", cause.reason, cause.message));
+        assert_eq!(message.unwrap_or_default(), cause);
     }
 
     #[test]
@@ -362,7 +362,7 @@ mod tests {
             "DisruptionBudget The disruption budget b is still being processed by the server.",
         );
         check_refused(&budget(-1, 2), 403, "");
-        let told = |reason: &str, message: &str| {
+        let with_condition = |reason: &str, message: &str| {
             let mut budget = budget(0, 2);
             budget["status"]["currentHealthy"] = 3.into();
             budget["status"]["conditions"] =
@@ -370,9 +370,13 @@ mod tests {
             budget
         };
         let refused = "DisruptionBudget The disruption budget b does not allow evicting pods currently";
-        check_refused(&told("SyncFailed", "no scale"), 429, &format!("{refused} because it failed sync: no scale"));
-        check_refused(&told("Paused", "for now"), 429, &format!("{refused} (Paused): for now"));
-        check_refused(&told("InsufficientPods", ""), 429, refused);
+        check_refused(
+            &with_condition("SyncFailed", "no scale"),
+            429,
+            &format!("{refused} because it failed sync: no scale"),
+        );
+        check_refused(&with_condition("Paused", "for now"), 429, &format!("{refused} (Paused): for now"));
+        check_refused(&with_condition("InsufficientPods", ""), 429, refused);
     }
 
     #[test]

@@ -138,7 +138,7 @@ fn world() -> &'static World {
 }
 
 /// Starts a server behind the Service `name`, with the objects that the availability check needs.
-fn start(name: &'static str, answer: Answering) {
+fn start(name: &'static str, respond: Answering) {
     let (world, harness) = (world(), harness());
     let tls = TlsAcceptor::from(Arc::new(world.pki.server(&format!("{name}.aggregated.svc"))));
     let listener = harness.runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("port");
@@ -149,7 +149,7 @@ fn start(name: &'static str, answer: Answering) {
             let tls = tls.clone();
             tokio::spawn(async move {
                 let Ok(stream) = tls.accept(stream).await else { return };
-                let service = service_fn(move |request| async move { Ok::<_, hyper::Error>(answer(request).await) });
+                let service = service_fn(move |request| async move { Ok::<_, hyper::Error>(respond(request).await) });
                 let server = hyper::server::conn::http1::Builder::new();
                 let _ = server.serve_connection(TokioIo::new(stream), service).with_upgrades().await;
             });
@@ -180,8 +180,8 @@ fn register(group: &str, name: &str) {
 fn said(group: &str, want: &str) {
     let path = format!("GET {SERVICES}/v1.{group}");
     eventually(want, || {
-        let answer = ask(&path, "");
-        let one = |key: &str| answer.at(&format!("/status/conditions/0/{key}"));
+        let response = ask(&path, "");
+        let one = |key: &str| response.at(&format!("/status/conditions/0/{key}"));
         format!("{} {}: {}", one("status"), one("reason"), one("message")).contains(want)
     });
 }
@@ -204,8 +204,8 @@ fn listed(group: &str) -> String {
 }
 
 fn json_answer(value: &Value) -> http::Response<Body> {
-    let answer = http::Response::builder().header("content-type", "application/json");
-    answer.body(Body::from(value.to_string())).expect("answer")
+    let response = http::Response::builder().header("content-type", "application/json");
+    response.body(Body::from(value.to_string())).expect("answer")
 }
 
 /// Serves `things` in any group, with legacy discovery.
@@ -236,8 +236,9 @@ fn good(request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<B
                 json_answer(&json!({"uri": uri, "headers": headers, "body": String::from_utf8_lossy(&body)}))
             }
             [.., "moved"] => {
-                let answer = http::Response::builder().status(307).header("location", "https://elsewhere.example.com/");
-                answer.body(Body::empty()).expect("answer")
+                let response =
+                    http::Response::builder().status(307).header("location", "https://elsewhere.example.com/");
+                response.body(Body::empty()).expect("answer")
             }
             // Two events, and then silence.
             [.., "watched"] => {
@@ -254,15 +255,15 @@ fn good(request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<B
                     let heard = socket.next().await.expect("a message").expect("a frame");
                     socket.send(heard).await.expect("the client is there");
                 });
-                let answer = http::Response::builder()
+                let response = http::Response::builder()
                     .status(101)
                     .header("connection", "Upgrade")
                     .header("upgrade", "websocket");
-                answer.header("sec-websocket-accept", key).body(Body::empty()).expect("answer")
+                response.header("sec-websocket-accept", key).body(Body::empty()).expect("answer")
             }
             _ => {
-                let answer = http::Response::builder().status(404);
-                answer.body(Body::from("404 page not found")).expect("answer")
+                let response = http::Response::builder().status(404);
+                response.body(Body::from("404 page not found")).expect("answer")
             }
         }
     })

@@ -19,10 +19,10 @@ fn deployment(replicas: Value) -> String {
 }
 
 /// `manager Operation subresource` of each entry, sorted: the API orders entries by their time in seconds.
-fn managers(answer: &Answer) -> Vec<String> {
+fn managers(response: &Answer) -> Vec<String> {
     let text = |entry: &Value, key: &str| entry[key].as_str().unwrap_or("-").to_owned();
     let entry = |entry: &Value| ["manager", "operation", "subresource"].map(|key| text(entry, key)).join(" ");
-    let object = answer.json();
+    let object = response.json();
     let mut all: Vec<_> = object.pointer(MANAGED).and_then(Value::as_array).into_iter().flatten().map(entry).collect();
     all.sort();
     all
@@ -69,7 +69,7 @@ fn a_configuration_need_not_name_what_is_there() {
 fn an_apply_that_changes_nothing_writes_nothing() {
     let at = "/api/v1/namespaces/applies/configmaps/same";
     let apply = |who: &str| ask(&format!("PATCH {at}?fieldManager={who} {APPLY}"), &map("same", json!({"a": "1"})));
-    let version = |answer: Answer| answer.at("/metadata/resourceVersion");
+    let version = |response: Answer| response.at("/metadata/resourceVersion");
     let first = version(apply("one"));
     assert_eq!(version(apply("one")), first);
     let shared = version(apply("two"));

@@ -222,8 +222,8 @@ fn names_that_many_ask_for_at_once_are_given_once() {
     define("rush.example.com", "firsts", "First");
     std::thread::scope(|scope| {
         for at in 0..8 {
-            let asked = definition("rush.example.com", &format!("others{at}"), "Same");
-            scope.spawn(move || check(&format!("POST {DEFINITIONS}"), &asked, &[], "201"));
+            let crd = definition("rush.example.com", &format!("others{at}"), "Same");
+            scope.spawn(move || check(&format!("POST {DEFINITIONS}"), &crd, &[], "201"));
         }
     });
     let accepted = |at: usize| {

@@ -225,14 +225,14 @@ fn secrets_take_plain_text() {
 fn yaml_and_protobuf_bodies_are_taken_and_given() {
     let at = "/api/v1/namespaces/crud-forms/configmaps";
     check(&format!("POST {at} type=application/yaml"), "metadata: {name: yam}\ndata: {a: b}\n", &["/data/a"], "201 b");
-    let answer = ask(&format!("GET {at}/yam accept=application/vnd.kubernetes.protobuf"), "");
-    assert!(answer.code == 200 && answer.body.starts_with(b"k8s\0"));
-    let body = answer.body.clone();
+    let response = ask(&format!("GET {at}/yam accept=application/vnd.kubernetes.protobuf"), "");
+    assert!(response.code == 200 && response.body.starts_with(b"k8s\0"));
+    let body = response.body.clone();
     ask(&format!("DELETE {at}/yam"), "");
     // The object read as protobuf cannot be created, because it has a resourceVersion.
     let request = super::request(&format!("POST {at} type=application/vnd.kubernetes.protobuf"), body);
-    let answer = super::harness().runtime.block_on(send_as(super::admin(), request));
-    assert_eq!(answer.code, 500, "{}", String::from_utf8_lossy(&answer.body));
+    let response = super::harness().runtime.block_on(send_as(super::admin(), request));
+    assert_eq!(response.code, 500, "{}", String::from_utf8_lossy(&response.body));
     assert!(ask(&format!("GET {at} accept=application/yaml"), "").body.starts_with(b"apiVersion: v1\n"));
 }
 
@@ -279,9 +279,9 @@ fn unknown_fields_warn_or_fail_as_asked() {
 fn nobody_but_masters_passes_closed_hooks() {
     let user = UserInfo { name: "eve".into(), groups: vec!["system:authenticated".into()], ..UserInfo::default() };
     let request = super::request("GET /api/v1/namespaces/a/pods", "");
-    let answer = super::harness().runtime.block_on(send_as(user, request));
+    let response = super::harness().runtime.block_on(send_as(user, request));
     assert_eq!(
-        (answer.code, answer.at("/message").as_str()),
+        (response.code, response.at("/message").as_str()),
         (403, "pods is forbidden: User \"eve\" cannot list resource \"pods\" in API group \"\" in the namespace \"a\"")
     );
 }
@@ -369,9 +369,12 @@ fn nothing_is_decided_before_the_cache_is_filled() {
         ("POST /api/v1/namespaces/crud/configmaps", r#"{"metadata":{"name":"early"}}"#),
         ("GET /apis", ""),
     ] {
-        let answer = send(line, body);
-        let got =
-            (answer.code, answer.at("/message"), answer.headers["retry-after"].to_str().expect("text").to_owned());
+        let response = send(line, body);
+        let got = (
+            response.code,
+            response.at("/message"),
+            response.headers["retry-after"].to_str().expect("text").to_owned(),
+        );
         assert_eq!(got, (429, "storage is (re)initializing".into(), "1".into()), "{line}");
     }
     assert_eq!(send("GET /livez", "").code, 200);

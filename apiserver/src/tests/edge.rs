@@ -124,9 +124,9 @@ fn an_idle_connection_is_ended_and_a_quiet_watch_is_not() {
         let mut events = Body::new(response.into_body()).into_data_stream();
 
         let (mut idle, ended) = edge.http2().await;
-        let answer = idle.send_request(edge.request("GET", "/livez", Body::empty())).await.expect("answer");
-        assert_eq!(answer.status(), 200);
-        to_bytes(Body::new(answer.into_body()), 1024).await.expect("body");
+        let reply = idle.send_request(edge.request("GET", "/livez", Body::empty())).await.expect("answer");
+        assert_eq!(reply.status(), 200);
+        to_bytes(Body::new(reply.into_body()), 1024).await.expect("body");
         let _ = ended.await.expect("no panic");
 
         // The watch was silent for longer than that.

@@ -20,8 +20,8 @@ fn run(namespace: &str, name: &str) {
 fn set_ready(namespace: &str, name: &str, ready: &str) {
     let status = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]}});
     let line = format!("PATCH /api/v1/namespaces/{namespace}/pods/{name}/status type=application/merge-patch+json");
-    let answer = ask(&line, &status.to_string());
-    assert_eq!(answer.code, 200, "{}", answer.at("/message"));
+    let response = ask(&line, &status.to_string());
+    assert_eq!(response.code, 200, "{}", response.at("/message"));
 }
 
 /// Creates a PDB with an up-to-date status.
@@ -33,8 +33,8 @@ fn allow(namespace: &str, name: &str, allowed: i64) {
     let status = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": allowed, "currentHealthy": 2 + allowed,
         "desiredHealthy": 2, "expectedPods": 2 + allowed}});
     let line = format!("PATCH {at}/{name}/status type=application/merge-patch+json");
-    let answer = ask(&line, &status.to_string());
-    assert_eq!(answer.code, 200, "{}", answer.at("/message"));
+    let response = ask(&line, &status.to_string());
+    assert_eq!(response.code, 200, "{}", response.at("/message"));
 }
 
 /// Evicts `names` concurrently and returns the sorted status codes.

@@ -9,8 +9,8 @@ fn fill(namespace: &str, count: usize) {
     }
 }
 
-fn names(answer: &super::Answer) -> String {
-    let list = answer.json();
+fn names(response: &super::Answer) -> String {
+    let list = response.json();
     let items = list["items"].as_array().cloned().unwrap_or_default();
     let names: Vec<&str> = items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
     names.join(" ")
@@ -34,8 +34,8 @@ fn a_window_is_cut_after_selecting_and_counts_the_rest() {
     fill("lists-window", 12);
     let at = "GET /api/v1/namespaces/lists-window/configmaps?pintle.offset=";
     let window = |query: &str| {
-        let answer = ask(&format!("{at}{query}"), "");
-        (names(&answer), answer.json()["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))
+        let response = ask(&format!("{at}{query}"), "");
+        (names(&response), response.json()["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))
     };
     assert_eq!(window("1&limit=2&labelSelector=n%3D1"), ("c11 c3".into(), 3));
     assert_eq!(window("0&limit=2&pintle.search=window+C1&pintle.order=newest"), ("c11 c10".into(), 1));

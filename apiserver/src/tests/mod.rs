@@ -235,14 +235,14 @@ fn ask(line: &str, body: &str) -> Answer {
 /// Sends a request and compares the code and the fields at `pointers` with `want`, such as `"201 web 1"`.
 #[track_caller]
 fn check(line: &str, body: &str, pointers: &[&str], want: &str) -> Answer {
-    let answer = ask(line, body);
-    let mut got = answer.code.to_string();
+    let response = ask(line, body);
+    let mut got = response.code.to_string();
     for pointer in pointers {
         got.push(' ');
-        got.push_str(&answer.at(pointer));
+        got.push_str(&response.at(pointer));
     }
-    assert_eq!(got, want, "{line}\n{}", String::from_utf8_lossy(&answer.body));
-    answer
+    assert_eq!(got, want, "{line}\n{}", String::from_utf8_lossy(&response.body));
+    response
 }
 
 /// Waits for a condition, with the deadline.

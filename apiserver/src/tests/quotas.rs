@@ -22,9 +22,9 @@ fn sixty_four_clients_get_ten_pods_of_a_quota_of_ten() {
         let server = &servers[n % servers.len()];
         async move { send_to(server, admin(), request(&format!("POST {at}/pods"), pod.to_string())).await }
     };
-    let answers = harness().runtime.block_on(join_all((0..64).map(pod)));
-    let made = answers.iter().filter(|answer| answer.code == 201).count();
-    let refused = answers.iter().find(|answer| answer.code != 201).expect("refused");
+    let responses = harness().runtime.block_on(join_all((0..64).map(pod)));
+    let made = responses.iter().filter(|response| response.code == 201).count();
+    let refused = responses.iter().find(|response| response.code != 201).expect("refused");
     assert_eq!(made, 10, "{}", refused.at("/message"));
     let why = "is forbidden: exceeded quota: q, requested: pods=1, used: pods=10, limited: pods=10";
     assert!(refused.code == 403 && refused.at("/message").ends_with(why), "{}", refused.at("/message"));

@@ -54,9 +54,9 @@ impl Events {
 
 fn create(namespace: &str, name: &str, label: &str) -> String {
     let body = format!(r#"{{"metadata":{{"name":"{name}","labels":{{"l":"{label}"}}}}}}"#);
-    let answer = ask(&format!("POST /api/v1/namespaces/{namespace}/configmaps"), &body);
-    assert_eq!(answer.code, 201);
-    answer.at("/metadata/resourceVersion")
+    let response = ask(&format!("POST /api/v1/namespaces/{namespace}/configmaps"), &body);
+    assert_eq!(response.code, 201);
+    response.at("/metadata/resourceVersion")
 }
 
 fn relabel(namespace: &str, name: &str, label: &str) {
@@ -148,9 +148,9 @@ fn a_watch_path_of_one_object_shows_that_object_only() {
     events.check("ADDED two");
     let other = "GET /api/v1/watch/namespaces/watch-p/configmaps/two?fieldSelector=metadata.name";
     for selector in ["%3Done", "!%3Done"] {
-        let answer = ask(&format!("{other}{selector}"), "");
+        let response = ask(&format!("{other}{selector}"), "");
         let want = "fieldSelector metadata.name doesn't match requested name";
-        assert_eq!((answer.code, answer.at("/message").as_str()), (400, want), "{selector}");
+        assert_eq!((response.code, response.at("/message").as_str()), (400, want), "{selector}");
     }
     open(&format!("{other}%3Dtwo&timeoutSeconds=20")).check("ADDED two");
 }
@@ -175,8 +175,8 @@ fn a_version_from_before_the_history_is_an_error_event() {
     create("watch-h", "one", "x");
     let first = events.next().expect("an event");
     assert!(first["type"] == "ADDED" || first["object"]["code"] == 410, "{first}");
-    let answer = ask("GET /api/v1/namespaces/watch-h/configmaps?watch=true&resourceVersionMatch=Exact", "");
-    assert_eq!(answer.code, 422);
+    let response = ask("GET /api/v1/namespaces/watch-h/configmaps?watch=true&resourceVersionMatch=Exact", "");
+    assert_eq!(response.code, 422);
 }
 
 #[test]

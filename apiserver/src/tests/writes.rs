@@ -41,9 +41,9 @@ fn a_gated_pod_tells_why_it_waits() {
 /// The `Warning` headers of a write that succeeds.
 #[track_caller]
 fn warnings(line: &str, body: &str) -> Vec<String> {
-    let answer = ask(line, body);
-    assert!(answer.code < 300, "{line}: {}", String::from_utf8_lossy(&answer.body));
-    let all = answer.headers.get_all("warning").into_iter();
+    let response = ask(line, body);
+    assert!(response.code < 300, "{line}: {}", String::from_utf8_lossy(&response.body));
+    let all = response.headers.get_all("warning").into_iter();
     all.map(|value| value.to_str().expect("text").to_owned()).collect()
 }
 

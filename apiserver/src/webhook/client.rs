@@ -71,8 +71,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<BufferedResponse, String> {
         let server = self.server(target.clone())?;
-        let asked = clock::timeout(timeout, server.send_request(&*self.inner.services, request)).await;
-        asked.unwrap_or_else(|_| Err("context deadline exceeded".into()))
+        let sent = clock::timeout(timeout, server.send_request(&*self.inner.services, request)).await;
+        sent.unwrap_or_else(|_| Err("context deadline exceeded".into()))
     }
 
     /// Opens a dedicated connection to an API server.

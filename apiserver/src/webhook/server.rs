@@ -33,7 +33,7 @@ pub(super) struct Server {
     tls: TlsConnector,
     turns: Semaphore,
     /// When the server last responded or had no calls in flight.
-    answered: Mutex<Instant>,
+    last_response: Mutex<Instant>,
     idle: Mutex<Vec<Link>>,
 }
 
@@ -89,8 +89,8 @@ impl Server {
         let name = ServerName::try_from(target.host.clone()).map_err(|_| format!("{:?} names no host", target.host))?;
         let tls = TlsConnector::from(trust::client_config(&target, own)?);
         let turns = Semaphore::new(limits::CALLS);
-        let (answered, idle) = (Mutex::new(clock::now()), Mutex::default());
-        Ok(Self { target, name, tls, turns, answered, idle })
+        let (last_response, idle) = (Mutex::new(clock::now()), Mutex::default());
+        Ok(Self { target, name, tls, turns, last_response, idle })
     }
 
     /// Sends a request over a pooled connection, or over a new one if that has closed. Cancel-safe.
@@ -119,13 +119,13 @@ impl Server {
     /// Waits for a permit, but fails if the server has stopped responding.
     async fn turn(&self) -> Result<SemaphorePermit<'_>, String> {
         if self.turns.available_permits() == limits::CALLS {
-            *self.answered.lock() = clock::now();
+            *self.last_response.lock() = clock::now();
         }
         loop {
-            let silent_at = *self.answered.lock() + limits::SILENCE;
+            let silent_at = *self.last_response.lock() + limits::SILENCE;
             match clock::timeout_at(silent_at, self.turns.acquire()).await {
                 Ok(turn) => return turn.map_err(|error| error.to_string()),
-                Err(_) if *self.answered.lock() + limits::SILENCE > clock::now() => (),
+                Err(_) if *self.last_response.lock() + limits::SILENCE > clock::now() => (),
                 Err(_) => return Err(format!("the server has not responded to the {} calls in flight", limits::CALLS)),
             }
         }
@@ -147,7 +147,7 @@ impl Server {
             request.headers_mut().insert(AUTHORIZATION, shown);
         }
         let response = link.sender.send_request(request).await.map_err(unanswered)?;
-        *self.answered.lock() = clock::now();
+        *self.last_response.lock() = clock::now();
         let too_long = || format!("the response is longer than {} bytes", limits::RESPONSE_BYTES);
         // Most servers send a content length, so an oversized response can be rejected at once.
         if usize::try_from(response.body().size_hint().lower()).is_ok_and(|length| length > limits::RESPONSE_BYTES) {

@@ -163,8 +163,8 @@ mod tests {
     fn a_configuration_names_a_server_and_a_path() {
         let read = |config: Value| match Target::read(&config) {
             Ok(target) => {
-                let asked = target.path_for(Duration::from_millis(9_500));
-                format!("{}:{} {} {asked}", target.host, target.port, target.authority)
+                let path = target.path_for(Duration::from_millis(9_500));
+                format!("{}:{} {} {path}", target.host, target.port, target.authority)
             }
             Err(why) => why,
         };

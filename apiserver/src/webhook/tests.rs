@@ -39,7 +39,7 @@ impl Drop for Webhook {
 
 impl Webhook {
     /// Serves with a certificate that an authority of its own signed for 127.0.0.1 and `web.a.svc`.
-    pub async fn start<F>(answer: impl Fn(String, Value) -> F + Send + Sync + 'static) -> Self
+    pub async fn start<F>(respond: impl Fn(String, Value) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Answer> + Send + 'static,
     {
@@ -51,14 +51,14 @@ impl Webhook {
         let issuer = Issuer::new(authority, key);
         let key = KeyPair::generate().expect("key");
         let leaf = params().signed_by(&key, &issuer).expect("certificate");
-        Self::serve(leaf, &key, &bundle, answer).await
+        Self::serve(leaf, &key, &bundle, respond).await
     }
 
     async fn serve<F>(
         leaf: rcgen::Certificate,
         key: &KeyPair,
         bundle: &str,
-        answer: impl Fn(String, Value) -> F + Send + Sync + 'static,
+        respond: impl Fn(String, Value) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Answer> + Send + 'static,
@@ -74,7 +74,7 @@ impl Webhook {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let address = listener.local_addr().expect("address");
         let connections = Arc::new(AtomicUsize::new(0));
-        let task = tokio::spawn(accept(listener, Arc::new(config), Arc::clone(&connections), Arc::new(answer)));
+        let task = tokio::spawn(accept(listener, Arc::new(config), Arc::clone(&connections), Arc::new(respond)));
         Self { address, bundle: STANDARD.encode(bundle), connections, task }
     }
 
@@ -91,22 +91,22 @@ async fn accept<F>(
     listener: TcpListener,
     config: Arc<rustls::ServerConfig>,
     connections: Arc<AtomicUsize>,
-    answer: Arc<impl Fn(String, Value) -> F + Send + Sync + 'static>,
+    respond: Arc<impl Fn(String, Value) -> F + Send + Sync + 'static>,
 ) where
     F: Future<Output = Answer> + Send + 'static,
 {
     let mut serving = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         connections.fetch_add(1, Ordering::Relaxed);
-        let (acceptor, answer) = (TlsAcceptor::from(Arc::clone(&config)), Arc::clone(&answer));
+        let (acceptor, respond) = (TlsAcceptor::from(Arc::clone(&config)), Arc::clone(&respond));
         serving.spawn(async move {
             let Ok(stream) = acceptor.accept(stream).await else { return };
             let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                let answer = Arc::clone(&answer);
+                let respond = Arc::clone(&respond);
                 async move {
                     let path = request.uri().to_string();
                     let body = request.into_body().collect().await?.to_bytes();
-                    let (code, body) = answer(path, serde_json::from_slice(&body).unwrap_or(Value::Null)).await;
+                    let (code, body) = respond(path, serde_json::from_slice(&body).unwrap_or(Value::Null)).await;
                     let response = http::Response::builder().status(code).header("location", "/elsewhere");
                     Ok::<_, hyper::Error>(response.body(Full::new(Bytes::from(body))).expect("response"))
                 }
@@ -134,7 +134,7 @@ const LONG: Duration = Duration::from_secs(20);
 
 async fn call(client: &Client, config: &Value, timeout: Duration) -> String {
     match client.call(config, &json!({"q": 1}), timeout).await {
-        Ok(answer) => answer.to_string(),
+        Ok(response) => response.to_string(),
         Err(error) => error.to_string(),
     }
 }

@@ -37,12 +37,12 @@ impl<K: Reflected> Index<K> {
         values_of: impl Fn(&K) -> I + Send + Sync + 'static,
     ) -> Self {
         let maps: Arc<RwLock<IndexMaps>> = Arc::default();
-        let kept = Arc::clone(&maps);
+        let shared = Arc::clone(&maps);
         reflector.on_event(move |event| match event {
             ObjectEvent::Added(new) | ObjectEvent::Updated { new, .. } => {
-                kept.write().put(Key::of(new.meta()), values_of(new).into_iter().collect())
+                shared.write().put(Key::of(new.meta()), values_of(new).into_iter().collect())
             }
-            ObjectEvent::Deleted(old) => kept.write().put(Key::of(old.meta()), Vec::new()),
+            ObjectEvent::Deleted(old) => shared.write().put(Key::of(old.meta()), Vec::new()),
         });
         Self { reflector: reflector.clone(), maps }
     }

@@ -58,10 +58,10 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
 /// True unless the container is being resized. Readers assume the same for a status without resources, and each of
 /// these maps allocates eleven slots.
 fn status_matches_spec(container: &Container, status: &ContainerStatus) -> bool {
-    let asked = container.resources.as_ref();
+    let resources = container.resources.as_ref();
     container.name == status.name
-        && asked == status.resources.as_ref()
-        && asked.and_then(|asked| asked.requests.as_ref()) == status.allocated_resources.as_ref()
+        && resources == status.resources.as_ref()
+        && resources.and_then(|resources| resources.requests.as_ref()) == status.allocated_resources.as_ref()
 }
 
 fn of_container(container: &mut Container) {

@@ -63,13 +63,13 @@ impl Server {
                 let acceptor = acceptor.clone();
                 connections.spawn_until_stopped("serve", async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let answer = service_fn(move |request: Request<Incoming>| async move {
+                    let response = service_fn(move |request: Request<Incoming>| async move {
                         let bearer = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
                         let text = format!("{name} {} {}", request.uri().path(), bearer.unwrap_or("-"));
                         Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(text))))
                     });
                     let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                    let _ = builder.serve_connection(TokioIo::new(stream), answer).await;
+                    let _ = builder.serve_connection(TokioIo::new(stream), response).await;
                 });
             }
         });
@@ -92,8 +92,8 @@ async fn ask(connection: &Connection) -> Result<String, RequestError> {
 /// automatically.
 async fn ask_again(connection: &Connection) -> String {
     for _ in 0..100 {
-        if let Ok(answer) = ask(connection).await {
-            return answer;
+        if let Ok(response) = ask(connection).await {
+            return response;
         }
     }
     panic!("no answer");

@@ -107,7 +107,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_named_queue_tells_what_waits_and_what_was_done() {
-        let told = || {
+        let exposition = || {
             let text = prometheus::TextEncoder::new().encode_to_string(&prometheus::gather()).expect("text");
             let value = |series: &str| {
                 let start = format!("workqueue_{series}{{name=\"measured\"}} ");
@@ -117,11 +117,11 @@ mod tests {
         };
         let queue = WorkQueue::named("measured");
         ["a", "b", "a"].into_iter().for_each(|key| queue.add(key));
-        assert_eq!(told(), ["2", "2", "0", "0"]);
+        assert_eq!(exposition(), ["2", "2", "0", "0"]);
         let key = queue.next().await.expect("open");
         queue.done(&key);
-        assert_eq!(told(), ["2", "1", "1", "1"]);
+        assert_eq!(exposition(), ["2", "1", "1", "1"]);
         drop(queue);
-        assert_eq!(told(), ["2", "0", "1", "1"]);
+        assert_eq!(exposition(), ["2", "0", "1", "1"]);
     }
 }

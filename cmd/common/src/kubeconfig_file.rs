@@ -265,7 +265,7 @@ mod tests {
         let path = directory.path().join("config");
         let leaf = Leaf { certificate: "C".into(), key: "K".into() };
         merge(&path, &access(&leaf, "mine")).expect("merge");
-        let read = || KubeconfigFile::of(&path, None).and_then(|place| place.read()).expect("read");
+        let read = || KubeconfigFile::of(&path, None).and_then(|file| file.read()).expect("read");
         let original = read();
         let before = merge(&path, &access(&leaf, "pintle-test")).expect("merge");
         assert_eq!(before.as_deref(), Some("mine"));

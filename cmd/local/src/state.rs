@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(first, run("/srv//a/", true));
         let long = "x".repeat(4000);
         let below = run_directory(Path::new(&format!("/{long}")), true).join("a".repeat(20)).join("w200");
-        let places = pintle_node::containerd::Layout::below(Path::new("/"), &below);
-        assert!(places.socket().as_os_str().len() <= 107 - ".ttrpc".len(), "{:?}", places.socket());
+        let layout = pintle_node::containerd::Layout::below(Path::new("/"), &below);
+        assert!(layout.socket().as_os_str().len() <= 107 - ".ttrpc".len(), "{:?}", layout.socket());
     }
 }

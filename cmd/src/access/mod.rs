@@ -148,11 +148,11 @@ impl Access {
         body: Vec<u8>,
         time: Duration,
     ) -> Result<(StatusCode, Bytes), Refusal> {
-        let asked = async {
+        let call = async {
             let response = self.client.send(request.body(body.into())?).await?;
             anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
         };
-        let result = clock::timeout(time, asked).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
+        let result = clock::timeout(time, call).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
         result.map_err(|error| Refusal {
             code: 0,
             message: format!("{} does not answer: {}; see: pintle status", self.server, error.root_cause()),

@@ -286,9 +286,11 @@ impl MachineArgs {
 type Comparison = (&'static str, Option<String>, String);
 
 fn refuse_contradiction(file: PathBuf, mut flags: impl Iterator<Item = Comparison>) -> Result<()> {
-    match flags.find_map(|(flag, given, kept)| Some((flag, given.filter(|given| *given != kept)?, kept))) {
-        Some((flag, given, kept)) => Err(conflict(&format!(
-            "{flag} is {given}, but {} has {kept}; leave the flag out, or start over with `pintle uninstall \
+    match flags
+        .find_map(|(flag, given, configured)| Some((flag, given.filter(|given| *given != configured)?, configured)))
+    {
+        Some((flag, given, configured)) => Err(conflict(&format!(
+            "{flag} is {given}, but {} has {configured}; leave the flag out, or start over with `pintle uninstall \
              --delete-data`",
             file.display()
         ))),

@@ -72,9 +72,9 @@ impl World {
             async move {
                 let (method, path) = (request.method().to_string(), request.uri().path().to_owned());
                 let body = request.into_body().collect_bytes().await?;
-                let (code, answer) =
+                let (code, response) =
                     serving.lock().answer(&method, &path, serde_json::from_slice(&body).unwrap_or_default());
-                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
             }
         });
         let cron_jobs =

@@ -74,9 +74,9 @@ async fn is_authorized(
         ..SubjectAccessReview::default()
     };
     let reviews: Api<SubjectAccessReview> = Api::all(client.clone());
-    let answer =
+    let response =
         reviews.create(&PostParams::default(), &review).await.map_err(api("authorize a certificate request"))?;
-    Ok(answer.status.is_some_and(|status| status.allowed && status.denied != Some(true)))
+    Ok(response.status.is_some_and(|status| status.allowed && status.denied != Some(true)))
 }
 
 /// Whether this node may join with the token. A single-use token belongs to the first node that uses it.
@@ -139,9 +139,9 @@ mod tests {
                 let found = match name.as_str() {
                     "subjectaccessreviews" => {
                         let attributes = &body["spec"]["resourceAttributes"];
-                        let asked =
+                        let access =
                             format!("{} {}", body["spec"]["groups"][0], attributes["subresource"]).replace('"', "");
-                        Some(json!({"spec": {}, "status": {"allowed": asked == cluster.allowed}}))
+                        Some(json!({"spec": {}, "status": {"allowed": access == cluster.allowed}}))
                     }
                     _ if method == "PUT" => {
                         let used = body["data"]["used-by"].as_str().unwrap_or_default();
@@ -154,16 +154,16 @@ mod tests {
                     _ => cluster.token.clone().map(|data| json!({"metadata": {"name": name}, "data": data})),
                 };
                 let code = if found.is_some() { 200 } else { 404 };
-                let answer = http::Response::builder().status(code).body(found.unwrap_or(missing).to_string())?;
-                Ok::<_, tower::BoxError>(answer)
+                let response = http::Response::builder().status(code).body(found.unwrap_or(missing).to_string())?;
+                Ok::<_, tower::BoxError>(response)
             }
         });
         let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
         let authority = Authority { certificate: String::new(), key: String::new() };
         let controller = CertificateRequests { requests: SharedReflector::detached(), authority: authority.into() };
-        let mut asked = request("system:node:w1", "system:nodes", &[]);
-        (asked.spec.username, asked.spec.groups) = (Some(user.to_owned()), Some(vec![group.to_owned()]));
-        controller.requests.apply(asked);
+        let mut access = request("system:node:w1", "system:nodes", &[]);
+        (access.spec.username, access.spec.groups) = (Some(user.to_owned()), Some(vec![group.to_owned()]));
+        controller.requests.apply(access);
         controller.reconcile(&Key::cluster("csr-1"), &lead).await.expect("reconciled");
         log.lock().clone()
     }

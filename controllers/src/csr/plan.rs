@@ -54,13 +54,13 @@ pub fn lifetime(request: &CertificateSigningRequest) -> (Duration, Option<Timest
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let issued = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
     // Approval alone is not final: the signer may still be working on it.
-    let answers = request
+    let matches = request
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten())
         .filter(|condition| issued || condition.type_ != "Approved");
-    let at = answers.clone().filter_map(|condition| Some(condition.last_update_time.as_ref()?.0)).max();
-    match (issued || answers.count() > 0, at) {
+    let at = matches.clone().filter_map(|condition| Some(condition.last_update_time.as_ref()?.0)).max();
+    match (issued || matches.count() > 0, at) {
         (true, Some(at)) => (RETAIN_FINISHED, Some(at)),
         // No condition has a time. A day from creation is long enough for the requester to fetch the result.
         (true, None) | (false, _) => (RETAIN_PENDING, created),
@@ -81,9 +81,9 @@ pub fn next(request: &CertificateSigningRequest) -> Next {
         return Next::Wait;
     }
     let usages: Vec<&str> = request.spec.usages.iter().flatten().map(String::as_str).collect();
-    let validated = with(&request.spec.request.0, |asked| {
-        signer.check(asked, &usages)?;
-        Ok(claim(asked, request.spec.username.as_deref()))
+    let validated = with(&request.spec.request.0, |csr| {
+        signer.check(csr, &usages)?;
+        Ok(claim(csr, request.spec.username.as_deref()))
     });
     match validated {
         Ok(_) if has("Approved") => Next::Sign,
@@ -106,43 +106,43 @@ pub fn with<T>(
     }
     let unreadable = || "PEM block type must be CERTIFICATE REQUEST".to_owned();
     let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| unreadable())?;
-    let (_, asked) = X509CertificationRequest::from_der(&block.contents).map_err(|_| unreadable())?;
-    use_it(&asked)
+    let (_, csr) = X509CertificationRequest::from_der(&block.contents).map_err(|_| unreadable())?;
+    use_it(&csr)
 }
 
 /// Returns the request's subjectAltName extension.
-pub fn names_extension<'a>(asked: &'a X509CertificationRequest<'_>) -> Option<&'a X509Extension<'a>> {
-    let requested = asked.certification_request_info.iter_attributes().find_map(|attribute| {
+pub fn names_extension<'a>(csr: &'a X509CertificationRequest<'_>) -> Option<&'a X509Extension<'a>> {
+    let requested = csr.certification_request_info.iter_attributes().find_map(|attribute| {
         let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { return None };
         Some(&requested.extensions)
     })?;
     requested.iter().find(|one| matches!(one.parsed_extension(), ParsedExtension::SubjectAlternativeName(_)))
 }
 
-fn names<'a>(asked: &'a X509CertificationRequest<'_>) -> &'a [GeneralName<'a>] {
-    match names_extension(asked).map(X509Extension::parsed_extension) {
+fn names<'a>(csr: &'a X509CertificationRequest<'_>) -> &'a [GeneralName<'a>] {
+    match names_extension(csr).map(X509Extension::parsed_extension) {
         Some(ParsedExtension::SubjectAlternativeName(found)) => &found.general_names,
         _ => &[],
     }
 }
 
-fn common_name<'a>(asked: &'a X509CertificationRequest<'_>) -> &'a str {
+fn common_name<'a>(csr: &'a X509CertificationRequest<'_>) -> &'a str {
     // Of several common names, Go uses the last and other parsers the first, so such a subject gets no name.
-    let mut found = asked.certification_request_info.subject.iter_common_name();
+    let mut found = csr.certification_request_info.subject.iter_common_name();
     match (found.next(), found.next()) {
         (Some(name), None) => name.as_str().unwrap_or(""),
         _ => "",
     }
 }
 
-fn reserved(asked: &X509CertificationRequest<'_>) -> bool {
-    let subject = &asked.certification_request_info.subject;
+fn reserved(csr: &X509CertificationRequest<'_>) -> bool {
+    let subject = &csr.certification_request_info.subject;
     let mut values = subject.iter_common_name().chain(subject.iter_organization());
     values.any(|value| value.as_str().map_or(true, |text| text.starts_with("system:pintle:")))
 }
 
-fn claim(asked: &X509CertificationRequest<'_>, by: Option<&str>) -> Option<Claim> {
-    let name = common_name(asked);
+fn claim(csr: &X509CertificationRequest<'_>, by: Option<&str>) -> Option<Claim> {
+    let name = common_name(csr);
     let node = name.strip_prefix(NODE_PREFIX)?;
     let valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
     let proper = !node.is_empty() && node.len() <= 253 && node.chars().all(valid) && !node.starts_with('.');
@@ -160,8 +160,8 @@ impl Signer {
     }
 
     /// Validates the request against this signer's rules.
-    fn check(self, asked: &X509CertificationRequest<'_>, usages: &[&str]) -> Result<(), String> {
-        let names = names(asked);
+    fn check(self, csr: &X509CertificationRequest<'_>, usages: &[&str]) -> Result<(), String> {
+        let names = names(csr);
         let has = |wanted: fn(&GeneralName<'_>) -> bool| names.iter().any(wanted);
         let (dns, ip) = (
             has(|name| matches!(name, GeneralName::DNSName(_))),
@@ -174,9 +174,9 @@ impl Signer {
             None => Ok(()),
         };
         let organizations =
-            || asked.certification_request_info.subject.iter_organization().map(|name| name.as_str().ok());
+            || csr.certification_request_info.subject.iter_organization().map(|name| name.as_str().ok());
         let foreign = !organizations().eq([Some(NODES)]);
-        let nameless = !common_name(asked).starts_with(NODE_PREFIX);
+        let nameless = !common_name(csr).starts_with(NODE_PREFIX);
         const FOREIGN: &str = "subject organization is not system:nodes";
         const NAMELESS: &str = "subject common name does not begin with system:node:";
         const EMAIL: &str = "Email subjectAltNames are not allowed";
@@ -206,7 +206,7 @@ impl Signer {
                 exactly(usages, "server auth")?;
             }
             // The same CA certifies the servers by these names, so both admission and the signer reject them.
-            Self::Client if reserved(asked) => return Err("the subject is one of the cluster's servers".to_owned()),
+            Self::Client if reserved(csr) => return Err("the subject is one of the cluster's servers".to_owned()),
             Self::Client => {
                 let known = ["digital signature", "key encipherment", "client auth"];
                 if let Some(other) = usages.iter().find(|usage| !known.contains(usage)) {

@@ -34,9 +34,9 @@ const BIT_STRING: u8 = 0x03;
 /// # Errors
 /// The reason why it cannot be signed. A retry would not help.
 pub(super) fn sign(authority: &Authority, request: &CertificateSigningRequest) -> Result<String, String> {
-    plan::with(&request.spec.request.0, |asked| {
-        asked.verify_signature().map_err(|_| "the request is not signed with the key it is for".to_owned())?;
-        let der = certificate(authority, request, asked)?;
+    plan::with(&request.spec.request.0, |csr| {
+        csr.verify_signature().map_err(|_| "the request is not signed with the key it is for".to_owned())?;
+        let der = certificate(authority, request, csr)?;
         let text = STANDARD.encode(der);
         let lines: Vec<&str> = (0..text.len()).step_by(64).map(|at| &text[at..text.len().min(at + 64)]).collect();
         Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
@@ -46,19 +46,19 @@ pub(super) fn sign(authority: &Authority, request: &CertificateSigningRequest) -
 fn certificate(
     authority: &Authority,
     request: &CertificateSigningRequest,
-    asked: &X509CertificationRequest<'_>,
+    csr: &X509CertificationRequest<'_>,
 ) -> Result<Vec<u8>, String> {
     let said = |error: rcgen::Error| error.to_string();
     let key = KeyPair::from_pem(&authority.key).map_err(said)?;
     let issuer = Issuer::from_ca_cert_pem(&authority.certificate, &key).map_err(said)?;
-    let draft = params(authority, request, asked)?.signed_by(&key, &issuer).map_err(said)?;
-    complete(draft.der(), asked, &key).ok_or_else(|| "the certificate cannot be put together".to_owned())
+    let draft = params(authority, request, csr)?.signed_by(&key, &issuer).map_err(said)?;
+    complete(draft.der(), csr, &key).ok_or_else(|| "the certificate cannot be put together".to_owned())
 }
 
 fn params(
     authority: &Authority,
     request: &CertificateSigningRequest,
-    asked: &X509CertificationRequest<'_>,
+    csr: &X509CertificationRequest<'_>,
 ) -> Result<CertificateParams, String> {
     let mut params = CertificateParams::default();
     for usage in request.spec.usages.iter().flatten() {
@@ -70,7 +70,7 @@ fn params(
             other => return Err(format!("usage {other:?} is not signed")),
         }
     }
-    if let Some(names) = names_extension(asked) {
+    if let Some(names) = names_extension(csr) {
         params.custom_extensions.push(CustomExtension::from_oid_content(&SUBJECT_ALT_NAME, names.value.to_vec()));
     }
     params.is_ca = IsCa::ExplicitNoCa;
@@ -102,14 +102,14 @@ fn end_of(authority: &Authority) -> Result<SystemTime, String> {
 ///
 /// The library that makes the draft keeps one value of each kind in a subject: of several groups it would drop all but
 /// one. Subject and key are neighbours in a certificate (RFC 5280, 4.1).
-fn complete(draft: &[u8], asked: &X509CertificationRequest<'_>, key: &KeyPair) -> Option<Vec<u8>> {
+fn complete(draft: &[u8], csr: &X509CertificationRequest<'_>, key: &KeyPair) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(draft).ok()?;
     let body: &[u8] = parsed.tbs_certificate.as_ref();
     let offset = |part: &[u8]| (part.as_ptr() as usize).checked_sub(body.as_ptr() as usize);
     let (subject, public_key) = (parsed.subject().as_raw(), parsed.public_key().raw);
     let before = body.get(header_length(body)?..offset(subject)?)?;
     let after = body.get(offset(public_key)? + public_key.len()..)?;
-    let wanted = &asked.certification_request_info;
+    let wanted = &csr.certification_request_info;
     let body_length = body.len();
     let body = element(SEQUENCE, &[before, wanted.subject.as_raw(), wanted.subject_pki.raw, after].concat());
     let algorithm = draft.get(header_length(draft)? + body_length..)?;
@@ -172,8 +172,8 @@ mod tests {
         certificate.verify_signature(Some(ca.public_key())).expect("signed by the authority");
         assert!(!certificate.is_ca() && certificate.issuer() == ca.subject());
         assert!(certificate.validity().not_after <= ca.validity().not_after);
-        plan::with(&request.spec.request.0, |asked| {
-            assert_eq!(certificate.public_key().raw, asked.certification_request_info.subject_pki.raw);
+        plan::with(&request.spec.request.0, |csr| {
+            assert_eq!(certificate.public_key().raw, csr.certification_request_info.subject_pki.raw);
             Ok(())
         })
         .expect("readable");

@@ -12,8 +12,8 @@ impl Draft<'_> {
             return self.wanted();
         }
         let (now, total) = (self.sets[at].replicas(), self.total());
-        let room = self.fence.max_total() - total;
-        if room <= 0 { now } else { now + room.min(self.wanted() - now).max(0) }
+        let headroom = self.fence.max_total() - total;
+        if headroom <= 0 { now } else { now + headroom.min(self.wanted() - now).max(0) }
     }
 
     fn total(&self) -> i32 {

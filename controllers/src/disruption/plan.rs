@@ -268,16 +268,16 @@ mod tests {
     #[test]
     fn the_condition_follows_and_a_second_look_changes_nothing() {
         let first = check(&json!({}), "a b", (2, 1), "00:00:00", "2/1/2 1").status.expect("status");
-        let told = |status: &PodDisruptionBudgetStatus| {
+        let summary = |status: &PodDisruptionBudgetStatus| {
             let condition = &status.conditions.as_ref().expect("conditions")[0];
             (condition.status.clone(), condition.reason.clone(), condition.last_transition_time.0)
         };
-        assert_eq!(told(&first), ("True".into(), SUFFICIENT.into(), at("00:00:00")));
+        assert_eq!(summary(&first), ("True".into(), SUFFICIENT.into(), at("00:00:00")));
         assert_eq!((first.observed_generation, first.conditions.as_ref().map(Vec::len)), (Some(3), Some(1)));
         let stored = serde_json::to_value(&first).expect("json");
         check(&stored, "a b", (2, 1), "00:00:09", "same");
         let less = check(&stored, "a b-", (2, 1), "00:00:09", "1/1/2 0").status.expect("status");
-        assert_eq!(told(&less), ("False".into(), INSUFFICIENT.into(), at("00:00:09")));
+        assert_eq!(summary(&less), ("False".into(), INSUFFICIENT.into(), at("00:00:09")));
     }
 
     #[test]

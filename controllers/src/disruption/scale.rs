@@ -49,14 +49,14 @@ impl Scales {
 
     /// The sum over the controllers of `pods`, each counted once.
     pub async fn of_all(&self, pods: &[Arc<Pod>], lead: &Lead) -> Result<Found, ReconcileError> {
-        let (mut scales, mut asked) = (BTreeMap::new(), BTreeSet::new());
+        let (mut scales, mut seen) = (BTreeMap::new(), BTreeSet::new());
         let mut unmanaged = false;
         for pod in pods {
             let Some(owner) = controller_of(&pod.metadata) else {
                 unmanaged = true;
                 continue;
             };
-            if !asked.insert(&owner.uid) {
+            if !seen.insert(&owner.uid) {
                 continue;
             }
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -111,9 +111,9 @@ fn same<K: Reflected>(cache: &SharedReflector<K>, namespace: &str, owner: &Owner
 
 /// Asks the API for the owner's `scale`; `None` if it is gone.
 async fn stored(owner: &OwnerReference, namespace: &str, lead: &Lead) -> Result<Option<Scale>, ReconcileError> {
-    let answer = clock::timeout(limits::SCALE_TIME, read_scale(owner, namespace, lead)).await;
+    let result = clock::timeout(limits::SCALE_TIME, read_scale(owner, namespace, lead)).await;
     let late = || ReconcileError::Invalid(format!("nobody tells the scale of {} {} in time", owner.kind, owner.name));
-    answer.unwrap_or_else(|_| Err(late()))
+    result.unwrap_or_else(|_| Err(late()))
 }
 
 async fn read_scale(owner: &OwnerReference, namespace: &str, lead: &Lead) -> Result<Option<Scale>, ReconcileError> {

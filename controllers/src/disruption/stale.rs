@@ -29,12 +29,12 @@ pub(super) fn stale_in(pod: &Pod) -> Option<Duration> {
     if !pods::is_active(pod) {
         return None;
     }
-    let told = pods::condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True")?;
+    let disruption = pods::condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True")?;
     // The agent terminates such pods on its own schedule.
-    if told.reason.as_deref() == Some("TerminationByKubelet") {
+    if disruption.reason.as_deref() == Some("TerminationByKubelet") {
         return None;
     }
-    let since = told.last_transition_time.as_ref().map_or(Duration::MAX, |at| pods::since(time_now().0, at.0));
+    let since = disruption.last_transition_time.as_ref().map_or(Duration::MAX, |at| pods::since(time_now().0, at.0));
     Some(limits::DISRUPTION_TIMEOUT.saturating_sub(since))
 }
 

@@ -23,7 +23,7 @@ fn world() -> World {
         async move {
             let path = request.uri().path().to_owned();
             let resource = |name: &str| json!({"name": name, "singularName": "", "kind": "Widget", "namespaced": true, "verbs": []});
-            let answer = match (request.method().as_str(), path.as_str()) {
+            let response = match (request.method().as_str(), path.as_str()) {
                 ("GET", "/apis/example.com/v1") => {
                     json!({"groupVersion": "example.com/v1", "resources": [resource("widgets"), resource("widgets/scale")]})
                 }
@@ -38,8 +38,8 @@ fn world() -> World {
                 }
                 _ => json!({"kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": path}),
             };
-            let code = if answer["code"] == 404 { 404 } else { 200 };
-            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+            let code = if response["code"] == 404 { 404 } else { 200 };
+            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
         }
     });
     let clients = Clients::in_process(service);

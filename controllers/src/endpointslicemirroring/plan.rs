@@ -41,7 +41,7 @@ pub fn parent(endpoints: &Endpoints) -> Parent {
         labels,
         annotations: Some(annotations),
         owner: controller_reference(endpoints),
-        room: limits::ENDPOINTS_ADDRESSES,
+        capacity: limits::ENDPOINTS_ADDRESSES,
         always: Vec::new(),
     }
 }

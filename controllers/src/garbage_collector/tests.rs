@@ -53,8 +53,8 @@ async fn collect(evaluated: &Value, stored: impl Into<Option<Value>>) -> (Vec<St
         async move {
             let method = request.method().to_string();
             let body = request.into_body().collect_bytes().await?;
-            let (code, answer) = serving.lock().answer(&method, &body);
-            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+            let (code, response) = serving.lock().answer(&method, &body);
+            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
         }
     });
     let pods = ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&());

@@ -82,8 +82,8 @@ impl Objects {
 
 /// The reasons of conditions, by their types; those that are false begin with `!`.
 fn reasons(conditions: &[Condition]) -> BTreeMap<&str, String> {
-    let told = |one: &Condition| if one.status == "True" { one.reason.clone() } else { format!("!{}", one.reason) };
-    conditions.iter().map(|one| (one.type_.as_str(), told(one))).collect()
+    let summary = |one: &Condition| if one.status == "True" { one.reason.clone() } else { format!("!{}", one.reason) };
+    conditions.iter().map(|one| (one.type_.as_str(), summary(one))).collect()
 }
 
 fn parent(name: &str) -> Value {
@@ -203,19 +203,19 @@ fn what_lies_in_another_namespace_needs_a_grant() {
     for (name, kind) in [("web", "Service"), ("none", "Service"), ("web", "Other")] {
         objects = objects.route("a", json!({ "parentRefs": parent("g"), "rules": [rule(name, kind)] }));
     }
-    let told = |objects: &Objects| -> Vec<String> {
+    let summary = |objects: &Objects| -> Vec<String> {
         let plan = objects.plan();
         plan.routes.iter().map(|(_, status)| reasons(&status.parents[0].conditions)["ResolvedRefs"].clone()).collect()
     };
-    assert_eq!(told(&objects), ["!RefNotPermitted", "!RefNotPermitted", "!InvalidKind"]);
+    assert_eq!(summary(&objects), ["!RefNotPermitted", "!RefNotPermitted", "!InvalidKind"]);
     let from = json!([{ "group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": "a" }]);
     let grant =
         |from: &Value, to: Value| read(json!({ "metadata": { "namespace": "b" }, "spec": { "from": from, "to": to } }));
     objects.grants =
         vec![grant(&from, json!([{ "group": "", "kind": "Secret" }, { "group": "", "kind": "Service", "name": "x" }]))];
-    assert_eq!(told(&objects)[0], "!RefNotPermitted");
+    assert_eq!(summary(&objects)[0], "!RefNotPermitted");
     objects.grants.push(grant(&from, json!([{ "group": "", "kind": "Service" }])));
-    assert_eq!(told(&objects), ["ResolvedRefs", "!BackendNotFound", "!InvalidKind"]);
+    assert_eq!(summary(&objects), ["ResolvedRefs", "!BackendNotFound", "!InvalidKind"]);
 }
 
 #[test]
@@ -257,8 +257,8 @@ fn listeners_say_what_is_wrong_with_them() {
             "{listeners}"
         );
         let service = plan.services.values().next().and_then(Option::as_ref);
-        let told = service.and_then(|service| Some(service.metadata.annotations.as_ref()?[SECRETS].as_str()));
-        assert_eq!(told, secrets, "{listeners}");
+        let annotation = service.and_then(|service| Some(service.metadata.annotations.as_ref()?[SECRETS].as_str()));
+        assert_eq!(annotation, secrets, "{listeners}");
     }
 }
 

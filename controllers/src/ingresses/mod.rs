@@ -82,8 +82,8 @@ impl Controller for IngressService {
                 _ => Ok(Outcome::Done),
             };
         };
-        let told = service.metadata.annotations.as_ref().and_then(|all| all.get(ingresses::CERTIFICATES));
-        if told != Some(&certificates) {
+        let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(ingresses::CERTIFICATES));
+        if annotation != Some(&certificates) {
             let change = json!({ "metadata": { "annotations": { ingresses::CERTIFICATES: certificates } } });
             match stored.patch(&key.name, &PatchParams::default(), &Patch::Merge(change)).await {
                 Err(error) if !is_not_found(&error) => {

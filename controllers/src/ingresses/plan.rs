@@ -155,7 +155,7 @@ mod tests {
         let ingress =
             json!({ "metadata": { "namespace": "a" }, "spec": { "tls": [{ "secretName": "c" }, { "hosts": ["x"] }] } });
         let ingress: Ingress = serde_json::from_value(ingress).expect("ingress");
-        let told = |version: Option<&str>| {
+        let secrets = |version: Option<&str>| {
             certificates([&ingress].into_iter(), |key| {
                 assert_eq!(*key, Key::new("a", "c"));
                 let mut secret = Secret::default();
@@ -163,8 +163,8 @@ mod tests {
                 Some(Arc::new(secret))
             })
         };
-        let all = [told(None), told(Some("1")), told(Some("2"))];
+        let all = [secrets(None), secrets(Some("1")), secrets(Some("2"))];
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 3);
-        assert_eq!(told(Some("1")), all[1]);
+        assert_eq!(secrets(Some("1")), all[1]);
     }
 }

@@ -51,15 +51,20 @@ pub(super) fn requested_size(job: &Job, spec: &JobSpec) -> Result<Option<i32>, B
 }
 
 /// Returns the desired group, or `None` if the Job needs no change of a group now.
-pub(super) fn desired(job: &Job, spec: &JobSpec, observed: &Observation, asked: Option<i32>) -> Option<DesiredGroup> {
-    let is_plain = asked.is_none() && observed.active.iter().all(|pod| group_of(pod).is_none());
+pub(super) fn desired(
+    job: &Job,
+    spec: &JobSpec,
+    observed: &Observation,
+    requested: Option<i32>,
+) -> Option<DesiredGroup> {
+    let is_plain = requested.is_none() && observed.active.iter().all(|pod| group_of(pod).is_none());
     if is_plain || observed.verdict.is_some() || job.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let name = group_name(job);
     let members = number(observed.active.iter().filter(|pod| group_of(pod) == Some(&name)));
     // Pods cannot leave a group. When the annotation is removed, a gang of one lets them start.
-    let asked = asked.or((members > 0).then_some(1))?;
+    let requested = requested.or((members > 0).then_some(1))?;
     if is_suspended(spec) {
         return Some(DesiredGroup::Dissolved);
     }
@@ -70,7 +75,7 @@ pub(super) fn desired(job: &Job, spec: &JobSpec, observed: &Observation, asked: 
         None => parallelism,
         Some(completions) => completions.saturating_sub(over).min(parallelism),
     };
-    let size = at_once.saturating_sub(active - members).min(asked);
+    let size = at_once.saturating_sub(active - members).min(requested);
     (size > 0).then_some(DesiredGroup::Size(size))
 }
 

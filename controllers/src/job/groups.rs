@@ -46,7 +46,7 @@ impl Jobs {
         step: &Step,
         lead: &Lead,
     ) -> Result<Option<PodGroup>, ReconcileError> {
-        let asked = gang::requested_size(job, spec).unwrap_or_else(|BadAnnotation| {
+        let requested = gang::requested_size(job, spec).unwrap_or_else(|BadAnnotation| {
             if matches!(step, Step::Create(_)) {
                 let text =
                     format!("Annotation {GANG} is not \"true\", \"false\" or a positive number: pods start one by one");
@@ -54,7 +54,7 @@ impl Jobs {
             }
             None
         });
-        let Some(desired) = gang::desired(job, spec, observed, asked) else { return Ok(None) };
+        let Some(desired) = gang::desired(job, spec, observed, requested) else { return Ok(None) };
         let name = gang::group_name(job);
         let acts = matches!(step, Step::Create(_)) || matches!(step, Step::Remove(pods) if !pods.is_empty());
         if !acts && desired.is_met_by(self.groups.get(&Key::new(&key.namespace, &name)).as_deref()) {

@@ -122,8 +122,8 @@ impl Controller for Namespaces {
 
 /// Writes the conditions that say what blocks the namespace's deletion.
 async fn write_conditions(namespace: &Namespace, findings: &Findings, lead: &Lead) -> Result<(), ReconcileError> {
-    let told = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let news = findings.news(told, &time_now());
+    let conditions = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let news = findings.news(conditions, &time_now());
     if news.is_empty() {
         return Ok(());
     }

@@ -19,7 +19,7 @@ fn server(content: Value, log: Arc<Mutex<Vec<String>>>) -> Clients {
                 let version = json!({"version": "v1", "freshness": freshness, "resources": resources});
                 json!({"items": [{"metadata": {"name": name}, "versions": [version]}]})
             };
-            let answer = match (method.as_str(), path.as_str()) {
+            let response = match (method.as_str(), path.as_str()) {
                 ("GET", "/api") => group("", "Current", &["claims", "pods"]),
                 ("GET", "/apis") if content["left"] == true => group("gone", "Current", &["leavers"]),
                 ("GET", "/apis") if content["silent"] == true => group("silent", "Current", &["mutes", "others"]),
@@ -41,7 +41,7 @@ fn server(content: Value, log: Arc<Mutex<Vec<String>>>) -> Clients {
                     json!({"metadata": {"name": "x", "deletionTimestamp": "2026-01-01T00:00:00Z"}})
                 }
             };
-            Ok::<_, tower::BoxError>(http::Response::new(answer.to_string()))
+            Ok::<_, tower::BoxError>(http::Response::new(response.to_string()))
         }
     });
     Clients::in_process(service)
@@ -88,8 +88,8 @@ async fn a_dead_group_holds_back_the_end_and_not_the_deletion_of_the_others() {
 async fn a_group_that_breaks_off_is_not_asked_for_its_other_kinds() {
     let (log, outcome) = end(json!({"silent": true, "claims": [{"metadata": {"name": "c"}}]})).await;
     assert!(outcome.is_err());
-    let asked: Vec<&String> = log.iter().filter(|line| line.starts_with("/apis/silent/")).collect();
-    assert_eq!(asked, ["/apis/silent/v1/namespaces/ns/mutes"]);
+    let requests: Vec<&String> = log.iter().filter(|line| line.starts_with("/apis/silent/")).collect();
+    assert_eq!(requests, ["/apis/silent/v1/namespaces/ns/mutes"]);
     assert!(log.iter().any(|line| line.starts_with("DELETE /api/v1/namespaces/ns/claims/c")), "{log:?}");
     assert!(log.iter().any(|line| line.contains("empty mutes of the namespace")), "{log:?}");
 }

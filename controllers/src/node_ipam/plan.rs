@@ -40,8 +40,8 @@ impl Range {
     /// # Errors
     /// [`RangeError`] if `cidr` is something else, or smaller than one block.
     pub fn new(cidr: &str, block: u8) -> Result<Self, RangeError> {
-        let told: Option<Vec<IpNet>> = family::parts(cidr).map(parse).collect();
-        let (v4, v6) = match told.as_deref() {
+        let cidrs: Option<Vec<IpNet>> = family::parts(cidr).map(parse).collect();
+        let (v4, v6) = match cidrs.as_deref() {
             Some([v4 @ IpNet::V4(_)]) => (*v4, None),
             Some([v4 @ IpNet::V4(_), v6 @ IpNet::V6(_)]) => (*v4, Some(*v6)),
             _ => return Err(RangeError::Syntax(cidr.to_owned())),

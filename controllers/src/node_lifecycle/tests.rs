@@ -28,8 +28,8 @@ impl World {
                 let line = format!("{} {}", request.method(), request.uri().path());
                 let body = request.into_body().collect_bytes().await?;
                 seen.lock().push((line, serde_json::from_slice(&body).unwrap_or_default()));
-                let answer = json!({"metadata": {"name": "x"}}).to_string();
-                Ok::<_, tower::BoxError>(http::Response::new(answer))
+                let response = json!({"metadata": {"name": "x"}}).to_string();
+                Ok::<_, tower::BoxError>(http::Response::new(response))
             }
         });
         let pods: SharedReflector<Pod> = SharedReflector::detached();
@@ -166,8 +166,8 @@ async fn a_pod_leaves_a_lost_node_after_its_toleration_and_a_new_leader_starts_c
     pass(30).await;
     assert_eq!(world.look("a").await, ["p"]);
     let log = world.log.lock();
-    let told = log.iter().find(|(line, _)| line.ends_with("/pods/p/status")).map(|(_, patch)| patch);
-    let condition = &told.expect("told before it goes")["status"]["conditions"][0];
+    let patch_sent = log.iter().find(|(line, _)| line.ends_with("/pods/p/status")).map(|(_, patch)| patch);
+    let condition = &patch_sent.expect("told before it goes")["status"]["conditions"][0];
     assert_eq!(
         (&condition["type"], &condition["reason"]),
         (&json!("DisruptionTarget"), &json!("DeletionByTaintManager"))

@@ -57,7 +57,7 @@ async fn call_agent(
     let request = http::Request::builder().method(method).uri(uri).body(Vec::new());
     let request = request.map_err(|error| ReconcileError::Invalid(format!("{what}: {error}")))?;
     match clock::timeout(limits::VOLUME_REQUEST_TIMEOUT, lead.client.request::<Value>(request)).await {
-        Ok(answered) => answered.map_err(api(what)),
+        Ok(result) => result.map_err(api(what)),
         Err(_) => Err(ReconcileError::Invalid(format!("{what}: it does not answer"))),
     }
 }
@@ -297,8 +297,8 @@ mod tests {
         let class = StorageClass { provisioner: PROVISIONER.to_owned(), ..StorageClass::default() };
         let made = volume(&claim(&["ReadWriteOnce"], "Filesystem"), &class, &node, "pvc-u", "/data/pvc-u");
         let made: PersistentVolume = serde_json::from_value(made).expect("a volume");
-        let place = |host: &str| [(HOSTNAME.to_owned(), host.to_owned())].into();
-        let reaches = |host| claims::reaches(&made, claims::NodeLabels { name: "any", labels: &place(host) });
+        let labels = |host: &str| [(HOSTNAME.to_owned(), host.to_owned())].into();
+        let reaches = |host| claims::reaches(&made, claims::NodeLabels { name: "any", labels: &labels(host) });
         assert!(reaches("host-1") && !reaches("w1"));
         assert!(claims::is_reserved_for(&made, &claim(&["ReadWriteOnce"], "Filesystem")));
         assert_eq!(claims::size_of(&made).to_string(), "5Gi");

@@ -125,8 +125,8 @@ fn phase_of(claim: &PersistentVolumeClaim) -> &str {
 /// Writes the missing parts of a binding: first on the PV, then on the PVC.
 async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), ReconcileError> {
     let spec = volume.spec.clone().unwrap_or_default();
-    let kept = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_ref());
-    if kept.is_none() || kept != claim.metadata.uid.as_ref() {
+    let bound_uid = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_ref());
+    if bound_uid.is_none() || bound_uid != claim.metadata.uid.as_ref() {
         let mut metadata = preconditions(&volume.metadata);
         if !claims::is_reserved_for(volume, claim) {
             metadata["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
@@ -255,13 +255,14 @@ impl Volumes {
         volume: &PersistentVolume,
         lead: &Lead,
     ) -> Result<Option<PersistentVolumeClaim>, ReconcileError> {
-        let Some(kept) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return Ok(None) };
-        let (namespace, name) = (kept.namespace.clone().unwrap_or_default(), kept.name.clone().unwrap_or_default());
-        let is_same = |claim: &PersistentVolumeClaim| claim.metadata.uid == kept.uid;
+        let Some(claim_ref) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return Ok(None) };
+        let (namespace, name) =
+            (claim_ref.namespace.clone().unwrap_or_default(), claim_ref.name.clone().unwrap_or_default());
+        let is_same = |claim: &PersistentVolumeClaim| claim.metadata.uid == claim_ref.uid;
         if let Some(claim) = self.claims.get(&Key::new(&namespace, &name)).filter(|claim| is_same(claim)) {
             return Ok(Some((*claim).clone()));
         }
-        if kept.uid.as_deref().unwrap_or_default().is_empty() || name.is_empty() {
+        if claim_ref.uid.as_deref().unwrap_or_default().is_empty() || name.is_empty() {
             return Ok(None);
         }
         let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), &namespace);

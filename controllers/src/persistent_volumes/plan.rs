@@ -166,8 +166,9 @@ pub enum VolumeStep {
 /// The step for a PV. `claim` is the PVC that it is bound to, if that still exists.
 pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> VolumeStep {
     let Some(spec) = &volume.spec else { return VolumeStep::Nothing };
-    let kept = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_deref()).filter(|uid| !uid.is_empty());
-    if kept.is_none() {
+    let bound_uid =
+        spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_deref()).filter(|uid| !uid.is_empty());
+    if bound_uid.is_none() {
         return VolumeStep::Phase("Available", None);
     }
     let Some(claim) = claim else { return released(volume) };
@@ -234,8 +235,8 @@ mod tests {
         let scene = Scene { claim, volumes, class: class.as_ref(), default_class: Some("std"), consumers: &[] };
         match super::claim(&scene) {
             ClaimStep::Bind(volume) => format!("bind {}", volume.metadata.name.as_deref().unwrap_or_default()),
-            ClaimStep::Wait(told) => format!("wait {}", told.map_or("", |told| told.reason)),
-            ClaimStep::Lose(told) => format!("lose {}", told.reason),
+            ClaimStep::Wait(event) => format!("wait {}", event.map_or("", |event| event.reason)),
+            ClaimStep::Lose(event) => format!("lose {}", event.reason),
             ClaimStep::Classify(name) => format!("classify {name}"),
             ClaimStep::Provision(name) => format!("provision {name}"),
         }

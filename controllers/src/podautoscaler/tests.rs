@@ -49,7 +49,10 @@ impl Server {
             }
             ("GET", SCALE) => (),
             _ => {
-                return self.answers.get(path).map_or_else(|| failure(404, "NotFound"), |answer| (200, answer.clone()));
+                return self
+                    .answers
+                    .get(path)
+                    .map_or_else(|| failure(404, "NotFound"), |response| (200, response.clone()));
             }
         }
         let status = json!({"replicas": self.replicas, "selector": "app=w"});
@@ -64,13 +67,13 @@ fn world(replicas: i64) -> World {
         json!({"groupVersion": "example.com/v1", "resources": [resource("widgets"), resource("widgets/scale")]});
     let version = json!({"groupVersion": "example.com/v1", "version": "v1"});
     let groups = json!({"groups": [{"name": "example.com", "versions": [version], "preferredVersion": version}]});
-    let answers =
-        [("/apis/example.com/v1", resources), ("/apis", groups)].map(|(path, answer)| (path.to_owned(), answer));
+    let responses =
+        [("/apis/example.com/v1", resources), ("/apis", groups)].map(|(path, response)| (path.to_owned(), response));
     let server = Server {
         replicas,
         conflicts: 0,
         stalls: false,
-        answers: answers.into(),
+        answers: responses.into(),
         asked: Vec::new(),
         status: Value::Null,
     };
@@ -87,8 +90,8 @@ fn world(replicas: i64) -> World {
             let mut known = known.lock();
             known.asked.push(format!("{method} {uri}"));
             let body = serde_json::from_slice(&body).unwrap_or_default();
-            let (code, answer) = known.answer(method.as_str(), uri.path(), body);
-            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+            let (code, response) = known.answer(method.as_str(), uri.path(), body);
+            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
         }
     });
     let controller = Autoscalers {

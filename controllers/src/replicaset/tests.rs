@@ -77,8 +77,8 @@ impl World {
             async move {
                 let (method, path) = (request.method().to_string(), request.uri().path().to_owned());
                 let body = request.into_body().collect_bytes().await?;
-                let (code, answer) = serving.lock().answer(&method, &path, &body)?;
-                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+                let (code, response) = serving.lock().answer(&method, &path, &body)?;
+                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
             }
         });
         let replicas = Replicas { pods: OwnedPods::detached(), siblings: None, kind: PhantomData };

@@ -42,7 +42,7 @@ impl Stored {
             "POST" => format!("{path}/{}", body["metadata"]["name"].as_str().expect("a name")),
             _ => path.trim_end_matches("/status").to_owned(),
         };
-        let answer = match (method, self.objects.get_mut(&name)) {
+        let response = match (method, self.objects.get_mut(&name)) {
             ("POST", Some(_)) => return error(409, "AlreadyExists"),
             ("POST", None) => self.objects.entry(name).or_insert(body).clone(),
             (_, None) => return error(404, "NotFound"),
@@ -54,7 +54,7 @@ impl Stored {
             }
         };
         self.writes.push(format!("{method} {path}"));
-        (200, answer)
+        (200, response)
     }
 }
 

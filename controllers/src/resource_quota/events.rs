@@ -14,12 +14,12 @@ const PODS: Resource<'static> = Resource { group: "", name: "pods" };
 const SERVICES: Resource<'static> = Resource { group: "", name: "services" };
 
 pub(super) fn watch(controller: &ResourceQuotas, intake: &Intake) {
-    let asked = intake.clone();
+    let sender = intake.clone();
     controller.quotas.on_event(move |event| {
         // Charges change the status all the time.
         let charged = matches!(event, ObjectEvent::Updated { old, new } if old.spec == new.spec);
         if !charged {
-            asked.add(Key::of(&event.object().metadata));
+            sender.add(Key::of(&event.object().metadata));
         }
     });
     let again = Again { quotas: controller.quotas.clone(), intake: intake.clone() };

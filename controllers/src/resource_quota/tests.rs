@@ -16,7 +16,7 @@ async fn counted(quota: Value, pods: Value) -> (Vec<Value>, Result<Outcome, Reco
             let at = request.uri().to_string();
             let at = at.split("/namespaces/").last().unwrap_or_default().to_owned();
             let body = request.into_body().collect_bytes().await?;
-            let answer = match at.as_str() {
+            let response = match at.as_str() {
                 "a/pods?" | "a/pods" => json!({"metadata": {}, "items": pods}),
                 "a/secrets?&limit=1" | "a/secrets?limit=1" => {
                     json!({"metadata": {"remainingItemCount": 2}, "items": [{}]})
@@ -28,11 +28,11 @@ async fn counted(quota: Value, pods: Value) -> (Vec<Value>, Result<Outcome, Reco
                 }
                 _ => Value::Null,
             };
-            let code = if answer.is_null() { 404 } else { 200 };
+            let code = if response.is_null() { 404 } else { 200 };
             let missing =
                 json!({"kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": at});
-            let answer = if answer.is_null() { missing } else { answer };
-            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+            let response = if response.is_null() { missing } else { response };
+            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
         }
     });
     let controller = ResourceQuotas {

@@ -31,8 +31,8 @@ where
     let same = Preconditions { uid: meta.uid.clone(), resource_version: None };
     let how = DeleteParams { preconditions: Some(same), ..how };
     match stored.delete(meta.name.as_deref().unwrap_or_default(), &how).await {
-        Ok(answer) => {
-            let held = answer.left().is_some_and(|object| object.meta().deletion_timestamp.is_some());
+        Ok(response) => {
+            let held = response.left().is_some_and(|object| object.meta().deletion_timestamp.is_some());
             Ok(if held { Deleted::Marked } else { Deleted::Gone })
         }
         Err(error) if is_not_found(&error) => Ok(Deleted::Gone),

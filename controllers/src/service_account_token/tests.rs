@@ -25,7 +25,7 @@ impl World {
             let (seen, accounts) = (Arc::clone(&seen), Arc::clone(&accounts));
             async move {
                 let line = format!("{} {}", request.method(), request.uri().path());
-                let (code, answer) = if request.method() == "GET" {
+                let (code, response) = if request.method() == "GET" {
                     let missing = json!({"kind": "Status", "code": 404, "reason": "NotFound", "message": "m"});
                     accounts.lock().as_ref().map_or((404, missing), |account| (200, json!(account)))
                 } else {
@@ -33,7 +33,7 @@ impl World {
                     seen.lock().push((line, serde_json::from_slice(&body)?));
                     (200, json!({"metadata": {"name": "t"}}))
                 };
-                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
             }
         });
         let pem = rcgen::KeyPair::generate().expect("key").serialize_pem();

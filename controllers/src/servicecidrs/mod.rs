@@ -74,8 +74,9 @@ fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPA
 fn condition(range: &ServiceCIDR, needed: bool) -> Option<Condition> {
     let (status, reason, message) =
         if needed { ("False", "Terminating", NEEDED) } else { ("True", "", "Kubernetes Service CIDR is ready") };
-    let mut told = range.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_told = told.any(|told| (told.type_.as_str(), told.status.as_str()) == ("Ready", status));
+    let mut conditions = range.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_told =
+        conditions.any(|conditions| (conditions.type_.as_str(), conditions.status.as_str()) == ("Ready", status));
     (!is_told).then(|| Condition {
         type_: "Ready".to_owned(),
         status: status.to_owned(),

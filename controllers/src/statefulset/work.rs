@@ -200,11 +200,11 @@ mod tests {
                 assert_eq!(request.uri().path(), "/api/v1/namespaces/ns/pods/web-3");
                 let put = request.method() == http::Method::PUT;
                 let body = request.into_body().collect_bytes().await?;
-                let answer = if put { serde_json::from_slice::<Value>(&body)? } else { server };
+                let response = if put { serde_json::from_slice::<Value>(&body)? } else { server };
                 if put {
-                    seen.lock().push(answer.clone());
+                    seen.lock().push(response.clone());
                 }
-                Ok::<_, tower::BoxError>(http::Response::new(Body::from(answer.to_string().into_bytes())))
+                Ok::<_, tower::BoxError>(http::Response::new(Body::from(response.to_string().into_bytes())))
             }
         });
         let claim = json!({"metadata": {"name": "data"}, "spec": {}});

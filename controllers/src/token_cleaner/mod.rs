@@ -75,8 +75,8 @@ mod tests {
                 let line = format!("{} {}", request.method(), request.uri().path());
                 let body: Value = serde_json::from_slice(&request.into_body().collect_bytes().await?)?;
                 seen.lock().push(format!("{line} {}", body["preconditions"]["uid"]));
-                let answer = json!({"kind": "Status", "status": "Success"}).to_string();
-                Ok::<_, tower::BoxError>(http::Response::new(answer))
+                let response = json!({"kind": "Status", "status": "Success"}).to_string();
+                Ok::<_, tower::BoxError>(http::Response::new(response))
             }
         });
         let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };

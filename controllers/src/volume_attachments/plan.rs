@@ -153,12 +153,12 @@ mod tests {
         let has: Vec<VolumeAttachment> = has.iter().map(attachment).collect();
         let users = users.iter().map(|node| ((*node).to_owned(), vec![format!("pod-{node}")])).collect();
         let steps = plan(&volume(mode), &users, &has.iter().collect::<Vec<_>>(), |_| node, NOW);
-        let told = steps.into_iter().map(|step| match step {
+        let summary = steps.into_iter().map(|step| match step {
             Step::Attach { node, .. } => format!("attach {node}"),
             Step::Detach { .. } => "detach".to_owned(),
             Step::Refuse { message, .. } => message,
         });
-        told.collect()
+        summary.collect()
     }
 
     #[test]

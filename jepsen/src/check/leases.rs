@@ -20,17 +20,17 @@ struct Lease {
     /// Microseconds.
     lives: u64,
     /// When its last renewal was requested. It cannot have been granted earlier.
-    asked: u64,
-    answered: u64,
+    sent: u64,
+    received: u64,
 }
 
 impl Leases {
     /// Records a response, and returns a violation if it is one.
-    pub fn answered(&mut self, request: &Request, answer: &Response, asked: u64, answered: u64) -> Option<String> {
-        if let (Request::Revoke { lease }, Response::Revoked) = (request, answer) {
-            self.ended(*lease, answered);
+    pub fn completed(&mut self, request: &Request, response: &Response, sent: u64, received: u64) -> Option<String> {
+        if let (Request::Revoke { lease }, Response::Revoked) = (request, response) {
+            self.ended(*lease, received);
         }
-        let (Request::Grant { lease, .. } | Request::Renew { lease }, Response::Lease(seconds)) = (request, answer)
+        let (Request::Grant { lease, .. } | Request::Renew { lease }, Response::Lease(seconds)) = (request, response)
         else {
             return None;
         };
@@ -39,11 +39,11 @@ impl Leases {
         }
         let lives = u64::try_from(*seconds).unwrap_or(0).saturating_mul(1_000_000);
         if lives > 0 {
-            let asked = self.known.get(lease).map_or(asked, |before| before.asked.max(asked));
-            self.known.insert(*lease, Lease { lives, asked, answered });
+            let sent = self.known.get(lease).map_or(sent, |before| before.sent.max(sent));
+            self.known.insert(*lease, Lease { lives, sent, received });
         }
-        let ended = self.ended.get(lease).filter(|ended| lives > 0 && **ended < asked)?;
-        Some(format!("lease {lease} was renewed {} ms after it had ended", (asked - ended) / 1000))
+        let ended = self.ended.get(lease).filter(|ended| lives > 0 && **ended < sent)?;
+        Some(format!("lease {lease} was renewed {} ms after it had ended", (sent - ended) / 1000))
     }
 
     /// Records that a lease is known to have ended.
@@ -60,8 +60,8 @@ impl Leases {
 
     /// Returns a violation if the lease should not have expired yet at `now`.
     pub fn too_early(&self, lease: i64, now: u64) -> Option<String> {
-        let Lease { lives, asked, .. } = self.known.get(&lease)?;
-        let left = asked.saturating_add(*lives).checked_sub(now).filter(|left| *left > 0)?;
+        let Lease { lives, sent, .. } = self.known.get(&lease)?;
+        let left = sent.saturating_add(*lives).checked_sub(now).filter(|left| *left > 0)?;
         Some(format!("lease {lease} ended {} ms before its time", left / 1000))
     }
 
@@ -71,8 +71,8 @@ impl Leases {
         leases.sort_unstable();
         leases.dedup();
         let late = |lease: &i64| {
-            let Lease { lives, answered, .. } = self.known.get(lease)?;
-            let over = now.checked_sub((*answered).max(healed).saturating_add(*lives).saturating_add(EXPIRY_GRACE))?;
+            let Lease { lives, received, .. } = self.known.get(lease)?;
+            let over = now.checked_sub((*received).max(healed).saturating_add(*lives).saturating_add(EXPIRY_GRACE))?;
             Some(format!("lease {lease} still has keys {} ms after it should have ended", (over + EXPIRY_GRACE) / 1000))
         };
         leases.iter().filter_map(late).collect()

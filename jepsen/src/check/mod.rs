@@ -211,7 +211,7 @@ impl Checker {
         match outcome {
             Outcome::Done { revision, answer } => {
                 let Some(open) = self.open.get(&op) else { return };
-                let wrong = self.leases.answered(&open.request, answer, open.began, self.now);
+                let wrong = self.leases.completed(&open.request, answer, open.began, self.now);
                 self.seen = self.seen.max(*revision);
                 if let Some(text) = wrong {
                     self.violate(Rule::Lease, *revision, &[op], text);
@@ -257,7 +257,7 @@ impl Checker {
     }
 
     /// Checks a response at `revision`, which the watches have passed.
-    fn settle(&mut self, op: u64, revision: i64, answer: &Response) {
+    fn settle(&mut self, op: u64, revision: i64, response: &Response) {
         let Some(open) = self.open.remove(&op) else { return };
         self.checked.acknowledged_writes += u64::from(open.request.is_write());
         match open.request {
@@ -270,7 +270,7 @@ impl Checker {
             let text = format!("request {op} was acknowledged at revision {revision}, and is done at revision {at}");
             return self.violate(Rule::Doubled, at, &[op], text);
         }
-        if open.effects.iter().any(|(at, effect)| *at == revision && effect.answer == *answer) {
+        if open.effects.iter().any(|(at, effect)| *at == revision && effect.answer == *response) {
             if let Some(other) = self.tail.explain(revision, op) {
                 let text = format!("requests {other} and {op} both say that they made revision {revision}");
                 self.violate(Rule::Doubled, revision, &[other, op], text);
@@ -292,9 +292,9 @@ impl Checker {
         if !right.changes.is_empty() {
             let text = format!("request {op} was acknowledged at revision {revision}, which does not have its changes");
             self.violate(Rule::Lost, revision, &[op], text);
-        } else if right.answer != *answer {
-            let (answer, right) = (abbreviated(answer), abbreviated(&right.answer));
-            let text = format!("request {op} answered {answer} at revision {revision}, where {right} is right");
+        } else if right.answer != *response {
+            let (response, right) = (abbreviated(response), abbreviated(&right.answer));
+            let text = format!("request {op} answered {response} at revision {revision}, where {right} is right");
             self.violate(Rule::Wrong, revision, &[op], text);
         }
     }
@@ -415,8 +415,8 @@ impl Checker {
         model.pass(revision);
         let newest = model.newest();
         while let Some(entry) = self.early.first_entry().filter(|entry| *entry.key() <= newest) {
-            let (at, answers) = entry.remove_entry();
-            answers.iter().for_each(|(op, answer)| self.settle(*op, at, answer));
+            let (at, responses) = entry.remove_entry();
+            responses.iter().for_each(|(op, response)| self.settle(*op, at, response));
         }
     }
 
@@ -452,8 +452,8 @@ impl Checker {
     /// Runs the final checks and returns the verdict.
     pub fn finish(mut self) -> Verdict {
         let newest = self.model.as_ref().map_or(0, Model::newest);
-        for (revision, answers) in std::mem::take(&mut self.early) {
-            for (op, _) in answers {
+        for (revision, responses) in std::mem::take(&mut self.early) {
+            for (op, _) in responses {
                 // An interrupted history ends before the watches could show everything.
                 let is_whole = self.healed.is_some();
                 if self.open.remove(&op).is_some_and(|open| is_whole && open.request.is_write()) {
@@ -516,8 +516,8 @@ fn asked(request: &Request, revision: i64) -> i64 {
     }
 }
 
-fn abbreviated(answer: &Response) -> String {
-    let text = serde_json::to_string(answer).unwrap_or_default();
+fn abbreviated(response: &Response) -> String {
+    let text = serde_json::to_string(response).unwrap_or_default();
     match text.char_indices().nth(300) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,

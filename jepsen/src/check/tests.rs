@@ -118,7 +118,7 @@ impl World {
             return;
         }
         let at = self.random.random_range(0..self.planned.len());
-        let (op, request, told) = self.planned.swap_remove(at);
+        let (op, request, response) = self.planned.swap_remove(at);
         let newest = self.store.newest();
         let effect = self.store.effect(&request, newest, newest + 1);
         if !effect.changes.is_empty() {
@@ -127,7 +127,7 @@ impl World {
             let puts = effect.changes.iter().filter(|change| matches!(change, Change::Put(_)));
             self.known.extend(puts.map(|change| (change.key().to_owned(), newest + 1)));
         }
-        if told {
+        if response {
             self.answered.push((op, self.store.newest(), effect.answer));
         }
     }
@@ -191,15 +191,17 @@ fn done(record: &mut Record, fits: impl Fn(&Response) -> bool) -> Option<(u64, &
     }
 }
 
-fn item(answer: &mut Response) -> Option<&mut Item> {
-    let Response::Items(items) = answer else { return None };
+fn item(response: &mut Response) -> Option<&mut Item> {
+    let Response::Items(items) = response else { return None };
     items.first_mut()
 }
 
 #[test]
 fn a_lost_write_is_found() {
     always(&[Rule::Lost], |history, at| {
-        let Some((_, revision, _)) = done(&mut history[at], |answer| *answer == Response::Put) else { return false };
+        let Some((_, revision, _)) = done(&mut history[at], |response| *response == Response::Put) else {
+            return false;
+        };
         let lost = *revision;
         history.retain(|record| !matches!(&record.event, Event::Shown { revision, .. } if *revision == lost));
         // Otherwise the history ends before it, which is another test.
@@ -210,8 +212,8 @@ fn a_lost_write_is_found() {
 #[test]
 fn a_changed_value_is_found() {
     always(&[Rule::Wrong], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Response::Items(_)));
-        let Some(item) = found.and_then(|(_, _, answer)| item(answer)) else { return false };
+        let found = done(&mut history[at], |response| matches!(response, Response::Items(_)));
+        let Some(item) = found.and_then(|(_, _, response)| item(response)) else { return false };
         item.value.push('!');
         true
     });
@@ -220,7 +222,7 @@ fn a_changed_value_is_found() {
 #[test]
 fn a_missing_key_is_found() {
     always(&[Rule::Wrong], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Response::Items(items) if !items.is_empty()));
+        let found = done(&mut history[at], |response| matches!(response, Response::Items(items) if !items.is_empty()));
         let Some((_, _, Response::Items(items))) = found else { return false };
         items.pop();
         true
@@ -230,7 +232,7 @@ fn a_missing_key_is_found() {
 #[test]
 fn a_branch_that_should_not_have_been_taken_is_found() {
     always(&[Rule::Wrong, Rule::Lost], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Response::Txn { .. }));
+        let found = done(&mut history[at], |response| matches!(response, Response::Txn { .. }));
         let Some((_, _, Response::Txn { held, .. })) = found else { return false };
         *held = !*held;
         true
@@ -241,11 +243,11 @@ fn a_branch_that_should_not_have_been_taken_is_found() {
 fn an_old_state_is_found() {
     // The answer is right for the revision that it names, which is too old.
     always(&[Rule::Stale], |history, at| {
-        let found = done(&mut history[at], |answer| matches!(answer, Response::Items(_))).map(|(op, ..)| op);
+        let found = done(&mut history[at], |response| matches!(response, Response::Items(_))).map(|(op, ..)| op);
         let Some(op) = found else { return false };
         let mut model = Model::empty(9);
         let mut floor = 0;
-        let mut asked = None;
+        let mut requested = None;
         for record in &history[..at] {
             match &record.event {
                 Event::Shown { revision, changes, .. } => {
@@ -255,18 +257,18 @@ fn an_old_state_is_found() {
                     floor = floor.max(*revision);
                 }
                 Event::End { outcome: Outcome::Done { revision, .. }, .. } => floor = floor.max(*revision),
-                Event::Begin { op: begun, request, .. } if *begun == op => asked = Some((floor, request.clone())),
+                Event::Begin { op: begun, request, .. } if *begun == op => requested = Some((floor, request.clone())),
                 _ => (),
             }
         }
-        let Some((floor, request)) = asked else { return false };
+        let Some((floor, request)) = requested else { return false };
         if floor <= 11 || matches!(request, Request::Get { serializable: true, .. }) {
             return false;
         }
         let old = floor - 1;
         let right = model.effect(&request, old, old + 1).answer;
-        let Some((_, revision, answer)) = done(&mut history[at], |_| true) else { return false };
-        (*revision, *answer) = (old, right);
+        let Some((_, revision, response)) = done(&mut history[at], |_| true) else { return false };
+        (*revision, *response) = (old, right);
         true
     });
 }

@@ -292,8 +292,8 @@ fn others_of(nodes: &Nodes, member: usize) -> Vec<usize> {
 /// The directions between members whose positions in `order` are `apart`, which also gets the member count.
 fn ways_between(order: &[usize], apart: fn(usize, usize, usize) -> bool) -> Vec<(usize, usize)> {
     let count = order.len();
-    let places = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
-    places.filter(|(from, to)| apart(*from, *to, count)).map(|(from, to)| (order[from], order[to])).collect()
+    let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+    pairs.filter(|(from, to)| apart(*from, *to, count)).map(|(from, to)| (order[from], order[to])).collect()
 }
 
 /// One is in the minority at the beginning, the other is not.

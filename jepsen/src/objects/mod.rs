@@ -142,8 +142,8 @@ impl Objects {
     async fn stays(&self) -> Option<String> {
         let (path, deadline) = (self.namespace(), clock::now() + LIMIT);
         for server in self.session.clients.iter().cycle() {
-            let asked = server.call(Method::DELETE, &path, WHOLE, &Value::Null).await;
-            if matches!(&asked, Err(Outcome::Refused(why)) if why.starts_with("404")) {
+            let deleted = server.call(Method::DELETE, &path, WHOLE, &Value::Null).await;
+            if matches!(&deleted, Err(Outcome::Refused(why)) if why.starts_with("404")) {
                 return None;
             }
             if clock::now() > deadline {

@@ -50,10 +50,10 @@ pub enum Unanswered {
 /// The API at the other end of a connection.
 pub fn remote(connection: Connection) -> Api {
     BoxCloneSyncService::new(tower::service_fn(move |request| {
-        let answer = connection.clone().call(request);
+        let response = connection.clone().call(request);
         async move {
-            match answer.await {
-                Ok(answer) => Ok(answer.map(|body| body.map_err(Into::into).boxed_unsync())),
+            match response.await {
+                Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
                 Err(error) if error.is_safe_to_retry() => Err(Unanswered::NotSent(error.to_string())),
                 Err(error) => Err(Unanswered::Lost(error.to_string())),
             }
@@ -101,10 +101,10 @@ impl Server {
             Unanswered::NotSent(why) => Outcome::Refused(why),
             Unanswered::Lost(why) => Outcome::Unknown(why),
         };
-        let answer = self.api.clone().call(request).await.map_err(unanswered)?;
-        let status = answer.status();
+        let response = self.api.clone().call(request).await.map_err(unanswered)?;
+        let status = response.status();
         let broken = |error: &dyn std::fmt::Display| Outcome::Unknown(format!("the response was interrupted: {error}"));
-        let bytes = answer.into_body().collect().await.map_err(|error| broken(&error))?.to_bytes();
+        let bytes = response.into_body().collect().await.map_err(|error| broken(&error))?.to_bytes();
         if status.is_success() {
             return serde_json::from_slice(&bytes).map_err(|error| broken(&error));
         }
@@ -121,14 +121,14 @@ impl Server {
     pub async fn events(&self, path: &str, after: i64, mut show: impl FnMut(&str, &Value) + Send) -> Result<bool> {
         let path = format!("{path}?watch=true&allowWatchBookmarks=true&resourceVersion={after}");
         let request = Call::builder().uri(path).body(Full::<Bytes>::default())?;
-        let answer = self.api.clone().call(request).await?;
-        if answer.status() == StatusCode::GONE {
+        let response = self.api.clone().call(request).await?;
+        if response.status() == StatusCode::GONE {
             return Ok(true);
         }
-        if !answer.status().is_success() {
-            bail!("{}", answer.status());
+        if !response.status().is_success() {
+            bail!("{}", response.status());
         }
-        let (mut body, mut line) = (answer.into_body(), Vec::new());
+        let (mut body, mut line) = (response.into_body(), Vec::new());
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|error| anyhow!(error))?.into_data() else { continue };
             for part in data.split_inclusive(|byte| *byte == b'\n') {

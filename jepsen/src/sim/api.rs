@@ -34,9 +34,9 @@ pub(super) fn serve(store: &Store, group: &Group, alive: &CancellationToken) -> 
         let (mut local, alive) = (local.clone(), alive.clone());
         async move {
             let lost = || Unanswered::Lost("the member crashed".to_owned());
-            let answer = alive.run_until_cancelled(local.call(request)).await.ok_or_else(lost)?;
-            let Ok(answer) = answer;
-            Ok(answer.map(|body| {
+            let response = alive.run_until_cancelled(local.call(request)).await.ok_or_else(lost)?;
+            let Ok(response) = response;
+            Ok(response.map(|body| {
                 let data = body.into_data_stream().take_until(alive.cancelled_owned());
                 StreamBody::new(data.map_ok(http_body::Frame::data).map_err(Into::into)).boxed_unsync()
             }))

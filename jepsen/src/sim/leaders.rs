@@ -52,8 +52,8 @@ impl Acting {
         self.recorder.record(Event::Begin { op, member, request });
         let mut ending = Ending { recorder: &self.recorder, op, outcome: None };
         ending.outcome = Some(match store.txn(txn, Some(term)).await {
-            Ok(answer) => Outcome::Done {
-                revision: answer.header.map_or(0, |header| header.revision),
+            Ok(response) => Outcome::Done {
+                revision: response.header.map_or(0, |header| header.revision),
                 answer: Response::Txn { held: true, answers: vec![Response::Put] },
             },
             Err(error @ StoreError::Fenced { .. }) => Outcome::Refused(error.to_string()),

@@ -99,11 +99,11 @@ fn look(seed: u64, dir: &Path, faults: &[Faults], keeps: bool) -> Result<Option<
         std::fs::copy(&history, kept(seed))?;
     }
     std::fs::remove_dir_all(&dir)?;
-    let judged = match ran {
+    let verdict = match ran {
         Ok(runs) => runs.first().map(|(ran, _)| evaluate(ran, &Expectations::default())),
         Err(error) => return Ok(Some(format!("{error:#}"))),
     };
-    let shown = judged.filter(|judged| judged.outcome == Outcome::Violated).map(|judged| judged.sentence);
+    let shown = verdict.filter(|verdict| verdict.outcome == Outcome::Violated).map(|verdict| verdict.sentence);
     if keeps && shown.is_none() {
         std::fs::remove_file(kept(seed))?;
     }

@@ -86,19 +86,19 @@ fn one(plan: &Plan, dir: &Path, out: &Path, total: &Mutex<Total>) -> Result<()> 
     let history = kept.join("history.jsonl");
     let runs = run(plan, &files, &history)?;
     std::fs::remove_dir_all(&files)?;
-    let judged: Vec<_> = runs.iter().map(|(ran, _)| evaluate(ran, &Expectations::default())).collect();
-    let shows = judged.iter().find(|judged| judged.outcome != Outcome::Passed);
-    let judged = shows.or(judged.first()).context("nothing was simulated")?;
+    let verdict: Vec<_> = runs.iter().map(|(ran, _)| evaluate(ran, &Expectations::default())).collect();
+    let shows = verdict.iter().find(|verdict| verdict.outcome != Outcome::Passed);
+    let verdict = shows.or(verdict.first()).context("nothing was simulated")?;
     {
         let mut total = total.lock();
         total.seeds += 1;
         total.acknowledged_writes += runs.iter().map(|(ran, _)| ran.verdict.checked.acknowledged_writes).sum::<u64>();
         total.faults += runs.first().map_or(0, |(ran, _)| ran.summary.faults.len()) as u64;
-        total.violated += u64::from(judged.outcome == Outcome::Violated);
-        total.unknown += u64::from(judged.outcome == Outcome::Unknown);
+        total.violated += u64::from(verdict.outcome == Outcome::Violated);
+        total.unknown += u64::from(verdict.outcome == Outcome::Unknown);
     }
-    println!("seed {}: {}", plan.seed, judged.sentence);
-    if judged.outcome == Outcome::Passed {
+    println!("seed {}: {}", plan.seed, verdict.sentence);
+    if verdict.outcome == Outcome::Passed {
         std::fs::remove_dir_all(&kept)?;
     } else {
         let runs: Vec<_> = runs.iter().map(|(ran, history)| (ran, history.as_path())).collect();

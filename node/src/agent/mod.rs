@@ -268,10 +268,10 @@ impl Agent {
             vec![Arc::clone(&self.drivers) as _, Arc::new(devices::Registered(Arc::clone(&self.devices)))];
         self.group.spawn_until_stopped("device-plugins", devices::serve(Arc::clone(&self.devices)));
         self.group.spawn_until_stopped("plugins", registry::run(KubeletPaths::new(data_dir), hosts));
-        let told = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
-        self.group.spawn_until_stopped("csi-node", told);
-        let room = csi::volume_limits::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
-        self.group.spawn_until_stopped("csi-room", room);
+        let publisher = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
+        self.group.spawn_until_stopped("csi-node", publisher);
+        let limit_checks = csi::volume_limits::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
+        self.group.spawn_until_stopped("csi-volume-limits", limit_checks);
     }
 
     async fn start_pods(
@@ -285,8 +285,8 @@ impl Agent {
         let statuses = Statuses::start(self.client.clone(), &self.group);
         let recorder = Recorder::start(self.client.clone(), "kubelet", &options.node_name, &self.group);
         let guard = self.start_policies(views);
-        let (services, place) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
-        let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), place);
+        let (services, setup) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
+        let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), setup);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
         context.references.restore(Kind::ConfigMap, config_maps);
@@ -386,7 +386,7 @@ async fn retain_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: Sh
     }
     pods.known().await;
     match RetainedLogs::start(&options.log_dir, &options.data_dir, options.log_spool_bytes, pods).await {
-        Ok(kept) => drop(context.retained_logs.set(kept)),
+        Ok(logs) => drop(context.retained_logs.set(logs)),
         Err(error) => tracing::error!(%error, "container logs are not retained until the agent restarts"),
     }
 }

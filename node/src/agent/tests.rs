@@ -94,22 +94,22 @@ impl World {
             loop {
                 // Refused while the server is not up yet.
                 let sent = socket.send_to(&query.to_vec().expect("bytes"), (Ipv4Addr::LOCALHOST, self.dns)).await;
-                let answer = clock::timeout(Duration::from_millis(200), socket.recv(&mut buffer)).await;
-                if let (Ok(_), Ok(Ok(count))) = (sent, answer) {
-                    let answer = Message::from_vec(&buffer[..count]).expect("answer");
-                    if answer.metadata.response_code != ResponseCode::ServFail {
-                        return answer;
+                let response = clock::timeout(Duration::from_millis(200), socket.recv(&mut buffer)).await;
+                if let (Ok(_), Ok(Ok(count))) = (sent, response) {
+                    let response = Message::from_vec(&buffer[..count]).expect("answer");
+                    if response.metadata.response_code != ResponseCode::ServFail {
+                        return response;
                     }
                 }
                 clock::sleep(Duration::from_millis(20)).await;
             }
         };
-        let answer = clock::timeout(DEADLINE, ask).await.unwrap_or_else(|_| panic!("{name} is never answered"));
+        let response = clock::timeout(DEADLINE, ask).await.unwrap_or_else(|_| panic!("{name} is never answered"));
         let address = |data: &RData| match data {
             RData::A(address) => Some(address.0),
             _ => None,
         };
-        (answer.metadata.response_code, answer.answers.iter().filter_map(|record| address(&record.data)).collect())
+        (response.metadata.response_code, response.answers.iter().filter_map(|record| address(&record.data)).collect())
     }
 }
 

@@ -47,7 +47,7 @@ pub async fn set_proxy_ndp(
 
 /// Announces that this node holds `address`, because neighbours cache the previous holder for a minute.
 pub async fn announce(interface: String, address: IpAddr) {
-    let told = match address {
+    let announced = match address {
         IpAddr::V4(_) => {
             match program::run(
                 "arping",
@@ -64,7 +64,7 @@ pub async fn announce(interface: String, address: IpAddr) {
         }
         IpAddr::V6(address) => advertise(&interface, address),
     };
-    if let Err(error) = told {
+    if let Err(error) = announced {
         tracing::warn!(error = %Chain(&error), %address, "cannot announce a load balancer address to neighbours");
     }
 }

@@ -54,8 +54,8 @@ pub async fn run(
                 let silent: BTreeSet<Ipv4Addr> = silent.map(|(address, _)| *address).collect();
                 dead.send_if_modified(|dead| *dead != silent && { *dead = silent; true });
             }
-            answer = receive(&socket, id) => {
-                if let Some(at) = heard.get_mut(&answer?) {
+            response = receive(&socket, id) => {
+                if let Some(at) = heard.get_mut(&response?) {
                     *at = clock::now();
                 }
             }

@@ -103,8 +103,8 @@ pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpA
 /// Returns the nodes whose failure would move an address to `own`.
 pub fn watched(ranks: &Ranks, own: &str) -> BTreeSet<Ipv4Addr> {
     let before = ranks.values().filter_map(|candidates| {
-        let place = candidates.iter().position(|candidate| candidate.name == own)?;
-        Some(candidates[..place].iter().map(|candidate| candidate.address))
+        let rank = candidates.iter().position(|candidate| candidate.name == own)?;
+        Some(candidates[..rank].iter().map(|candidate| candidate.address))
     });
     before.flatten().collect()
 }

@@ -200,10 +200,10 @@ mod tests {
         for length in 0..whole.len() {
             assert!(parse::<Vec<String>>(&whole[..length], KIND).is_err(), "cut at {length}");
         }
-        for place in 0..whole.len() {
+        for index in 0..whole.len() {
             let mut changed = whole.clone();
-            changed[place] ^= 0x11;
-            assert!(parse::<Vec<String>>(&changed, KIND).is_err(), "changed at {place}");
+            changed[index] ^= 0x11;
+            assert!(parse::<Vec<String>>(&changed, KIND).is_err(), "changed at {index}");
         }
         fs::write(directory.path(KIND), &whole[..whole.len() - 1]).expect("cut");
         assert_eq!(directory.read::<Vec<String>>(KIND), None);

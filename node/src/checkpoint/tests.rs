@@ -120,16 +120,16 @@ fn context(reachable: bool, group: &Group) -> Arc<Context> {
             std::future::pending::<()>().await;
         }
         let path = request.uri().path();
-        let answer = match path.rsplit('/').next() {
+        let response = match path.rsplit('/').next() {
             Some("config") => json!({ "metadata": { "name": "config" }, "data": { "key": "public value" } }),
             Some("login") => json!({ "metadata": { "name": "login" }, "data": { "key": "aGlkZGVuIHZhbHVl" } }),
             _ => json!({ "metadata": {} }),
         };
-        Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(answer.to_string()))))
+        Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(response.to_string()))))
     });
     let client = kube::Client::new(service, "default");
     let (log_dir, dns) = ("/nowhere".into(), DnsSettings::default());
-    let place = NodeSetup {
+    let setup = NodeSetup {
         name: "w1".into(),
         data_dir: "/nowhere".into(),
         host_ips: Vec::new(),
@@ -144,7 +144,7 @@ fn context(reachable: bool, group: &Group) -> Arc<Context> {
     let statuses = Statuses::start(client.clone(), group);
     let recorder = Recorder::start(client.clone(), "kubelet", "w1", group);
     let runtime = Arc::new(SimulatedRuntime::default());
-    Arc::new(Context::new(client, statuses, recorder, SharedReflector::detached(), runtime, place))
+    Arc::new(Context::new(client, statuses, recorder, SharedReflector::detached(), runtime, setup))
 }
 
 #[tokio::test]

@@ -117,10 +117,10 @@ impl Driver {
     async fn call<T>(
         &self,
         call: &'static str,
-        answer: impl Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
+        future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
     ) -> Result<T, DriverError> {
-        match clock::timeout(limits::DRIVER_CALL, answer).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+        match clock::timeout(limits::DRIVER_CALL, future).await {
+            Ok(Ok(future)) => Ok(future.into_inner()),
             Ok(Err(status)) => Err(DriverError::Refused { code: status.code(), message: status.message().to_owned() }),
             Err(_) => Err(DriverError::Silent { driver: self.name.clone(), call }),
         }

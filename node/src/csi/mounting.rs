@@ -116,8 +116,10 @@ impl Drivers {
             volume_lifecycle_mode: if source.is_ephemeral { "Ephemeral" } else { "Persistent" }.to_owned(),
             target_path: self.paths.known(&spot.target),
         };
-        let (directory, kept) = (spot.directory.clone(), record.clone());
-        blocking(move || records::write(&directory, &kept)).await.map_err(failed("write the volume's mount record"))?;
+        let (directory, saved) = (spot.directory.clone(), record.clone());
+        blocking(move || records::write(&directory, &saved))
+            .await
+            .map_err(failed("write the volume's mount record"))?;
         if given.is_attached {
             self.hold(source).await; // until the record is removed
         }
@@ -312,13 +314,13 @@ mod tests {
     #[test]
     fn nobodys_data_is_removed_with_its_place() {
         let data = tempfile::tempdir().expect("directory");
-        let place = data.path().join("mount");
-        clear(&place).expect("gone already");
-        fs::create_dir(&place).expect("made");
-        fs::write(place.join("row"), "1").expect("written");
-        assert!(clear(&place).is_err() && place.join("row").exists());
-        fs::remove_file(place.join("row")).expect("removed");
-        clear(&place).expect("removed");
-        assert!(!place.exists());
+        let path = data.path().join("mount");
+        clear(&path).expect("gone already");
+        fs::create_dir(&path).expect("made");
+        fs::write(path.join("row"), "1").expect("written");
+        assert!(clear(&path).is_err() && path.join("row").exists());
+        fs::remove_file(path.join("row")).expect("removed");
+        clear(&path).expect("removed");
+        assert!(!path.exists());
     }
 }

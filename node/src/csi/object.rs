@@ -26,11 +26,11 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, nodes: SharedRefle
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     let mut last = None;
     loop {
-        let places = node_infos.borrow_and_update().clone();
+        let sockets = node_infos.borrow_and_update().clone();
         let node = nodes.get(&Key::cluster(drivers.node_name.clone()));
         let uid = node.as_ref().and_then(|node| node.metadata.uid.clone());
         if let (Some(node), Some(uid)) = (node, uid) {
-            let wanted = (uid, places);
+            let wanted = (uid, sockets);
             if last.as_ref() != Some(&wanted) {
                 if let Err(error) = write(&client, &node, &wanted.1).await {
                     tracing::warn!(error = %Chain(&error), "cannot publish this node's CSI drivers, will retry");
@@ -134,7 +134,7 @@ mod tests {
         let segments = [("zone", "a"), ("rack", "7")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let topology = Topology { segments: segments.into() };
         let node_info = NodeInfo { node_id: "id".into(), max_volumes_per_node: 5, accessible_topology: Some(topology) };
-        let places = BTreeMap::from([("d".to_owned(), node_info)]);
+        let infos = BTreeMap::from([("d".to_owned(), node_info)]);
         let node = |labels: serde_json::Value, ids: Option<&str>| -> Node {
             let annotations = json!({NODE_IDS: ids});
             let metadata = json!({"name": "n", "uid": "u", "labels": labels, "annotations": annotations});
@@ -144,13 +144,13 @@ mod tests {
             }
             serde_json::from_value(node).expect("a node")
         };
-        let change = node_change(&node(json!({"zone": "b"}), None), &places).expect("a change");
+        let change = node_change(&node(json!({"zone": "b"}), None), &infos).expect("a change");
         assert_eq!(change["metadata"], json!({"annotations": {NODE_IDS: r#"{"d":"id"}"#}, "labels": {"rack": "7"}}));
         let node_infos = node(json!({"zone": "a", "rack": "7"}), Some(r#"{"d":"id"}"#));
-        assert_eq!(node_change(&node_infos, &places), None);
+        assert_eq!(node_change(&node_infos, &infos), None);
         let gone = node_change(&node_infos, &BTreeMap::new()).expect("a change");
         assert_eq!(gone["metadata"]["annotations"], json!({NODE_IDS: null}));
-        let object = object(&node_infos, &places);
+        let object = object(&node_infos, &infos);
         let driver = &object.spec.drivers[0];
         assert_eq!(driver.topology_keys.as_deref(), Some(&["rack".to_owned(), "zone".to_owned()][..]));
         assert_eq!(driver.allocatable.as_ref().and_then(|most| most.count), Some(5));

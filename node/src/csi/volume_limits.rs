@@ -24,20 +24,20 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, group: Group) {
     }
     let objects = SharedReflector::<CSIDriver>::detached();
     objects.follow(client, Selection::all(), &group);
-    let mut asked = BTreeMap::<String, Instant>::new();
+    let mut last_check = BTreeMap::<String, Instant>::new();
     loop {
         clock::sleep(limits::VOLUME_LIMIT_INTERVAL).await;
         let names: Vec<String> = drivers.node_infos.borrow().keys().cloned().collect();
-        asked.retain(|name, _| names.contains(name));
+        last_check.retain(|name, _| names.contains(name));
         let due = names.into_iter().filter(|name| {
             let seconds = objects
                 .get(&Key::cluster(name.clone()))
                 .and_then(|one| one.spec.node_allocatable_update_period_seconds);
             let period = seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
-            period.is_some_and(|period| asked.get(name).is_none_or(|at| at.elapsed() >= period))
+            period.is_some_and(|period| last_check.get(name).is_none_or(|at| at.elapsed() >= period))
         });
         let due: Vec<String> = due.collect();
-        asked.extend(due.iter().map(|name| (name.clone(), clock::now())));
+        last_check.extend(due.iter().map(|name| (name.clone(), clock::now())));
         futures::future::join_all(due.iter().map(|name| drivers.refresh_volume_limit(name))).await;
     }
 }

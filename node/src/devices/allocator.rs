@@ -126,8 +126,8 @@ impl DeviceAllocator {
         let is_it =
             |given: &&Given| (&*given.uid, &*given.container, &*given.resource) == (wish.uid, wish.container, resource);
         let given = self.kept.given.iter().find(is_it)?;
-        let answer = STANDARD.decode(&given.answer).ok()?;
-        Some((ContainerAllocateResponse::decode(&*answer).ok()?, given.ids.clone()))
+        let response = STANDARD.decode(&given.answer).ok()?;
+        Some((ContainerAllocateResponse::decode(&*response).ok()?, given.ids.clone()))
     }
 
     pub fn free(&self, wish: &DeviceRequest<'_>, resource: &str, healthy: &BTreeSet<String>) -> Free {
@@ -151,14 +151,14 @@ impl DeviceAllocator {
         wish: &DeviceRequest<'_>,
         resource: &str,
         ids: BTreeSet<String>,
-        answer: &ContainerAllocateResponse,
+        response: &ContainerAllocateResponse,
     ) -> io::Result<()> {
         self.kept.given.push(Given {
             uid: wish.uid.to_owned(),
             container: wish.container.to_owned(),
             resource: resource.to_owned(),
             ids,
-            answer: STANDARD.encode(answer.encode_to_vec()),
+            answer: STANDARD.encode(response.encode_to_vec()),
         });
         self.write().inspect_err(|_| drop(self.kept.given.pop()))
     }
@@ -198,11 +198,11 @@ mod tests {
     fn a_device_has_one_user_also_for_the_next_agent() {
         let data = tempfile::tempdir().expect("directory");
         let mut allocator = DeviceAllocator::open(data.path());
-        let answer =
+        let response =
             ContainerAllocateResponse { envs: [("A".to_owned(), "1".to_owned())].into(), ..Default::default() };
-        allocator.record(&wish("u1", "c", &[]), "r", ids(&["a"]), &answer).expect("kept");
+        allocator.record(&wish("u1", "c", &[]), "r", ids(&["a"]), &response).expect("kept");
         let mut allocator = DeviceAllocator::open(data.path());
-        assert_eq!(allocator.allocation(&wish("u1", "c", &[]), "r"), Some((answer, ids(&["a"]))));
+        assert_eq!(allocator.allocation(&wish("u1", "c", &[]), "r"), Some((response, ids(&["a"]))));
         assert_eq!(allocator.allocation(&wish("u1", "d", &[]), "r"), None);
         allocator.know("r").expect("kept");
         assert!(DeviceAllocator::open(data.path()).knows("r") && !allocator.knows("other"));

@@ -197,8 +197,10 @@ impl Devices {
                 (plugin.client.clone(), plugin.options, healthy)
             });
             let before = self.allocator.lock().allocation(wish, resource);
-            let (answer, before_start) = match (before, plugin) {
-                (Some((answer, ids)), plugin) => (answer, plugin.map(|(client, options, _)| (client, options, ids))),
+            let (response, before_start) = match (before, plugin) {
+                (Some((response, ids)), plugin) => {
+                    (response, plugin.map(|(client, options, _)| (client, options, ids)))
+                }
                 (None, None) if self.allocator.lock().knows(resource) => {
                     return Err(DeviceError::Silent { resource: resource.clone() });
                 }
@@ -217,21 +219,21 @@ impl Devices {
                     let ids = free.choose(*wanted, &preferred);
                     let request = api::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
                     let request = api::AllocateRequest { container_requests: vec![request] };
-                    let answer = call_plugin(resource, client.allocate(request)).await?;
-                    let answer = answer.container_responses.into_iter().next().unwrap_or_default();
-                    self.allocator.lock().record(wish, resource, ids.clone(), &answer)?;
-                    (answer, Some((client, options, ids)))
+                    let response = call_plugin(resource, client.allocate(request)).await?;
+                    let response = response.container_responses.into_iter().next().unwrap_or_default();
+                    self.allocator.lock().record(wish, resource, ids.clone(), &response)?;
+                    (response, Some((client, options, ids)))
                 }
             };
             if let Some((mut client, _, ids)) = before_start.filter(|(_, options, _)| options.pre_start_required) {
                 let request = api::PreStartContainerRequest { devices_ids: ids.into_iter().collect() };
                 call_plugin(resource, client.pre_start_container(request)).await?;
             }
-            needed.envs.extend(answer.envs);
-            needed.annotations.extend(answer.annotations);
-            needed.mounts.extend(answer.mounts);
-            needed.devices.extend(answer.devices);
-            needed.cdi_devices.extend(answer.cdi_devices);
+            needed.envs.extend(response.envs);
+            needed.annotations.extend(response.annotations);
+            needed.mounts.extend(response.mounts);
+            needed.devices.extend(response.devices);
+            needed.cdi_devices.extend(response.cdi_devices);
         }
         for path in needed.mounts.iter_mut().map(|mount| &mut mount.host_path) {
             *path = self.paths.here(Path::new(path)).to_string_lossy().into_owned();
@@ -250,10 +252,10 @@ impl Devices {
 
 async fn call_plugin<T>(
     resource: &str,
-    answer: impl Future<Output = Result<Response<T>, Status>> + Send,
+    call: impl Future<Output = Result<Response<T>, Status>> + Send,
 ) -> Result<T, DeviceError> {
-    match clock::timeout(limits::DEVICE_CALL, answer).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+    match clock::timeout(limits::DEVICE_CALL, call).await {
+        Ok(Ok(call)) => Ok(call.into_inner()),
         Ok(Err(status)) => {
             Err(DeviceError::Refused { resource: resource.to_owned(), message: status.message().to_owned() })
         }
@@ -269,9 +271,9 @@ async fn prefer(client: &mut DevicePluginClient<Channel>, free: &allocator::Free
         allocation_size: i32::try_from(wanted).unwrap_or(i32::MAX),
     };
     let request = api::PreferredAllocationRequest { container_requests: vec![request] };
-    let answer = clock::timeout(limits::DEVICE_CALL, client.get_preferred_allocation(request)).await;
-    let answer = answer.ok().and_then(Result::ok).map(Response::into_inner).unwrap_or_default();
-    answer.container_responses.into_iter().next().map(|one| one.device_i_ds).unwrap_or_default()
+    let response = clock::timeout(limits::DEVICE_CALL, client.get_preferred_allocation(request)).await;
+    let response = response.ok().and_then(Result::ok).map(Response::into_inner).unwrap_or_default();
+    response.container_responses.into_iter().next().map(|one| one.device_i_ds).unwrap_or_default()
 }
 
 /// The Registration service that plugins call.

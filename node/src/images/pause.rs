@@ -79,9 +79,9 @@ fn x86_64() -> Image {
     text.extend([0xb8, 231, 0, 0, 0, 0x31, 0xff, 0x0f, 0x05]); // exit_group(0)
     text.resize(text.len().next_multiple_of(8), 0x90);
     let data = text.len();
-    for (place, action) in actions {
-        let displacement = (data + action - (place + 4)) as u32;
-        text[place..place + 4].copy_from_slice(&displacement.to_le_bytes());
+    for (site, action) in actions {
+        let displacement = (data + action - (site + 4)) as u32;
+        text[site..site + 4].copy_from_slice(&displacement.to_le_bytes());
     }
     Image { text, exit }
 }
@@ -106,9 +106,9 @@ fn aarch64() -> Image {
         words.push(0xd503_201f); // nop, for alignment
     }
     let data = words.len() * 4;
-    for (place, action) in actions {
-        let distance = (data + action - place * 4) as u32;
-        words[place] = 0x1000_0001 | ((distance & 3) << 29) | ((distance >> 2) << 5); // adr x1, distance
+    for (site, action) in actions {
+        let distance = (data + action - site * 4) as u32;
+        words[site] = 0x1000_0001 | ((distance & 3) << 29) | ((distance >> 2) << 5); // adr x1, distance
     }
     Image { text: words.iter().flat_map(|word| word.to_le_bytes()).collect(), exit }
 }

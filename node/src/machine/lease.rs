@@ -152,10 +152,10 @@ mod tests {
 
     /// A server without Leases that reports the owner of each one written.
     fn server() -> (kube::Client, mpsc::UnboundedReceiver<String>) {
-        let (told, owners) = mpsc::unbounded_channel();
+        let (sender, owners) = mpsc::unbounded_channel();
         let mut exists = false;
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let told = told.clone();
+            let sender = sender.clone();
             let code = if exists || request.method() == http::Method::POST { 200 } else { 404 };
             exists = true;
             async move {
@@ -163,11 +163,11 @@ mod tests {
                 let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
                 let body: Value = serde_json::from_slice(&body).unwrap_or_default();
                 let owner = body["metadata"]["ownerReferences"][0]["uid"].as_str().unwrap_or("-");
-                told.send(format!("{} {owner}", head.method)).expect("heard");
+                sender.send(format!("{} {owner}", head.method)).expect("heard");
                 let status = json!({ "status": "Failure", "reason": "NotFound", "message": "", "code": code });
-                let answer = if code == 200 { json!({ "metadata": { "name": "w1" } }) } else { status };
-                let answer = Response::builder().status(code).body(Full::new(Bytes::from(answer.to_string())));
-                Ok::<_, Infallible>(answer.expect("response"))
+                let response = if code == 200 { json!({ "metadata": { "name": "w1" } }) } else { status };
+                let response = Response::builder().status(code).body(Full::new(Bytes::from(response.to_string())));
+                Ok::<_, Infallible>(response.expect("response"))
             }
         });
         (kube::Client::new(service, "default"), owners)

@@ -136,14 +136,16 @@ fn conditions(situation: &Situation, old: &[NodeCondition], now: &Time) -> Vec<N
         old.iter().filter(|old| !ours.iter().any(|(kind, ..)| *kind == old.type_)).cloned().collect();
     for (kind, value, reason, message) in ours {
         let status = if value { "True" } else { "False" };
-        let kept = old.iter().find(|old| old.type_ == kind && old.status == status);
+        let previous = old.iter().find(|old| old.type_ == kind && old.status == status);
         conditions.push(NodeCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
             last_heartbeat_time: Some(now.clone()),
-            last_transition_time: kept.and_then(|old| old.last_transition_time.clone()).or_else(|| Some(now.clone())),
+            last_transition_time: previous
+                .and_then(|old| old.last_transition_time.clone())
+                .or_else(|| Some(now.clone())),
         });
     }
     conditions
@@ -195,7 +197,7 @@ pub fn offers_more(old: &NodeStatus, new: &NodeStatus) -> bool {
     // A server writes 1000 as 1k.
     let number = |amount: &Quantity| amount.0.parse::<pintle_api::quantity::Quantity>().ok().map(|one| one.milli());
     extended.any(|(name, amount)| {
-        old.allocatable.as_ref().and_then(|told| told.get(name)).map(number) != Some(number(amount))
+        old.allocatable.as_ref().and_then(|reported| reported.get(name)).map(number) != Some(number(amount))
     })
 }
 

@@ -78,8 +78,8 @@ pub fn loaded<'t>(table: impl Into<super::Table<'t>>, texts: &[String]) -> Optio
     let dir = tempfile::tempdir().expect("directory");
     let mut command = std::process::Command::new("unshare");
     command.args(["--net", "sh", "-c", &format!("{script} && nft list table {table}"), "sh"]);
-    for (place, text) in texts.iter().enumerate() {
-        let path = dir.path().join(place.to_string());
+    for (index, text) in texts.iter().enumerate() {
+        let path = dir.path().join(index.to_string());
         std::fs::File::create(&path).and_then(|mut file| file.write_all(text.as_bytes())).expect("write");
         command.arg(path);
     }

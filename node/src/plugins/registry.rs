@@ -157,8 +157,8 @@ async fn register(
     socket: &Path,
 ) -> Result<(usize, String), String> {
     let mut client = RegistrationClient::new(channel(socket));
-    let asked = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.get_info(api::InfoRequest {})).await;
-    let info = asked.map_err(|_| "it does not respond".to_owned())?.map_err(|status| status.message().to_owned())?;
+    let result = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.get_info(api::InfoRequest {})).await;
+    let info = result.map_err(|_| "it does not respond".to_owned())?.map_err(|status| status.message().to_owned())?;
     let info = info.into_inner();
     let host = hosts.iter().position(|host| host.kind() == info.r#type);
     let taken = match host {

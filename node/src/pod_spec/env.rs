@@ -69,7 +69,7 @@ struct Ordered {
 impl Ordered {
     fn set(&mut self, name: &str, value: Bytes) {
         match self.places.get(name) {
-            Some(place) => self.entries[*place].1 = value,
+            Some(index) => self.entries[*index].1 = value,
             None => {
                 self.places.insert(name.to_owned(), self.entries.len());
                 self.entries.push((name.to_owned(), value));
@@ -78,7 +78,7 @@ impl Ordered {
     }
 
     fn get(&self, name: &str) -> Option<&[u8]> {
-        self.places.get(name).map(|place| self.entries[*place].1.as_ref())
+        self.places.get(name).map(|index| self.entries[*index].1.as_ref())
     }
 }
 

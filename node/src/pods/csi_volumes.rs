@@ -127,9 +127,9 @@ async fn given(
         (given.context, given.is_attached) = (attached.ok_or_else(waits)?, true);
     }
     let secrets = [(&source.stage_secret, &mut given.stage_secrets), (&source.publish_secret, &mut given.secrets)];
-    for (secret, place) in secrets {
+    for (secret, slot) in secrets {
         if let Some(secret) = secret {
-            *place = secret_of(context, secret).await.map_err(failed)?;
+            *slot = secret_of(context, secret).await.map_err(failed)?;
         }
     }
     if policy.wants_pod_info() {
@@ -145,8 +145,8 @@ async fn given(
         let tokens =
             context.tokens.for_driver(pod, &wishes).await.map_err(|error| failed(Chain(&error).to_string()))?;
         let as_secret = spec.is_some_and(|spec| spec.service_account_token_in_secrets == Some(true));
-        let place = if as_secret { &mut given.secrets } else { &mut given.attributes };
-        place.insert("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), tokens);
+        let slot = if as_secret { &mut given.secrets } else { &mut given.attributes };
+        slot.insert("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), tokens);
     }
     Ok(given)
 }

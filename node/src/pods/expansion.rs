@@ -29,8 +29,8 @@ enum Outcome {
 }
 
 impl Outcome {
-    fn of(answer: Result<bool, DriverError>) -> Self {
-        match answer {
+    fn of(result: Result<bool, DriverError>) -> Self {
+        match result {
             Ok(_) => Self::Grown,
             Err(
                 error @ DriverError::Refused { code: Code::InvalidArgument | Code::OutOfRange | Code::NotFound, .. },
@@ -69,11 +69,11 @@ pub async fn grow(
     };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
-    let told = async {
+    let update = async {
         let change = change(&claims.get(claim).await?, size, &outcome);
         claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(change)).await
     };
-    if let Err(error) = told.await {
+    if let Err(error) = update.await {
         tracing::warn!(error = %Chain(&error), claim, "cannot record the volume expansion in the PVC, will retry");
     }
     let (name, about) = (&source.name, reference(pod));
@@ -104,9 +104,10 @@ fn change(claim: &PersistentVolumeClaim, size: &Quantity, outcome: &Outcome) -> 
         json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}})
     };
     // The resizer restarts with the newly requested size only once the node has given up on the old one.
-    let asked = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    let is_given_up =
-        asked.and_then(|asked| asked.0.parse::<Quantity>().ok()).is_some_and(|asked| asked.units() != size.units());
+    let requested = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    let is_given_up = requested
+        .and_then(|requested| requested.0.parse::<Quantity>().ok())
+        .is_some_and(|requested| requested.units() != size.units());
     let status = match outcome {
         Outcome::Grown => {
             json!({"capacity": {"storage": size.to_string()}, "allocatedResourceStatuses": {"storage": null},
@@ -130,23 +131,23 @@ mod tests {
     fn a_refusal_is_told_and_tried_again_unless_it_is_final() {
         let waiting = json!({"conditions": [{"type": "FileSystemResizePending", "status": "True"}]});
         assert!(is_due(&claim(&waiting)) && !is_due(&claim(&json!({}))));
-        let after = |answer: Result<bool, Code>| {
-            let answer = answer.map_err(|code| DriverError::Refused { code, message: "too large".into() });
-            change(&claim(&waiting), &"2Gi".parse().expect("a size"), &Outcome::of(answer))["status"].clone()
+        let after = |result: Result<bool, Code>| {
+            let result = result.map_err(|code| DriverError::Refused { code, message: "too large".into() });
+            change(&claim(&waiting), &"2Gi".parse().expect("a size"), &Outcome::of(result))["status"].clone()
         };
         let (busy, impossible) = (after(Err(Code::FailedPrecondition)), after(Err(Code::OutOfRange)));
         assert!(is_due(&claim(&busy)) && !is_due(&claim(&impossible)));
-        for told in [busy, impossible] {
-            assert_eq!(told["conditions"][1]["type"], "NodeResizeError");
-            assert!(told["conditions"][1]["message"].to_string().contains("too large") && told["capacity"].is_null());
+        for patch in [busy, impossible] {
+            assert_eq!(patch["conditions"][1]["type"], "NodeResizeError");
+            assert!(patch["conditions"][1]["message"].to_string().contains("too large") && patch["capacity"].is_null());
         }
         let smaller = json!({"spec": {"resources": {"requests": {"storage": "1500Mi"}}}, "status": waiting});
-        let told = change(
+        let patch = change(
             &serde_json::from_value(smaller).expect("a claim"),
             &"2Gi".parse().expect("a size"),
             &Outcome::Failed(String::new()),
         );
-        assert!(!is_due(&claim(&told["status"])), "a size that nobody wants any more is not tried again");
+        assert!(!is_due(&claim(&patch["status"])), "a size that nobody wants any more is not tried again");
         let grown = after(Ok(true));
         assert_eq!((&grown["capacity"]["storage"], &grown["conditions"]), (&json!("2Gi"), &json!([])));
     }

@@ -96,9 +96,9 @@ mod tests {
             ip: "127.0.0.1".to_owned(),
             container: Container::default(),
         };
-        let told = send_http(&get, &target).await;
+        let result = send_http(&get, &target).await;
         server.abort();
-        told
+        result
     }
 
     #[tokio::test]

@@ -101,20 +101,20 @@ fn matches(key: &str, repository: &str) -> bool {
 
 /// Matches a glob: `*` stands for any characters, `?` for one.
 fn is_like(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut place) = (0, 0);
+    let (mut at, mut index) = (0, 0);
     // The position of the last star, and the end of the text that it has matched.
     let mut star: Option<(usize, usize)> = None;
-    while place < text.len() {
+    while index < text.len() {
         match pattern.get(at) {
             Some(b'*') => {
-                star = Some((at, place));
+                star = Some((at, index));
                 at += 1;
             }
-            Some(letter) if *letter == b'?' || *letter == text[place] => (at, place) = (at + 1, place + 1),
+            Some(letter) if *letter == b'?' || *letter == text[index] => (at, index) = (at + 1, index + 1),
             _ => {
                 let Some((seen, taken)) = star else { return false };
                 star = Some((seen, taken + 1));
-                (at, place) = (seen + 1, taken + 1);
+                (at, index) = (seen + 1, taken + 1);
             }
         }
     }

@@ -175,8 +175,8 @@ async fn grpc_probe(ip: &str, port: u16, service: String, timeout: Duration) -> 
     client.ready().await.map_err(|error| failed(&error.to_string()))?;
     let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
-    let answer = client.unary(tonic::Request::new(HealthCheckRequest { service }), path, codec).await;
-    match answer.map_err(|status| failed(status.message()))?.into_inner().status {
+    let response = client.unary(tonic::Request::new(HealthCheckRequest { service }), path, codec).await;
+    match response.map_err(|status| failed(status.message()))?.into_inner().status {
         SERVING => Ok(()),
         status => Err(format!("service unhealthy (responded with {status})")),
     }
@@ -307,7 +307,7 @@ mod tests {
             serde_json::from_value(json!({ "failureThreshold": 2, "successThreshold": 2 })).expect("probe");
         let mut counter = Counter::new(Timing::of(&probe));
         let results: Vec<_> =
-            [true, true, false, true, false, false].into_iter().map(|answer| counter.take(answer)).collect();
+            [true, true, false, true, false, false].into_iter().map(|success| counter.take(success)).collect();
         assert_eq!(results, [None, Some(true), None, None, None, Some(false)]);
     }
 
@@ -334,15 +334,15 @@ mod tests {
         assert!(text.starts_with(&format!("dial tcp 127.0.0.1:{port}: connect: ")), "{text}");
     }
 
-    async fn server(answers: Vec<&'static str>) -> u16 {
+    async fn server(responses: Vec<&'static str>) -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let port = listener.local_addr().expect("address").port();
         tokio::spawn(async move {
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.expect("accept");
                 let mut head = [0; 1024];
                 assert_ne!(stream.read(&mut head).await.expect("read"), 0, "a request came");
-                stream.write_all(answer.as_bytes()).await.expect("write");
+                stream.write_all(response.as_bytes()).await.expect("write");
             }
         });
         port

@@ -201,9 +201,9 @@ impl References {
 
     /// Returns the cached objects that `pods` reference, as (ConfigMaps and other kinds, Secrets).
     pub fn saved(&self, pods: &[Arc<Pod>]) -> (Vec<Saved>, Vec<Saved>) {
-        let kept = self.kept.lock().clone();
+        let cached = self.kept.lock().clone();
         let mut wanted: BTreeSet<_> =
-            kept.into_iter().map(|(namespace, name)| (Kind::Secret, namespace, name)).collect();
+            cached.into_iter().map(|(namespace, name)| (Kind::Secret, namespace, name)).collect();
         for pod in pods {
             for part in PARTS {
                 let names = names(pod, part).into_iter();
@@ -230,8 +230,8 @@ impl References {
             if let Some((_, prefix)) = PREFIXES.iter().find(|(prefixed, _)| *prefixed == kind) {
                 name.insert_str(0, prefix);
             }
-            let place = if kind == Kind::Secret { &mut saved.1 } else { &mut saved.0 };
-            place.push(Saved { namespace, name, data });
+            let target = if kind == Kind::Secret { &mut saved.1 } else { &mut saved.0 };
+            target.push(Saved { namespace, name, data });
         }
         saved
     }
@@ -488,8 +488,8 @@ mod tests {
             } else {
                 (404, json!({ "metadata": {}, "status": "Failure", "reason": "NotFound", "message": "", "code": 404 }))
             };
-            let answer = Response::builder().status(code).body(Full::new(Bytes::from(body.to_string())));
-            std::future::ready(Ok::<_, Infallible>(answer.expect("response")))
+            let response = Response::builder().status(code).body(Full::new(Bytes::from(body.to_string())));
+            std::future::ready(Ok::<_, Infallible>(response.expect("response")))
         });
         kube::Client::new(service, "default")
     }

@@ -38,7 +38,7 @@ fn priority(pod: &Pod) -> i32 {
 /// Terminates the selected pods within `time`, including those that arrive meanwhile.
 async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod) -> bool, time: Duration) {
     let until = clock::now() + time;
-    let mut asked = BTreeSet::new();
+    let mut requested = BTreeSet::new();
     loop {
         let there = pods.list().into_iter().filter(|pod| meant(pod) && !is_over(pod));
         let there: Vec<String> = there.filter_map(|pod| pod.metadata.uid.clone()).collect();
@@ -47,7 +47,7 @@ async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod
             return;
         }
         for uid in there {
-            if asked.insert(uid.clone()) {
+            if requested.insert(uid.clone()) {
                 context.evictions.request(
                     &uid,
                     Eviction {

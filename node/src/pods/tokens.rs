@@ -255,8 +255,8 @@ mod tests {
 
     /// A server that issues `good` tokens and then fails, and its request counter.
     fn server(good: u64) -> (kube::Client, Arc<AtomicU64>) {
-        let asked = Arc::new(AtomicU64::new(0));
-        let count = Arc::clone(&asked);
+        let calls = Arc::new(AtomicU64::new(0));
+        let count = Arc::clone(&calls);
         let service = tower::service_fn(move |_: Request<kube::client::Body>| {
             let number = count.fetch_add(1, Ordering::SeqCst) + 1;
             let expires = jiff::Timestamp::from_second(clock::unix_seconds() + LIFE).expect("time").to_string();
@@ -271,7 +271,7 @@ mod tests {
             let response = response.body(Full::new(Bytes::from(body.to_string()))).expect("response");
             std::future::ready(Ok::<_, Infallible>(response))
         });
-        (kube::Client::new(service, "default"), asked)
+        (kube::Client::new(service, "default"), calls)
     }
 
     fn pod() -> Pod {
@@ -300,11 +300,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_is_used_for_four_fifths_of_its_life() {
-        let (client, asked) = server(2);
+        let (client, calls) = server(2);
         let tokens = Tokens::new(client);
         assert_eq!(token(&tokens).await.as_deref(), Some("token-1"));
         assert_eq!(token(&tokens).await.as_deref(), Some("token-1"));
-        assert_eq!(asked.load(Ordering::SeqCst), 1, "it is not asked for again");
+        assert_eq!(calls.load(Ordering::SeqCst), 1, "it is not asked for again");
         let saved = tokens.saved(&[Arc::new(pod())]);
         // Allow a few seconds for a slow machine.
         let (renewal, end) = (saved[0].renew_at.saturating_sub(now()), saved[0].expires.saturating_sub(now()));
@@ -313,19 +313,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_is_renewed_when_it_is_time() {
-        let (client, asked) = server(1);
+        let (client, calls) = server(1);
         let tokens = Tokens::new(client);
         tokens.restore(old(-1, 200));
         assert_eq!(token(&tokens).await.as_deref(), Some("token-1"));
-        assert_eq!((token(&tokens).await.as_deref(), asked.load(Ordering::SeqCst)), (Some("token-1"), 1));
+        assert_eq!((token(&tokens).await.as_deref(), calls.load(Ordering::SeqCst)), (Some("token-1"), 1));
     }
 
     #[tokio::test]
     async fn an_old_token_is_good_until_it_expires() {
-        let (client, asked) = server(0);
+        let (client, calls) = server(0);
         let tokens = Tokens::new(client.clone());
         tokens.restore(old(-1, 200));
-        assert_eq!((token(&tokens).await.as_deref(), asked.load(Ordering::SeqCst)), (Some("old"), 1));
+        assert_eq!((token(&tokens).await.as_deref(), calls.load(Ordering::SeqCst)), (Some("old"), 1));
         let tokens = Tokens::new(client);
         tokens.restore(old(-300, -100));
         assert_eq!(token(&tokens).await, None);

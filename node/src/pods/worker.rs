@@ -576,8 +576,8 @@ impl Worker {
     }
 
     async fn retain_logs(&self, leaving: &std::path::Path) {
-        if let Some(kept) = self.context.retained_logs.get() {
-            kept.catch_up(leaving.to_owned()).await;
+        if let Some(logs) = self.context.retained_logs.get() {
+            logs.catch_up(leaving.to_owned()).await;
         }
     }
 

@@ -49,7 +49,7 @@ pub struct Guard {
 struct Inner {
     /// Pod addresses that the API may not show yet, by uid, with the generation in which they were added.
     places: Mutex<BTreeMap<String, (Vec<IpAddr>, u64)>>,
-    asked: watch::Sender<u64>,
+    requested: watch::Sender<u64>,
     /// The latest generation whose rules are loaded; `None` while the policies are unknown.
     loaded_generation: watch::Sender<Option<u64>>,
     /// Set once a wait for the first policies has timed out, so that later pods do not wait.
@@ -74,7 +74,7 @@ impl Guard {
     pub(crate) fn reporting(readiness: Readiness) -> Self {
         let inner = Inner {
             places: Mutex::default(),
-            asked: watch::Sender::new(0),
+            requested: watch::Sender::new(0),
             loaded_generation: watch::Sender::new(None),
             silent: AtomicBool::new(false),
             isolates: AtomicBool::new(false),
@@ -108,9 +108,9 @@ impl Guard {
             match places.get(uid) {
                 Some((known, turn)) if *known == addresses => *turn,
                 _ => {
-                    let turn = *inner.asked.borrow() + 1;
+                    let turn = *inner.requested.borrow() + 1;
                     places.insert(uid.to_owned(), (addresses, turn));
-                    inner.asked.send_replace(turn);
+                    inner.requested.send_replace(turn);
                     turn
                 }
             }
@@ -150,7 +150,7 @@ pub async fn run(views: Views, guard: Guard) {
         pintle_dataplane::settled(&views.pods)
     );
     let (mut policies, mut slices, mut pods) = (views.policies.changes(), views.slices.changes(), views.pods.changes());
-    let mut asked = inner.asked.subscribe();
+    let mut requests = inner.requested.subscribe();
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     // The tables in the kernel; `None` if unknown.
     let mut loaded: Option<Tables> = None;
@@ -167,7 +167,7 @@ pub async fn run(views: Views, guard: Guard) {
             }
             verify_at = clock::now() + limits::PROXY_VERIFY;
         }
-        let turn = *asked.borrow_and_update();
+        let turn = *requests.borrow_and_update();
         let wanted = inner.wanted(&views);
         let text = transaction(loaded.as_ref(), &wanted);
         if !text.is_empty()
@@ -190,13 +190,13 @@ pub async fn run(views: Views, guard: Guard) {
             () = slices.changed() => true,
             () = pods.changed() => true,
             // A pod is waiting, so skip the debounce.
-            Ok(()) = asked.changed() => false,
+            Ok(()) = requests.changed() => false,
             () = clock::sleep_until(verify_at), if isolates => false,
         };
         if settle {
             tokio::select! {
                 () = clock::sleep(limits::PROXY_SETTLE) => (),
-                Ok(()) = asked.changed() => (),
+                Ok(()) = requests.changed() => (),
             }
         }
     }
@@ -222,10 +222,10 @@ impl Inner {
         let mut places = self.places.lock();
         places.retain(|uid, _| there.contains(uid.as_str()));
         let found = pods.iter().map(|pod| {
-            let told = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
-            let told = || told.filter_map(|ip| ip.ip.parse().ok()).collect();
-            let place = places.get(pod.metadata.uid.as_deref().unwrap_or_default());
-            let mut addresses: Vec<IpAddr> = place.map_or_else(told, |(addresses, _)| addresses.clone());
+            let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+            let reported = || reported.filter_map(|ip| ip.ip.parse().ok()).collect();
+            let known = places.get(pod.metadata.uid.as_deref().unwrap_or_default());
+            let mut addresses: Vec<IpAddr> = known.map_or_else(reported, |(addresses, _)| addresses.clone());
             addresses.retain(|address| Family::of(*address) == family);
             (Arc::clone(pod), addresses)
         });

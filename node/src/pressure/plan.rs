@@ -69,8 +69,8 @@ pub fn is_evictable(pod: &Pod) -> bool {
 /// Returns the pod to evict first.
 pub fn first<'c, 'p>(candidates: &'c [Candidate<'p>], resource: Resource) -> Option<&'c Candidate<'p>> {
     let rank = |one: &&Candidate<'_>| {
-        let (taken, asked) = (one.taken(resource), units(&resources::pod_requests(one.pod), resource));
-        (taken <= asked, priority(one.pod), Reverse(i128::from(taken) - i128::from(asked)))
+        let (taken, requested) = (one.taken(resource), units(&resources::pod_requests(one.pod), resource));
+        (taken <= requested, priority(one.pod), Reverse(i128::from(taken) - i128::from(requested)))
     };
     candidates.iter().filter(|one| is_evictable(one.pod)).min_by_key(rank)
 }
@@ -85,13 +85,14 @@ pub fn reason(candidate: &Candidate<'_>, short: &Shortage) -> String {
         bytes(short.left)
     );
     for container in members::all(candidate.pod) {
-        let (taken, asked) = (candidate.by(&container.name, resource), units(&Amounts::requests(&container), resource));
-        if taken > asked {
+        let (taken, requested) =
+            (candidate.by(&container.name, resource), units(&Amounts::requests(&container), resource));
+        if taken > requested {
             text += &format!(
                 "Container {} was using {}, request is {}, has larger consumption of {}. ",
                 container.name,
                 bytes(taken),
-                bytes(asked),
+                bytes(requested),
                 name(resource)
             );
         }

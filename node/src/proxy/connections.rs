@@ -55,10 +55,10 @@ pub fn stale_flows(listing: &str, model: &Model) -> BTreeSet<Stale> {
         let flow = Flow::parse(line)?;
         let (address, route) = match fronts.get(&(Some(flow.to), flow.port)) {
             Some(route) => (Some(flow.to), route),
-            None => (None, fronts.get(&(None, flow.port)).filter(|_| flow.answers.address != flow.to)?),
+            None => (None, fronts.get(&(None, flow.port)).filter(|_| flow.reply_source.address != flow.to)?),
         };
-        let found = Stale { address, port: flow.port, endpoint: Some(flow.answers.address) };
-        (!route.serving.contains(&flow.answers)).then_some(found)
+        let found = Stale { address, port: flow.port, endpoint: Some(flow.reply_source.address) };
+        (!route.serving.contains(&flow.reply_source)).then_some(found)
     };
     listing.lines().filter_map(stale).collect()
 }
@@ -68,7 +68,7 @@ pub struct Flow {
     pub to: IpAddr,
     pub port: u16,
     /// The source of the replies.
-    pub answers: Back,
+    pub reply_source: Back,
 }
 
 impl Flow {
@@ -78,9 +78,13 @@ impl Flow {
         let values = |name: &'static str| {
             line.split_whitespace().filter_map(move |word| word.strip_prefix(name)?.strip_prefix('='))
         };
-        let answers =
+        let reply_source =
             Back { address: values("src").nth(1)?.parse().ok()?, port: values("sport").nth(1)?.parse().ok()? };
-        Some(Self { to: values("dst").next()?.parse().ok()?, port: values("dport").next()?.parse().ok()?, answers })
+        Some(Self {
+            to: values("dst").next()?.parse().ok()?,
+            port: values("dport").next()?.parse().ok()?,
+            reply_source,
+        })
     }
 }
 
@@ -173,9 +177,9 @@ mod tests {
             (Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Udp, 53), route(&[1])),
             (Front::Node(Protocol::Udp, 30053), route(&[1])),
         ]);
-        let stale = |to: &str, port: u16, from: &str, answers: u16| {
+        let stale = |to: &str, port: u16, from: &str, reply_port: u16| {
             let line = format!(
-                "udp      17 29 src=192.0.2.9 dst={to} sport=40000 dport={port} [UNREPLIED] src={from} dst=192.0.2.9 sport={answers} dport=40000 mark=0 use=1\n"
+                "udp      17 29 src=192.0.2.9 dst={to} sport=40000 dport={port} [UNREPLIED] src={from} dst=192.0.2.9 sport={reply_port} dport=40000 mark=0 use=1\n"
             );
             let found = stale_flows(&format!("nonsense\nsrc= dst=\n{line}"), &model);
             found

@@ -169,8 +169,8 @@ mod tests {
         let serving = serve(Family::V4, health.subscribe());
         let story = async {
             health.send_replace(with(2, true));
-            until(port, |answer| {
-                answer.is_some_and(|text| {
+            until(port, |response| {
+                response.is_some_and(|text| {
                     text.starts_with("http/1.1 200")
                         && text.contains("x-load-balancing-endpoint-weight: 2\r\n")
                         && text.contains(r#""localendpoints": 2"#)
@@ -179,10 +179,10 @@ mod tests {
             .await;
             for ill in [with(0, true), with(2, false)] {
                 health.send_replace(ill);
-                until(port, |answer| answer.is_some_and(|text| text.starts_with("http/1.1 503"))).await;
+                until(port, |response| response.is_some_and(|text| text.starts_with("http/1.1 503"))).await;
             }
             health.send_replace(Health::default());
-            until(port, |answer| answer.is_none()).await;
+            until(port, |response| response.is_none()).await;
         };
         tokio::select! {
             () = serving => panic!("it must not end"),

@@ -56,10 +56,10 @@ pub(crate) async fn run_reporting(
     let serve = |family: Family| {
         let (services, slices, settings) = (services.clone(), slices.clone(), settings.clone());
         let health = watch::Sender::new(Health::default());
-        let told = health::serve(family, health.subscribe());
+        let server = health::serve(family, health.subscribe());
         let alarm = Alarm::new(&readiness, family.choose("service proxy", "service proxy for IPv6"));
         let proxy = Proxy { family, services, slices, settings, health, table: Table::Unknown };
-        futures::future::join(proxy.run(alarm), told)
+        futures::future::join(proxy.run(alarm), server)
     };
     let second = Family::V6.part(&settings.borrow().cluster_cidr).map(|_| Family::V6);
     futures::future::join_all([Family::V4].into_iter().chain(second).map(serve)).await;

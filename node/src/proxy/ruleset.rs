@@ -120,9 +120,9 @@ fn spread(ip: &str, front: &Front, route: &PortRoute, backs: &[Back]) -> Vec<Str
     };
     let count = backs.len();
     let Some(seconds) = route.affinity else {
-        let places = backs.iter().map(|back| format!("{} . {}", back.address, back.port)).collect();
+        let targets = backs.iter().map(|back| format!("{} . {}", back.address, back.port)).collect();
         let rule =
-            format!("meta l4proto {} dnat to numgen inc mod {count} map {}", route.protocol.name(), turn(places));
+            format!("meta l4proto {} dnat to numgen inc mod {count} map {}", route.protocol.name(), turn(targets));
         return (count > 0).then_some(rule).into_iter().collect();
     };
     let names: Vec<String> = backs.iter().map(|back| back_name(front, back)).collect();

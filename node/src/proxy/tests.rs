@@ -191,14 +191,14 @@ struct Clients(std::sync::mpsc::Sender<(&'static str, std::sync::mpsc::Sender<St
 impl Clients {
     /// Joins the namespaces: clients are at 192.0.2.9 and 10.244.7.9, this side at 192.0.2.1.
     async fn new() -> Self {
-        let (asked, questions) = std::sync::mpsc::channel::<(&'static str, std::sync::mpsc::Sender<String>)>();
+        let (sender, questions) = std::sync::mpsc::channel::<(&'static str, std::sync::mpsc::Sender<String>)>();
         let (born, thread) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).expect("network namespace");
             born.send(nix::unistd::gettid()).expect("told");
-            for (from, answer) in questions {
+            for (from, response) in questions {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
-                answer.send(runtime.block_on(connect(from))).expect("told");
+                response.send(runtime.block_on(connect(from))).expect("told");
             }
         });
         let id = thread.recv().expect("lives");
@@ -222,14 +222,14 @@ impl Clients {
             ip(line, &inside).await;
         }
         ip("route add 10.244.7.9/32 via 192.0.2.9", "").await;
-        Self(asked)
+        Self(sender)
     }
 
     /// The response that a client at `from` gets from the Service's load balancer address.
     async fn ask(&self, from: &'static str) -> String {
-        let (answer, answers) = std::sync::mpsc::channel();
-        self.0.send((from, answer)).expect("lives");
-        tokio::task::spawn_blocking(move || answers.recv().expect("answers")).await.expect("ends")
+        let (response, responses) = std::sync::mpsc::channel();
+        self.0.send((from, response)).expect("lives");
+        tokio::task::spawn_blocking(move || responses.recv().expect("answers")).await.expect("ends")
     }
 }
 
@@ -251,7 +251,7 @@ async fn connect(from: &str) -> String {
         tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut text).await.map(|_| text)
     };
     match clock::timeout(Duration::from_millis(400), exchange).await {
-        Ok(answer) => answer.unwrap_or_else(|error| error.kind().to_string()),
+        Ok(response) => response.unwrap_or_else(|error| error.kind().to_string()),
         Err(_) => "nothing".to_owned(),
     }
 }

@@ -37,9 +37,9 @@ pub struct CriRuntime {
 impl CriRuntime {
     /// Does not connect yet; must be called inside a tokio runtime.
     pub fn new(socket: &Path) -> Self {
-        let place = socket.to_path_buf();
+        let path = socket.to_path_buf();
         let connector = tower::service_fn(move |_: http::Uri| {
-            let socket = place.clone();
+            let socket = path.clone();
             async move { tokio::net::UnixStream::connect(socket).await.map(TokioIo::new) }
         });
         // The address is only a name here: the connector above decides where bytes go.
@@ -84,9 +84,9 @@ impl CriRuntime {
 async fn call<T>(
     name: &'static str,
     limit: Duration,
-    answer: impl Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
 ) -> Result<T, RuntimeError> {
-    match clock::timeout(limit, answer).await {
+    match clock::timeout(limit, call).await {
         Err(_) => Err(RuntimeError::Deadline { call: name, limit }),
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(error_of(name, &status)),
@@ -381,8 +381,8 @@ impl Runtime for CriRuntime {
     async fn image_store(&self) -> Result<Option<PathBuf>, RuntimeError> {
         let request = api::ImageFsInfoRequest {};
         let response = call("ImageFsInfo", limits::RUNTIME_CALL, self.images.clone().image_fs_info(request)).await?;
-        let place = response.image_filesystems.into_iter().find_map(|found| found.fs_id);
-        Ok(place.map(|place| PathBuf::from(place.mountpoint)).filter(|path| path.is_absolute()))
+        let filesystem = response.image_filesystems.into_iter().find_map(|found| found.fs_id);
+        Ok(filesystem.map(|filesystem| PathBuf::from(filesystem.mountpoint)).filter(|path| path.is_absolute()))
     }
 }
 

@@ -60,7 +60,7 @@ pub async fn shown(method: &Method, path: &str, pods: &SharedReflector<Pod>, con
 async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Option<Reply> {
     let (usage, data_dir) = (&context.usage, &context.data_dir);
     let text = |text: String| response(StatusCode::OK, METRICS, text);
-    let answered = match path.trim_end_matches('/') {
+    let result = match path.trim_end_matches('/') {
         "/stats/summary" => {
             usage.summary(data_dir, pods.list()).await.map(|summary| json_response(StatusCode::OK, &summary))
         }
@@ -76,17 +76,17 @@ async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Opt
         _ => return None,
     };
     Some(
-        answered
+        result
             .unwrap_or_else(|error| response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{}\n", Chain(&error)))),
     )
 }
 
 /// Returns the spooled log lines after the cursor, which is the whole query string.
 async fn retained_logs(cursor: Option<&str>, context: &Context) -> Reply {
-    let Some(kept) = context.retained_logs.get() else {
+    let Some(logs) = context.retained_logs.get() else {
         return plain(StatusCode::NOT_FOUND, "this node keeps no logs\n");
     };
-    match kept.page(cursor.unwrap_or_default().to_owned()).await {
+    match logs.page(cursor.unwrap_or_default().to_owned()).await {
         Ok(page) => response(StatusCode::OK, "application/octet-stream", page),
         Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &format!("read the spool of logs: {error}\n")),
     }
@@ -113,7 +113,7 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
     };
     let done = tokio::task::spawn_blocking(move || work(data_dir, &name)).await;
     match done.map_err(io::Error::other).flatten() {
-        Ok(answer) => json_response(StatusCode::OK, &answer),
+        Ok(response) => json_response(StatusCode::OK, &response),
         Err(error) => {
             let code = match error.kind() {
                 io::ErrorKind::InvalidInput => StatusCode::BAD_REQUEST,
@@ -183,9 +183,9 @@ mod tests {
 
         let data = tempfile::tempdir().expect("directory");
         let ask = async |method, name: &str, data_dir| {
-            let answer = volume(&method, name.to_owned(), data_dir).await;
-            let code = answer.status().as_u16();
-            let body = answer.into_body().collect().await.expect("a body").to_bytes();
+            let response = volume(&method, name.to_owned(), data_dir).await;
+            let code = response.status().as_u16();
+            let body = response.into_body().collect().await.expect("a body").to_bytes();
             (code, serde_json::from_slice::<Value>(&body).unwrap_or_default())
         };
         let real = || Some(data.path().to_owned());

@@ -99,13 +99,13 @@ impl Port {
 
     async fn serve(self: Arc<Self>, stream: TcpStream, tls: TlsAcceptor) {
         let Ok(Ok(stream)) = clock::timeout(limits::HTTP_HELLO, tls.accept(stream)).await else { return };
-        let answer = service_fn(|request: Request<Incoming>| {
+        let service = service_fn(|request: Request<Incoming>| {
             let port = Arc::clone(&self);
             async move { Ok::<_, Infallible>(port.respond(&request).await) }
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(limits::HTTP_HEAD).max_buf_size(limits::HTTP_HEADERS);
-        let _ = builder.serve_connection(TokioIo::new(stream), answer).await; // a client that disconnects needs no response
+        let _ = builder.serve_connection(TokioIo::new(stream), service).await; // a client that disconnects needs no response
     }
 
     async fn respond<B>(&self, request: &Request<B>) -> Reply {
@@ -133,13 +133,13 @@ impl Port {
     /// Returns OK if the token's user may read `path`.
     async fn authorize(&self, token: &str, path: &str) -> StatusCode {
         let part = parts(path).next().unwrap_or_default();
-        let place: [u8; 32] = Sha256::new().chain_update(part).chain_update([0]).chain_update(token).finalize().into();
-        let known = self.known.lock().get(&place).copied();
+        let key: [u8; 32] = Sha256::new().chain_update(part).chain_update([0]).chain_update(token).finalize().into();
+        let known = self.known.lock().get(&key).copied();
         if let Some((_, code)) = known.filter(|(until, _)| *until > clock::now()) {
             return code;
         }
-        let asked = clock::timeout(limits::REFERENCE_SILENCE, self.review(token, path)).await;
-        let code = match asked {
+        let result = clock::timeout(limits::REFERENCE_SILENCE, self.review(token, path)).await;
+        let code = match result {
             Ok(Ok(code)) => code,
             Ok(Err(error)) => {
                 tracing::warn!(error = %Chain(&error), "cannot authorize a request to the kubelet port");
@@ -151,7 +151,7 @@ impl Port {
         let mut known = self.known.lock();
         known.retain(|_, (until, _)| *until > clock::now());
         if known.len() < limits::KUBELET_CONNECTIONS {
-            known.insert(place, (clock::now() + holds, code));
+            known.insert(key, (clock::now() + holds, code));
         }
         code
     }
@@ -162,7 +162,7 @@ impl Port {
         let review = reviews.create(&params, &TokenReview { spec, ..TokenReview::default() }).await?;
         let user = review.status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user);
         let Some(user) = user else { return Ok(StatusCode::UNAUTHORIZED) };
-        let rights: Api<SubjectAccessReview> = Api::all(self.client.clone());
+        let access_reviews: Api<SubjectAccessReview> = Api::all(self.client.clone());
         for part in parts(path) {
             let node = ResourceAttributes {
                 verb: Some("get".to_owned()),
@@ -181,7 +181,7 @@ impl Port {
                 ..SubjectAccessReviewSpec::default()
             };
             let review =
-                rights.create(&params, &SubjectAccessReview { spec, ..SubjectAccessReview::default() }).await?;
+                access_reviews.create(&params, &SubjectAccessReview { spec, ..SubjectAccessReview::default() }).await?;
             if review.status.is_some_and(|status| status.allowed) {
                 return Ok(StatusCode::OK);
             }

@@ -243,17 +243,17 @@ impl Sessions {
     }
 
     /// Returns the requested container name, or that of the first container if none was given.
-    fn container_name(pod: &Pod, asked: &str) -> Result<String, Refusal> {
+    fn container_name(pod: &Pod, requested: &str) -> Result<String, Refusal> {
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
-        if asked.is_empty() {
+        if requested.is_empty() {
             let first =
                 pod.spec.as_ref().and_then(|spec| spec.containers.first()).map(|container| container.name.clone());
             return first.ok_or_else(|| Refusal(400, "BadRequest", format!("pod {pod_name} has no containers")));
         }
-        let found = crate::pod_spec::members::find(pod, asked).is_some();
+        let found = crate::pod_spec::members::find(pod, requested).is_some();
         found
-            .then(|| asked.to_owned())
-            .ok_or_else(|| Refusal(400, "BadRequest", format!("container {asked} is not valid for pod {pod_name}")))
+            .then(|| requested.to_owned())
+            .ok_or_else(|| Refusal(400, "BadRequest", format!("container {requested} is not valid for pod {pod_name}")))
     }
 
     async fn instances(&self, pod: &Pod, name: &str) -> Result<Vec<ObservedContainer>, Refusal> {
@@ -266,8 +266,8 @@ impl Sessions {
         Ok(observed.containers.into_iter().filter(|container| container.name == name).collect())
     }
 
-    async fn running(&self, pod: &Pod, asked: &str) -> Result<ObservedContainer, Refusal> {
-        let name = Self::container_name(pod, asked)?;
+    async fn running(&self, pod: &Pod, requested: &str) -> Result<ObservedContainer, Refusal> {
+        let name = Self::container_name(pod, requested)?;
         let found = self.instances(pod, &name).await?.into_iter().find(ObservedContainer::running);
         found.ok_or_else(|| Refusal(400, "BadRequest", format!("container not found (\"{name}\")")))
     }
@@ -276,10 +276,10 @@ impl Sessions {
     async fn log_of(
         &self,
         pod: &Pod,
-        asked: &str,
+        requested: &str,
         request: &Logs,
     ) -> Result<(PathBuf, watch::Receiver<bool>), Refusal> {
-        let name = Self::container_name(pod, asked)?;
+        let name = Self::container_name(pod, requested)?;
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
         let instances = self.instances(pod, &name).await?;
         let Some(chosen) = meant(pod, &name, &instances, request.previous) else {
@@ -489,8 +489,8 @@ fn meant<'a>(
     let status = pod.status.as_ref();
     let apps = status.and_then(|status| status.container_statuses.as_ref());
     let inits = status.and_then(|status| status.init_container_statuses.as_ref());
-    let told = apps.into_iter().chain(inits).flatten().find(|status| status.name == name);
-    let last = told.and_then(|status| status.last_state.as_ref()?.terminated.as_ref()?.container_id.as_deref());
+    let reported = apps.into_iter().chain(inits).flatten().find(|status| status.name == name);
+    let last = reported.and_then(|status| status.last_state.as_ref()?.terminated.as_ref()?.container_id.as_deref());
     let last = last.and_then(|id| id.split_once("://")).map(|(_, id)| id);
     instances
         .iter()

@@ -106,15 +106,16 @@ fn protocols(text: &str, out: &mut Families) {
 fn file_systems(mounts: &str, out: &mut Families) {
     let mut seen = BTreeSet::new();
     for line in mounts.lines() {
-        let [device, place, kind, ..] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let [device, mount_point, kind, ..] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let is_local =
             device.starts_with("/dev/") && matches!(kind, "ext4" | "ext3" | "xfs" | "btrfs" | "f2fs" | "vfat");
-        if !is_local || place.contains("/pods/") || place.contains("/plugins/") || !seen.insert(device) {
+        if !is_local || mount_point.contains("/pods/") || mount_point.contains("/plugins/") || !seen.insert(device) {
             continue;
         }
-        let place = place.replace("\\040", " ");
-        let Ok(found) = statvfs(place.as_str()) else { continue };
-        let labels = format!("device=\"{}\",fstype=\"{kind}\",mountpoint=\"{}\"", escaped(device), escaped(&place));
+        let mount_point = mount_point.replace("\\040", " ");
+        let Ok(found) = statvfs(mount_point.as_str()) else { continue };
+        let labels =
+            format!("device=\"{}\",fstype=\"{kind}\",mountpoint=\"{}\"", escaped(device), escaped(&mount_point));
         out.add("node_filesystem_size_bytes", &labels, found.blocks().saturating_mul(found.fragment_size()));
         out.add("node_filesystem_avail_bytes", &labels, found.blocks_available().saturating_mul(found.fragment_size()));
         out.add("node_filesystem_files", &labels, found.files());

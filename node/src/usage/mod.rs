@@ -102,8 +102,8 @@ impl Usage {
     /// Any runtime error.
     pub(crate) async fn whole_cadvisor(&self, cgroup_root: &str, pods: Vec<Arc<Pod>>) -> Result<String, RuntimeError> {
         let containers = text::labelled(&self.samples().await?.latest, &pods);
-        let (told, cgroup_root) = (text::cadvisor(&containers), cgroup_root.to_owned());
-        Ok(told + &self.of_kernel(move || groups::read(Path::new("/"), &cgroup_root, &containers)).await)
+        let (metrics, cgroup_root) = (text::cadvisor(&containers), cgroup_root.to_owned());
+        Ok(metrics + &self.of_kernel(move || groups::read(Path::new("/"), &cgroup_root, &containers)).await)
     }
 
     /// Returns the node exporter's `/metrics`.
@@ -162,7 +162,7 @@ mod tests {
         let later = usage.samples().await.expect("samples");
         assert!(Arc::ptr_eq(&later.earlier, &first.latest), "the window grows with the time between two questions");
         clock::sleep(limits::USAGE_WINDOW).await;
-        let anew = usage.samples().await.expect("samples");
-        assert!(!Arc::ptr_eq(&anew.earlier, &later.latest));
+        let fresh = usage.samples().await.expect("samples");
+        assert!(!Arc::ptr_eq(&fresh.earlier, &later.latest));
     }
 }

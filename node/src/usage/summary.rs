@@ -61,21 +61,21 @@ fn rate(before: Counters, after: Counters) -> Option<u64> {
 }
 
 fn cpu(taken: Counters, rate: Option<u64>) -> Value {
-    let mut told = json!({ "time": time(taken.at), "usageCoreNanoSeconds": taken.cpu });
+    let mut stats = json!({ "time": time(taken.at), "usageCoreNanoSeconds": taken.cpu });
     if let Some(rate) = rate {
-        told["usageNanoCores"] = rate.into();
+        stats["usageNanoCores"] = rate.into();
     }
-    told
+    stats
 }
 
 fn memory(taken: Counters, available: Option<u64>) -> Value {
-    let mut told = json!({
+    let mut stats = json!({
         "time": time(taken.at), "usageBytes": taken.usage, "workingSetBytes": taken.working_set, "rssBytes": taken.rss,
     });
     if let Some(available) = available {
-        told["availableBytes"] = available.into();
+        stats["availableBytes"] = available.into();
     }
-    told
+    stats
 }
 
 fn time(nanos: i64) -> String {
@@ -107,8 +107,8 @@ mod tests {
     fn two_samples_make_rates_and_pods_the_sum_of_their_containers() {
         let earlier = sample(10, &[("p", "a", 0), ("p", "b", 500), ("q", "a", 900)]);
         let latest = sample(12, &[("p", "a", 1_000_000_000), ("p", "b", 500), ("q", "a", 100), ("r", "new", 7)]);
-        let told = of("n1", &earlier, &latest, &[]);
-        let pods = told["pods"].as_array().expect("pods");
+        let actual = of("n1", &earlier, &latest, &[]);
+        let pods = actual["pods"].as_array().expect("pods");
         assert_eq!(pods.len(), 3);
         assert_eq!(pods[0]["containers"][0]["cpu"]["usageNanoCores"], 500_000_000);
         assert_eq!(
@@ -117,7 +117,7 @@ mod tests {
         );
         assert_eq!(pods[1]["cpu"]["usageNanoCores"], Value::Null, "its counter began anew");
         assert_eq!(pods[2]["cpu"]["usageNanoCores"], Value::Null, "it was not there before");
-        assert_eq!(told["node"]["memory"]["availableBytes"], 5);
-        assert_eq!(told["node"]["cpu"]["time"], "1970-01-01T00:00:12Z");
+        assert_eq!(actual["node"]["memory"]["availableBytes"], 5);
+        assert_eq!(actual["node"]["cpu"]["time"], "1970-01-01T00:00:12Z");
     }
 }

@@ -72,12 +72,12 @@ impl Gauge {
         pods: &[Arc<Pod>],
     ) -> Vec<PvcStats> {
         self.locks.lock().retain(|_, turn| turn.strong_count() > 0);
-        let looks = pods.iter().flat_map(|pod| of_pod(data_dir, pod)).map(|(place, claimed)| async move {
+        let looks = pods.iter().flat_map(|pod| of_pod(data_dir, pod)).map(|(path, claimed)| async move {
             let measured = async {
-                let turn = self.turn(&place).lock_owned().await;
+                let turn = self.turn(&path).lock_owned().await;
                 let work = move || {
                     let _turn = turn;
-                    measure(&place)
+                    measure(&path)
                 };
                 tokio::task::spawn_blocking(work).await.ok()?
             };
@@ -87,9 +87,9 @@ impl Gauge {
         futures::future::join_all(looks).await.into_iter().flatten().collect()
     }
 
-    fn turn(&self, place: &Path) -> Arc<Mutex<()>> {
+    fn turn(&self, path: &Path) -> Arc<Mutex<()>> {
         let mut locks = self.locks.lock();
-        let known = locks.entry(place.to_owned()).or_default();
+        let known = locks.entry(path.to_owned()).or_default();
         let turn = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&turn);
         turn
@@ -111,9 +111,9 @@ fn of_pod(data_dir: &Path, pod: &Pod) -> Vec<(PathBuf, PvcStats)> {
 }
 
 /// Blocks for as long as the file system does.
-fn measure(place: &Path) -> Option<FsStats> {
+fn measure(path: &Path) -> Option<FsStats> {
     // A block device has no files, and what is not mounted yet is not there.
-    let found = place.is_dir().then(|| statvfs(place).ok()).flatten()?;
+    let found = path.is_dir().then(|| statvfs(path).ok()).flatten()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
     Some(FsStats {
         capacity: bytes(found.blocks()),
@@ -172,8 +172,8 @@ mod tests {
         );
         let text = metrics(&found);
         let line = "kubelet_volume_stats_capacity_bytes{namespace=\"a\",persistentvolumeclaim=\"c\"} ";
-        let told: Vec<&str> = text.lines().filter_map(|found| found.strip_prefix(line)).collect();
-        assert!(told.len() == 1 && told[0].parse::<u64>().is_ok_and(|bytes| bytes > 0), "{text}");
+        let lines: Vec<&str> = text.lines().filter_map(|found| found.strip_prefix(line)).collect();
+        assert!(lines.len() == 1 && lines[0].parse::<u64>().is_ok_and(|bytes| bytes > 0), "{text}");
         assert_eq!(summary(&found[0], "now")["pvcRef"], json!({ "name": "c", "namespace": "a" }));
         assert_eq!(metrics(&[]), "");
     }
@@ -182,8 +182,8 @@ mod tests {
     async fn a_file_system_that_hangs_holds_one_thread_and_hides_no_other() {
         static SERVER: std::sync::RwLock<()> = std::sync::RwLock::new(());
         static CALLS: AtomicUsize = AtomicUsize::new(0);
-        fn measure(place: &Path) -> Option<FsStats> {
-            if place.ends_with("hangs") {
+        fn measure(path: &Path) -> Option<FsStats> {
+            if path.ends_with("hangs") {
                 CALLS.fetch_add(1, Ordering::Relaxed);
                 drop(SERVER.read());
             }

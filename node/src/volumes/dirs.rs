@@ -90,8 +90,8 @@ impl PodDirs {
         self.root.join("subpaths")
     }
 
-    pub(super) fn subpath(&self, container: &str, place: usize) -> PathBuf {
-        self.subpaths().join(container).join(place.to_string())
+    pub(super) fn subpath(&self, container: &str, index: usize) -> PathBuf {
+        self.subpaths().join(container).join(index.to_string())
     }
 
     /// Unmounts and removes everything of the pod. What is still busy is tried again at the next start of the agent.

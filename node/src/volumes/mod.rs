@@ -243,7 +243,7 @@ pub fn mounts(
 ) -> Result<Vec<ReadyMount>, VolumeError> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     let mut mounts = Vec::new();
-    for (place, mount) in container.volume_mounts.iter().flatten().enumerate() {
+    for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let unknown = || VolumeError::Unknown { container: container.name.clone(), volume: mount.name.clone() };
         let volume = volumes.iter().find(|volume| volume.name == mount.name).ok_or_else(unknown)?;
         let source = match &volume.host_path {
@@ -272,7 +272,7 @@ pub fn mounts(
         let host_path = match sub_path {
             None => source,
             Some(path) => {
-                let target = dirs.subpath(&container.name, place);
+                let target = dirs.subpath(&container.name, index);
                 subpath::bind(&source, &path, &target).map_err(|source| VolumeError::SubPath {
                     container: container.name.clone(),
                     path,

@@ -42,7 +42,7 @@ impl Api {
         let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let parts: Vec<&str> = head.uri.path().split('/').skip(1).collect();
-        let (code, answer) = match (&head.method, parts.as_slice()) {
+        let (code, response) = match (&head.method, parts.as_slice()) {
             (&Method::PATCH, ["api", "v1", "namespaces", _, "pods", name, "status"]) => self.patch(name, &body, &shown),
             (&Method::DELETE, ["api", "v1", "namespaces", _, "pods", name]) => self.remove(name, &shown),
             (&Method::GET, ["api", "v1", "namespaces", _, "configmaps", "config"]) => (
@@ -59,11 +59,11 @@ impl Api {
             }
             _ => (404, failure(404, "NotFound")),
         };
-        let answer = Response::builder()
+        let response = Response::builder()
             .status(code)
             .header("Content-Type", "application/json")
-            .body(Full::new(Bytes::from(answer.to_string())));
-        Ok(answer.expect("response"))
+            .body(Full::new(Bytes::from(response.to_string())));
+        Ok(response.expect("response"))
     }
 
     fn patch(&self, name: &str, body: &Value, shown: &SharedReflector<Pod>) -> (u16, Value) {

@@ -207,9 +207,9 @@ async fn commands_and_ports_reach_a_container(world: &World) {
     assert!(namespace.is_some());
     let mut stream = pintle_node::streams::forward::connect(namespace, 8080).await.expect("connect");
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.expect("request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("answer");
-    assert!(answer.contains("hello from web"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("answer");
+    assert!(response.contains("hello from web"), "{response}");
 }
 
 async fn containers_get_the_users_files_and_shares_they_ask_for(world: &World) {

@@ -239,7 +239,7 @@ impl World {
         let client = kube::Client::new(service, "default");
         let statuses = Statuses::start(client.clone(), &self.agent);
         let recorder = Recorder::start(client.clone(), "kubelet", "w7", &self.agent);
-        let place = NodeSetup {
+        let setup = NodeSetup {
             name: "w7".into(),
             data_dir: self.options.data_dir.clone(),
             host_ips: vec!["127.0.0.1".into()],
@@ -262,7 +262,7 @@ impl World {
             pressed: watch::Sender::default(),
             allocatable: Amounts::of([("cpu", "64"), ("memory", "64Gi"), ("pods", "110")]),
         };
-        let context = Context::new(client, statuses, recorder, self.services.clone(), Arc::clone(&self.runtime), place);
+        let context = Context::new(client, statuses, recorder, self.services.clone(), Arc::clone(&self.runtime), setup);
         let dispatch = Dispatch::new(Arc::new(context), self.pods.clone(), self.agent.clone());
         self.agent.spawn_until_stopped("pods", dispatch.run());
     }
@@ -442,9 +442,9 @@ pub async fn try_get(ip: &str, port: u16) -> std::io::Result<String> {
     let exchange = async {
         let mut stream = tokio::net::TcpStream::connect((ip, port)).await?;
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
     };
     tokio::time::timeout(Duration::from_secs(2), exchange).await?
 }

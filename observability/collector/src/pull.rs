@@ -81,8 +81,8 @@ impl Puller {
     async fn pull(&self, target: &Target) -> io::Result<Pulled> {
         let (cluster, source, archive) = (&self.context.1, target.to_string(), Arc::clone(&self.archive));
         let _permit = self.pulls.acquire().await;
-        let asked = (Arc::clone(&archive), source.clone());
-        let cursor = blocking(move || Ok(asked.0.cursor(&asked.1))).await?;
+        let owned = (Arc::clone(&archive), source.clone());
+        let cursor = blocking(move || Ok(owned.0.cursor(&owned.1))).await?;
         let path = match target {
             Target::Node(_) => format!("/kept/logs?{cursor}"),
             Target::Server(_) => format!("{RECORDS}/audit?cursor={cursor}"),

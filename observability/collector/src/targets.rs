@@ -58,8 +58,8 @@ impl Cluster {
         most: usize,
         time: Duration,
     ) -> Result<Bytes, Status> {
-        let asked = clock::timeout(time, self.server.ask(target, path, most)).await;
-        asked.unwrap_or_else(|_| Err(Status::service_unavailable(format!("no response within {time:?}"))))
+        let result = clock::timeout(time, self.server.ask(target, path, most)).await;
+        result.unwrap_or_else(|_| Err(Status::service_unavailable(format!("no response within {time:?}"))))
     }
 }
 

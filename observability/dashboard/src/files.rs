@@ -66,7 +66,7 @@ pub fn serve<B>(request: &Request<B>) -> Response<Bytes> {
 
 fn respond<B>(request: &Request<B>) -> http::Result<Response<Bytes>> {
     let (name, response) = (request.uri().path().strip_prefix(PAGE).unwrap_or("?"), Response::builder());
-    let asked = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return response.status(StatusCode::METHOD_NOT_ALLOWED).body(Bytes::new());
     }
@@ -80,8 +80,8 @@ fn respond<B>(request: &Request<B>) -> http::Result<Response<Bytes>> {
     };
     let response = response.header(header::ETAG, tag).header(header::CONTENT_TYPE, *media_type);
     match packed {
-        _ if asked(header::IF_NONE_MATCH) == tag => response.status(StatusCode::NOT_MODIFIED).body(Bytes::new()),
-        Some(packed) if asked(header::ACCEPT_ENCODING).contains("gzip") => {
+        _ if header(header::IF_NONE_MATCH) == tag => response.status(StatusCode::NOT_MODIFIED).body(Bytes::new()),
+        Some(packed) if header(header::ACCEPT_ENCODING).contains("gzip") => {
             response.header(header::CONTENT_ENCODING, "gzip").body(packed.clone())
         }
         _ => response.body(Bytes::from_static(content)),

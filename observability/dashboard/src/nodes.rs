@@ -49,8 +49,8 @@ pub fn window(nodes: &[Arc<Node>], pods: Option<&[Arc<Pod>]>, search: &str, offs
         let Some(spec) = pod.spec.as_ref().filter(|_| !is_over) else { continue };
         let Some(load) = spec.node_name.as_ref().and_then(|node| requested.get_mut(node)) else { continue };
         let spec = json!({"containers": spec.containers, "initContainers": spec.init_containers, "overhead": spec.overhead, "resources": spec.resources});
-        let asked = amounts::asked(&json!({"spec": spec}), Side::Requests);
-        let [cpu, memory] = ["cpu", "memory"].map(|name| asked.get(name).map_or(0.0, |amount| amount.as_f64()));
+        let request = amounts::asked(&json!({"spec": spec}), Side::Requests);
+        let [cpu, memory] = ["cpu", "memory"].map(|name| request.get(name).map_or(0.0, |amount| amount.as_f64()));
         *load = Load { cpu: load.cpu + cpu, memory: load.memory + memory, pods: load.pods + 1.0 };
     }
     let row = |node: &&Arc<Node>| Row {
@@ -82,9 +82,9 @@ mod tests {
             Arc::new(serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).expect("a pod"))
         };
         let (nodes, pods) = (["other", "w1", "w2"].map(node), ["Running", "Pending", "Failed"].map(pod));
-        let told = window(&nodes, Some(&pods), "w", 1);
-        assert_eq!((told.total, told.rows.len()), (2, 1));
-        assert_eq!(told.rows[0].requested, Some(Load { cpu: 0.5, memory: 2048.0, pods: 2.0 }));
+        let actual = window(&nodes, Some(&pods), "w", 1);
+        assert_eq!((actual.total, actual.rows.len()), (2, 1));
+        assert_eq!(actual.rows[0].requested, Some(Load { cpu: 0.5, memory: 2048.0, pods: 2.0 }));
         assert_eq!(window(&nodes, None, "", 0).rows[2].requested, None);
     }
 }

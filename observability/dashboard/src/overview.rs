@@ -124,12 +124,12 @@ mod tests {
             (0..300)
                 .map(|number| pod(&format!("new{number}"), &(number / 2).to_string(), &json!({"phase": "Pending"}))),
         );
-        let told = pods(&all);
-        assert_eq!([&told["total"], &told["ready"], &told["starting"], &told["groups"]], [303, 1, 300, 151]);
+        let actual = pods(&all);
+        assert_eq!([&actual["total"], &actual["ready"], &actual["starting"], &actual["groups"]], [303, 1, 300, 151]);
         assert_eq!(
-            told["troubles"][0],
+            actual["troubles"][0],
             json!({"namespace": "a", "pod": "x1", "reason": "Unschedulable", "count": 2, "isStarting": false})
         );
-        assert_eq!(told["troubles"].as_array().map(Vec::len), Some(limits::TROUBLES));
+        assert_eq!(actual["troubles"].as_array().map(Vec::len), Some(limits::TROUBLES));
     }
 }

@@ -144,8 +144,8 @@ fn words(cause: Cause, pod: &Value, message: &str, nodes: &[Value]) -> (String, 
 }
 
 fn insufficient_resources(pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
-    let asked = amounts::asked(pod, Side::Requests);
-    let Some((resource, amount)) = asked.iter().find(|(name, _)| message.contains(&format!("Insufficient {name}")))
+    let requested = amounts::asked(pod, Side::Requests);
+    let Some((resource, amount)) = requested.iter().find(|(name, _)| message.contains(&format!("Insufficient {name}")))
     else {
         return (
             "Every node that fits has as many pods as it takes.".to_owned(),

@@ -14,7 +14,7 @@ impl Source for Table {
     fn get(&self, path: String) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
         let (location, is_list) = (path.split('?').next().unwrap_or_default(), path.contains("?limit="));
         let refused = |code| Err(Refusal { code, message: format!("{code} at {location}") });
-        let answer = match self.0.iter().find(|(end, _)| location.ends_with(end)).map(|(_, answer)| answer) {
+        let response = match self.0.iter().find(|(end, _)| location.ends_with(end)).map(|(_, response)| response) {
             Some(Value::Number(code)) => refused(code.as_u64().and_then(|code| code.try_into().ok()).expect("a code")),
             Some(Value::String(log)) => Ok(log.clone().into_bytes()),
             Some(list @ Value::Array(_)) => Ok(json!({"items": list}).to_string().into_bytes()),
@@ -22,7 +22,7 @@ impl Source for Table {
             None if is_list => Ok(b"{}".to_vec()),
             None => refused(404),
         };
-        Box::pin(async { answer })
+        Box::pin(async { response })
     }
 }
 
@@ -52,8 +52,8 @@ fn a_lost_node_explains_its_pods() {
 
 #[test]
 fn what_may_not_be_read_is_named_and_done_without() {
-    let told = ask("pod", vec![crashing(), ("nodes/n", json!(403)), ("/log", json!(403)), ("/events", json!(403))]);
-    assert_eq!((told.finding.cause, told.unread.len()), (Cause::Crash, 3), "{told:?}");
+    let report = ask("pod", vec![crashing(), ("nodes/n", json!(403)), ("/log", json!(403)), ("/events", json!(403))]);
+    assert_eq!((report.finding.cause, report.unread.len()), (Cause::Crash, 3), "{report:?}");
 }
 
 #[test]

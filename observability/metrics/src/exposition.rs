@@ -122,16 +122,16 @@ impl<'a> Line<'a> {
 /// The labels with their values written to `plain`. A backslash that begins no escape stands for itself.
 fn unescaped<'a>(labels: &[(&'a str, &str)], plain: &'a mut String) -> Vec<(&'a str, &'a str)> {
     plain.clear();
-    let mut places: Vec<Range<usize>> = Vec::with_capacity(labels.len());
+    let mut ranges: Vec<Range<usize>> = Vec::with_capacity(labels.len());
     for (_, value) in labels {
         let (start, mut letters) = (plain.len(), value.chars().peekable());
         while let Some(letter) = letters.next() {
             let escape = ESCAPES.iter().find(|(code, _)| letter == '\\' && letters.next_if_eq(code).is_some());
             plain.push(escape.map_or(letter, |&(_, meant)| meant));
         }
-        places.push(start..plain.len());
+        ranges.push(start..plain.len());
     }
-    labels.iter().zip(places).map(|(&(name, _), place)| (name, &plain[place])).collect()
+    labels.iter().zip(ranges).map(|(&(name, _), range)| (name, &plain[range])).collect()
 }
 
 /// The type of a metric family.

@@ -250,11 +250,11 @@ fn check(segments: &Segments, state: &State, mark: Mark) -> Result<(), OpenError
             Some(_) => (),
         }
     }
-    if let Some(promised) = mark.vote
-        && !state.vote.is_some_and(|vote| vote >= promised)
+    if let Some(marked) = mark.vote
+        && !state.vote.is_some_and(|vote| vote >= marked)
     {
         let found = term.unwrap_or(0);
-        return Err(OpenError::VoteLost { mark: promised.leader_id.term, found });
+        return Err(OpenError::VoteLost { mark: marked.leader_id.term, found });
     }
     let Some(synced) = mark.last else { return Ok(()) };
     if next_index(state.last) <= synced.index {

@@ -463,10 +463,10 @@ mod tests {
     #[test]
     fn a_flipped_bit_is_damage_wherever_it_is() {
         let (bytes, ends) = file(&SIZES);
-        let mut places: Vec<usize> = (0..SIZE).step_by(211).collect();
-        places.extend(0..FIXED + 20);
-        places.extend(ends.iter().flat_map(|end| end.saturating_sub(5)..end + WRITE_HEAD + 8));
-        for at in places {
+        let mut offsets: Vec<usize> = (0..SIZE).step_by(211).collect();
+        offsets.extend(0..FIXED + 20);
+        offsets.extend(ends.iter().flat_map(|end| end.saturating_sub(5)..end + WRITE_HEAD + 8));
+        for at in offsets {
             for bit in 0..8 {
                 let mut broken = bytes.clone();
                 broken[at] ^= 1 << bit;

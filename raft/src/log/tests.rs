@@ -383,8 +383,8 @@ async fn a_log_that_was_never_written_is_none_that_was_lost() {
     reopen(&dir).expect("open").close();
     let inspected = inspect(dir.path(), mark::Mark::default()).expect("sound");
     assert_eq!((inspected.entries(), inspected.last(), inspected.bytes()), (0, None, 0));
-    let promised = mark::Mark { vote: Some(Vote::new_committed(1, 1)), ..mark::Mark::default() };
-    assert!(inspect(dir.path(), promised).is_err());
+    let marked = mark::Mark { vote: Some(Vote::new_committed(1, 1)), ..mark::Mark::default() };
+    assert!(inspect(dir.path(), marked).is_err());
 }
 
 #[tokio::test]

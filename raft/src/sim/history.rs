@@ -38,9 +38,9 @@ pub(super) fn check(calls: &[Call], list: &[String]) -> Vec<String> {
 
 fn against_list(calls: &[Call], list: &[String]) -> Vec<String> {
     let mut wrong = Vec::new();
-    let mut places: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut positions: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, value) in list.iter().enumerate() {
-        if places.insert(value, at + 1).is_some() {
+        if positions.insert(value, at + 1).is_some() {
             wrong.push(format!("{value} is in the list twice"));
         }
     }
@@ -48,13 +48,13 @@ fn against_list(calls: &[Call], list: &[String]) -> Vec<String> {
     let mut tied: Vec<(&Call, usize)> = Vec::new();
     for call in calls {
         match &call.seen {
-            Observed::Appended(value, length) => match places.get(value.as_str()) {
-                Some(place) if *length == 0 || place == length => tied.push((call, *place)),
-                Some(place) => wrong.push(format!("{value} is at {place}, the reply said {length}")),
+            Observed::Appended(value, length) => match positions.get(value.as_str()) {
+                Some(index) if *length == 0 || index == length => tied.push((call, *index)),
+                Some(index) => wrong.push(format!("{value} is at {index}, the reply said {length}")),
                 None if call.ended != NEVER => wrong.push(format!("{value} was acknowledged and is lost")),
                 None => (),
             },
-            Observed::Refused(value) if places.contains_key(value.as_str()) => {
+            Observed::Refused(value) if positions.contains_key(value.as_str()) => {
                 wrong.push(format!("{value} was refused and is there"));
             }
             Observed::Refused(_) => (),
@@ -66,11 +66,11 @@ fn against_list(calls: &[Call], list: &[String]) -> Vec<String> {
             }
         }
     }
-    for (one, place) in &tied {
+    for (one, index) in &tied {
         for (later, later_place) in tied.iter().filter(|(later, _)| later.began > one.ended) {
             let fits = match later.seen {
-                Observed::Read(_) => place <= later_place,
-                _ => place < later_place,
+                Observed::Read(_) => index <= later_place,
+                _ => index < later_place,
             };
             if !fits {
                 wrong.push(format!("{} ended before {} began, but comes after it", shown(one), shown(later)));

@@ -131,10 +131,10 @@ impl Cluster {
     /// Appends through a member; true if that was acknowledged.
     pub async fn append(&self, at: &Running, value: String, timeout: Duration) -> bool {
         let began = self.tick();
-        let answer = clock::timeout(timeout, at.proposals.propose(Bytes::from(value.clone()), Lane::Flow(0))).await;
+        let response = clock::timeout(timeout, at.proposals.propose(Bytes::from(value.clone()), Lane::Flow(0))).await;
         let now = self.tick();
-        let acknowledged = matches!(answer, Ok(Ok(_)));
-        let (ended, seen) = match answer {
+        let acknowledged = matches!(response, Ok(Ok(_)));
+        let (ended, seen) = match response {
             Ok(Ok(reply)) => {
                 let length = std::str::from_utf8(&reply).ok().and_then(|text| text.parse().ok());
                 (now, Observed::Appended(value, length.unwrap_or(0)))

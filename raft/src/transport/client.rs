@@ -251,8 +251,8 @@ impl Link {
     }
 
     /// Sends a request whose response is a single message.
-    async fn send_request(&self, limit: Duration, question: Question) -> Result<Option<Outcome>, Status> {
-        let response = async { self.small.send_request(|| self.header(), question).await.map(tonic::Response::new) };
+    async fn send_request(&self, limit: Duration, request: Question) -> Result<Option<Outcome>, Status> {
+        let response = async { self.small.send_request(|| self.header(), request).await.map(tonic::Response::new) };
         within(limit, response).await.map(|mut outcomes| outcomes.pop())
     }
 

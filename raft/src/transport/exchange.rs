@@ -42,7 +42,7 @@ impl Exchange {
     pub async fn send_request(
         &self,
         hello: impl FnOnce() -> pb::Header,
-        question: Question,
+        request: Question,
     ) -> Result<Outcomes, Status> {
         let open = match self.0.current().await {
             Some(open) => open,
@@ -56,7 +56,7 @@ impl Exchange {
         };
         let (id, response) = open.expect();
         let _expected = Expected { open: &open, id };
-        if open.asks.send(pb::Ask { id, question: Some(question) }).await.is_err() {
+        if open.asks.send(pb::Ask { id, question: Some(request) }).await.is_err() {
             return Err(open.ended());
         }
         response.await.map_err(|_| open.ended())

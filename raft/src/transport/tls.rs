@@ -282,8 +282,8 @@ mod tests {
         let full = full.listen(1).unwrap();
         let silent = full.local_addr().unwrap();
         let mut waiting = Vec::new();
-        let patience = std::time::Duration::from_millis(100);
-        while let Ok(stream) = pintle_base::clock::timeout(patience, TcpStream::connect(silent)).await {
+        let timeout = std::time::Duration::from_millis(100);
+        while let Ok(stream) = pintle_base::clock::timeout(timeout, TcpStream::connect(silent)).await {
             waiting.push(stream.unwrap());
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

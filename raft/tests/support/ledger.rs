@@ -90,8 +90,8 @@ impl StateMachine for Ledger {
                     if self.remember {
                         content.commands.push(String::from_utf8_lossy(&command).into_owned());
                     }
-                    let asked = command.strip_prefix(b"reply ").and_then(|n| std::str::from_utf8(n).ok()?.parse().ok());
-                    replies.push(match asked {
+                    let size = command.strip_prefix(b"reply ").and_then(|n| std::str::from_utf8(n).ok()?.parse().ok());
+                    replies.push(match size {
                         Some(bytes) => Bytes::from(vec![b'x'; bytes]),
                         None => Bytes::from(content.count.to_string()),
                     });

@@ -174,11 +174,11 @@ impl Cluster {
 #[track_caller]
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
     let what = what.to_owned();
-    let place = std::panic::Location::caller();
+    let location = std::panic::Location::caller();
     async move {
         let deadline = clock::now() + DEADLINE;
         while !condition() {
-            assert!(clock::now() < deadline, "not in time at {place}: {what}");
+            assert!(clock::now() < deadline, "not in time at {location}: {what}");
             clock::sleep(Duration::from_millis(5)).await;
         }
     }

@@ -67,8 +67,8 @@ impl Verdicts {
     /// fit.
     pub fn differences(&self, ours: &Self) -> Differences {
         let mut found = Differences::new();
-        let mut note = |about: String, place: &str, theirs: &dyn Debug, ours: &dyn Debug| {
-            found.entry(about).or_insert_with(|| format!("{place}: upstream {theirs:?}, pintle {ours:?}"));
+        let mut note = |about: String, location: &str, theirs: &dyn Debug, ours: &dyn Debug| {
+            found.entry(about).or_insert_with(|| format!("{location}: upstream {theirs:?}, pintle {ours:?}"));
         };
         if let Some(plugin) = Rejection::disputed(self.outright.as_ref(), ours.outright.as_ref()) {
             note(format!("PreFilter {plugin}"), "the pod", &self.outright, &ours.outright);

@@ -246,11 +246,11 @@ mod tests {
     fn priority_goes_first_then_the_latest_start_then_who_waits_longer() {
         let (plugin, now) = (plugin(Value::Null, &Sources::default()), clock::now());
         let waiting = [(1, None, 9), (0, Some(5), 8), (0, Some(6), 1), (0, Some(6), 2), (0, None, 0)];
-        let places = waiting.map(|(priority, minutes, since)| {
+        let positions = waiting.map(|(priority, minutes, since)| {
             let pod = PodInfo { priority, ..starting("j", minutes) };
             order(&pod, plugin.rank(&pod), now + Duration::from_secs(since))
         });
-        assert!(places.is_sorted_by(|a, b| a < b), "{places:?}");
+        assert!(positions.is_sorted_by(|a, b| a < b), "{positions:?}");
     }
 
     #[test]

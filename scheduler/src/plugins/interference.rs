@@ -96,11 +96,11 @@ impl Interference {
             }
         }
         let known = Arc::new(Mutex::new(Known::new(duration("remember", &remember, 0)?, clock::now())));
-        let told = Arc::clone(&known);
+        let shared = Arc::clone(&known);
         sources.of::<Node>().on_event(move |event| {
             let meta = &event.object().metadata;
             let note = meta.annotations.as_ref().and_then(|all| all.get(PRESSURE)).filter(|_| !event.is_deleted());
-            told.lock().note(meta.name.as_deref().unwrap_or_default(), note, clock::now());
+            shared.lock().note(meta.name.as_deref().unwrap_or_default(), note, clock::now());
         });
         let plugin = Arc::new(Self { refuse_above, neighbour_cost, known, neighbours: Mutex::default() });
         Ok(Points {
@@ -314,8 +314,8 @@ impl PreScore for Interference {
             return;
         }
         // A cycle must not wait for rebalancing, which scores on another thread.
-        let (mut kept, mut fresh) = (self.neighbours.try_lock(), Neighbours::default());
-        let neighbours = kept.as_deref_mut().unwrap_or(&mut fresh);
+        let (mut cached, mut fresh) = (self.neighbours.try_lock(), Neighbours::default());
+        let neighbours = cached.as_deref_mut().unwrap_or(&mut fresh);
         let costs = nodes.iter().map(|node| {
             let (pressures, counts) = (pressures(pod, node), neighbours.on(node, &workloads, version));
             let resources = (0..RESOURCES.len()).filter(|at| heavy[*at]);

@@ -404,7 +404,7 @@ mod tests {
     fn a_cache_stays_warm_for_a_while_after_its_pod_has_ended() {
         let mut caches = Caches { remember: 100, ..Caches::default() };
         let is_warm = |caches: &Caches, now| {
-            caches.places.get(&Key::new("ns", "c")).is_some_and(|places| caches.is_warm(&places["n"], now))
+            caches.places.get(&Key::new("ns", "c")).is_some_and(|locations| caches.is_warm(&locations["n"], now))
         };
         let running = pod("ns", "n", "c", json!({}));
         let status = json!({"phase": "Succeeded", "containerStatuses": [{"name": "a",

@@ -135,9 +135,9 @@ impl<'a> Demand<'a> {
         let is_refused = pending.is_some_and(|condition| condition.reason.as_deref() == Some("Infeasible"));
         // During a resize, a pod takes the maximum of its requested, allocated and actual resources. An infeasible
         // request does not count.
-        let resized = |asked: List<'a>, has: Option<&'a ResourceRequirements>, granted| {
-            let Some(has) = has else { return asked };
-            let mut list = if is_refused { List::new() } else { asked };
+        let resized = |request: List<'a>, has: Option<&'a ResourceRequirements>, granted| {
+            let Some(has) = has else { return request };
+            let mut list = if is_refused { List::new() } else { request };
             merge(&mut list, &requested(Some(has)), Quantity::max);
             merge(&mut list, &parse(granted), Quantity::max);
             list
@@ -146,8 +146,8 @@ impl<'a> Demand<'a> {
         let states: BTreeMap<&str, _> = lists.flatten().flatten().map(|state| (state.name.as_str(), state)).collect();
         let running = |container: &'a Container| match states.get(container.name.as_str()) {
             Some(state) => {
-                let asked = requested(container.resources.as_ref());
-                resized(asked, state.resources.as_ref(), state.allocated_resources.as_ref())
+                let request = requested(container.resources.as_ref());
+                resized(request, state.resources.as_ref(), state.allocated_resources.as_ref())
             }
             None => requested(container.resources.as_ref()),
         };
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn a_pod_that_is_resized_takes_the_most_of_old_and_new_unless_the_new_is_refused() {
         let refused = json!([{"type": "PodResizePending", "status": "True", "reason": "Infeasible"}]);
-        for (asked, granted, has, conditions, milli) in [
+        for (requested, granted, has, conditions, milli) in [
             ("1", "1", "2", json!([]), 2000),
             ("1", "3", "2", json!([]), 3000),
             ("9", "1", "2", json!([]), 9000),
@@ -262,9 +262,9 @@ mod tests {
             let (has, granted) = (json!({"requests": {"cpu": has}}), json!({"cpu": granted}));
             let state = json!({"name": "c", "resources": has, "allocatedResources": granted});
             let status = json!({"conditions": conditions, "containerStatuses": [state]});
-            assert_eq!(of(json!({"containers": [container(asked, false)]}), status).0.milli_cpu, milli);
+            assert_eq!(of(json!({"containers": [container(requested, false)]}), status).0.milli_cpu, milli);
             let status = json!({"conditions": conditions, "resources": has, "allocatedResources": granted});
-            let whole = json!({"containers": [], "resources": {"requests": {"cpu": asked}}});
+            let whole = json!({"containers": [], "resources": {"requests": {"cpu": requested}}});
             assert_eq!(of(whole, status).0.milli_cpu, milli);
         }
     }

@@ -297,9 +297,12 @@ mod tests {
 
         let many = vec![op(Request::RequestPut(write(b"k"))); limits::AUDIT_WRITES + 5];
         let long = TxnRequest { success: many, ..TxnRequest::default() };
-        let told = describe(&Operation::Txn(encoded(&long))).unwrap().what;
-        let told = told["success"].as_array().unwrap();
-        assert_eq!((told.len(), &told[limits::AUDIT_WRITES]), (limits::AUDIT_WRITES + 1, &json!({"more": 5})));
+        let description = describe(&Operation::Txn(encoded(&long))).unwrap().what;
+        let description = description["success"].as_array().unwrap();
+        assert_eq!(
+            (description.len(), &description[limits::AUDIT_WRITES]),
+            (limits::AUDIT_WRITES + 1, &json!({"more": 5}))
+        );
     }
 
     #[test]

@@ -166,14 +166,14 @@ proptest! {
                     if world.reads.is_empty() {
                         world.begin();
                     }
-                    let place = read % world.reads.len();
-                    let revision = world.reads[place].1;
+                    let index = read % world.reads.len();
+                    let revision = world.reads[index].1;
                     let at = back.map_or(i64::MAX, |back| (revision - back).max(1));
                     let interval = Interval::new(&key(from), &to.map_or(Bytes::from_static(b"\0"), key));
-                    let (found, _) = world.list(&world.reads[place], &interval, at, limit);
+                    let (found, _) = world.list(&world.reads[index], &interval, at, limit);
                     prop_assert_eq!(found, world.truth(&interval, at.min(revision), limit));
                     if over {
-                        world.reads.remove(place);
+                        world.reads.remove(index);
                     }
                 }
             }

@@ -83,13 +83,13 @@ impl Store {
     /// All leases that this member knows. Rejected to users who may not read every key attached to them.
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse, StoreError> {
         self.barrier().await?;
-        let mut asked = None;
+        let mut last_request = None;
         self.permitted(|grant| {
-            asked = Some(grant.clone()).filter(|grant| grant.administer().is_err());
+            last_request = Some(grant.clone()).filter(|grant| grant.administer().is_err());
             Ok(())
         })?;
         let ids = self.shared().leases.ids();
-        if let Some(grant) = asked {
+        if let Some(grant) = last_request {
             let ids = ids.clone();
             let all_readable = move |view: &Reading<'_>| {
                 for id in &ids {

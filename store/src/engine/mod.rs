@@ -490,9 +490,9 @@ mod tests {
         (0..1500).for_each(|row| db.put_cf(family, key(row), [0; 16 << 10]).expect("put"));
         generation.flush().expect("flush");
         // A table that is only moved down keeps its index in memory, as a recent one does.
-        let mut anew = CompactOptions::default();
-        anew.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-        db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &anew);
+        let mut fresh = CompactOptions::default();
+        fresh.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &fresh);
         let mut counts = rocksdb::PerfContext::default();
         rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
         counts.reset();

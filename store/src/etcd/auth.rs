@@ -36,14 +36,14 @@ impl Auth {
 /// Implements the service. Calls that return only a header are listed in a table, the others are written out.
 macro_rules! service {
     (
-        changes { $($call:ident($request:ident) -> $response:ident = |$store:ident, $asked:ident| $run:expr;)* }
+        changes { $($call:ident($request:ident) -> $response:ident = |$store:ident, $message:ident| $run:expr;)* }
         $($others:tt)*
     ) => {
         #[tonic::async_trait]
         impl AuthService for Auth {
             $(
                 async fn $call(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    let ($store, $asked) = self.admit(request)?;
+                    let ($store, $message) = self.admit(request)?;
                     Ok(Response::new($response { header: $run.await? }))
                 }
             )*
@@ -56,20 +56,20 @@ service! {
     changes {
         auth_enable(AuthEnableRequest) -> AuthEnableResponse = |store, _asked| store.auth_enable();
         auth_disable(AuthDisableRequest) -> AuthDisableResponse = |store, _asked| store.auth_disable();
-        user_add(AuthUserAddRequest) -> AuthUserAddResponse = |store, asked| store.user_add(asked);
-        user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = |store, asked| store.user_delete(asked);
+        user_add(AuthUserAddRequest) -> AuthUserAddResponse = |store, message| store.user_add(message);
+        user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = |store, message| store.user_delete(message);
         user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse =
-            |store, asked| store.user_change_password(asked);
+            |store, message| store.user_change_password(message);
         user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse =
-            |store, asked| store.user_grant_role(asked);
+            |store, message| store.user_grant_role(message);
         user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse =
-            |store, asked| store.user_revoke_role(asked);
-        role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = |store, asked| store.role_add(asked);
-        role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = |store, asked| store.role_delete(asked);
+            |store, message| store.user_revoke_role(message);
+        role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = |store, message| store.role_add(message);
+        role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = |store, message| store.role_delete(message);
         role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse =
-            |store, asked| store.role_grant_permission(asked);
+            |store, message| store.role_grant_permission(message);
         role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse =
-            |store, asked| store.role_revoke_permission(asked);
+            |store, message| store.role_revoke_permission(message);
     }
 
     async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {
@@ -88,8 +88,8 @@ service! {
     }
 
     async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Result<Response<AuthUserGetResponse>, Status> {
-        let (store, asked) = self.admit(request)?;
-        let (header, roles) = store.user_get(&asked.name).await?;
+        let (store, inner) = self.admit(request)?;
+        let (header, roles) = store.user_get(&inner.name).await?;
         Ok(Response::new(AuthUserGetResponse { header, roles }))
     }
 
@@ -103,8 +103,8 @@ service! {
     }
 
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Result<Response<AuthRoleGetResponse>, Status> {
-        let (store, asked) = self.admit(request)?;
-        let (header, perm) = store.role_get(&asked.role).await?;
+        let (store, inner) = self.admit(request)?;
+        let (header, perm) = store.role_get(&inner.role).await?;
         Ok(Response::new(AuthRoleGetResponse { header, perm }))
     }
 

@@ -35,17 +35,17 @@ impl Flood {
     /// Counts received frames; false once the client sent too many.
     #[must_use]
     pub fn received(&mut self, bytes: &[u8]) -> bool {
-        let mut asked = 0u32;
+        let mut requests = 0u32;
         self.received.pass(bytes, |kind, flags| {
             if matches!(kind, PING | SETTINGS) && flags & ACK == 0 {
-                asked += 1;
+                requests += 1;
             }
         });
-        if asked > 0 {
+        if requests > 0 {
             self.refill();
         }
-        let within = self.left >= asked;
-        self.left = self.left.saturating_sub(asked);
+        let within = self.left >= requests;
+        self.left = self.left.saturating_sub(requests);
         within
     }
 

@@ -63,9 +63,9 @@ mod tests {
         let all: Vec<_> = until_lost(responses(), future::pending().boxed()).map(Result::ok).collect().await;
         assert_eq!(all, [Some(1), Some(2)]);
         let waiting = responses().chain(stream::pending());
-        let mut told = until_lost(waiting, async { tokio::task::yield_now().await }.boxed()).boxed();
+        let mut watcher = until_lost(waiting, async { tokio::task::yield_now().await }.boxed()).boxed();
         let error = loop {
-            if let Err(error) = told.next().await.expect("it does not end") {
+            if let Err(error) = watcher.next().await.expect("it does not end") {
                 break error;
             }
         };

@@ -74,8 +74,8 @@ where
             () = reply.closed() => return contender.withdraw().await,
             won = winning(&contender) => won,
         };
-        let kept = won.is_ok();
-        if reply.send(won).is_err() || !kept {
+        let is_held = won.is_ok();
+        if reply.send(won).is_err() || !is_held {
             contender.withdraw().await;
         }
     });

@@ -64,8 +64,8 @@ impl MaintenanceService for Maintenance {
         let active = match request.action() {
             AlarmAction::Get => {
                 let revision = self.store.read_barrier().await?;
-                let asked = |alarm: &Alarm| request.alarm() == AlarmType::None || alarm.kind == request.alarm;
-                let alarms = self.store.alarms().iter().filter(|alarm| asked(alarm)).map(alarm_member).collect();
+                let matches = |alarm: &Alarm| request.alarm() == AlarmType::None || alarm.kind == request.alarm;
+                let alarms = self.store.alarms().iter().filter(|alarm| matches(alarm)).map(alarm_member).collect();
                 return Ok(Response::new(AlarmResponse { header: self.store.header(revision), alarms }));
             }
             AlarmAction::Activate => true,

@@ -99,7 +99,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_of_a_connection_go_on_beside_each_other_and_end_with_it() {
         let (streams, (end, ended)) = (Streams::default(), oneshot::channel::<()>());
-        let (response, answered) = oneshot::channel();
+        let (response, replied) = oneshot::channel();
         let (gone, held) = oneshot::channel::<()>();
         streams.execute(async { panic!("a request that panics") });
         streams.execute(async move {
@@ -111,7 +111,7 @@ mod tests {
             drop(gone);
         });
         let connection = tokio::spawn(Served::new(ended, streams.clone(), Pace::default()));
-        assert_eq!(answered.await, Ok(7));
+        assert_eq!(replied.await, Ok(7));
         end.send(()).unwrap();
         connection.await.unwrap().unwrap();
         assert!(held.await.is_err(), "who waited for nothing ended with the connection");
@@ -120,18 +120,18 @@ mod tests {
     #[tokio::test]
     async fn many_that_are_ready_at_once_let_others_run_in_between() {
         let streams = Streams::default();
-        let (answered, all) = (Arc::new(Mutex::new(0)), 10_000);
+        let (completed, all) = (Arc::new(Mutex::new(0)), 10_000);
         let requests = Arc::new(tokio::sync::Semaphore::new(all));
         for _ in 0..all {
-            let (answered, requests) = (Arc::clone(&answered), Arc::clone(&requests));
+            let (completed, requests) = (Arc::clone(&completed), Arc::clone(&requests));
             streams.execute(async move {
                 requests.acquire().await.unwrap().forget(); // uses up budget
-                *answered.lock() += 1;
+                *completed.lock() += 1;
             });
         }
         let mut served = Box::pin(Served::new(Box::pin(pending::<()>()), streams, Pace::default()));
         let mut turns = 0;
-        while *answered.lock() < all {
+        while *completed.lock() < all {
             turns += 1;
             assert!(served.as_mut().now_or_never().is_none());
             tokio::task::yield_now().await; // the task gets a new budget

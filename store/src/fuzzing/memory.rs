@@ -59,10 +59,10 @@ impl Memory {
     fn check(&self, plan: &Plan) {
         let mut next = (self.revision, 0);
         for change in &plan.changes {
-            let place = (change.version.modified, change.version.sub);
+            let position = (change.version.modified, change.version.sub);
             let begins = (next.0 + 1, 0);
-            assert!(place == next && place.1 > 0 || place == begins, "{place:?} after {next:?}");
-            next = (place.0, place.1 + 1);
+            assert!(position == next && position.1 > 0 || position == begins, "{position:?} after {next:?}");
+            next = (position.0, position.1 + 1);
         }
         assert_eq!(plan.revision, next.0, "the last change is of the last revision");
         assert!(plan.compacted >= self.compacted && plan.compacted <= plan.revision);

@@ -44,13 +44,13 @@ impl Model {
     pub fn run(&mut self, operation: &Operation) -> String {
         let mut now = self.states[&self.revision].clone();
         let before = now.clone();
-        let answered = self.decide(operation, &mut now);
+        let decided = self.decide(operation, &mut now);
         let wrote = now != before;
         if wrote {
             self.revision += 1;
             self.states.insert(self.revision, now);
         }
-        match answered {
+        match decided {
             Ok(text) => format!("r={} {text}", self.revision),
             Err(reason) => {
                 assert!(!wrote, "a refusal writes nothing");
@@ -268,13 +268,13 @@ pub(super) fn shown(operation: &Operation, reply: Reply) -> String {
 fn show_txn(response: &TxnResponse) -> String {
     let mut text = if response.succeeded { "yes".to_owned() } else { "no".to_owned() };
     for operation in &response.responses {
-        let answer = match operation.response.as_ref().expect("an answer") {
+        let reply = match operation.response.as_ref().expect("an answer") {
             Response::ResponsePut(put) => show_put(put.prev_kv.as_ref()),
             Response::ResponseDeleteRange(delete) => show_delete(delete.deleted, &delete.prev_kvs),
             Response::ResponseRange(range) => show_range(range),
             Response::ResponseTxn(nested) => show_txn(nested),
         };
-        let _ = write!(text, " [{answer}]");
+        let _ = write!(text, " [{reply}]");
     }
     text
 }

@@ -125,8 +125,8 @@ impl Versions {
             Version { name: name.to_owned(), unary: of("unary"), stream: of("stream") }
         };
         let short = version.len() <= limits::CLIENT_VERSION_BYTES;
-        let mut places = self.known.iter().filter(|_| short).map(|place| place.get_or_init(|| named(version)));
-        match places.find(|known| known.name == version) {
+        let mut slots = self.known.iter().filter(|_| short).map(|slot| slot.get_or_init(|| named(version)));
+        match slots.find(|known| known.name == version) {
             Some(known) => if streams { &known.stream } else { &known.unary }.inc(),
             None => self.requests.with_label_values(&[if streams { "stream" } else { "unary" }, "others"]).inc(),
         }
@@ -196,7 +196,7 @@ mod tests {
         let registry = Registry::new();
         let calls = Calls::new(&registry).unwrap();
         let put = Call::of("/etcdserverpb.KV/Put").unwrap();
-        let told = || {
+        let exposition = || {
             let families = registry.gather();
             let family = families.iter().find(|family| family.name() == "etcd_server_client_requests_total").unwrap();
             family.get_metric().to_vec()
@@ -207,7 +207,7 @@ mod tests {
             }
             calls.started(put, &"3".repeat(1000));
         }
-        let counted: f64 = told().iter().map(|metric| metric.get_counter().get_value()).sum();
-        assert_eq!((counted, told().len()), (2002.0, 2 * limits::CLIENT_VERSIONS + 1));
+        let counted: f64 = exposition().iter().map(|metric| metric.get_counter().get_value()).sum();
+        assert_eq!((counted, exposition().len()), (2002.0, 2 * limits::CLIENT_VERSIONS + 1));
     }
 }

@@ -144,13 +144,13 @@ mod tests {
         let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
         let kvs = values.iter().enumerate().map(kv).collect();
         let response = RangeResponse { header, kvs, more: true, count: 1 << 40 };
-        let mut told = 0;
+        let mut count = 0;
         let encoded = Pieces::of(response.clone(), |_| {
-            told += 1;
+            count += 1;
             ControlFlow::Continue(())
         });
         let all: Vec<u8> = (0..).map_while(|at| encoded.get(at)).flat_map(|piece| piece.to_vec()).collect();
-        assert_eq!((all.len(), told), (encoded.bytes(), values.len()));
+        assert_eq!((all.len(), count), (encoded.bytes(), values.len()));
         assert_eq!(encoded.pieces.len(), pieces);
         assert_eq!(all, response.encode_to_vec());
     }

@@ -61,10 +61,10 @@ mod tests {
     #[test]
     fn jobs_run_below_others() {
         let pool = Pool::start(2).unwrap();
-        let (tell, told) = channel();
+        let (tell, receiver) = channel();
         pool.run(move || {
             tell.send(pintle_base::priority::own_niceness()).unwrap();
         });
-        assert_eq!(told.recv_timeout(std::time::Duration::from_secs(10)), Ok(Some(6)));
+        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(10)), Ok(Some(6)));
     }
 }

@@ -39,8 +39,8 @@ pub(crate) fn stream(store: &Store) -> Result<ReceiverStream<Message>, StoreErro
             Err(error) => {
                 tracing::warn!(%error, "a snapshot could not be sent");
                 store.shared().engine.report(&error);
-                let told = sender.send(Err(StoreError::storage(error).into()));
-                let _ = runtime.block_on(clock::timeout(limits::SNAPSHOT_STALL, told));
+                let sent = sender.send(Err(StoreError::storage(error).into()));
+                let _ = runtime.block_on(clock::timeout(limits::SNAPSHOT_STALL, sent));
             }
         }
     });

@@ -416,14 +416,14 @@ async fn a_watch_needs_the_right_to_read_what_it_watches() {
     let asked = vec![create(b"a", b"c"), create(b"z", b""), create(b"c", b"\0"), create(b"z", b"a")];
     let requests = futures::StreamExt::chain(futures::stream::iter(asked), futures::stream::pending());
     let mut responses = client.watch(requests).await.unwrap().into_inner();
-    let mut told = Vec::new();
-    while told.len() < 4 {
+    let mut events = Vec::new();
+    while events.len() < 4 {
         let response = responses.message().await.unwrap().unwrap();
-        told.push((response.watch_id, response.created, response.canceled, response.cancel_reason));
+        events.push((response.watch_id, response.created, response.canceled, response.cancel_reason));
     }
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied".to_owned();
     let refused = || (-1, true, true, denied.clone());
-    assert_eq!(told, [(0, true, false, String::new()), refused(), refused(), refused()]);
+    assert_eq!(events, [(0, true, false, String::new()), refused(), refused(), refused()]);
     drop(local);
 }
 

@@ -214,13 +214,13 @@ async fn a_browser_logs_in_to_a_websocket_by_what_it_can_send() {
         assert_eq!(post(address, &format!("/v3/auth/{path}"), body).await.0, 200, "{path}");
     }
     let token = post(address, "/v3/auth/authenticate", login).await.1["token"].as_str().unwrap().to_owned();
-    let told = watched_with(address, "sec-websocket-protocol", &format!("Bearer, {token}")).await;
-    assert_eq!(told["result"]["created"], json!(true), "{told}");
-    let told = watched_with(address, "sec-websocket-protocol", "Bearer, wrong").await;
-    assert!(told.to_string().contains("invalid auth token"), "{told}");
+    let result = watched_with(address, "sec-websocket-protocol", &format!("Bearer, {token}")).await;
+    assert_eq!(result["result"]["created"], json!(true), "{result}");
+    let result = watched_with(address, "sec-websocket-protocol", "Bearer, wrong").await;
+    assert!(result.to_string().contains("invalid auth token"), "{result}");
     // Browsers also send cookies for pages of strangers.
-    let told = watched_with(address, "cookie", &format!("token={token}")).await;
-    assert!(told.to_string().contains("user name is empty"), "{told}");
+    let result = watched_with(address, "cookie", &format!("token={token}")).await;
+    assert!(result.to_string().contains("user name is empty"), "{result}");
     drop(local);
 }
 

@@ -175,8 +175,8 @@ async fn pages_of_a_list_are_of_one_revision_and_a_watch_goes_on_from_there() {
     // A consistent read from the watch cache waits for this response.
     let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
     send.send(WatchRequest { request_union: Some(progress) }).await.unwrap();
-    let told = response(&mut responses).await;
-    assert_eq!((told.events.len(), told.header.unwrap().revision), (0, updated));
+    let reply = response(&mut responses).await;
+    assert_eq!((reply.events.len(), reply.header.unwrap().revision), (0, updated));
 }
 
 #[tokio::test]

@@ -151,9 +151,9 @@ impl LocalLog {
 
     pub fn entry(&self, commands: &[Bytes]) -> Vec<Bytes> {
         let mut machine = self.machine.lock();
-        let place =
+        let log_id =
             LogId { term: self.term.load(Ordering::SeqCst), index: self.index.fetch_add(1, Ordering::SeqCst) + 1 };
-        machine.apply_commands(place, commands).expect("apply")
+        machine.apply_commands(log_id, commands).expect("apply")
     }
 }
 

@@ -199,11 +199,11 @@ impl World {
 
 impl Watch {
     fn hear(&mut self, batch: &WatchBatch) {
-        let told = |event: &SharedEvent| {
+        let describe = |event: &SharedEvent| {
             let kv = event.kv.as_ref().expect("kv");
             (kv.mod_revision, kv.key.clone(), event.r#type == 1)
         };
-        self.told.extend(batch.events.iter().map(told));
+        self.told.extend(batch.events.iter().map(describe));
         assert!(self.told.iter().all(|(revision, ..)| *revision <= batch.revision), "a batch says how far it reaches");
     }
 }
@@ -274,7 +274,7 @@ proptest! {
     fn the_index_finds_what_a_look_at_every_watch_finds(
         intervals in prop::collection::vec(interval(), 1..30),
         removed in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
-        asked in prop::collection::vec(key(), 1..8),
+        keys in prop::collection::vec(key(), 1..8),
     ) {
         let mut index = Index::default();
         let mut all = BTreeMap::new();
@@ -294,7 +294,7 @@ proptest! {
         }
         prop_assert_eq!(index.len(), all.len());
         prop_assert_eq!(index.all().map(|one| one.id).collect::<BTreeSet<_>>(), all.keys().copied().collect());
-        for key in asked {
+        for key in keys {
             let mut found = Vec::new();
             index.matching(&key, |subscription| found.push(subscription.id));
             found.sort_unstable();

@@ -74,8 +74,8 @@ fn compare(reference: Reference, suite: &str, operations: u64) {
             }
             let steps = STEPS.min(operations - nth * STEPS);
             let run = runtime.block_on(run(&programs, first + nth, steps, with_users(first + nth)));
-            let answers = run.inspect_err(|_| failed.store(true, Ordering::Relaxed))?;
-            for (response, count) in answers {
+            let responses = run.inspect_err(|_| failed.store(true, Ordering::Relaxed))?;
+            for (response, count) in responses {
                 *seen.lock().expect("no run panics with it").entry(response).or_default() += count;
             }
             done.fetch_add(steps, Ordering::Relaxed);

@@ -235,16 +235,16 @@ fn unordered(request: &RangeRequest, response: &mut RangeResponse) {
 
 fn unordered_within(
     request: &pintle_proto::etcdserverpb::TxnRequest,
-    answer: &mut pintle_proto::etcdserverpb::TxnResponse,
+    reply: &mut pintle_proto::etcdserverpb::TxnResponse,
 ) {
-    let branch = if answer.succeeded { &request.success } else { &request.failure };
-    for (op, response) in branch.iter().zip(&mut answer.responses) {
+    let branch = if reply.succeeded { &request.success } else { &request.failure };
+    for (op, response) in branch.iter().zip(&mut reply.responses) {
         match (&op.request, &mut response.response) {
-            (Some(request_op::Request::RequestRange(request)), Some(response_op::Response::ResponseRange(answer))) => {
-                unordered(request, answer);
+            (Some(request_op::Request::RequestRange(request)), Some(response_op::Response::ResponseRange(reply))) => {
+                unordered(request, reply);
             }
-            (Some(request_op::Request::RequestTxn(request)), Some(response_op::Response::ResponseTxn(answer))) => {
-                unordered_within(request, answer);
+            (Some(request_op::Request::RequestTxn(request)), Some(response_op::Response::ResponseTxn(reply))) => {
+                unordered_within(request, reply);
             }
             _ => (),
         }

@@ -170,8 +170,8 @@ impl Clients {
         token: Option<&str>,
     ) -> Result<tonic::Response<LeaseKeepAliveResponse>, Status> {
         let requests = tokio_stream::once(*request);
-        let answers = self.lease.clone().lease_keep_alive(with(requests, token)).await?;
-        let first = answers.into_inner().message().await?;
+        let responses = self.lease.clone().lease_keep_alive(with(requests, token)).await?;
+        let first = responses.into_inner().message().await?;
         first.map(tonic::Response::new).ok_or_else(|| Status::unknown("the stream ended without an answer"))
     }
 }

@@ -103,7 +103,7 @@ impl WatchStream {
 
     /// Requests progress until the stream reports at least `revision`, and returns the reported revision.
     pub async fn progress(&self, revision: i64) -> Result<i64, String> {
-        let asked = async {
+        let requests = async {
             loop {
                 self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
                 let said = |received: &mut Received| received.progress.iter().copied().find(|said| *said >= revision);
@@ -114,7 +114,7 @@ impl WatchStream {
             }
         };
         let late = || Err(format!("no progress to revision {revision} in time"));
-        let said = tokio::time::timeout(DEADLINE, asked).await.unwrap_or_else(|_| late());
+        let said = tokio::time::timeout(DEADLINE, requests).await.unwrap_or_else(|_| late());
         self.inbox.received().progress.clear();
         said
     }

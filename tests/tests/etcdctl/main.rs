@@ -130,9 +130,9 @@ fn certificates_are_shown_and_checked() {
     let client = link(&home, "etcdctl");
     let me = [format!("--cert={}", path("me.crt")), format!("--key={}", path("me.key"))];
     let ask = |scheme: &str, more: &[String], seconds: &str| {
-        let mut asked = command(&client);
-        asked.args(more).args(["put", "a", "1", "--command-timeout", seconds]);
-        pintle_tests::ran(asked.env("ETCDCTL_ENDPOINTS", format!("{scheme}{}", server.address)))
+        let mut child = command(&client);
+        child.args(more).args(["put", "a", "1", "--command-timeout", seconds]);
+        pintle_tests::ran(child.env("ETCDCTL_ENDPOINTS", format!("{scheme}{}", server.address)))
     };
     let with = |file: &str| [&me[..], &[format!("--cacert={}", path(file))]].concat();
     assert_eq!(ask("https://", &with("ca.crt"), "30s").ok(), "OK\n");

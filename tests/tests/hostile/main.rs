@@ -68,8 +68,8 @@ impl Target {
 
     fn put(&self, key: &str, value: Vec<u8>) -> Result<i64, Status> {
         let request = PutRequest { key: Bytes::from(key.to_owned()), value: value.into(), ..PutRequest::default() };
-        let answer = self.runtime.block_on(self.kv.clone().put(request))?.into_inner();
-        Ok(answer.header.unwrap_or_default().revision)
+        let response = self.runtime.block_on(self.kv.clone().put(request))?.into_inner();
+        Ok(response.header.unwrap_or_default().revision)
     }
 
     /// Puts acknowledged within the window.
@@ -317,7 +317,7 @@ fn requests_of_absurd_shapes_are_refused_in_words_and_nothing_is_written() {
         count_only: true,
         ..RangeRequest::default()
     };
-    let answer = target.runtime.block_on(kv.range(all)).expect("range").into_inner();
-    assert_eq!((answer.count, answer.header.unwrap_or_default().revision), (2, revision));
+    let response = target.runtime.block_on(kv.range(all)).expect("range").into_inner();
+    assert_eq!((response.count, response.header.unwrap_or_default().revision), (2, revision));
     assert!(!target.store.log(0).contains("panicked"), "{}", target.store.log(0));
 }

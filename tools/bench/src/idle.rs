@@ -47,11 +47,11 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     }
     print!("{}", usage::lines(&before, &after, seconds));
     println!("{:<34} {}", "elections", last - term);
-    let figures = json!({
+    let results = json!({
         "seconds": seconds, "term_before": term, "term_after": last,
-        "processes": usage::figures(&before, &after, seconds),
+        "processes": usage::summary(&before, &after, seconds),
     });
-    write_json(args.common.json.as_deref(), &figures)?;
+    write_json(args.common.json.as_deref(), &results)?;
     if last != term {
         bail!("the term moved from {term} to {last} with nothing wrong: see the servers' logs for why");
     }

@@ -184,9 +184,9 @@ async fn remove_namespace(client: &kube::Client, name: &str, limit: Duration) ->
 }
 
 /// Writes the results of a run as JSON.
-fn write_json(path: Option<&Path>, figures: &Value) -> Result<()> {
+fn write_json(path: Option<&Path>, results: &Value) -> Result<()> {
     let Some(path) = path else { return Ok(()) };
-    std::fs::write(path, serde_json::to_string_pretty(figures)?)
+    std::fs::write(path, serde_json::to_string_pretty(results)?)
         .with_context(|| format!("write the results to {}", path.display()))
 }
 

@@ -96,14 +96,14 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     println!("processes while all run");
     print!("{}", usage::lines(&full, &after, quiet_time.as_secs_f64()));
     println!("{:<34} {elections}", "elections");
-    let figures = json!({
+    let results = json!({
         "nodes": nodes, "pods": args.pods, "running_seconds": all.as_secs_f64(),
         "removed_seconds": removed.map(|removed| removed.as_secs_f64()),
-        "busy": busy.figures(), "quiet": quiet.figures(), "elections": elections,
-        "processes_busy": usage::figures(&idle, &full, all.as_secs_f64()),
-        "processes_quiet": usage::figures(&full, &after, quiet_time.as_secs_f64()),
+        "busy": busy.summary(), "quiet": quiet.summary(), "elections": elections,
+        "processes_busy": usage::summary(&idle, &full, all.as_secs_f64()),
+        "processes_quiet": usage::summary(&full, &after, quiet_time.as_secs_f64()),
     });
-    write_json(args.common.json.as_deref(), &figures)
+    write_json(args.common.json.as_deref(), &results)
 }
 
 /// A metadata-only cache of the Running pods. Caching whole pods would take more memory than a server uses.
@@ -180,13 +180,13 @@ impl Latencies {
         }
     }
 
-    fn figures(&self) -> Value {
-        let mut figures = json!({"errors": self.failed.load(Ordering::Relaxed)});
+    fn summary(&self) -> Value {
+        let mut results = json!({"errors": self.failed.load(Ordering::Relaxed)});
         for ((name, _), sample) in PROBES.iter().zip(self.samples.lock().iter()) {
             let ms = |percent| sample::percentile(sample, percent).as_secs_f64() * 1000.0;
-            figures[*name] = json!({"p50_ms": ms(50), "p99_ms": ms(99), "max_ms": ms(100), "n": sample.len()});
+            results[*name] = json!({"p50_ms": ms(50), "p99_ms": ms(99), "max_ms": ms(100), "n": sample.len()});
         }
-        figures
+        results
     }
 }
 

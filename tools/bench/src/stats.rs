@@ -57,15 +57,15 @@ fn rank(sorted: &[u32], permille: usize) -> f64 {
 /// A column of the request tables: heading, JSON key, decimals and accessor.
 pub type Column = (&'static str, &'static str, usize, fn(&Stats) -> f64);
 pub const COLUMNS: [Column; 9] = [
-    ("req/s", "per_second", 0, |figures| figures.per_second),
-    ("p50 ms", "p50_ms", 2, |figures| figures.p50_ms),
-    ("p99 ms", "p99_ms", 2, |figures| figures.p99_ms),
-    ("p99.9 ms", "p999_ms", 2, |figures| figures.p999_ms),
-    ("CPU us", "cpu_us_per_request", 1, |figures| figures.cpu_us),
-    ("client us", "client_cpu_us_per_request", 1, |figures| figures.client_cpu_us),
-    ("MB memory", "memory_mb", 0, |figures| figures.memory_mb),
-    ("MB disk", "disk_mb", 0, |figures| figures.disk_mb),
-    ("fsync/s", "fsyncs_per_second", 0, |figures| figures.syncs_per_second),
+    ("req/s", "per_second", 0, |stats| stats.per_second),
+    ("p50 ms", "p50_ms", 2, |stats| stats.p50_ms),
+    ("p99 ms", "p99_ms", 2, |stats| stats.p99_ms),
+    ("p99.9 ms", "p999_ms", 2, |stats| stats.p999_ms),
+    ("CPU us", "cpu_us_per_request", 1, |stats| stats.cpu_us),
+    ("client us", "client_cpu_us_per_request", 1, |stats| stats.client_cpu_us),
+    ("MB memory", "memory_mb", 0, |stats| stats.memory_mb),
+    ("MB disk", "disk_mb", 0, |stats| stats.disk_mb),
+    ("fsync/s", "fsyncs_per_second", 0, |stats| stats.syncs_per_second),
 ];
 
 /// Returns the median: the upper one for an even count, and `None` for no values.
@@ -79,15 +79,15 @@ pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
 pub fn medians(runs: &[Stats]) -> Option<Stats> {
     let of = |value: fn(&Stats) -> f64| median(runs.iter().map(value));
     Some(Stats {
-        per_second: of(|figures| figures.per_second)?,
-        p50_ms: of(|figures| figures.p50_ms)?,
-        p99_ms: of(|figures| figures.p99_ms)?,
-        p999_ms: of(|figures| figures.p999_ms)?,
-        cpu_us: of(|figures| figures.cpu_us)?,
-        client_cpu_us: of(|figures| figures.client_cpu_us)?,
-        memory_mb: of(|figures| figures.memory_mb)?,
-        disk_mb: of(|figures| figures.disk_mb)?,
-        syncs_per_second: of(|figures| figures.syncs_per_second)?,
+        per_second: of(|stats| stats.per_second)?,
+        p50_ms: of(|stats| stats.p50_ms)?,
+        p99_ms: of(|stats| stats.p99_ms)?,
+        p999_ms: of(|stats| stats.p999_ms)?,
+        cpu_us: of(|stats| stats.cpu_us)?,
+        client_cpu_us: of(|stats| stats.client_cpu_us)?,
+        memory_mb: of(|stats| stats.memory_mb)?,
+        disk_mb: of(|stats| stats.disk_mb)?,
+        syncs_per_second: of(|stats| stats.syncs_per_second)?,
     })
 }
 
@@ -105,8 +105,8 @@ mod tests {
     fn percentiles_are_values_that_were_seen() {
         let took = |us| Sample { at_ms: 0, took_us: us };
         let samples: Vec<Sample> = (1..=2000).rev().map(took).collect();
-        let figures = Stats::of(&samples, Duration::from_secs(4));
-        assert_eq!((figures.per_second, figures.p50_ms, figures.p99_ms, figures.p999_ms), (500.0, 1.0, 1.98, 1.998));
+        let stats = Stats::of(&samples, Duration::from_secs(4));
+        assert_eq!((stats.per_second, stats.p50_ms, stats.p99_ms, stats.p999_ms), (500.0, 1.0, 1.98, 1.998));
         assert_eq!(Stats::of(&[], Duration::from_secs(1)).p99_ms, 0.0);
         assert_eq!(Stats::of(&[took(7)], Duration::from_secs(1)).p999_ms, 0.007);
     }
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn the_median_of_each_figure_is_taken_by_itself() {
         let run = |per_second, p99_ms| Stats { per_second, p99_ms, ..Stats::default() };
-        let middle = medians(&[run(3.0, 1.0), run(1.0, 9.0), run(2.0, 5.0)]).expect("figures");
+        let middle = medians(&[run(3.0, 1.0), run(1.0, 9.0), run(2.0, 5.0)]).expect("stats");
         assert_eq!((middle.per_second, middle.p99_ms), (2.0, 5.0));
         assert!(medians(&[]).is_none());
     }

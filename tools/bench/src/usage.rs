@@ -68,7 +68,7 @@ pub fn lines(before: &[Usage], after: &[Usage], seconds: f64) -> String {
 }
 
 /// Like [`lines`], as JSON.
-pub fn figures(before: &[Usage], after: &[Usage], seconds: f64) -> Value {
+pub fn summary(before: &[Usage], after: &[Usage], seconds: f64) -> Value {
     let one = |usage: &Usage| json!({"name": usage.name, "memory_bytes": usage.memory_bytes, "cpu_cores": share(before, usage, seconds)});
     after.iter().map(one).collect()
 }
@@ -96,6 +96,6 @@ mod tests {
         let at = |ticks| vec![Usage { name: "s1".into(), memory_bytes: 90_000_000, ticks }];
         let text = lines(&at(100), &at(200), 10.0);
         assert!(text.contains("90 MB") && text.contains("10.0 %"), "{text}");
-        assert_eq!(figures(&[], &at(50), 1.0)[0]["cpu_cores"], 0.5);
+        assert_eq!(summary(&[], &at(50), 1.0)[0]["cpu_cores"], 0.5);
     }
 }

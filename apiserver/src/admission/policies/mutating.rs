@@ -183,7 +183,7 @@ fn patched(kind: &Arc<Kind>, object: Value, patch: &Value) -> Result<Value, Muta
 
 /// Rejects the request if a policy with `failurePolicy: Fail` had an error.
 fn refusal(review: &Review<'_>, problems: &[(Problem<'_>, Reason)]) -> Result<(), Status> {
-    let told = |problem: &Problem<'_>| {
+    let describe = |problem: &Problem<'_>| {
         let Problem { policy, binding, text } = problem;
         match binding {
             Some(binding) => {
@@ -194,6 +194,6 @@ fn refusal(review: &Review<'_>, problems: &[(Problem<'_>, Reason)]) -> Result<()
     };
     let serious = || problems.iter().filter(|(problem, _)| !problem.policy.ignores_failures);
     let Some((first, reason)) = serious().next() else { return Ok(()) };
-    let status = caused(forbidden(review, ""), serious().map(|(problem, _)| told(problem)));
-    Err(Status { message: told(first), reason: *reason, ..status })
+    let status = caused(forbidden(review, ""), serious().map(|(problem, _)| describe(problem)));
+    Err(Status { message: describe(first), reason: *reason, ..status })
 }

@@ -505,10 +505,10 @@ fn expressions_that_do_not_fit_the_kind_get_warnings() {
     assert_eq!(kinds.iter().map(|kind| kind.kind()).collect::<Vec<_>>(), ["Deployment"]);
     let known: Vec<type_check::KindWithCrd> = kinds.into_iter().map(|kind| (kind, None)).collect();
     let warnings = type_check::warnings(&policy, &known, None);
-    let places: Vec<&str> = warnings.iter().filter_map(|warning| warning["fieldRef"].as_str()).collect();
+    let paths: Vec<&str> = warnings.iter().filter_map(|warning| warning["fieldRef"].as_str()).collect();
     let want =
         ["spec.validations[1].expression", "spec.validations[1].messageExpression", "spec.validations[3].expression"];
-    assert_eq!(places, want, "{warnings:#?}");
+    assert_eq!(paths, want, "{warnings:#?}");
     let said = |at: usize| warnings[at]["warning"].as_str().expect("text");
     let start = "apps/v1, Kind=Deployment: ERROR: <input>:1:22: found no matching overload for '_>_' applied to '(int, string)'";
     assert!(said(0).starts_with(start) && said(0).ends_with("^\n"), "{}", said(0));

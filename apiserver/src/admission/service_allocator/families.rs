@@ -161,11 +161,11 @@ mod tests {
     /// `count` is how many families the cluster has.
     #[track_caller]
     fn check(count: usize, old: Option<&Value>, spec: Value, want: &str) {
-        let told = match settle(&spec, old, &Family::ALL[..count]) {
+        let outcome = match settle(&spec, old, &Family::ALL[..count]) {
             Ok(stack) => format!("{} {:?} {:?}", stack.policy, stack.families, stack.addresses),
             Err(errors) => pintle_api::status::aggregate(&errors),
         };
-        assert!(told.ends_with(want), "{told}");
+        assert!(outcome.ends_with(want), "{outcome}");
     }
 
     #[test]

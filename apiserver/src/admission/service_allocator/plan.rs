@@ -158,9 +158,9 @@ fn complete_node_ports(spec: &mut Value, picker: &Picker<'_>) -> Result<(), Erro
     taken.extend(explicit.map(|port| port.to_string()));
     let needed = needs_node_ports(spec);
     // One number serves all protocols of one port of the Service.
-    let asked =
+    let requested =
         items(spec, "/ports").filter_map(|port| Some((port.get("port")?.as_i64()?, port_field(port, "nodePort")?)));
-    let mut by_port: BTreeMap<i64, u16> = asked.collect();
+    let mut by_port: BTreeMap<i64, u16> = requested.collect();
     for (n, port) in spec.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten().enumerate() {
         if !port.is_object() {
             continue;

@@ -76,8 +76,8 @@ impl Ranges {
     /// # Errors
     /// [`RangeError`] if `cidr` does not begin with an IPv4 network of 4 to 1,048,576 addresses or `ports` is empty.
     pub fn new(cidr: &str, ports: RangeInclusive<u16>) -> Result<Self, RangeError> {
-        let told: Option<Vec<IpNet>> = family::parts(cidr).map(|part| part.parse().ok()).collect();
-        let Some([IpNet::V4(first)] | [IpNet::V4(first), IpNet::V6(_)]) = told.as_deref() else {
+        let cidrs: Option<Vec<IpNet>> = family::parts(cidr).map(|part| part.parse().ok()).collect();
+        let Some([IpNet::V4(first)] | [IpNet::V4(first), IpNet::V6(_)]) = cidrs.as_deref() else {
             return Err(RangeError::Cidr(cidr.to_owned()));
         };
         let networks: Option<Vec<Network>> = family::parts(cidr).map(Network::parse).collect();

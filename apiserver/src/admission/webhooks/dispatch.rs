@@ -138,9 +138,9 @@ async fn call_webhook(
         api_version: &api_version,
         request: Request { uid: &uid, about: &about(review, kind), object: &object, old_object: &old },
     };
-    let answer = chain.webhooks.client.call(&hook.client_config, &admission_review, hook.timeout).await;
-    let answer = answer.map_err(|error| Failure::Calling(format!("failed to call webhook: {error}")))?;
-    let response = read(answer, version, &uid, mutating)
+    let reply = chain.webhooks.client.call(&hook.client_config, &admission_review, hook.timeout).await;
+    let reply = reply.map_err(|error| Failure::Calling(format!("failed to call webhook: {error}")))?;
+    let response = read(reply, version, &uid, mutating)
         .map_err(|why| Failure::Calling(format!("received invalid webhook response: {why}")))?;
     for (name, value) in &response.audit_annotations {
         audit::annotate(format_args!("{}/{name}", hook.name), value);
@@ -152,8 +152,8 @@ async fn call_webhook(
 }
 
 /// Parses a webhook's response and validates it against the request.
-fn read(mut answer: Value, version: &str, uid: &str, mutating: bool) -> Result<Response, String> {
-    let response = answer.get_mut("response").map(Value::take).filter(|response| !response.is_null());
+fn read(mut reply: Value, version: &str, uid: &str, mutating: bool) -> Result<Response, String> {
+    let response = reply.get_mut("response").map(Value::take).filter(|response| !response.is_null());
     let mut response = response.ok_or("webhook response was absent")?;
     if let Some(fields) = response.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -170,7 +170,7 @@ fn read(mut answer: Value, version: &str, uid: &str, mutating: bool) -> Result<R
     if response.uid != uid {
         return Err(format!("expected response.uid={uid:?}, got {:?}", response.uid));
     }
-    let (kind, api_version) = (&answer["kind"], &answer["apiVersion"]);
+    let (kind, api_version) = (&reply["kind"], &reply["apiVersion"]);
     if kind != "AdmissionReview" || api_version != "admission.k8s.io/v1" {
         let (kind, api_version) = (kind.as_str().unwrap_or_default(), api_version.as_str().unwrap_or("/"));
         let want = "admission.k8s.io/v1, Kind=AdmissionReview";

@@ -124,10 +124,10 @@ pub(super) async fn validate(chain: &Chain, review: &Review<'_>) -> Result<Vec<S
     if hooks.is_empty() || is_exempt(review) {
         return Ok(Vec::new());
     }
-    let mut asked = Vec::new();
+    let mut selected = Vec::new();
     for (at, hook) in hooks.iter().enumerate() {
         if let Some(form) = form(chain, review, hook).await? {
-            asked.push(async move {
+            selected.push(async move {
                 match dispatch::call_validating(chain, review, hook, &form).await {
                     Ok(warnings) => Ok(warnings),
                     Err(failure) => {
@@ -141,7 +141,7 @@ pub(super) async fn validate(chain: &Chain, review: &Review<'_>) -> Result<Vec<S
         }
     }
     // As upstream, call all of them, so that webhooks that log requests also see those that others deny.
-    let verdicts: Vec<Result<Vec<String>, Status>> = join_all(asked).await;
+    let verdicts: Vec<Result<Vec<String>, Status>> = join_all(selected).await;
     let (mut warnings, mut refusal) = (Vec::new(), None);
     for verdict in verdicts {
         match verdict {

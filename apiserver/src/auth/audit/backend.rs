@@ -51,12 +51,13 @@ impl Backend {
             }
             return true;
         }
-        let (done, told) = oneshot::channel();
-        let kept = self.queue.send(Entry { text, done: Some(done) }).await.is_ok() && told.await.unwrap_or(false);
-        if !kept {
+        let (done, written) = oneshot::channel();
+        let is_stored =
+            self.queue.send(Entry { text, done: Some(done) }).await.is_ok() && written.await.unwrap_or(false);
+        if !is_stored {
             self.lose("it could not be written");
         }
-        kept || self.queue_options.mode == Mode::Blocking
+        is_stored || self.queue_options.mode == Mode::Blocking
     }
 
     /// Counts a lost event. Logs only at powers of two, so that a dead backend does not flood the log.
@@ -78,8 +79,8 @@ pub(super) async fn next(entries: &mut mpsc::Receiver<Entry>, stop: &Cancellatio
 }
 
 /// Notifies the waiting requests whether their events were stored.
-pub(super) fn notify(entries: Vec<Entry>, kept: bool) {
+pub(super) fn notify(entries: Vec<Entry>, is_stored: bool) {
     for done in entries.into_iter().filter_map(|entry| entry.done) {
-        let _ = done.send(kept);
+        let _ = done.send(is_stored);
     }
 }

@@ -177,11 +177,11 @@ impl Event {
 
 /// Returns a status for `responseStatus`, without its `kind` and `apiVersion`.
 pub(super) fn response_status(status: &Status) -> Value {
-    let mut kept = status.to_value();
-    if let Some(members) = kept.as_object_mut() {
+    let mut recorded = status.to_value();
+    if let Some(members) = recorded.as_object_mut() {
         members.retain(|name, _| !matches!(name.as_str(), "kind" | "apiVersion"));
     }
-    kept
+    recorded
 }
 
 /// Returns a `responseStatus` with only a code.

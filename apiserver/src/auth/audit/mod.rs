@@ -228,14 +228,14 @@ pub(crate) fn refused(status: &Status) {
 
 impl State {
     fn refuse(&mut self, status: &Status) {
-        let mut told = event::response_status(status);
+        let mut recorded = event::response_status(status);
         if self.nobody {
-            told["message"] = match self.attempted {
+            recorded["message"] = match self.attempted {
                 "" => "Authentication failed, no credentials provided".into(),
                 means => format!("Authentication failed, attempted: {means}").into(),
             };
         }
-        self.event.response_status = Some(told);
+        self.event.response_status = Some(recorded);
     }
 
     fn shown(&self, mut object: Value) -> Arc<Value> {
@@ -296,11 +296,11 @@ impl Record {
             state.event.reached = if stage == Stage::RequestReceived { state.event.received } else { now() };
             state.event.clone()
         };
-        let mut kept = true;
+        let mut is_stored = true;
         for backend in &self.inner.backends {
-            kept &= backend.take(&event).await;
+            is_stored &= backend.take(&event).await;
         }
-        kept
+        is_stored
     }
 
     /// Emits the `Panic` event.
@@ -317,7 +317,7 @@ impl Record {
 
     /// Emits the response events; for a stream, at its start and at its end. The response object is recorded only if it
     /// is `ours`, because an aggregated server's body may be endless.
-    pub async fn answered(self: Arc<Self>, mut response: Response, streams: bool, ours: bool) -> Response {
+    pub async fn observe_response(self: Arc<Self>, mut response: Response, streams: bool, ours: bool) -> Response {
         let (level, nobody) = {
             let state = &mut *self.state.lock();
             let code = response.status().as_u16();

@@ -48,9 +48,9 @@ async fn request(audit: &Audit, verb: &str, resource: &str, streams: bool) -> Re
         requested(&object);
     };
     record.during(work).await;
-    let answer =
+    let response =
         http::Response::builder().header(CONTENT_TYPE, "application/json").body(Body::from(object.to_string()));
-    record.answered(answer.expect("response"), streams, true).await
+    record.observe_response(response.expect("response"), streams, true).await
 }
 
 #[tokio::test]
@@ -61,8 +61,9 @@ async fn the_answer_of_another_server_is_passed_on_unread() {
     let record = audit.begin(&request).expect("recorded");
     record.received(&UserInfo::internal(), &info("get", "things")).await.expect("received");
     let endless = Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, io::Error>>());
-    let answered = clock::timeout(Duration::from_secs(10), record.answered(Response::new(endless), false, false));
-    assert!(answered.await.is_ok());
+    let recorded =
+        clock::timeout(Duration::from_secs(10), record.observe_response(Response::new(endless), false, false));
+    assert!(recorded.await.is_ok());
 }
 
 fn events(log: &std::path::Path) -> Vec<Value> {
@@ -76,12 +77,12 @@ async fn events_hold_what_their_level_allows() {
     let log = directory.path().join("audit.log");
     let audit = audit(directory.path(), json!({"audit-log-path": log}), &group);
     for (verb, resource) in [("list", "pods"), ("create", "secrets"), ("delete", "pods"), ("create", "pods")] {
-        let answer = request(&audit, verb, resource, false).await;
-        assert_eq!(answer.headers()["audit-id"], "id");
-        assert!(to_bytes(answer.into_body(), 1000).await.is_ok_and(|body| body.ends_with(b"\"hush\"}")));
+        let response = request(&audit, verb, resource, false).await;
+        assert_eq!(response.headers()["audit-id"], "id");
+        assert!(to_bytes(response.into_body(), 1000).await.is_ok_and(|body| body.ends_with(b"\"hush\"}")));
     }
     let events = events(&log);
-    let told: Vec<String> = events
+    let lines: Vec<String> = events
         .iter()
         .map(|event| {
             let held = ["requestObject", "responseObject"].map(|name| event.get(name).is_some());
@@ -93,7 +94,7 @@ async fn events_hold_what_their_level_allows() {
     };
     let want =
         [want("Metadata", "[false, false]"), want("Request", "[true, false]"), want("RequestResponse", "[true, true]")];
-    assert_eq!(told, want.concat());
+    assert_eq!(lines, want.concat());
     let mut last = events[5].clone();
     for time in ["requestReceivedTimestamp", "stageTimestamp"] {
         let text = last[time].take();
@@ -117,7 +118,7 @@ async fn a_stream_is_told_of_at_both_ends() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let log = directory.path().join("audit.log");
     let audit = audit(directory.path(), json!({"audit-log-path": log, "audit-log-mode": "batch"}), &group);
-    let answer = request(&audit, "watch", "pods", true).await;
+    let response = request(&audit, "watch", "pods", true).await;
     let stages = || events(&log).iter().map(|event| event["stage"].to_string()).collect::<Vec<_>>().join(" ");
     let until = async |want: &str| {
         while stages() != want {
@@ -125,7 +126,7 @@ async fn a_stream_is_told_of_at_both_ends() {
         }
     };
     until(r#""RequestReceived" "ResponseStarted""#).await;
-    drop(answer);
+    drop(response);
     until(r#""RequestReceived" "ResponseStarted" "ResponseComplete""#).await;
     group.stop(Duration::from_secs(5)).await.expect("stops");
 }

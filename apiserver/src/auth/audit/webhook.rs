@@ -65,11 +65,11 @@ impl Webhook {
     async fn send(&self, batch: Vec<Entry>, stop: &CancellationToken) {
         let texts: Vec<Bytes> = batch.iter().map(|entry| entry.text.clone()).collect();
         let document = Bytes::from(event::list(&texts));
-        let (mut pause, mut kept) = (self.sending.backoff, false);
+        let (mut pause, mut is_sent) = (self.sending.backoff, false);
         for attempt in 1..=TRIES {
             match self.client.post(&self.target, document.clone(), TIMEOUT).await {
                 Ok(_) => {
-                    kept = true;
+                    is_sent = true;
                     break;
                 }
                 Err(error) => {
@@ -85,10 +85,10 @@ impl Webhook {
             }
             pause = pause.mul_f64(GROWTH);
         }
-        if !kept {
+        if !is_sent {
             tracing::error!(events = batch.len(), "audit events are lost: the webhook did not accept them");
         }
-        notify(batch, kept);
+        notify(batch, is_sent);
     }
 }
 

@@ -21,7 +21,7 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// True if any impersonation header is there.
-pub(crate) fn asked(headers: &HeaderMap) -> bool {
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
 }
 
@@ -143,7 +143,7 @@ mod tests {
         for (name, value) in lines {
             headers.append(*name, value.parse().expect("header"));
         }
-        assert!(asked(&headers));
+        assert!(is_requested(&headers));
         let asker = UserInfo { name: asker.into(), ..UserInfo::default() };
         impersonate(&authorizer(), &asker, &headers)
     }

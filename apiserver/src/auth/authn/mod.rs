@@ -91,7 +91,7 @@ impl Authenticator {
         if shown.is_none() && !self.external.allows_anonymous(parts.uri.path()) {
             return Err(Status::unauthorized());
         }
-        if !impersonation::asked(&parts.headers) {
+        if !impersonation::is_requested(&parts.headers) {
             return Ok(shown);
         }
         let asker = shown.unwrap_or_else(UserInfo::anonymous);

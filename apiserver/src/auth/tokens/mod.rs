@@ -310,17 +310,17 @@ pub(crate) mod tests {
         let forged = format!("{}A", &token[..token.len() - 1]);
         assert!(forged == token || issuer.check(&forged, &audiences, NOW).is_err());
         let mut verified = Verified::default();
-        let place = |number: usize| {
-            let mut place = [0; 32];
-            place[..8].copy_from_slice(&number.to_be_bytes());
-            place
+        let slot = |number: usize| {
+            let mut slot = [0; 32];
+            slot[..8].copy_from_slice(&number.to_be_bytes());
+            slot
         };
         for number in 0..10 * limits::TOKENS_REMEMBERED {
-            verified.put(place(number), Arc::default());
-            assert!(verified.get(&place(0)).is_some(), "it is used all the time");
+            verified.put(slot(number), Arc::default());
+            assert!(verified.get(&slot(0)).is_some(), "it is used all the time");
         }
         assert!(verified.recent.len() + verified.earlier.len() <= 2 * limits::TOKENS_REMEMBERED);
-        assert!(verified.get(&place(1)).is_none());
+        assert!(verified.get(&slot(1)).is_none());
     }
 
     #[test]

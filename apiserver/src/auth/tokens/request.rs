@@ -83,7 +83,7 @@ impl Spec {
         let mut errors = Vec::new();
         let seconds = match request.pointer("/spec/expirationSeconds") {
             None | Some(Value::Null) => DEFAULT_SECONDS,
-            Some(asked) => asked.as_i64().unwrap_or(0),
+            Some(requested) => requested.as_i64().unwrap_or(0),
         };
         let at = spec.child("expirationSeconds");
         if seconds < MIN_SECONDS {

@@ -55,13 +55,14 @@ pub(super) async fn conditions(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>
     for schema in ctx.cache.list(schemas, "") {
         let schema = schema.tree();
         let level = tree::text(&schema, "/spec/priorityLevelConfiguration/name");
-        let told = dangling(level, ctx.cache.get(levels, "", level).is_some());
-        let same = |condition: &Value| told.iter().all(|(key, value)| condition.get(*key) == Some(value));
+        let wanted = dangling(level, ctx.cache.get(levels, "", level).is_some());
+        let same = |condition: &Value| wanted.iter().all(|(key, value)| condition.get(*key) == Some(value));
         if items(&schema, "/status/conditions").any(same) {
             continue;
         }
         let set_condition = |stored: &Value| {
-            let mut condition: Map<_, _> = told.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect();
+            let mut condition: Map<_, _> =
+                wanted.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect();
             condition.insert("lastTransitionTime".into(), format_time(now()).into());
             let others = items(stored, "/status/conditions").filter(|condition| condition["type"] != "Dangling");
             let conditions: Vec<Value> = others.cloned().chain([condition.into()]).collect();

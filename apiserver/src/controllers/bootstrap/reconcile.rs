@@ -113,8 +113,8 @@ async fn service_range(ctx: &Ctx, options: &WriteOptions) -> Done {
         };
         ctx.registry.update_with(kind, "", &name, "", widen, options).await?;
     }
-    let told = items(&stored, "/status/conditions").any(|condition| condition["type"] == "Ready");
-    if told || stored["spec"]["cidrs"] != range["spec"]["cidrs"] {
+    let has_condition = items(&stored, "/status/conditions").any(|condition| condition["type"] == "Ready");
+    if has_condition || stored["spec"]["cidrs"] != range["spec"]["cidrs"] {
         return Ok(());
     }
     let ready = |stored: &Value| {

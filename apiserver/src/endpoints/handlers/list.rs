@@ -85,8 +85,9 @@ mod tests {
         Page { revision: 1, objects: (0..=limits::LONG_LIST).map(pod).collect(), ..Page::default() }
     }
 
-    fn form(asked: &HeaderMap, pretty: bool) -> Form {
-        let (kind, accepted) = (Arc::clone(PODS.kind().expect("pods")), Accepted::of(asked, pretty).expect("accepted"));
+    fn form(headers: &HeaderMap, pretty: bool) -> Form {
+        let (kind, accepted) =
+            (Arc::clone(PODS.kind().expect("pods")), Accepted::of(headers, pretty).expect("accepted"));
         Form { kind, accepted, include: Include::Metadata, now: Default::default() }
     }
 
@@ -96,9 +97,9 @@ mod tests {
         let ask = async || serve(form(&HeaderMap::new(), false), page.clone()).await.expect("answer");
         let unread = futures::future::join_all((0..=limits::LONG_LISTS).map(|_| ask())).await;
         let read = ask().await;
-        let told = read.extensions().get::<InPieces>().expect("in pieces").bytes;
+        let size = read.extensions().get::<InPieces>().expect("in pieces").bytes;
         let whole = read.into_body().collect().await.expect("whole").to_bytes().len();
-        assert!(told.abs_diff(whole) < whole / 10, "{told} for {whole}");
+        assert!(size.abs_diff(whole) < whole / 10, "{size} for {whole}");
         // The other test may hold the permits for a moment, during which this clock runs ahead.
         let let_go = async {
             while Arc::strong_count(&page.objects[0]) > 1 {
@@ -116,11 +117,12 @@ mod tests {
         let page = long_page();
         let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
         for (accept, pretty) in [("application/json", false), (metadata, false), ("application/json", true)] {
-            let asked = [(ACCEPT, accept), (ACCEPT_ENCODING, "gzip")];
-            let asked: HeaderMap = asked.into_iter().map(|(name, text)| (name, text.parse().expect("text"))).collect();
-            let form = form(&asked, pretty);
+            let headers = [(ACCEPT, accept), (ACCEPT_ENCODING, "gzip")];
+            let headers: HeaderMap =
+                headers.into_iter().map(|(name, text)| (name, text.parse().expect("text"))).collect();
+            let form = form(&headers, pretty);
             let whole = form.list(&page);
-            let response = compress(&asked, serve(form, page.clone()).await.expect("answer")).await;
+            let response = compress(&headers, serve(form, page.clone()).await.expect("answer")).await;
             let (packed, mut plain) = (response.into_body().collect().await.expect("body").to_bytes(), Vec::new());
             flate2::read::GzDecoder::new(&*packed).read_to_end(&mut plain).expect("gzip");
             assert!(plain == whole && whole.len() > limits::GZIP_IN_PIECES, "{accept}");

@@ -79,7 +79,7 @@ impl Handler {
         };
         let limit = match query.timeout() {
             _ if class == Class::LongRunning => Duration::MAX,
-            Ok(asked) => asked.unwrap_or(limits::REQUEST_DEADLINE).min(limits::REQUEST_DEADLINE),
+            Ok(requested) => requested.unwrap_or(limits::REQUEST_DEADLINE).min(limits::REQUEST_DEADLINE),
             Err(status) => return negotiate::status_for(&headers, &status),
         };
         let request_labels = RequestLabels::of(&kinds, &info, &query, request.method(), &headers);
@@ -113,7 +113,7 @@ impl Handler {
             }
         };
         let response = match record {
-            Some(record) => record.answered(response, class == Class::LongRunning, !is_aggregated).await,
+            Some(record) => record.observe_response(response, class == Class::LongRunning, !is_aggregated).await,
             None => response,
         };
         self.metrics.record(&request_labels, &response, started.elapsed());

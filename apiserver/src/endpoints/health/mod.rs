@@ -146,7 +146,7 @@ async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response
     let (group, only) = (parts.next().unwrap_or(""), parts.next());
     let mut excluded: Vec<&str> = call.query.all("exclude").collect();
     let mut report = String::new();
-    let (mut asked, mut failed) = (0, false);
+    let (mut checked, mut failed) = (0, false);
     let ready = group == "readyz";
     let mut verdicts = Verdicts { server, ready, store: None };
     let plugins = server.ctx.config.encryption.plugins();
@@ -157,7 +157,7 @@ async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response
         if only.is_some_and(|only| only != name) {
             continue;
         }
-        asked += 1;
+        checked += 1;
         if let Some(at) = excluded.iter().position(|one| *one == name) {
             excluded.remove(at);
             let _ = writeln!(report, "[+]{name} excluded: ok");
@@ -177,7 +177,7 @@ async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response
             }
         }
     }
-    if asked == 0 {
+    if checked == 0 {
         return Err(Status::no_such_path());
     }
     if !excluded.is_empty() {
@@ -187,8 +187,8 @@ async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response
     }
     let _ = writeln!(report, "{group} check {}", if failed { "failed" } else { "passed" });
     let code = if failed { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
-    let told = failed || call.query.get("verbose").is_some();
-    let text = if told { report } else { "ok".to_owned() };
+    let is_verbose = failed || call.query.get("verbose").is_some();
+    let text = if is_verbose { report } else { "ok".to_owned() };
     let mut response = negotiate::bytes_response(code, "text/plain; charset=utf-8", text);
     response.headers_mut().insert(http::header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     Ok(response)

@@ -42,12 +42,12 @@ impl Agents {
                 }
             }
         }
-        let asked = unknown.into_iter().map(|node| async move {
+        let requests = unknown.into_iter().map(|node| async move {
             let summary = clock::timeout(limits::USAGE_TIMEOUT, get(ctx, &node)).await.ok().flatten();
             (node, summary.map(Arc::new))
         });
-        let mut asked = stream::iter(asked).buffer_unordered(limits::USAGE_PARALLEL);
-        while let Some((node, summary)) = asked.next().await {
+        let mut requests = stream::iter(requests).buffer_unordered(limits::USAGE_PARALLEL);
+        while let Some((node, summary)) = requests.next().await {
             self.known.lock().insert(node.clone(), (clock::now(), summary.clone()));
             summaries.extend(summary.map(|summary| (node, summary)));
         }

@@ -161,9 +161,9 @@ pub async fn open(
     }))
 }
 
-fn too_old(asked: i64, oldest: i64) -> Box<Status> {
+fn too_old(requested: i64, oldest: i64) -> Box<Status> {
     let number = |n: i64| u64::try_from(n).unwrap_or(0);
-    Box::new(Status::resource_version_too_old(number(asked), number(oldest)))
+    Box::new(Status::resource_version_too_old(number(requested), number(oldest)))
 }
 
 impl Session {

@@ -277,12 +277,12 @@ impl Cluster {
     pub async fn pod(&self, name: &str, node: Option<&str>) {
         self.bootstrapped().await;
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-        let (code, answer) = self.admin("POST", "/api/v1/namespaces/default/serviceaccounts", account).await;
-        assert!(matches!(code, 201 | 409), "{answer}");
+        let (code, response) = self.admin("POST", "/api/v1/namespaces/default/serviceaccounts", account).await;
+        assert!(matches!(code, 201 | 409), "{response}");
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
             "spec": {"containers": [{"name": "c", "image": "i"}], "nodeName": node}});
-        let (code, answer) = self.admin("POST", "/api/v1/namespaces/default/pods", pod).await;
-        assert_eq!(code, 201, "{answer}");
+        let (code, response) = self.admin("POST", "/api/v1/namespaces/default/pods", pod).await;
+        assert_eq!(code, 201, "{response}");
     }
 
     /// Opens a session with the first server as the agent of `node` that claims to be `claimed`.
@@ -370,11 +370,11 @@ impl Cluster {
                     head.extend(inbound.message().await.expect("stream").expect("request").data);
                 }
                 let page = format!("<a href='/next'>{}</a>", String::from_utf8_lossy(&head));
-                let answer = format!(
+                let response = format!(
                     "HTTP/1.0 200 OK\r\ncontent-type: text/html\r\ncontent-length: {}\r\n\r\n{page}",
                     page.len()
                 );
-                out.send(frame(1, answer.into_bytes())).await.expect("client");
+                out.send(frame(1, response.into_bytes())).await.expect("client");
                 return;
             }
             _ => {

@@ -72,7 +72,7 @@ fn flow_schemas_say_that_their_level_exists() {
     with_deadline(async |cluster| {
         let path = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/global-default";
         cluster.appears(path).await;
-        let told = loop {
+        let schema_found = loop {
             let (_, schema) = cluster.admin("GET", path, Value::Null).await;
             match schema["status"]["conditions"].get(0) {
                 Some(condition) => break condition.clone(),
@@ -80,7 +80,7 @@ fn flow_schemas_say_that_their_level_exists() {
             }
         };
         assert_eq!(
-            (&told["type"], &told["status"], &told["reason"]),
+            (&schema_found["type"], &schema_found["status"], &schema_found["reason"]),
             (&json!("Dangling"), &json!("False"), &json!("Found"))
         );
     });
@@ -96,11 +96,11 @@ fn strangers_are_refused_in_upstreams_words() {
             status["message"],
             r#"pods is forbidden: User "joe" cannot list resource "pods" in API group "" in the namespace "default""#
         );
-        let question = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+        let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
             "spec": {"resourceAttributes": {"verb": "list", "resource": "pods", "namespace": "default"}}});
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let (code, answer) = cluster.ask("joe", &["system:authenticated"], "POST", path, question).await;
-        assert_eq!((code, &answer["status"]["allowed"]), (201, &json!(false)), "{answer}");
+        let (code, response) = cluster.ask("joe", &["system:authenticated"], "POST", path, review).await;
+        assert_eq!((code, &response["status"]["allowed"]), (201, &json!(false)), "{response}");
     });
 }
 
@@ -137,8 +137,8 @@ fn a_pod_is_bound_once() {
         cluster.pod("bound", None).await;
         let path = "/api/v1/namespaces/default/pods/bound/binding";
         let binding = |node: &str| json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "bound"}, "target": {"kind": "Node", "name": node}});
-        let (code, answer) = cluster.admin("POST", path, binding("n1")).await;
-        assert_eq!((code, &answer["status"]), (201, &json!("Success")), "{answer}");
+        let (code, response) = cluster.admin("POST", path, binding("n1")).await;
+        assert_eq!((code, &response["status"]), (201, &json!("Success")), "{response}");
         let (code, refused) = cluster.admin("POST", path, binding("n2")).await;
         assert_eq!(code, 409, "{refused}");
         let (_, pod) = cluster.admin("GET", "/api/v1/namespaces/default/pods/bound", Value::Null).await;
@@ -154,10 +154,10 @@ fn a_pods_token_works_until_the_pod_is_gone() {
         cluster.pod("speaker", None).await;
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "speaker"}}});
-        let (code, answer) =
+        let (code, response) =
             cluster.admin("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", request).await;
-        assert_eq!(code, 201, "{answer}");
-        let token = answer["status"]["token"].as_str().expect("token").to_owned();
+        assert_eq!(code, 201, "{response}");
+        let token = response["status"]["token"].as_str().expect("token").to_owned();
         assert_eq!(cluster.over_tls(0, "GET", "/api/v1", Some(&token)).await.0, 200);
         assert_eq!(cluster.over_tls(1, "GET", "/api/v1", Some(&token)).await.0, 200);
         assert_eq!(cluster.over_tls(0, "GET", "/api/v1", Some(&format!("{token}x"))).await.0, 401);
@@ -308,8 +308,8 @@ fn requests_are_proxied_to_pods_through_any_server() {
     with_deadline(async |cluster| {
         cluster.pod("web", Some("worker-web")).await;
         let status = json!({"status": {"podIP": "10.1.0.5", "podIPs": [{"ip": "10.1.0.5"}]}});
-        let (code, answer) = cluster.patch("/api/v1/namespaces/default/pods/web/status", status).await;
-        assert_eq!(code, 200, "{answer}");
+        let (code, response) = cluster.patch("/api/v1/namespaces/default/pods/web/status", status).await;
+        assert_eq!(code, 200, "{response}");
         cluster.agent("worker-web").await;
         let prefix = "/api/v1/namespaces/default/pods/web:80/proxy";
         for server in [0, 1] {

@@ -53,12 +53,12 @@ impl Target {
 }
 
 /// The container asked for, or the only one.
-fn container(pod: &Value, pod_name: &str, asked: &str) -> Result<String, Status> {
-    if !asked.is_empty() {
-        let known = CONTAINER_LISTS.iter().any(|list| names(pod, list).any(|name| name == asked));
+fn container(pod: &Value, pod_name: &str, requested: &str) -> Result<String, Status> {
+    if !requested.is_empty() {
+        let known = CONTAINER_LISTS.iter().any(|list| names(pod, list).any(|name| name == requested));
         return match known {
-            true => Ok(asked.to_owned()),
-            false => Err(Status::bad_request(format!("container {asked} is not valid for pod {pod_name}"))),
+            true => Ok(requested.to_owned()),
+            false => Err(Status::bad_request(format!("container {requested} is not valid for pod {pod_name}"))),
         };
     }
     let main: Vec<&str> = names(pod, CONTAINER_LISTS[0]).collect();
@@ -88,8 +88,8 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(spec: Value, asked: &str, want: &str) {
-        let got = container(&json!({ "spec": spec }), "web", asked).unwrap_or_else(|status| status.message);
+    fn check(spec: Value, requested: &str, want: &str) {
+        let got = container(&json!({ "spec": spec }), "web", requested).unwrap_or_else(|status| status.message);
         assert_eq!(got, want);
     }
 

@@ -113,23 +113,23 @@ impl Sessions {
             let sessions = self.inner.sessions.lock();
             sessions.get(node).ok_or(OpenError::NoSession)?.messages.clone()
         };
-        let (id, answer) = self.expect(node)?;
+        let (id, response) = self.expect(node)?;
         let _guard = Forget { sessions: self, id };
         open.stream_id = id;
         let message = ServerMessage { message: Some(server_message::Message::Open(open)) };
-        let asked = async {
+        let call = async {
             messages.send(Ok(message)).await.map_err(|_| OpenError::NoSession)?;
-            match answer.await {
+            match response.await {
                 Ok(Ok(stream)) => Ok(stream),
                 Ok(Err(refused)) => Err(OpenError::Refused(refused)),
                 Err(_) => Err(OpenError::NoSession),
             }
         };
-        clock::timeout(limits::OPEN_TIMEOUT, asked).await.unwrap_or(Err(OpenError::Timeout))
+        clock::timeout(limits::OPEN_TIMEOUT, call).await.unwrap_or(Err(OpenError::Timeout))
     }
 
     fn expect(&self, node: &str) -> Result<(u64, oneshot::Receiver<Outcome>), OpenError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let mut waiting = self.inner.waiting.lock();
         if waiting.values().filter(|one| one.node == node).count() >= limits::OPENING_PER_NODE {
             return Err(OpenError::TooMany);
@@ -139,7 +139,7 @@ impl Sessions {
             id = rng::u64();
         }
         waiting.insert(id, Waiting { node: node.to_owned(), reply });
-        Ok((id, answer))
+        Ok((id, response))
     }
 
     /// Takes the pending open with this ID, if it was made for this node.

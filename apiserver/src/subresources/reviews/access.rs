@@ -27,13 +27,13 @@ pub(super) fn local(authorizer: &Authorizer, namespace: &str, review: Value) -> 
     let user = subject(&review);
     let mut errors = check_subject(&review, &user);
     let spec = Path::new("spec");
-    let asked = text(&review, "/spec/resourceAttributes/namespace");
+    let requested = text(&review, "/spec/resourceAttributes/namespace");
     if present(&review, "nonResourceAttributes") {
         let at = spec.child("nonResourceAttributes");
         errors.push(FieldError::invalid(&at, "", "disallowed on this kind of request"));
-    } else if asked != namespace {
+    } else if requested != namespace {
         let at = spec.child("resourceAttributes").child("namespace");
-        errors.push(FieldError::invalid(&at, asked, "must match metadata.namespace"));
+        errors.push(FieldError::invalid(&at, requested, "must match metadata.namespace"));
     }
     let given = namespace_of(&review);
     if !given.is_empty() && given != namespace {
@@ -195,14 +195,14 @@ mod tests {
     #[test]
     fn reviews_answer_for_self_and_for_others() {
         let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
-        let answer = own(&authorizer(), &ann, json!({"spec": pods("a", "get")})).expect("answer");
-        assert_eq!(answer["status"]["allowed"], true);
+        let response = own(&authorizer(), &ann, json!({"spec": pods("a", "get")})).expect("answer");
+        assert_eq!(response["status"]["allowed"], true);
         assert_eq!(
-            answer["status"]["reason"],
+            response["status"]["reason"],
             r#"RBAC: allowed by RoleBinding "b/a" of ClusterRole "r" to User "ann""#
         );
-        let answer = own(&authorizer(), &ann, json!({"spec": pods("b", "get")})).expect("answer");
-        assert_eq!(answer["status"], json!({"allowed": false}));
+        let response = own(&authorizer(), &ann, json!({"spec": pods("b", "get")})).expect("answer");
+        assert_eq!(response["status"], json!({"allowed": false}));
         let mut spec = pods("a", "get");
         spec["user"] = "bob".into();
         assert_eq!(of_subject(&authorizer(), json!({"spec": spec})).expect("answer")["status"]["allowed"], false);
@@ -223,14 +223,14 @@ mod tests {
     #[test]
     fn rules_are_listed_by_kind() {
         let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
-        let answer = rules(&authorizer(), &ann, json!({"spec": {"namespace": "a"}})).expect("answer");
+        let response = rules(&authorizer(), &ann, json!({"spec": {"namespace": "a"}})).expect("answer");
         assert_eq!(
-            answer["status"],
+            response["status"],
             json!({"resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}],
                    "nonResourceRules": [], "incomplete": false})
         );
         let root = UserInfo { groups: vec![MASTERS.into()], ..UserInfo::default() };
-        let answer = rules(&authorizer(), &root, json!({"spec": {"namespace": "a"}})).expect("answer");
-        assert_eq!(answer["status"]["nonResourceRules"], json!([{"verbs": ["*"], "nonResourceURLs": ["*"]}]));
+        let response = rules(&authorizer(), &root, json!({"spec": {"namespace": "a"}})).expect("answer");
+        assert_eq!(response["status"]["nonResourceRules"], json!([{"verbs": ["*"], "nonResourceURLs": ["*"]}]));
     }
 }

@@ -69,9 +69,9 @@ impl VirtualResources {
         if token.is_empty() {
             return Err(Status::bad_request("token is required for TokenReview in authentication"));
         }
-        let asked: Vec<String> =
+        let requested: Vec<String> =
             items(&review, "/spec/audiences").filter_map(Value::as_str).map(str::to_owned).collect();
-        let audiences = if asked.is_empty() { &self.authenticator.issuer.audiences } else { &asked };
+        let audiences = if requested.is_empty() { &self.authenticator.issuer.audiences } else { &requested };
         let status = match self.authenticator.token(&token, audiences).await {
             Ok(found) => {
                 let mut status = json!({ "authenticated": true, "user": identity(&found.user) });

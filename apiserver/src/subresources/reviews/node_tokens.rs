@@ -34,8 +34,8 @@ pub(super) fn restrict(
     let Some(pod) = pod.filter(|pod| uid_of(pod) == bound("uid") && node::bound_to(pod, node)) else {
         return refuse("node requested token bound to a pod scheduled on a different node");
     };
-    let asked: Vec<&str> = items(&call.body, "/spec/audiences").filter_map(Value::as_str).collect();
-    let audience = match asked[..] {
+    let requested: Vec<&str> = items(&call.body, "/spec/audiences").filter_map(Value::as_str).collect();
+    let audience = match requested[..] {
         [] => "",
         [one] => one,
         _ => return refuse("node may only request 0 or 1 audiences"),

@@ -55,8 +55,8 @@ fn status(code: u16) -> String {
 }
 
 /// The error of a server that has not reached the version of a watch.
-fn not_reached(asked: u64, current: u64) -> String {
-    status(504).replace("\"m\"", &format!("\"Timeout: Too large resource version: {asked}, current: {current}\""))
+fn not_reached(requested: u64, current: u64) -> String {
+    status(504).replace("\"m\"", &format!("\"Timeout: Too large resource version: {requested}, current: {current}\""))
 }
 
 /// A substring of the expected request, and the status code and body of the response.
@@ -261,10 +261,10 @@ async fn watches_that_end_at_once_are_repeated_with_backoff() {
 async fn a_cache_catches_up_with_a_consistent_list() {
     let reflector = SharedReflector::<ConfigMap>::detached();
     reflector.replace(serde_json::from_str(&format!("[{}]", object("a", 1))).expect("objects"));
-    let answer = list(5, &[object("b", 4)]);
+    let response = list(5, &[object("b", 4)]);
     let service = tower::service_fn(move |_: Request<Body>| {
-        let answer = answer.clone();
-        async move { Ok::<_, tower::BoxError>(Response::new(Full::new(Bytes::from(answer)))) }
+        let response = response.clone();
+        async move { Ok::<_, tower::BoxError>(Response::new(Full::new(Bytes::from(response)))) }
     });
     let (watched, client) = (reflector.clone(), in_process(service, None));
     let waiting = tokio::spawn(async move { watched.catch_up(client).await });

@@ -9,9 +9,9 @@ use super::*;
 fn cluster(text: &str) -> (Vec<Arc<Node>>, Vec<Arc<Pod>>) {
     let (mut nodes, mut pods) = (Vec::new(), Vec::new());
     for word in text.split_whitespace() {
-        let (place, here) = word.split_once(':').unwrap_or((word, ""));
-        let name = place.trim_end_matches('!');
-        let effect = ["", "NoSchedule", "NoExecute"][place.len() - name.len()];
+        let (location, here) = word.split_once(':').unwrap_or((word, ""));
+        let name = location.trim_end_matches('!');
+        let effect = ["", "NoSchedule", "NoExecute"][location.len() - name.len()];
         let taints: Vec<Value> = if effect.is_empty() { vec![] } else { vec![json!({"key": "k", "effect": effect})] };
         let node = json!({"metadata": {"name": name}, "spec": {"taints": taints}});
         nodes.push(Arc::new(serde_json::from_value(node).expect("node")));

@@ -45,8 +45,8 @@ impl Server {
                 return Err("broken");
             }
         }
-        let answer = self.serve(method, path, body);
-        if lost { Err("broken") } else { Ok(answer) }
+        let response = self.serve(method, path, body);
+        if lost { Err("broken") } else { Ok(response) }
     }
 
     fn serve(&mut self, method: &str, path: &str, mut body: Value) -> Value {
@@ -133,9 +133,9 @@ impl World {
                 let (method, path) = (request.method().to_string(), request.uri().path().to_owned());
                 let body = request.into_body().collect_bytes().await?;
                 let body = serde_json::from_slice(&body).unwrap_or_default();
-                let answer = serving.lock().answer(&method, &path, body)?;
-                let code = answer["code"].as_u64().map_or(Ok(200), u16::try_from)?;
-                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+                let response = serving.lock().answer(&method, &path, body)?;
+                let code = response["code"].as_u64().map_or(Ok(200), u16::try_from)?;
+                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
             }
         });
         let jobs = Jobs::over(OwnedPods::detached(), SharedReflector::detached());

@@ -16,11 +16,11 @@ fn settle(replicas: i32, evaluated: MetricResults) -> (Option<Resize>, String, V
     let mut history = History::new(1, now);
     let resize = plan(&autoscaler.spec, replicas, evaluated, &mut history, now, &mut report);
     let conditions = report.status.conditions.clone().unwrap_or_default();
-    let told = conditions.iter().map(|condition| {
+    let summary = conditions.iter().map(|condition| {
         format!("{}={}:{}", condition.type_, condition.status, condition.reason.as_deref().unwrap_or_default())
     });
     let notes = report.notes.iter().map(|note| note.reason).collect();
-    (resize, told.collect::<Vec<_>>().join(" "), notes, serde_json::to_value(report.status).expect("json"))
+    (resize, summary.collect::<Vec<_>>().join(" "), notes, serde_json::to_value(report.status).expect("json"))
 }
 
 fn offer(replicas: i32, metric: &str) -> Result<Offer, Refusal> {
@@ -41,18 +41,18 @@ fn bounds_come_before_metrics() {
     let nothing = || Ok(Vec::new());
     assert_eq!(settle(11, nothing()).0, to(10, "Current number of replicas above Spec.MaxReplicas"));
     assert_eq!(settle(1, nothing()).0, to(2, "Current number of replicas below Spec.MinReplicas"));
-    let (resize, told, notes, status) = settle(0, nothing());
-    assert_eq!((resize, told.as_str(), notes), (None, "ScalingActive=False:ScalingDisabled", vec![]));
+    let (resize, events, notes, status) = settle(0, nothing());
+    assert_eq!((resize, events.as_str(), notes), (None, "ScalingActive=False:ScalingDisabled", vec![]));
     assert_eq!((&status["currentReplicas"], &status["desiredReplicas"]), (&json!(0), &json!(0)));
 }
 
 #[test]
 fn the_metric_that_asks_for_most_counts() {
-    let (resize, told, notes, _) = settle(4, Ok(vec![offer(3, "a"), offer(6, "b"), offer(5, "c")]));
+    let (resize, events, notes, _) = settle(4, Ok(vec![offer(3, "a"), offer(6, "b"), offer(5, "c")]));
     assert_eq!(resize, to(6, "b above target"));
     let want =
         "ScalingActive=True:ValidMetricFound AbleToScale=True:ReadyForNewScale ScalingLimited=False:DesiredWithinRange";
-    assert_eq!((told.as_str(), notes), (want, vec![]));
+    assert_eq!((events.as_str(), notes), (want, vec![]));
     assert_eq!(settle(4, Ok(vec![offer(3, "a")])).0, to(3, "All metrics below target"));
     let (resize, _, _, status) = settle(4, Ok(vec![offer(4, "a")]));
     assert_eq!((resize, &status["desiredReplicas"]), (None, &json!(4)));
@@ -60,13 +60,13 @@ fn the_metric_that_asks_for_most_counts() {
 
 #[test]
 fn with_a_silent_metric_replicas_are_only_added() {
-    let (resize, told, notes, status) = settle(4, Ok(vec![refusal(), offer(6, "b")]));
+    let (resize, events, notes, status) = settle(4, Ok(vec![refusal(), offer(6, "b")]));
     assert_eq!((resize, notes), (to(6, "b above target"), vec!["FailedGetPodsMetric"]));
-    assert!(told.starts_with("ScalingActive=True:ValidMetricFound"), "{told}");
+    assert!(events.starts_with("ScalingActive=True:ValidMetricFound"), "{events}");
     assert_eq!(status["currentMetrics"], json!([{"type": ""}, {"type": "Pods"}]), "each at the place of its metric");
     for evaluated in [vec![refusal(), offer(3, "b")], vec![refusal(), refusal()]] {
-        let (resize, told, notes, status) = settle(4, Ok(evaluated));
-        assert_eq!((resize, told.as_str()), (None, "ScalingActive=False:FailedGetPodsMetric"));
+        let (resize, events, notes, status) = settle(4, Ok(evaluated));
+        assert_eq!((resize, events.as_str()), (None, "ScalingActive=False:FailedGetPodsMetric"));
         assert_eq!(notes.last(), Some(&"FailedComputeMetricsReplicas"));
         assert_eq!((&status["currentReplicas"], &status["desiredReplicas"]), (&json!(4), &json!(7)));
     }

@@ -247,14 +247,15 @@ impl<'a> Measure<'a> {
                 Ok(Measured { ratio: usage as f64 / *target as f64, usage, percent: None })
             }
             Self::Utilization { percent: target, requests } => {
-                let (mut used, mut asked, mut count) = (0i64, 0i64, 0);
+                let (mut used, mut requested, mut count) = (0i64, 0i64, 0);
                 for (value, request) in values.iter().filter_map(|(name, value)| Some((value, requests.get(name)?))) {
-                    (used, asked, count) = (used.saturating_add(*value), asked.saturating_add(*request), count + 1);
+                    (used, requested, count) =
+                        (used.saturating_add(*value), requested.saturating_add(*request), count + 1);
                 }
-                if asked == 0 {
+                if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
-                let percent = i32::try_from(used.saturating_mul(100) / asked).unwrap_or(i32::MAX);
+                let percent = i32::try_from(used.saturating_mul(100) / requested).unwrap_or(i32::MAX);
                 let ratio = f64::from(percent) / f64::from(*target);
                 Ok(Measured { ratio, usage: average(used, count), percent: Some(percent) })
             }

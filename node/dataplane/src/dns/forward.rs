@@ -229,7 +229,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     /// Answers every name with the address 192.0.2.`last`, and counts the queries.
-    async fn serve(socket: &UdpSocket, last: u8, asked: &AtomicUsize) {
+    async fn serve(socket: &UdpSocket, last: u8, calls: &AtomicUsize) {
         let mut buffer = vec![0; 4096];
         while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
             let query = Message::from_vec(&buffer[..length]).expect("query");
@@ -237,7 +237,7 @@ mod tests {
             let name = query.queries[0].name().clone();
             reply.answers.push(Record::from_rdata(name, 20, RData::A(A::new(192, 0, 2, last))));
             reply.queries = query.queries;
-            asked.fetch_add(1, Ordering::Relaxed);
+            calls.fetch_add(1, Ordering::Relaxed);
             socket.send_to(&reply.to_vec().expect("bytes"), from).await.expect("send");
         }
     }
@@ -248,10 +248,10 @@ mod tests {
     }
 
     async fn resolver(last: u8) -> (SocketAddr, Arc<AtomicUsize>) {
-        let ((address, socket), asked) = (bind().await, Arc::new(AtomicUsize::new(0)));
-        let count = Arc::clone(&asked);
+        let ((address, socket), calls) = (bind().await, Arc::new(AtomicUsize::new(0)));
+        let count = Arc::clone(&calls);
         tokio::spawn(async move { serve(&socket, last, &count).await });
-        (address, asked)
+        (address, calls)
     }
 
     /// The last octet of the address that is found.
@@ -279,7 +279,7 @@ mod tests {
             assert_eq!(found(&forward, name).await, Some(2));
         }
         assert!(began.elapsed() < timeout, "{:?}", began.elapsed());
-        let asked = AtomicUsize::new(0);
+        let calls = AtomicUsize::new(0);
         let wait = async {
             for number in 0.. {
                 if found(&forward, &format!("{number}.example.org.")).await == Some(1) {
@@ -289,7 +289,7 @@ mod tests {
             }
         };
         tokio::select! {
-            () = serve(&socket, 1, &asked) => panic!("socket lost"),
+            () = serve(&socket, 1, &calls) => panic!("socket lost"),
             waited = clock::timeout(Duration::from_secs(30), wait) => waited.expect("in time"),
         }
         group.stop(Duration::from_secs(5)).await.expect("stops");
@@ -310,7 +310,7 @@ mod tests {
     #[tokio::test]
     async fn answers_are_kept_and_domains_may_have_resolvers_of_their_own() {
         let group = Group::new("dns-test");
-        let ((root, asked), (corp, _), (deep, _)) = (resolver(1).await, resolver(2).await, resolver(3).await);
+        let ((root, calls), (corp, _), (deep, _)) = (resolver(1).await, resolver(2).await, resolver(3).await);
         let stubs = [("corp.example".to_owned(), vec![corp]), (".deep.corp.example.".to_owned(), vec![deep])];
         let forward = Forward::new(&[root], &stubs, &group);
         for (name, last) in [
@@ -323,7 +323,7 @@ mod tests {
         ] {
             assert_eq!(found(&forward, name).await, Some(last), "{name}");
         }
-        assert_eq!(asked.load(Ordering::Relaxed), 2, "one name was asked for twice");
+        assert_eq!(calls.load(Ordering::Relaxed), 2, "one name was asked for twice");
         group.stop(Duration::from_secs(5)).await.expect("stops");
     }
 }

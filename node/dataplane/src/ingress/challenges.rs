@@ -19,9 +19,15 @@ impl Challenges {
     /// Reads the challenges from the annotations of the Services in `kube-system`.
     pub fn of(services: &[Arc<Service>]) -> Self {
         let annotations = services.iter().flat_map(|service| service.metadata.annotations.iter().flatten());
-        let answers =
+        let key_authorizations =
             annotations.filter(|(name, _)| name.starts_with(CHALLENGES)).flat_map(|(_, text)| text.split(' '));
-        Self(answers.filter_map(|answer| Some((answer.split_once('.')?.0.to_owned(), answer.to_owned()))).collect())
+        Self(
+            key_authorizations
+                .filter_map(|key_authorization| {
+                    Some((key_authorization.split_once('.')?.0.to_owned(), key_authorization.to_owned()))
+                })
+                .collect(),
+        )
     }
 
     pub fn answer(&self, path: &str) -> Option<&String> {

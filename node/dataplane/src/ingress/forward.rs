@@ -84,8 +84,8 @@ impl Forwarder {
     /// Routes a request by the rules of its Gateway, or else by `table`, and returns the response.
     pub async fn respond(&self, table: &Table, request: Request<Incoming>, conn: &ClientConnection) -> ProxyResponse {
         let Some(host) = host_of(&request) else { return own(StatusCode::BAD_REQUEST, "the request names no host\n") };
-        if let Some(answer) = table.challenges.answer(request.uri().path()) {
-            return own(StatusCode::OK, answer.clone());
+        if let Some(response) = table.challenges.answer(request.uri().path()) {
+            return own(StatusCode::OK, response.clone());
         }
         let name = name_of(&host);
         let Some(gate) = &conn.gate else {
@@ -114,24 +114,24 @@ impl Forwarder {
         let selection = match gate.route(&head) {
             Ok(Verdict::Pass(selection)) => selection,
             Ok(Verdict::Redirect(status, address)) => {
-                let mut answer = own(status, "");
-                answer.headers_mut().extend(location(&address));
-                return answer;
+                let mut response = own(status, "");
+                response.headers_mut().extend(location(&address));
+                return response;
             }
             Err((status, text)) => return own(status, text),
         };
         let changes = [&selection.rule.changes, &selection.leg().changes];
         let change = |headers: &mut HeaderMap| changes.iter().for_each(|changes| changes.change_request(headers));
-        let answered = self.pass(&selection.backend, request, host, &selection.target, change, conn);
-        let answered = match selection.rule.timeout {
-            Some(timeout) => clock::timeout(timeout, answered).await,
-            None => Ok(answered.await),
+        let result = self.pass(&selection.backend, request, host, &selection.target, change, conn);
+        let result = match selection.rule.timeout {
+            Some(timeout) => clock::timeout(timeout, result).await,
+            None => Ok(result.await),
         };
-        let Ok(mut answer) = answered else {
+        let Ok(mut response) = result else {
             return own(StatusCode::GATEWAY_TIMEOUT, "the service behind this address took too long\n");
         };
-        changes.iter().for_each(|changes| changes.change_response(answer.headers_mut()));
-        answer
+        changes.iter().for_each(|changes| changes.change_response(response.headers_mut()));
+        response
     }
 
     /// Sends a request to a pod of `backend`. `change` modifies the request headers.
@@ -473,8 +473,8 @@ mod tests {
 
     #[test]
     fn clients_do_not_say_who_they_are() {
-        let places = Arc::new(tokio::sync::Semaphore::new(1));
-        let permit = Arc::new(places.try_acquire_owned().expect("a place"));
+        let permits = Arc::new(tokio::sync::Semaphore::new(1));
+        let permit = Arc::new(permits.try_acquire_owned().expect("a place"));
         let client = SocketAddr::from(([192, 0, 2, 7], 4000));
         let conn = ClientConnection { client, gate: None, is_tls: true, server_name: None, permit };
         let mut all =

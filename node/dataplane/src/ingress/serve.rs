@@ -140,14 +140,14 @@ async fn serve_http(
         .keep_alive_interval(limits::HTTP_HEAD)
         .max_concurrent_streams(limits::INGRESS_STREAMS)
         .max_header_list_size(limits::HTTP_HEADERS as u32);
-    let answer = service_fn(move |request| {
+    let service = service_fn(move |request| {
         let (shared, conn) = (Arc::clone(&shared), conn.clone());
         async move {
             let table = Arc::clone(&shared.table.read());
             Ok::<_, Infallible>(shared.forwarder.respond(&table, request, &conn).await)
         }
     });
-    builder.serve_connection_with_upgrades(TokioIo::new(stream), answer).await
+    builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await
 }
 
 #[cfg(test)]
@@ -185,8 +185,8 @@ mod tests {
                         let (mut read, mut write) = stream.split();
                         return tokio::io::copy(&mut read, &mut write).await.map(drop);
                     }
-                    let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", head.len());
-                    stream.write_all(&[answer.as_bytes(), &head].concat()).await
+                    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", head.len());
+                    stream.write_all(&[response.as_bytes(), &head].concat()).await
                 });
             }
         });
@@ -237,9 +237,9 @@ mod tests {
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nX-Forwarded-For: 9.9.9.9\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("sent");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("answered");
-        answer.to_ascii_lowercase()
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("answered");
+        response.to_ascii_lowercase()
     }
 
     #[tokio::test]
@@ -248,14 +248,14 @@ mod tests {
         let address = served(&group).await;
         let plain = async || TcpStream::connect(address).await.expect("connected");
         for _ in 0..4 {
-            let answer = ask(plain().await, "A:80", "/x?y=%20").await;
-            assert!(answer.starts_with("http/1.1 200"), "one of two addresses is dead: {answer}");
+            let response = ask(plain().await, "A:80", "/x?y=%20").await;
+            assert!(response.starts_with("http/1.1 200"), "one of two addresses is dead: {response}");
             for part in
                 ["get /x?y=%20 http/1.1", "host: a:80", "x-forwarded-for: 127.0.0.1", "x-forwarded-proto: http\r"]
             {
-                assert!(answer.contains(part), "{part} in {answer}");
+                assert!(response.contains(part), "{part} in {response}");
             }
-            assert!(!answer.contains("9.9.9.9"), "{answer}");
+            assert!(!response.contains("9.9.9.9"), "{response}");
         }
         assert!(ask(plain().await, "b", "/").await.starts_with("http/1.1 404"));
         assert!(ask(plain().await, "a", "/none/x").await.starts_with("http/1.1 503"));

@@ -134,7 +134,7 @@ pub fn stale_flows(listing: &str, before: &[Mapping], after: &[Mapping], local: 
     let stale = |flow: Flow| {
         let target =
             |mappings: &[Mapping]| Some(mappings.iter().find(|one| one.matches_udp(flow.to, flow.port))?.target);
-        let actual = SocketAddr::new(flow.answers.address, flow.answers.port);
+        let actual = SocketAddr::new(flow.reply_source.address, flow.reply_source.port);
         let is_stale = target(after).map_or(target(before) == Some(actual), |wanted| wanted != actual);
         (is_stale && local.contains(&flow.to)).then_some(Stale {
             address: Some(flow.to),

@@ -51,8 +51,8 @@ struct Silence {
 
 impl Silence {
     /// True when an outage begins or ends, and once per [`limits::RUNTIME_DOWN_LOG_INTERVAL`] while it lasts.
-    fn is_news(&mut self, answers: bool, now: clock::Instant) -> bool {
-        if answers {
+    fn is_news(&mut self, is_responding: bool, now: clock::Instant) -> bool {
+        if is_responding {
             return self.logged.take().is_some();
         }
         let due = self.logged.is_none_or(|logged| now.duration_since(logged) >= limits::RUNTIME_DOWN_LOG_INTERVAL);

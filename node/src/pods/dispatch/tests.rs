@@ -38,12 +38,12 @@ fn client(deletions: mpsc::UnboundedSender<Deletion>) -> kube::Client {
         async move {
             if request.method() == Method::DELETE {
                 let name = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
-                let (reply, answered) = oneshot::channel();
+                let (reply, replied) = oneshot::channel();
                 deletions.send((name, reply)).expect("heard");
-                answered.await.unwrap_or_default();
+                replied.await.unwrap_or_default();
             }
-            let answer = Response::new(Full::new(Bytes::from_static(b"{\"metadata\":{}}")));
-            Ok::<_, Infallible>(answer)
+            let response = Response::new(Full::new(Bytes::from_static(b"{\"metadata\":{}}")));
+            Ok::<_, Infallible>(response)
         }
     });
     kube::Client::new(service, "default")
@@ -64,7 +64,7 @@ impl World {
         let (client, group, pods) = (client(sender), Group::new("agent"), SharedReflector::detached());
         let services = SharedReflector::detached();
         services.replace(Vec::new());
-        let place = NodeSetup {
+        let setup = NodeSetup {
             name: "w1".into(),
             data_dir: "/nowhere".into(),
             host_ips: vec!["10.0.0.1".into()],
@@ -85,7 +85,7 @@ impl World {
         let statuses = Statuses::start(client.clone(), &group);
         let recorder = Recorder::start(client.clone(), "kubelet", "w1", &group);
         let shown = Arc::clone(&runtime) as Arc<dyn Runtime>;
-        let context = Context::new(client, statuses, recorder, services, shown, place);
+        let context = Context::new(client, statuses, recorder, services, shown, setup);
         let dispatch = Dispatch::new(Arc::new(context), pods.clone(), group.clone());
         (Self { runtime, pods, deletions, group }, dispatch)
     }
@@ -239,9 +239,9 @@ async fn a_pod_of_the_list_is_no_orphan_while_it_has_no_worker_yet() {
 #[test]
 fn a_silent_runtime_is_told_of_at_first_then_once_a_minute_and_when_it_answers() {
     let (mut silence, start) = (Silence::default(), clock::now());
-    let mut told = |second: u64, answers: bool| silence.is_news(answers, start + Duration::from_secs(second));
-    assert!(!told(0, true), "nothing has changed");
-    let lines: Vec<u64> = (1..=130).filter(|second| told(*second, false)).collect();
+    let mut is_news = |second: u64, answers: bool| silence.is_news(answers, start + Duration::from_secs(second));
+    assert!(!is_news(0, true), "nothing has changed");
+    let lines: Vec<u64> = (1..=130).filter(|second| is_news(*second, false)).collect();
     assert_eq!(lines, [1, 61, 121]);
-    assert!(told(131, true) && !told(132, true) && told(133, false));
+    assert!(is_news(131, true) && !is_news(132, true) && is_news(133, false));
 }

@@ -210,7 +210,7 @@ fn conclude(pod: &Pod, init: &mut [ContainerStatus], apps: &mut [ContainerStatus
     if last_succeeded || apps.iter().any(touched) {
         apps.iter_mut().for_each(end_unseen);
     }
-    let begun = init.iter().rposition(touched).map_or(1, |place| place + 1).min(init.len());
+    let begun = init.iter().rposition(touched).map_or(1, |index| index + 1).min(init.len());
     init[..begun].iter_mut().for_each(end_unseen);
 }
 
@@ -417,9 +417,9 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
     });
     for want in wanted.into_iter().chain(resizing).chain(evicted) {
         let value = if want.status { "True" } else { "False" };
-        let place = conditions.iter().position(|condition| condition.type_ == want.kind);
-        let kept = place.and_then(|place| conditions.get(place)).filter(|condition| condition.status == value);
-        let since = kept.and_then(|condition| condition.last_transition_time.clone()).or_else(|| time(facts.now));
+        let index = conditions.iter().position(|condition| condition.type_ == want.kind);
+        let previous = index.and_then(|index| conditions.get(index)).filter(|condition| condition.status == value);
+        let since = previous.and_then(|condition| condition.last_transition_time.clone()).or_else(|| time(facts.now));
         let fresh = PodCondition {
             type_: want.kind.to_owned(),
             status: value.to_owned(),
@@ -429,8 +429,8 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         };
-        match place {
-            Some(place) => conditions[place] = fresh,
+        match index {
+            Some(index) => conditions[index] = fresh,
             None => conditions.push(fresh),
         }
     }

@@ -282,15 +282,15 @@ fn damage_to_a_segment_costs_no_more_than_its_lines() {
     }
     let (path, needles) = (&files(&directory)[0], [Needle { text: "needle".into(), ignores_case: false }]);
     let (whole, mut lost) = (fs::read(path).expect("read"), 0);
-    for place in (0..200).chain((200..whole.len()).step_by(37)) {
+    for index in (0..200).chain((200..whole.len()).step_by(37)) {
         let mut flipped = whole.clone();
-        flipped[place] ^= 1 << (place % 8);
-        for content in [&flipped[..], &whole[..place]] {
+        flipped[index] ^= 1 << (index % 8);
+        for content in [&flipped[..], &whole[..index]] {
             fs::write(path, content).expect("written");
-            let reopened = (place % 8 == 0).then(|| open(&directory, ROOMY));
+            let reopened = (index % 8 == 0).then(|| open(&directory, ROOMY));
             let archive = reopened.as_ref().unwrap_or(&archive);
             let found = first(archive, &Selection { needles: &needles, ..ALL }, Direction::Forward, 9);
-            assert!(found == lines || found == lines[1..] && place < whole.len() - limits::PAGE_BYTES, "{place}");
+            assert!(found == lines || found == lines[1..] && index < whole.len() - limits::PAGE_BYTES, "{index}");
             lost += lines.len() - found.len();
         }
     }
@@ -400,11 +400,11 @@ fn a_search_ends_as_soon_as_it_can_or_is_told_to() {
         archive.maintain(hour * HOUR).expect("maintained");
         append(&archive, "a", "", &vec![(0, hour / 4, b"line".into()); 5]).expect("appended");
     }
-    let asked = AtomicUsize::new(0);
-    let counting = Selection { is_given_up: &|| asked.fetch_add(1, Ordering::Relaxed) >= 2, ..ALL };
+    let calls = AtomicUsize::new(0);
+    let counting = Selection { is_given_up: &|| calls.fetch_add(1, Ordering::Relaxed) >= 2, ..ALL };
     for direction in [Direction::Forward, Direction::Backward] {
         assert_eq!(first(&archive, &counting, direction, 5).len(), 5, "one file and one chunk");
-        asked.store(0, Ordering::Relaxed);
+        calls.store(0, Ordering::Relaxed);
     }
     assert!(archive.scan(&counting, true, &|_, _| ControlFlow::Break(())).is_ok());
     assert!(matches!(archive.streams(&counting), Err(SearchError::GivenUp)));

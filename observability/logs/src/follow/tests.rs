@@ -332,8 +332,8 @@ fn every_line_is_kept_once_and_in_order_whatever_happens_between_passes() {
 
 #[test]
 fn a_follower_catches_up_for_many_callers_and_flushes_at_its_end() {
-    let (mut node, asked) = (Node::new(), Arc::new(AtomicUsize::new(0)));
-    let counter = Arc::clone(&asked);
+    let (mut node, calls) = (Node::new(), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&calls);
     let describe = move |namespace: &str, pod: &str, uid: &str| {
         counter.fetch_add(1, Ordering::Relaxed);
         Labels::from([("app".to_owned(), [namespace, pod, uid].join(" ")), ("pod".to_owned(), "forged".to_owned())])
@@ -355,5 +355,5 @@ fn a_follower_catches_up_for_many_callers_and_flushes_at_its_end() {
     let stream = node.pull().remove(0);
     let labels: Vec<String> = stream.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(labels, ["app=ns p u", "container=c", "namespace=ns", "pod=p", "stream=stdout"]);
-    assert_eq!((stream.lines.text(), asked.load(Ordering::Relaxed)), (&b"last\n"[..], 21));
+    assert_eq!((stream.lines.text(), calls.load(Ordering::Relaxed)), (&b"last\n"[..], 21));
 }

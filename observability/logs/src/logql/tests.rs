@@ -326,7 +326,7 @@ fn needles_never_exclude_a_line_that_the_query_accepts() {
     let atoms: Vec<_> = atoms.split(' ').collect();
     let letters = ["a", "a", "A", "b", "ab", "k", "K", "s", "S", "é", "É", "\u{212a}", "\u{17f}", " ", "\x1b[m"];
     let before = ["", "", "", "|= `a`", "!= `b`", "|= `k` or `s`", "| decolorize", "| line_format `a{{__line__}}`"];
-    let mut judged = 0;
+    let mut evaluated = 0;
     for _ in 0..1500 {
         let stages = format!("{} |~ {}", some_of(&before, 1), quote(&some_of(&atoms, 4)));
         let Some(pipeline) = pipeline(&stages) else { continue };
@@ -338,10 +338,10 @@ fn needles_never_exclude_a_line_that_the_query_accepts() {
                 needles.iter().all(|needle| contains(line.as_bytes(), needle)),
                 "{stages} on {line:?}: {needles:?}"
             );
-            judged += needles.len();
+            evaluated += needles.len();
         }
     }
-    assert!(judged > 5_000, "{judged}");
+    assert!(evaluated > 5_000, "{evaluated}");
 }
 
 #[test]
@@ -411,7 +411,7 @@ fn no_jumble_of_tokens_panics() {
     rng::seed(3);
     let tokens = r#"{ } {} ( ) [ ] [1s] | |= |~ != = " ` \ \p \Q \x é , a 1 e - ^ # {{ }} < > . json logfmt pattern unwrap or (? :"#;
     let tokens: Vec<_> = tokens.split(' ').chain([" "]).collect();
-    let places = [
+    let templates = [
         "@",
         "sum(rate({} @",
         "{} | @",
@@ -422,8 +422,8 @@ fn no_jumble_of_tokens_panics() {
         "{} | line_format `@` | logfmt | json",
     ];
     let source = pods();
-    for place in places.iter().cycle().take(8_000) {
-        run(&source, &place.replace('@', &some_of(&tokens, 6)));
+    for template in templates.iter().cycle().take(8_000) {
+        run(&source, &template.replace('@', &some_of(&tokens, 6)));
     }
 }
 
@@ -444,8 +444,8 @@ fn hostile_lines_and_templates_stay_bounded() {
 #[test]
 fn a_search_that_is_given_up_between_two_lines_has_no_result() {
     for query in ["{} |~ `n`", "count_over_time({} | logfmt [1m])"] {
-        let asked = AtomicUsize::new(0);
-        let is_given_up = || asked.fetch_add(1, Ordering::Relaxed) > 0;
+        let calls = AtomicUsize::new(0);
+        let is_given_up = || calls.fetch_add(1, Ordering::Relaxed) > 0;
         let search = Search { source: &pods(), may_see: &|_| true, is_given_up: &is_given_up };
         let error = match parse::query(query).expect("a query") {
             Query::Lines(pipeline) => {

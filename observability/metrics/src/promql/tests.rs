@@ -308,12 +308,12 @@ fn queries_beyond_the_limits_are_refused() {
 
 #[test]
 fn a_query_is_given_up_in_the_middle_of_one_series() {
-    let (source, asked) = (Memory::new(SERIES), Cell::new(0));
-    let is_given_up = || asked.replace(asked.get() + 1) == 5;
+    let (source, calls) = (Memory::new(SERIES), Cell::new(0));
+    let is_given_up = || calls.replace(calls.get() + 1) == 5;
     let engine = Engine::new(&source, &is_given_up);
     let outcome = engine.range("sum_over_time(vector(1)[1h:1s])", 0..=10_000_000, 1000);
     assert!(matches!(outcome, Err(Error::GivenUp)));
-    assert_eq!(asked.get(), 6);
+    assert_eq!(calls.get(), 6);
 }
 
 fn queries() -> impl Strategy<Value = String> {

@@ -11,7 +11,7 @@ pub const END: u8 = 0xff;
 pub fn put(labels: &[(&str, &str)], out: &mut Vec<u8>) -> bool {
     let mut order = [0; limits::LABELS];
     let Some(order) = order.get_mut(..labels.len()) else { return false };
-    order.iter_mut().zip(0u8..).for_each(|(place, index)| *place = index);
+    order.iter_mut().zip(0u8..).for_each(|(slot, index)| *slot = index);
     order.sort_unstable_by_key(|&index| (labels[usize::from(index)].0, index));
     let (start, mut last, mut has_name) = (out.len(), None, false);
     for (name, value) in order.iter().map(|&index| labels[usize::from(index)]) {

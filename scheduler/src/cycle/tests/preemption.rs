@@ -185,9 +185,9 @@ fn a_pod_waits_for_its_victims_instead_of_looking_for_more() {
     cluster.cache.nominate(&waiting, "a", BTreeSet::new());
     assert!(cluster.attempt(pod("waiting", "4", 10, json!({}))).contains('<'));
     cluster.cache.remove_pod("x");
-    let told = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "status": {"conditions": [
+    let marked = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "status": {"conditions": [
         {"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]}});
-    cluster.on("a", pod("x", "4", 0, told));
+    cluster.on("a", pod("x", "4", 0, marked));
     assert_eq!(cluster.attempt(pod("waiting", "4", 10, json!({}))), declined);
     cluster.cache.remove_pod("x");
     assert_eq!(cluster.attempt(pod("waiting", "4", 10, json!({}))), "a");
@@ -230,13 +230,13 @@ fn the_quick_verdict_on_a_node_with_promised_pods_is_the_thorough_one() {
             let there = random(&mut cluster);
             cluster.cache.assume(&there, "a");
         }
-        let promised: Vec<_> = (0..rng::below(4)).map(|_| random(&mut cluster)).collect();
+        let nominated: Vec<_> = (0..rng::below(4)).map(|_| random(&mut cluster)).collect();
         let (pod, mut state) = (random(&mut cluster), CycleState::default());
         cluster.cache.refresh(&mut cluster.snapshot);
         assert!(pre_filter(&cluster.profile, &cluster.snapshot, &pod, &mut state).is_ok());
         let (filters, node) = (cluster.profile.filters(&state, &pod), cluster.snapshot.get("a").expect("the node"));
-        let fits = filters.fits(&state, &pod, node, &promised).is_ok();
-        assert_eq!(filters.fits_quickly(&state, &pod, node, || &promised).is_ok(), fits, "case {case}");
+        let fits = filters.fits(&state, &pod, node, &nominated).is_ok();
+        assert_eq!(filters.fits_quickly(&state, &pod, node, || &nominated).is_ok(), fits, "case {case}");
         met.insert((filters.fits(&state, &pod, node, &[]).is_ok(), fits));
     }
     assert_eq!(met, [(false, false), (true, false), (true, true)].into());

@@ -259,9 +259,9 @@ impl crate::framework::PreBind for OneSeat {
         pod: &'a PodInfo,
         _: &'a str,
     ) -> futures::future::BoxFuture<'a, Result<(), BindError>> {
-        let told = state.get::<Taken>().is_some_and(|taken| taken.0 == pod.uid);
+        let is_taken = state.get::<Taken>().is_some_and(|taken| taken.0 == pod.uid);
         let refused = BindError::Refused { plugin: "OneSeat", reasons: "nothing was taken".to_owned() };
-        Box::pin(std::future::ready(if told { Ok(()) } else { Err(refused) }))
+        Box::pin(std::future::ready(if is_taken { Ok(()) } else { Err(refused) }))
     }
 }
 
@@ -308,8 +308,8 @@ async fn room_is_made_for_an_important_pod_which_is_told_where_and_bound_when_th
     world.node("n1", "2");
     world.pod_of("low", "2", Some("n1"), 0);
     world.pod_of("high", "2", None, 10);
-    let told = world.request().await;
-    assert_eq!(told, "condition high Unschedulable 0/1 nodes are available: 1 Insufficient cpu., promised \"n1\"");
+    let request = world.request().await;
+    assert_eq!(request, "condition high Unschedulable 0/1 nodes are available: 1 Insufficient cpu., promised \"n1\"");
     assert_eq!(
         world.request().await,
         "condition low PreemptionByScheduler default-scheduler: preempting to accommodate a higher priority pod"

@@ -34,10 +34,10 @@ async fn credentials_in_the_url_are_sent_and_not_shown() {
     let url = format!("{}/v1/", server.url.replace("://", "://me:p%40ss@"));
     let error = advice(&extenders(json!([entry(&server, json!({"urlPrefix": url}))]))).await;
     assert_eq!(error, format!("extender {}/v1 failed to filter: the answer has status 401", server.url));
-    let asked = server.asked().remove(0);
-    assert_eq!(asked.path, "/v1/filter");
-    assert!(asked.head.contains(&format!("Authorization: Basic {}\r\n", STANDARD.encode("me:p@ss"))));
-    assert!(!asked.head.contains('@'));
+    let request = server.asked().remove(0);
+    assert_eq!(request.path, "/v1/filter");
+    assert!(request.head.contains(&format!("Authorization: Basic {}\r\n", STANDARD.encode("me:p@ss"))));
+    assert!(!request.head.contains('@'));
 }
 
 async fn skip(time: std::time::Duration) {
@@ -80,7 +80,7 @@ async fn scores_that_hang_do_not_stop_the_filter() {
     let both = extenders(json!([entry(&server, json!({"prioritizeVerb": "score", "weight": 1}))]));
     assert_eq!(timed_out(&both, &server, 2).await, ALL);
     assert_eq!(advice(&both).await, ALL);
-    assert_eq!(server.asked().iter().map(|asked| asked.path.as_str()).collect::<String>(), "/filter/score/filter");
+    assert_eq!(server.asked().iter().map(|request| request.path.as_str()).collect::<String>(), "/filter/score/filter");
 }
 
 const NAME: &str = "extender.example";

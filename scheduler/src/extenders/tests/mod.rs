@@ -83,10 +83,10 @@ async fn check(more: Value, replies: impl Into<Vec<Reply>>, want: &str) -> Serve
 async fn a_filter_gets_the_whole_pod_and_answers_in_any_case() {
     let go = json!({"Nodes": null, "NodeNames": ["a"], "FailedNodes": {"a": "kept", "b": "busy", "c": "busy", "z": "?"},
         "FailedAndUnresolvableNodes": {"c": "never"}, "Error": ""});
-    let asked = check(json!({}), [ok(go)], "0 | busy | !never").await.asked().remove(0);
-    assert_eq!(asked.path, "/filter");
-    assert_eq!(asked.body["Pod"]["spec"]["containers"][0]["command"], json!(["whole"]));
-    assert_eq!((asked.body.get("Nodes"), &asked.body["NodeNames"]), (Some(&Value::Null), &json!(["a", "b", "c"])));
+    let request = check(json!({}), [ok(go)], "0 | busy | !never").await.asked().remove(0);
+    assert_eq!(request.path, "/filter");
+    assert_eq!(request.body["Pod"]["spec"]["containers"][0]["command"], json!(["whole"]));
+    assert_eq!((request.body.get("Nodes"), &request.body["NodeNames"]), (Some(&Value::Null), &json!(["a", "b", "c"])));
 
     let other = r#" {"nodenames": ["b"], "failedNodes": {"a": null}, "error": null, "more": [1]} and so on"#;
     let unnamed = "node(s) were rejected by extender URL";
@@ -96,11 +96,11 @@ async fn a_filter_gets_the_whole_pod_and_answers_in_any_case() {
 
 #[tokio::test]
 async fn an_extender_without_a_cache_gets_and_gives_whole_nodes() {
-    let answer = json!({"nodes": {"items": [{"metadata": {"name": "b"}}]}, "NodeNames": ["a"],
+    let response = json!({"nodes": {"items": [{"metadata": {"name": "b"}}]}, "NodeNames": ["a"],
         "FailedNodes": {"a": "no", "c": "no"}});
-    let asked = check(json!({"nodeCacheCapable": false}), [ok(answer)], "no | 0 | no").await.asked().remove(0);
-    assert_eq!(asked.body["Nodes"]["items"][2]["metadata"]["annotations"]["whole"], "c");
-    assert_eq!(asked.body["NodeNames"], Value::Null);
+    let request = check(json!({"nodeCacheCapable": false}), [ok(response)], "no | 0 | no").await.asked().remove(0);
+    assert_eq!(request.body["Nodes"]["items"][2]["metadata"]["annotations"]["whole"], "c");
+    assert_eq!(request.body["NodeNames"], Value::Null);
 }
 
 #[tokio::test]
@@ -161,7 +161,7 @@ async fn each_extender_sees_what_the_ones_before_left_and_ignorable_ones_come_la
     ]));
     assert_eq!(advice(&both).await, "50 | 0 | no");
     let shown = |server: &Server| -> Vec<usize> {
-        server.asked().iter().map(|asked| asked.body["NodeNames"].as_array().unwrap().len()).collect()
+        server.asked().iter().map(|request| request.body["NodeNames"].as_array().unwrap().len()).collect()
     };
     assert_eq!((shown(&early), shown(&late)), (vec![3, 2], vec![2, 2]));
 }
@@ -192,7 +192,7 @@ async fn a_pod_that_took_the_name_is_not_shown() {
 }
 
 /// Offers the pods v and w on a, or x on b.
-async fn check_choice(mut more: Value, answer: Value, want: &str) -> Value {
+async fn check_choice(mut more: Value, response: Value, want: &str) -> Value {
     let way = |node: &str, victims: &[&str]| Preemption {
         node: node.to_owned(),
         victims: victims.iter().map(|name| Arc::new(pod(name))).collect(),
@@ -201,7 +201,7 @@ async fn check_choice(mut more: Value, answer: Value, want: &str) -> Value {
         others: Vec::new(),
     };
     more["preemptVerb"] = json!("preempt");
-    let server = Server::start([ok(json!({"nodeNameToMetaVictims": answer}))]).await;
+    let server = Server::start([ok(json!({"nodeNameToMetaVictims": response}))]).await;
     let ways = vec![way("a", &["v", "w"]), way("b", &["x"])];
     let chosen = extenders(json!([entry(&server, more)])).choose(&client(), &pod("p"), ways).await.map(|way| {
         let victims: String = way.victims.iter().map(|victim| victim.key.name.as_str()).collect();
@@ -214,25 +214,25 @@ async fn check_choice(mut more: Value, answer: Value, want: &str) -> Value {
 #[tokio::test]
 async fn preemption_takes_the_first_way_that_is_agreed_to() {
     let (w, x) = (json!({"Pods": [{"UID": "uid-w"}], "NumPDBViolations": 99}), json!({"pods": [{"uid": "uid-x"}]}));
-    let asked = check_choice(json!({}), json!({"b": x, "a": w}), "a w 1").await;
-    assert_eq!(asked["NodeNameToMetaVictims"]["b"], json!({"Pods": [{"UID": "uid-x"}], "NumPDBViolations": 1}));
-    assert_eq!(asked["NodeNameToVictims"], Value::Null);
-    let asked = check_choice(json!({"nodeCacheCapable": false}), json!({"b": x}), "b x 0").await;
-    assert_eq!(asked["NodeNameToVictims"]["a"]["Pods"][1]["spec"]["containers"][0]["command"], json!(["whole"]));
+    let request = check_choice(json!({}), json!({"b": x, "a": w}), "a w 1").await;
+    assert_eq!(request["NodeNameToMetaVictims"]["b"], json!({"Pods": [{"UID": "uid-x"}], "NumPDBViolations": 1}));
+    assert_eq!(request["NodeNameToVictims"], Value::Null);
+    let request = check_choice(json!({"nodeCacheCapable": false}), json!({"b": x}), "b x 0").await;
+    assert_eq!(request["NodeNameToVictims"]["a"]["Pods"][1]["spec"]["containers"][0]["command"], json!(["whole"]));
     check_choice(json!({}), Value::Null, "extender URL agrees to no way to make room").await;
 }
 
 #[tokio::test]
 async fn preemption_takes_no_node_or_victim_that_was_not_offered() {
     let x = json!({"Pods": [{"UID": "uid-x"}]});
-    for (answer, error, ignored) in [
+    for (response, error, ignored) in [
         (json!({"a": x}), "a victim that was not offered", "a vw 1"),
         (json!({"c": x}), "a node that was not offered", "a vw 1"),
         (json!({"a": null, "b": x}), "a node without a victim", "b x 0"),
     ] {
         let error = format!("extender URL failed to preempt: the answer names {error}");
-        check_choice(json!({}), answer.clone(), &error).await;
-        check_choice(json!({"ignorable": true}), answer, ignored).await;
+        check_choice(json!({}), response.clone(), &error).await;
+        check_choice(json!({"ignorable": true}), response, ignored).await;
     }
 }
 

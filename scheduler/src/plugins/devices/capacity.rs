@@ -54,20 +54,20 @@ impl Capacity {
         Ok(Self { name: name.to_owned(), value: amount(&capacity.value)?, default, policy })
     }
 
-    /// The amount consumed for the request `asked`: the next amount that the policy allows, if any. No request consumes
+    /// The amount consumed for the request `requested`: the next amount that the policy allows, if any. No request consumes
     /// the default, or else the whole capacity.
-    pub fn taken_for(&self, asked: Option<Quantity>) -> Option<Quantity> {
-        let Some(asked) = asked else { return Some(self.default.unwrap_or(self.value)) };
+    pub fn taken_for(&self, requested: Option<Quantity>) -> Option<Quantity> {
+        let Some(requested) = requested else { return Some(self.default.unwrap_or(self.value)) };
         match &self.policy {
-            Policy::Any => Some(asked),
-            Policy::Values(values) => values.get(values.partition_point(|value| *value < asked)).copied(),
+            Policy::Any => Some(requested),
+            Policy::Values(values) => values.get(values.partition_point(|value| *value < requested)).copied(),
             Policy::Range { min, max, step } => {
                 let rounded = match step {
-                    Some(step) if asked > *min => {
-                        let short = (min.units() - asked.units()).rem_euclid(*step);
-                        Quantity::from_bytes(asked.units().checked_add(short)?)
+                    Some(step) if requested > *min => {
+                        let short = (min.units() - requested.units()).rem_euclid(*step);
+                        Quantity::from_bytes(requested.units().checked_add(short)?)
                     }
-                    _ => asked.max(*min),
+                    _ => requested.max(*min),
                 };
                 max.is_none_or(|max| rounded <= max).then_some(rounded)
             }

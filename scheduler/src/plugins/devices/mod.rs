@@ -439,21 +439,21 @@ impl PreBind for DynamicResources {
 /// Creates a [`ClaimTracker`] that follows the cluster, and wakes the pods that a change may help.
 fn follow(sources: &Sources) -> Arc<Mutex<ClaimTracker>> {
     let tracker: Arc<Mutex<ClaimTracker>> = Arc::default();
-    let (kept, waker) = (Arc::clone(&tracker), sources.waker());
+    let (shared, waker) = (Arc::clone(&tracker), sources.waker());
     sources.of::<ResourceClaim>().on_event(move |event| {
-        let helps = kept.lock().observe(event);
+        let helps = shared.lock().observe(event);
         if helps {
             waker.wake(ClusterEvent::DEVICES);
         }
     });
-    let (kept, waker) = (Arc::clone(&tracker), sources.waker());
+    let (shared, waker) = (Arc::clone(&tracker), sources.waker());
     sources.of::<ResourceSlice>().on_event(move |event| {
         match event {
-            ObjectEvent::Added(new) => kept.lock().inventory.add_slice(new),
-            ObjectEvent::Deleted(old) => kept.lock().inventory.remove_slice(old),
+            ObjectEvent::Added(new) => shared.lock().inventory.add_slice(new),
+            ObjectEvent::Deleted(old) => shared.lock().inventory.remove_slice(old),
             ObjectEvent::Updated { old, new } if old.spec == new.spec => return,
             ObjectEvent::Updated { old, new } => {
-                let inventory = &mut kept.lock().inventory;
+                let inventory = &mut shared.lock().inventory;
                 inventory.remove_slice(old);
                 inventory.add_slice(new);
             }

@@ -109,15 +109,18 @@ impl Requirements {
                 return Err(format!("the pod's claims have more than {} requests", limits::POD_DEVICES));
             }
             let mut choices = Vec::new();
-            for asked in
+            for sub_request in
                 ways(request).map_err(|why| format!("resource claim {key}, request {}: {why}", request.name))?
             {
-                let class = classes.get(&Key::cluster(&asked.device_class_name)).ok_or_else(|| {
-                    format!("request {}: device class {} does not exist", asked.name, asked.device_class_name)
+                let class = classes.get(&Key::cluster(&sub_request.device_class_name)).ok_or_else(|| {
+                    format!(
+                        "request {}: device class {} does not exist",
+                        sub_request.name, sub_request.device_class_name
+                    )
                 })?;
                 let is_admin = request.exactly.as_ref().is_some_and(|exactly| exactly.admin_access == Some(true));
-                let choice = self.choice(&asked, class, is_admin, selector_cache);
-                choices.push(choice.map_err(|why| format!("claim {key}, request {}: {why}", asked.name))?);
+                let choice = self.choice(&sub_request, class, is_admin, selector_cache);
+                choices.push(choice.map_err(|why| format!("claim {key}, request {}: {why}", sub_request.name))?);
             }
             self.requests.push(Request {
                 claim: self.claims.len(),
@@ -155,14 +158,14 @@ impl Requirements {
 
     fn choice(
         &mut self,
-        asked: &DeviceSubRequest,
+        request: &DeviceSubRequest,
         class: Arc<DeviceClass>,
         is_admin: bool,
         selector_cache: &mut SelectorCache,
     ) -> Result<Choice, String> {
         let mut expressions =
             expressions_of(class.spec.selectors.as_deref()).map_err(|why| format!("its class: {why}"))?;
-        expressions.extend(expressions_of(asked.selectors.as_deref())?);
+        expressions.extend(expressions_of(request.selectors.as_deref())?);
         self.selector_bytes += expressions.iter().map(String::len).sum::<usize>();
         if self.selector_bytes > limits::POD_SELECTOR_BYTES {
             return Err(format!(
@@ -170,18 +173,18 @@ impl Requirements {
                 limits::POD_SELECTOR_BYTES
             ));
         }
-        let count = match (asked.allocation_mode.as_deref(), asked.count.unwrap_or(1)) {
+        let count = match (request.allocation_mode.as_deref(), request.count.unwrap_or(1)) {
             (Some("All"), _) => None,
             (None | Some("ExactCount"), count @ 1..) => Some(usize::try_from(count).unwrap_or(usize::MAX)),
             (None | Some("ExactCount"), _) => return Err("count must be greater than zero".to_owned()),
             (Some(mode), _) => return Err(format!("unsupported count mode {mode}")),
         };
-        let capacity = asked.capacity.iter().flat_map(|capacity| capacity.requests.iter().flatten());
+        let capacity = request.capacity.iter().flat_map(|capacity| capacity.requests.iter().flatten());
         let capacity = capacity.map(|(name, written)| Ok((name.clone(), amount(written)?)));
         Ok(Choice {
-            name: asked.name.clone(),
+            name: request.name.clone(),
             capacity: capacity.collect::<Result<_, String>>()?,
-            tolerations: asked.tolerations.clone().unwrap_or_default(),
+            tolerations: request.tolerations.clone().unwrap_or_default(),
             selector_list: selector_cache.of(expressions),
             constraints: Vec::new(),
             class,

@@ -71,13 +71,13 @@ type Position = (usize, u64);
 impl<'a> Search<'a> {
     /// Meets the requests from `request` on. Leaves everything as it was if that is not possible.
     fn meet(&mut self, request: usize) -> Result<bool, Stop> {
-        let Some(asked) = self.wants.requests.get(request) else { return Ok(true) };
-        for (at, choice) in asked.choices.iter().enumerate() {
+        let Some(wanted) = self.wants.requests.get(request) else { return Ok(true) };
+        for (at, choice) in wanted.choices.iter().enumerate() {
             self.steps.take(1 + self.picks.len() / 8)?;
             let is_met = match choice.count {
                 Some(count) if !self.is_within_limit(request, count) => false,
                 Some(count)
-                    if self.is_short((request, at), count + asked.rivals, (0, u64::MAX), asked.rivals > 0)? =>
+                    if self.is_short((request, at), count + wanted.rivals, (0, u64::MAX), wanted.rivals > 0)? =>
                 {
                     false
                 }
@@ -118,9 +118,9 @@ impl<'a> Search<'a> {
 
     /// Picks every device that the choice selects, which must be one at least, and goes on to the next request.
     fn take_all(&mut self, way: Way) -> Result<bool, Stop> {
-        let (all, asked) = (self.selected(way)?, &self.wants.requests[way.0]);
-        if all.len() > limits::CLAIM_DEVICES && !asked.is_list {
-            return Err(Stop::Failed(too_many(&self.wants.name_of(asked.claim), all.len())));
+        let (all, wanted) = (self.selected(way)?, &self.wants.requests[way.0]);
+        if all.len() > limits::CLAIM_DEVICES && !wanted.is_list {
+            return Err(Stop::Failed(too_many(&self.wants.name_of(wanted.claim), all.len())));
         }
         let mark = self.mark();
         let mut is_met = !all.is_empty() && self.is_within_limit(way.0, all.len());
@@ -292,8 +292,9 @@ impl<'a> Search<'a> {
     }
 
     fn take_capacity(&mut self, pick: Pick) -> Result<bool, Stop> {
-        let (group, asked) = (&self.inventory.groups[pick.group], &self.choice((pick.request, pick.choice)).capacity);
-        if asked.is_empty() && group.shareable & 1 << pick.at == 0 {
+        let (group, requested) =
+            (&self.inventory.groups[pick.group], &self.choice((pick.request, pick.choice)).capacity);
+        if requested.is_empty() && group.shareable & 1 << pick.at == 0 {
             return Ok(true);
         }
         let item = self.item(pick);
@@ -301,7 +302,7 @@ impl<'a> Search<'a> {
         let mut named = 0;
         for (at, capacity) in item.capacities.iter().enumerate() {
             self.steps.take(3 + self.shares.len() / 8)?;
-            let (key, wanted) = ((pick.group, pick.at, at), asked.get(&capacity.name).copied());
+            let (key, wanted) = ((pick.group, pick.at, at), requested.get(&capacity.name).copied());
             named += usize::from(wanted.is_some());
             let Some(part) = capacity.taken_for(wanted) else { return Ok(false) };
             let before = used.and_then(|used| used.consumed.get(&capacity.name)).copied().unwrap_or_default();
@@ -312,7 +313,7 @@ impl<'a> Search<'a> {
                 self.shares.push((key, part));
             }
         }
-        Ok(named == asked.len())
+        Ok(named == requested.len())
     }
 
     fn keep_constraints(&mut self, pick: Pick) -> Result<bool, Stop> {

@@ -151,11 +151,11 @@ impl Rebalancing {
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction",
             "metadata": {"name": name, "namespace": pod.key.namespace},
             "deleteOptions": {"preconditions": {"uid": pod.uid}}});
-        let answer: Result<Value, _> =
+        let result: Result<Value, _> =
             api.create_subresource("eviction", name, &PostParams::default(), &eviction).await;
-        match answer {
+        match result {
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => Ok(false),
-            answer => answer.map(|_| true),
+            result => result.map(|_| true),
         }
     }
 

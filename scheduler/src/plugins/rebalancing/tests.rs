@@ -70,8 +70,8 @@ impl World {
             async move {
                 let (head, body) = request.into_parts();
                 let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default();
-                let (code, answer) = server.lock().answer(head.uri.path(), &body);
-                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
+                let (code, response) = server.lock().answer(head.uri.path(), &body);
+                Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
             }
         });
         let client = pintle_client::in_process(service, None);
@@ -294,8 +294,9 @@ async fn a_dry_run_tells_after_each_interval_and_evicts_nothing() {
     let look = || world.snapshot();
     let run = world.plugin.run(&world.client, &world.recorder, &world.profile, &look);
     assert!(clock::timeout(Duration::from_secs(150), run).await.is_err());
-    let told = ["WouldRebalance", "Would be evicted from node a: node b is better by 50 points (NodeResourcesFit +50)"];
-    assert_eq!(world.events().await, [told, told].concat());
+    let event =
+        ["WouldRebalance", "Would be evicted from node a: node b is better by 50 points (NodeResourcesFit +50)"];
+    assert_eq!(world.events().await, [event, event].concat());
     assert!(world.server.lock().evicted.is_empty());
 }
 

@@ -218,11 +218,11 @@ impl VolumeBinding {
             wanted.open.sort_by_cached_key(|open| (claims::request_of(&open.claim), position(open)));
             let given = self.given.lock();
             let classes: BTreeSet<&str> = wanted.open.iter().map(|open| claims::class_of_claim(&open.claim)).collect();
-            let promised =
+            let reserved =
                 |volume: &PersistentVolume| wanted.open.iter().any(|open| claims::is_reserved_for(volume, &open.claim));
             let mut free = Free::default();
             for volume in self.storage.volumes.list() {
-                let is_kept = promised(&volume);
+                let is_kept = reserved(&volume);
                 if (is_kept || is_free(&volume) && classes.contains(claims::class_of_volume(&volume)))
                     && given.get(name_of(&volume)).is_none_or(|uid| *uid == pod.uid)
                 {

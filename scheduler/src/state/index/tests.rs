@@ -57,8 +57,8 @@ fn check(snapshot: &Snapshot) {
     snapshot.pods.users_of(&new.claims[0]).into_iter().for_each(|counts| add(&mut users, counts));
     assert_eq!(users, by_hand(snapshot, |pod| usize::from(pod.claims == new.claims)));
     let zones = snapshot.topology("zone");
-    for (place, a) in snapshot.nodes.iter().enumerate() {
-        assert_eq!(snapshot.index_of(&a.name), Some(place));
+    for (index, a) in snapshot.nodes.iter().enumerate() {
+        assert_eq!(snapshot.index_of(&a.name), Some(index));
         for b in &snapshot.nodes {
             assert_eq!(zones.domain(a.id) == zones.domain(b.id), a.labels.get("zone") == b.labels.get("zone"));
         }

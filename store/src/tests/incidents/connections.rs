@@ -82,8 +82,8 @@ async fn streams_and_pings_of_clients_are_as_asked_for() {
     let mut settings = vec![0; usize::from(head[2])];
     stream.read_exact(&mut settings).await.expect("settings");
     const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
-    let told = settings.chunks(6).find(|setting| setting[..2] == MAX_CONCURRENT_STREAMS).expect("a bound of streams");
-    assert_eq!(told[2..], [0, 0, 0, 7]);
+    let limit = settings.chunks(6).find(|setting| setting[..2] == MAX_CONCURRENT_STREAMS).expect("a bound of streams");
+    assert_eq!(limit[2..], [0, 0, 0, 7]);
     let mut rest = Vec::new();
     let _ = stream.read_to_end(&mut rest).await; // a reset also counts as closed
     let took = clock::now().duration_since(began);

@@ -105,8 +105,8 @@ impl Logged {
 
     #[track_caller]
     fn check(&self, store: &Store, machine: &StoreMachine) -> usize {
-        let place = machine.applied().expect("place").log_id;
-        let applied = usize::try_from(place.map_or(0, |place| place.index)).expect("small");
+        let log_id = machine.applied().expect("place").log_id;
+        let applied = usize::try_from(log_id.map_or(0, |log_id| log_id.index)).expect("small");
         assert_eq!(print(store), self.prints[applied], "the state is not that after entry {applied}");
         applied
     }

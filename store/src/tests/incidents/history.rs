@@ -75,17 +75,17 @@ async fn etcd_17247_a_transaction_is_told_once_and_to_all_alike() {
     }
     let last = local.store.revision();
     assert_eq!(last, 4, "two of them change nothing");
-    let told = until(&mut live, last).await;
+    let events = until(&mut live, last).await;
     let mut changes: Vec<(i64, Bytes)> =
-        told.iter().filter_map(|event| event.kv.as_ref()).map(|kv| (kv.mod_revision, kv.key.clone())).collect();
+        events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| (kv.mod_revision, kv.key.clone())).collect();
     changes.sort();
     let expected = [(2, "a"), (2, "b"), (2, "c"), (3, "a"), (3, "b"), (4, "a"), (4, "c")];
     assert_eq!(changes, expected.map(|(revision, key)| (revision, Bytes::from(key))));
     let mut from_memory = local.store.watch(everything(1)).expect("watch");
-    assert_eq!(until(&mut from_memory, last).await, told);
+    assert_eq!(until(&mut from_memory, last).await, events);
     local.reinstall();
     let mut from_disk = local.store.watch(everything(1)).expect("watch");
-    assert_eq!(until(&mut from_disk, last).await, told);
+    assert_eq!(until(&mut from_disk, last).await, events);
 }
 
 /// One step of a sequence of changes to two keys.
@@ -138,8 +138,8 @@ impl Sequence {
             let (revision, _) = local.one(Operation::Txn(encode(&txn(requests))));
             alive.extend(changes.iter().cloned());
             if !changes.is_empty() {
-                let told = changes.into_iter().map(|(key, lives)| (key, lives.then_some(revision))).collect();
-                events.insert(revision, told);
+                let received = changes.into_iter().map(|(key, lives)| (key, lives.then_some(revision))).collect();
+                events.insert(revision, received);
             }
         }
         Self { prefix, events }
@@ -169,15 +169,15 @@ impl Sequence {
             let (key, range_end) = (key.clone(), range_end.clone());
             let options = WatchOptions { key, range_end, start_revision: start, ..WatchOptions::default() };
             let mut watcher = local.store.watch(options).expect("watch");
-            let mut told: BTreeMap<i64, Vec<Changed>> = BTreeMap::new();
+            let mut events: BTreeMap<i64, Vec<Changed>> = BTreeMap::new();
             for event in until(&mut watcher, last).await {
                 let kv = event.kv.expect("kv");
                 let lives = (event.r#type == 0).then_some(kv.mod_revision);
-                told.entry(kv.mod_revision).or_default().push((text(&kv.key), lives));
+                events.entry(kv.mod_revision).or_default().push((text(&kv.key), lives));
             }
             let expected: BTreeMap<i64, Vec<Changed>> =
                 self.events.range(start..).map(|(revision, changes)| (*revision, changes.clone())).collect();
-            assert_eq!(told, expected, "{}: compacted at {compacted}, watched from {start}", self.prefix);
+            assert_eq!(events, expected, "{}: compacted at {compacted}, watched from {start}", self.prefix);
         }
         let generation = local.engine().current();
         let view = generation.view().expect("view");

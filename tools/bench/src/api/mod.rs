@@ -205,13 +205,13 @@ async fn requests(systems: &[System; 2], root: &Path, args: &Args) -> Result<[Ve
             for &clients in &args.clients {
                 for ((system, plane), lines) in systems.iter().zip(&planes).zip(&mut lines) {
                     let name = system.name();
-                    let figures = measure(plane, args, (work, kind), clients, lines.len()).await;
-                    let figures = figures.with_context(|| format!("{label} by {clients} clients with {name}"))?;
-                    let Stats { per_second, p99_ms, .. } = figures;
+                    let stats = measure(plane, args, (work, kind), clients, lines.len()).await;
+                    let stats = stats.with_context(|| format!("{label} by {clients} clients with {name}"))?;
+                    let Stats { per_second, p99_ms, .. } = stats;
                     eprintln!(
                         "    {label:<16} {clients:>4} clients {name:<8} {per_second:>9.0}/s  p99 {p99_ms:>8.2} ms"
                     );
-                    lines.push(Line::Requests { label: label.clone(), clients, figures });
+                    lines.push(Line::Requests { label: label.clone(), clients, stats });
                     clock::sleep(COOL_DOWN).await;
                 }
             }

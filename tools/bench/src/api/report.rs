@@ -11,7 +11,7 @@ pub enum Line {
     Requests {
         label: String,
         clients: usize,
-        figures: Stats,
+        stats: Stats,
     },
     /// A single value, with its unit in the label.
     Single {
@@ -50,8 +50,8 @@ impl Report {
     pub fn add(&mut self, ours: Vec<Line>, theirs: Vec<Line>) {
         for pair in ours.into_iter().zip(theirs) {
             match pair {
-                (Line::Requests { label, clients, figures }, Line::Requests { figures: other, .. }) => {
-                    self.requests.push((label, clients, [figures, other]));
+                (Line::Requests { label, clients, stats }, Line::Requests { stats: other, .. }) => {
+                    self.requests.push((label, clients, [stats, other]));
                 }
                 (Line::Single { label, value }, Line::Single { value: other, .. }) => {
                     self.singles.push((label, [value, other]));
@@ -111,14 +111,14 @@ impl Report {
     }
 
     pub fn json(&self) -> Value {
-        let figures = |figures: &Stats| -> Value {
-            columns().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(figures)))).collect()
+        let stats = |stats: &Stats| -> Value {
+            columns().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(stats)))).collect()
         };
         let requests: Vec<Value> = self
             .requests
             .iter()
             .map(|(label, clients, [ours, theirs])| {
-                json!({"what": label, "clients": clients, "pintle": figures(ours), "upstream": figures(theirs)})
+                json!({"what": label, "clients": clients, "pintle": stats(ours), "upstream": stats(theirs)})
             })
             .collect();
         let single =
@@ -140,7 +140,7 @@ mod tests {
         let requests = |per_second| Line::Requests {
             label: "get pods".into(),
             clients: 32,
-            figures: Stats { per_second, p99_ms: 1.5, ..Stats::default() },
+            stats: Stats { per_second, p99_ms: 1.5, ..Stats::default() },
         };
         let single = |value| Line::single("memory, MB".into(), value);
         let mut report = Report::new("Kubernetes v1.36.3");

@@ -114,7 +114,7 @@ pub fn svg(title: &str, lines: &[Line]) -> String {
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 960 {:.0}\" role=\"img\">\n{STYLE}\
          <text x=\"8\" y=\"18\">{}</text>\n\
-         <text x=\"8\" y=\"38\">right of the line: better than etcd; stroke: the goal; figures: pintle / etcd</text>\n",
+         <text x=\"8\" y=\"38\">right of the line: better than etcd; stroke: the goal; numbers: pintle / etcd</text>\n",
         bottom + 10.0,
         escape(title),
     );

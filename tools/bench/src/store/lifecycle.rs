@@ -132,8 +132,8 @@ async fn compaction(cluster: &mut Cluster, data: Data, sizes: &Sizes, found: &mu
     found.point(format!("{what}: time, s"), took.as_secs_f64(), None);
     let all: Vec<Sample> = puts.samples.iter().chain(&gets.samples).copied().collect();
     let [before, within] = change(&all);
-    let kept = within.per_second / before.per_second.max(1e-9);
-    found.point(format!("{what}: requests answered, of those before"), kept, Some(Goal::OwnAtLeast(0.9)));
+    let ratio = within.per_second / before.per_second.max(1e-9);
+    found.point(format!("{what}: requests answered, of those before"), ratio, Some(Goal::OwnAtLeast(0.9)));
     for (kind, samples) in [("put", &puts.samples), ("get", &gets.samples)] {
         let [before, within] = change(samples);
         found.point(format!("{what}: {kind} p99 before, ms"), before.p99_ms, None);

@@ -101,7 +101,7 @@ async fn requests(systems: &[System; 2], sizes: &Sizes, root: &Directory, report
                 let dir = root.0.join(system.name);
                 let mut cluster = system.new_cluster(members, &dir)?;
                 cluster.start().await?;
-                one_cluster(&mut cluster, members, sizes, |case, figures| report.add(case, which, figures)).await?;
+                one_cluster(&mut cluster, members, sizes, |case, stats| report.add(case, which, stats)).await?;
             }
         }
     }
@@ -120,13 +120,13 @@ async fn one_cluster(
     let cases = sizes.cases(members);
     for (at, &case) in cases.iter().enumerate() {
         let Case { row, clients, .. } = case;
-        let figures = measure(cluster, case, data, sizes.time).await;
-        let figures = figures.with_context(|| format!("{} of {}", row.name(), cluster.system.name))?;
+        let stats = measure(cluster, case, data, sizes.time).await;
+        let stats = stats.with_context(|| format!("{} of {}", row.name(), cluster.system.name))?;
         let (name, what) = (row.name(), row.clients());
-        let Stats { per_second, p99_ms, .. } = figures;
+        let Stats { per_second, p99_ms, .. } = stats;
         let left = cases.len() - at - 1;
         eprintln!("    {name:<12} {clients:>6} {what:<8} {per_second:>9.0}/s  p99 {p99_ms:>8.2} ms   {left} more");
-        add(case, figures);
+        add(case, stats);
     }
     Ok(())
 }
@@ -150,14 +150,14 @@ async fn measure(cluster: &mut Cluster, case: Case, data: Data, time: Duration) 
         revoke_all(cluster).await.context("end the leases of a benchmark")?;
     }
     clock::sleep(COOL_DOWN).await;
-    let mut figures = Stats::of(&measurement.samples, measurement.elapsed);
+    let mut stats = Stats::of(&measurement.samples, measurement.elapsed);
     let count = measurement.samples.len().max(1) as f64;
-    figures.cpu_us = (after.cpu_seconds - before.cpu_seconds).max(0.0) * 1e6 / count;
-    figures.client_cpu_us = (own_after - own).max(0.0) * 1e6 / count;
-    figures.memory_mb = after.memory_bytes as f64 / 1e6;
-    figures.disk_mb = after.disk_bytes as f64 / 1e6;
-    figures.syncs_per_second = (synced_after - synced) / measurement.elapsed.as_secs_f64();
-    Ok(figures)
+    stats.cpu_us = (after.cpu_seconds - before.cpu_seconds).max(0.0) * 1e6 / count;
+    stats.client_cpu_us = (own_after - own).max(0.0) * 1e6 / count;
+    stats.memory_mb = after.memory_bytes as f64 / 1e6;
+    stats.disk_mb = after.disk_bytes as f64 / 1e6;
+    stats.syncs_per_second = (synced_after - synced) / measurement.elapsed.as_secs_f64();
+    Ok(stats)
 }
 
 /// Revokes all leases, which would otherwise expire in the middle of another measurement.

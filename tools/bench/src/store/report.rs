@@ -37,12 +37,12 @@ impl Report {
     }
 
     /// Adds one run of a case. `which` is the index of the system.
-    pub fn add(&mut self, case: Case, which: usize, figures: Stats) {
+    pub fn add(&mut self, case: Case, which: usize, stats: Stats) {
         if let Some((_, runs)) = self.requests.iter_mut().find(|(other, _)| *other == case) {
-            return runs[which].push(figures);
+            return runs[which].push(stats);
         }
         let mut runs = [Vec::new(), Vec::new()];
-        runs[which].push(figures);
+        runs[which].push(stats);
         self.requests.push((case, runs));
     }
 
@@ -148,13 +148,13 @@ impl Report {
     }
 
     pub fn json(&self) -> Value {
-        let figures = |figures: &Stats| -> Value {
-            COLUMNS.iter().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(figures)))).collect()
+        let stats = |stats: &Stats| -> Value {
+            COLUMNS.iter().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(stats)))).collect()
         };
         let requests = self.cases().iter().map(|(case, [ours, theirs])| {
             let Case { members, row, clients } = case;
             let what = row.clients();
-            json!({"members": members, "row": row.name(), what: clients, "pintle": figures(ours), "etcd": figures(theirs)})
+            json!({"members": members, "row": row.name(), what: clients, "pintle": stats(ours), "etcd": stats(theirs)})
         }).collect::<Vec<_>>();
         let pair = |Pair { row, label, both: [ours, theirs], .. }: &Pair| json!({"row": row.name(), "what": label, "pintle": ours, "etcd": theirs});
         let goal = |line: &Line| {
@@ -182,10 +182,10 @@ fn requests_table(cases: &[(Case, [Stats; 2])]) -> String {
     }
     text.push('\n');
     for (Case { members, row, clients }, both) in cases {
-        for (system, figures) in SYSTEMS.iter().zip(both) {
+        for (system, stats) in SYSTEMS.iter().zip(both) {
             let _ = write!(text, "{members:>7} {:<13} {clients:>8} {system:<7}", row.name());
             for (_, _, digits, value) in COLUMNS {
-                let _ = write!(text, " {:>10.digits$}", value(figures));
+                let _ = write!(text, " {:>10.digits$}", value(stats));
             }
             text.push('\n');
         }
@@ -208,22 +208,21 @@ fn goals_of((case, [ours, theirs]): &(Case, [Stats; 2])) -> Vec<Line> {
         let label = format!("{} {what}, {} {}", case.row.name(), case.clients, case.row.clients());
         lines.push(Line { label, ours: value(ours), theirs: value(theirs), goal });
     };
-    let (per_second, p99): (fn(&Stats) -> f64, fn(&Stats) -> f64) =
-        (|figures| figures.per_second, |figures| figures.p99_ms);
+    let (per_second, p99): (fn(&Stats) -> f64, fn(&Stats) -> f64) = (|stats| stats.per_second, |stats| stats.p99_ms);
     match (case.row, case.clients) {
         (Row::Put | Row::Txn, 256 | 1000) => line("per second", Goal::AtLeast(2.0), per_second),
         (Row::Get | Row::StaleGet, 64..=256) => line("per second", Goal::AtLeast(1.5), per_second),
         (Row::List10000 | Row::ListPaged, _) => line("per second", Goal::AtLeast(2.5), per_second),
-        (Row::FanOut, 10_000) => line("p50 ms", Goal::AtMost(1.0 / 3.0), |figures| figures.p50_ms),
+        (Row::FanOut, 10_000) => line("p50 ms", Goal::AtMost(1.0 / 3.0), |stats| stats.p50_ms),
         _ => {}
     }
     if case.row == Row::Put {
         match case.clients {
-            1 => line("p50 ms", Goal::AtMost(0.7), |figures| figures.p50_ms),
+            1 => line("p50 ms", Goal::AtMost(0.7), |stats| stats.p50_ms),
             64 | 1000 => line("p99 ms", Goal::AtMost(1.0 / 3.0), p99),
             _ => {}
         }
-        line("CPU us", Goal::AtMost(0.5), |figures| figures.cpu_us);
+        line("CPU us", Goal::AtMost(0.5), |stats| stats.cpu_us);
     }
     lines
 }

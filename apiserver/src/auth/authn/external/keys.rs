@@ -31,7 +31,7 @@ pub(super) struct Keys {
     client: Client,
     known: ArcSwap<Vec<Key>>,
     /// The time of the last fetch. The lock is held during a fetch.
-    asked: Mutex<Option<Instant>>,
+    last_fetch: Mutex<Option<Instant>>,
 }
 
 impl Keys {
@@ -46,7 +46,7 @@ impl Keys {
             bundle: issuer.certificate_authority.clone().into_bytes(),
             client,
             known: ArcSwap::default(),
-            asked: Mutex::default(),
+            last_fetch: Mutex::default(),
         }
     }
 
@@ -78,11 +78,11 @@ impl Keys {
     /// Fetches the keys, unless that was tried a moment ago.
     async fn refresh(&self) -> Result<(), String> {
         let late = |_| format!("the issuer did not respond within {TIMEOUT:?}");
-        let mut asked = clock::timeout(TIMEOUT, self.asked.lock()).await.map_err(late)?;
-        if asked.is_some_and(|at| at.elapsed() < PAUSE) {
+        let mut last_fetch = clock::timeout(TIMEOUT, self.last_fetch.lock()).await.map_err(late)?;
+        if last_fetch.is_some_and(|at| at.elapsed() < PAUSE) {
             return Ok(());
         }
-        *asked = Some(clock::now());
+        *last_fetch = Some(clock::now());
         let keys = clock::timeout(TIMEOUT, self.fetch()).await.map_err(late)??;
         self.known.store(keys.into());
         Ok(())

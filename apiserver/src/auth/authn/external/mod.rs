@@ -163,7 +163,7 @@ impl ExternalAuthenticator {
     pub(crate) async fn identify(
         &self,
         token: &str,
-        asked: &[String],
+        audiences: &[String],
         own: &[String],
     ) -> Result<TokenUser, RefusedToken> {
         let mut refused = RefusedToken::Unknown;
@@ -171,13 +171,13 @@ impl ExternalAuthenticator {
         if let Some(read) = Token::read(token).filter(|_| !in_force.issuers.is_empty())
             && let Some(issuer) = in_force.issuers.iter().find(|issuer| issuer.config.url == read.issuer())
         {
-            match issuer.user(&read, asked, own).await {
+            match issuer.user(&read, audiences, own).await {
                 Ok(user) => return Ok(user),
                 Err(why) => refused = RefusedToken::External { who: issuer.config.url.clone(), why },
             }
         }
         match &self.webhook {
-            Some(webhook) => webhook.identify(token, asked, own).await,
+            Some(webhook) => webhook.identify(token, audiences, own).await,
             None => Err(refused),
         }
     }
@@ -203,7 +203,7 @@ fn webhook_of(options: &Options) -> Result<Option<Webhook>, StartError> {
 }
 
 impl Issuer {
-    async fn user(&self, token: &Token<'_>, asked: &[String], own: &[String]) -> Result<TokenUser, String> {
+    async fn user(&self, token: &Token<'_>, requested: &[String], own: &[String]) -> Result<TokenUser, String> {
         if !self.algorithms.iter().any(|name| name == token.algorithm()) {
             return Err(format!("id token signed with unsupported algorithm {:?}", token.algorithm()));
         }
@@ -225,7 +225,7 @@ impl Issuer {
         }
         let user = authenticated(self.mapper.user(claims)?);
         // The token's `aud` names the OIDC client. Within the cluster, it is valid for this API server's audiences.
-        let audiences: Vec<String> = asked.iter().filter(|audience| own.contains(audience)).cloned().collect();
+        let audiences: Vec<String> = requested.iter().filter(|audience| own.contains(audience)).cloned().collect();
         match audiences.is_empty() {
             true => Err("the token is meant for this API only".into()),
             false => Ok(TokenUser { user, audiences }),

@@ -38,12 +38,12 @@ impl Provider {
         let own = Arc::clone(&url);
         let server = Server::start(move |path, _| {
             let url = own.get().cloned().unwrap_or_default();
-            let answer = match path.as_str() {
+            let response = match path.as_str() {
                 "/.well-known/openid-configuration" => json!({"issuer": url, "jwks_uri": format!("{url}/keys?all")}),
                 "/keys?all" => keys.clone(),
                 other => json!({"not": other}),
             };
-            async move { (200, answer.to_string().into_bytes()) }
+            async move { (200, response.to_string().into_bytes()) }
         })
         .await;
         let url = url.get_or_init(|| format!("https://{}", server.address)).clone();
@@ -193,17 +193,17 @@ fn signatures_of_rsa_keys_are_checked() {
 
 #[tokio::test]
 async fn a_webhook_is_asked_once_for_a_token() {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let (count, seen) = (Arc::clone(&asked), Arc::new(Mutex::new(Value::Null)));
-    let question = Arc::clone(&seen);
+    let calls = Arc::new(AtomicUsize::new(0));
+    let (count, seen) = (Arc::clone(&calls), Arc::new(Mutex::new(Value::Null)));
+    let request = Arc::clone(&seen);
     let server = Server::start(move |_, review| {
         count.fetch_add(1, Ordering::Relaxed);
         let known = review["spec"]["token"] == "secret";
-        *question.lock() = review;
+        *request.lock() = review;
         let user = json!({"username": "ann", "groups": ["g"], "extra": null});
         let status = if known { json!({"authenticated": true, "user": user}) } else { json!({"error": "who?"}) };
-        let answer = json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "status": status});
-        async move { (200, answer.to_string().into_bytes()) }
+        let response = json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "status": status});
+        async move { (200, response.to_string().into_bytes()) }
     })
     .await;
     let file = kubeconfig::tests::file(&format!("https://{}/review", server.address), &server.bundle, "");
@@ -220,11 +220,11 @@ async fn a_webhook_is_asked_once_for_a_token() {
         assert_eq!(ask("other", "api").await, None);
         assert_eq!(ask("secret", "vault").await, None, "meant for this API");
     }
-    assert_eq!(asked.load(Ordering::Relaxed), 3);
+    assert_eq!(calls.load(Ordering::Relaxed), 3);
     assert_eq!(seen.lock()["spec"], json!({"token": "secret", "audiences": ["vault"]}));
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(121)).await;
     tokio::time::resume();
     assert_eq!(ask("secret", "api").await.as_deref(), Some("ann"));
-    assert_eq!(asked.load(Ordering::Relaxed), 4, "after its time it is asked again");
+    assert_eq!(calls.load(Ordering::Relaxed), 4, "after its time it is asked again");
 }

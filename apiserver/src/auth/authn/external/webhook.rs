@@ -48,25 +48,25 @@ struct User {
 impl Webhook {
     /// Authenticates a token for the requested audiences. If the webhook returns none, this API server's `own` are
     /// assumed.
-    pub async fn identify(&self, token: &str, asked: &[String], own: &[String]) -> Result<TokenUser, RefusedToken> {
+    pub async fn identify(&self, token: &str, audiences: &[String], own: &[String]) -> Result<TokenUser, RefusedToken> {
         let mut hash = Sha256::new_with_prefix(token);
-        asked.iter().for_each(|audience| hash.update([&b"\0"[..], audience.as_bytes()].concat()));
+        audiences.iter().for_each(|audience| hash.update([&b"\0"[..], audience.as_bytes()].concat()));
         let id: [u8; 32] = hash.finalize().into();
         let known = self.cache.lock().get(&id).filter(|(_, until)| *until > clock::now()).map(|(user, _)| user.clone());
         if let Some(known) = known {
             return known.ok_or(RefusedToken::Unknown);
         }
-        let found = self.ask(token, asked, own).await?;
+        let found = self.ask(token, audiences, own).await?;
         self.remember(id, found.clone());
         found.ok_or(RefusedToken::Unknown)
     }
 
-    async fn ask(&self, token: &str, asked: &[String], own: &[String]) -> Result<Option<TokenUser>, RefusedToken> {
+    async fn ask(&self, token: &str, requested: &[String], own: &[String]) -> Result<Option<TokenUser>, RefusedToken> {
         let review = json!({
             "kind": "TokenReview",
             "apiVersion": format!("authentication.k8s.io/{}", self.version),
             "metadata": {},
-            "spec": {"token": token, "audiences": asked},
+            "spec": {"token": token, "audiences": requested},
             "status": {"user": {}},
         });
         let failed = |why: String| RefusedToken::External { who: "the authentication webhook".into(), why };
@@ -79,7 +79,7 @@ impl Webhook {
         let status: Status =
             serde_json::from_value(status).map_err(|_| failed("its response is not a TokenReview".into()))?;
         let named = if status.audiences.is_empty() { own } else { &status.audiences };
-        let audiences: Vec<String> = asked.iter().filter(|audience| named.contains(audience)).cloned().collect();
+        let audiences: Vec<String> = requested.iter().filter(|audience| named.contains(audience)).cloned().collect();
         if !status.authenticated || audiences.is_empty() {
             return Ok(None);
         }

@@ -69,8 +69,8 @@ impl tower::Service<http::Request<Body>> for Served {
         Box::pin(async move {
             Ok(match request.uri().path() {
                 wire::STATUS => answer(request, move |_: StatusRequest| fake.status()).await,
-                wire::ENCRYPT => answer(request, move |asked| Ok(fake.encrypt(&asked))).await,
-                _ => answer(request, move |asked| fake.decrypt(&asked)).await,
+                wire::ENCRYPT => answer(request, move |plain| Ok(fake.encrypt(&plain))).await,
+                _ => answer(request, move |plain| fake.decrypt(&plain)).await,
             })
         })
     }

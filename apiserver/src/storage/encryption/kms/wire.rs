@@ -96,12 +96,12 @@ impl Service {
         A: Message + Default + 'static,
     {
         let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(limits::MESSAGE_BYTES);
-        let asked = async {
+        let call = async {
             client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(method);
             client.unary(Request::new(request), path, SmallMessages::<Q, A>::default()).await
         };
-        match clock::timeout(self.timeout, asked).await {
+        match clock::timeout(self.timeout, call).await {
             Ok(response) => response.map(tonic::Response::into_inner),
             Err(_) => Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded")),
         }

@@ -19,7 +19,8 @@ fn a_node_without_news_resumes_from_before_the_ring() {
     write(14, "a/busy", Some("busy"));
     assert_eq!([0, 3, 1].map(|most| state.age(most)), [true, false, true]);
     let kind = state.kind(slot).expect("pods");
-    let first = |interest: Interest| (9..).find(|at| kind.since(*at, &interest).is_ok_and(|told| told.is_empty()));
+    let first =
+        |interest: Interest| (9..).find(|at| kind.since(*at, &interest).is_ok_and(|changes| changes.is_empty()));
     let nodes = ["quiet", "emptied", "busy", "new"].map(|node| first(Interest::Node(node.into())));
     assert_eq!(nodes, [11, 13, 14, 13].map(Some));
     assert_eq!(["a/quiet", "a/gone"].map(|key| first(Interest::Object(key.into()))), [11, 14].map(Some));

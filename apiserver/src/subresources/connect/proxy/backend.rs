@@ -76,30 +76,30 @@ pub(super) async fn find(
     preferred: impl Fn(&str) -> bool,
 ) -> Result<Backend, Status> {
     let kind = resource.trim_end_matches('s');
-    let asked = ProxyId::read(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
+    let proxy_id = ProxyId::read(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
     match resource {
         "pods" => {
             // The client may have seen the pod's address at a server whose cache is ahead of this one.
-            let pod = match lister.get(PODS, namespace, asked.name).filter(|pod| !text(pod, "/status/podIP").is_empty())
-            {
-                Some(pod) => Some(pod),
-                None => lister.fresh(PODS, namespace, asked.name).await,
-            };
-            of_pod(&*pod.ok_or_else(|| Status::not_found("", "pods", asked.name))?, asked)
+            let pod =
+                match lister.get(PODS, namespace, proxy_id.name).filter(|pod| !text(pod, "/status/podIP").is_empty()) {
+                    Some(pod) => Some(pod),
+                    None => lister.fresh(PODS, namespace, proxy_id.name).await,
+                };
+            of_pod(&*pod.ok_or_else(|| Status::not_found("", "pods", proxy_id.name))?, proxy_id)
         }
         "services" => {
-            let service = get_or_fresh(lister, SERVICES, namespace, asked.name).await;
+            let service = get_or_fresh(lister, SERVICES, namespace, proxy_id.name).await;
             of_service(
                 lister,
-                &*service.ok_or_else(|| Status::not_found("", "services", asked.name))?,
-                asked,
+                &*service.ok_or_else(|| Status::not_found("", "services", proxy_id.name))?,
+                proxy_id,
                 id,
                 preferred,
             )
         }
         _ => {
-            let node = get_or_fresh(lister, NODES, "", asked.name).await;
-            of_node(&*node.ok_or_else(|| Status::not_found("", "nodes", asked.name))?, asked)
+            let node = get_or_fresh(lister, NODES, "", proxy_id.name).await;
+            of_node(&*node.ok_or_else(|| Status::not_found("", "nodes", proxy_id.name))?, proxy_id)
         }
     }
 }
@@ -115,43 +115,45 @@ pub(super) async fn of_port(lister: &dyn Lister, namespace: &str, name: &str, po
     of_service(lister, &service, ProxyId { is_tls: true, name, port: &port }, name, |_| true)
 }
 
-fn of_pod(pod: &Value, asked: ProxyId<'_>) -> Result<Backend, Status> {
+fn of_pod(pod: &Value, proxy_id: ProxyId<'_>) -> Result<Backend, Status> {
     let node = text(pod, "/spec/nodeName");
     if node.is_empty() {
-        return Err(Status::bad_request(format!("pod {} does not have a host assigned", asked.name)));
+        return Err(Status::bad_request(format!("pod {} does not have a host assigned", proxy_id.name)));
     }
     let address = text(pod, "/status/podIP");
     check(address)?;
     let mut ports = items(pod, "/spec/containers").flat_map(|container| items(container, "/ports"));
     let number = |port: &Value| port["containerPort"].as_u64().and_then(|port| u16::try_from(port).ok());
-    let port = match asked.port {
-        "" => ports.next().and_then(number).or(Some(if asked.is_tls { 443 } else { 80 })),
+    let port = match proxy_id.port {
+        "" => ports.next().and_then(number).or(Some(if proxy_id.is_tls { 443 } else { 80 })),
         port => port.parse().ok().or_else(|| ports.find(|one| text(one, "/name") == port).and_then(number)),
     };
     let port = port.filter(|port| *port > 0);
-    let port = port.ok_or_else(|| Status::bad_request(format!("pod {} has no port {:?}", asked.name, asked.port)))?;
-    Ok(Backend::new(node, Some(pod), address, port, asked.is_tls))
+    let port =
+        port.ok_or_else(|| Status::bad_request(format!("pod {} has no port {:?}", proxy_id.name, proxy_id.port)))?;
+    Ok(Backend::new(node, Some(pod), address, port, proxy_id.is_tls))
 }
 
 fn of_service(
     lister: &dyn Lister,
     service: &Value,
-    asked: ProxyId<'_>,
+    proxy_id: ProxyId<'_>,
     id: &str,
     preferred: impl Fn(&str) -> bool,
 ) -> Result<Backend, Status> {
-    let name = match asked.port.parse::<i64>() {
-        Err(_) => asked.port,
+    let name = match proxy_id.port.parse::<i64>() {
+        Err(_) => proxy_id.port,
         Ok(number) => {
             let found = items(service, "/spec/ports").find(|port| port["port"].as_i64() == Some(number));
-            let none =
-                || Status::service_unavailable(format!("no service port {number} found for service {:?}", asked.name));
+            let none = || {
+                Status::service_unavailable(format!("no service port {number} found for service {:?}", proxy_id.name))
+            };
             text(found.ok_or_else(none)?, "/name")
         }
     };
     let namespace = namespace_of(service);
     let mut slices = lister.list(SLICES, Some(namespace));
-    slices.retain(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == asked.name);
+    slices.retain(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == proxy_id.name);
     let mut ready = Vec::new();
     for slice in &slices {
         let port = items(slice, "/ports").find(|port| text(port, "/name") == name);
@@ -170,7 +172,7 @@ fn of_service(
         let own = items(&pod, "/status/podIPs").any(|ip| text(ip, "/ip") == address);
         let node = text(&pod, "/spec/nodeName");
         (own && !node.is_empty() && check(address).is_ok())
-            .then(|| Backend::new(node, Some(&*pod), address, port, asked.is_tls))
+            .then(|| Backend::new(node, Some(&*pod), address, port, proxy_id.is_tls))
     });
     let first = backends.next();
     let first =
@@ -178,18 +180,19 @@ fn of_service(
     Ok(if preferred(&first.node) { first } else { backends.find(|backend| preferred(&backend.node)).unwrap_or(first) })
 }
 
-fn of_node(node: &Value, asked: ProxyId<'_>) -> Result<Backend, Status> {
+fn of_node(node: &Value, proxy_id: ProxyId<'_>) -> Result<Backend, Status> {
     let address = items(node, "/status/addresses").find(|address| text(address, "/type") == "InternalIP");
     let address = address.map_or("", |address| text(address, "/address"));
     let own = node.pointer("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(Value::as_i64);
     let own = own.filter(|port| *port > 0).unwrap_or(KUBELET_PORT);
-    if asked.port.is_empty() || asked.port.parse() == Ok(own) {
-        return Ok(Backend::new(asked.name, None, address, 0, false));
+    if proxy_id.port.is_empty() || proxy_id.port.parse() == Ok(own) {
+        return Ok(Backend::new(proxy_id.name, None, address, 0, false));
     }
     check(address)?;
-    let port = asked.port.parse().ok().filter(|port| *port > 0);
-    let port = port.ok_or_else(|| Status::bad_request(format!("node {} has no port {:?}", asked.name, asked.port)))?;
-    Ok(Backend::new(asked.name, None, address, port, asked.is_tls))
+    let port = proxy_id.port.parse().ok().filter(|port| *port > 0);
+    let port =
+        port.ok_or_else(|| Status::bad_request(format!("node {} has no port {:?}", proxy_id.name, proxy_id.port)))?;
+    Ok(Backend::new(proxy_id.name, None, address, port, proxy_id.is_tls))
 }
 
 /// Rejects addresses that are not global unicast. Loopback and link-local ones would reach the connecting host, not the

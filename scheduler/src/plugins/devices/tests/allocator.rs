@@ -315,9 +315,9 @@ fn the_answer_is_that_of_trying_everything() {
         let (mut requests, mut wanted, is_matched) = (Vec::new(), Vec::new(), below(3) == 0);
         for at in 0..1 + below(3) as usize {
             let (least, count) = (below(3), 1 + below(3));
-            let mut asked = selecting(&format!("device.attributes['gpu.io'].size >= {least}"));
-            asked["count"] = count.into();
-            requests.push(request(&at.to_string(), asked));
+            let mut claim = selecting(&format!("device.attributes['gpu.io'].size >= {least}"));
+            claim["count"] = count.into();
+            requests.push(request(&at.to_string(), claim));
             wanted.extend((0..count).map(|_| (least, at)));
         }
         let constraints = Vec::from_iter(is_matched.then(|| json!({"matchAttribute": "gpu.io/size"})));

@@ -64,10 +64,10 @@ fn a_pod_is_told_what_is_wrong_with_its_claims() {
 fn a_device_in_flight_is_taken_for_all_profiles_until_its_last_pod_lets_go() {
     let mut world = scarce();
     let (first, second, late) = (pod("1", &["a", "a"]), pod("2", &["a"]), pod("3", &["b"]));
-    let mut judged = world.filter(&late).expect("a claim").0;
+    let mut verdicts = world.filter(&late).expect("a claim").0;
     let one = world.reserve(&first).expect("a device");
     world.points = DynamicResources::build(&Value::Null, &world.sources).expect("another profile");
-    let refusal = world.points.reserve.as_ref().expect("a point").reserve(&mut judged, &late, "n1");
+    let refusal = world.points.reserve.as_ref().expect("a point").reserve(&mut verdicts, &late, "n1");
     assert_eq!(refusal, Err(Rejection::unresolvable(NO_DEVICES)));
     let two = world.reserve(&second).expect("the same device");
     assert_eq!(two.1, "n1");
