@@ -39,8 +39,8 @@
 //!
 //! Reads are served from the watch cache, at a stated revision (`registry/read.rs`).
 //!
-//! Invariants: only this crate and `cmd` link the store (I2), all bounds are in [`limits`] (I11), and access is denied
-//! by default (I13).
+//! Invariants: the scheduler, controllers and agents reach the store only through this crate (I2), all bounds are in
+//! [`limits`] (I11), and access is denied by default (I13).
 
 pub mod admission;
 pub mod aggregation;

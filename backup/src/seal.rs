@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_secret_is_told_from_damage() {
+    fn a_wrong_secret_is_distinguished_from_damage() {
         assert_eq!(opened(&sealed(b"x"), b"b").expect_err("refused").kind(), ErrorKind::PermissionDenied);
     }
 }

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_anew_is_served_at_once_and_nothing_is_saved_up() {
+    fn who_comes_again_is_served_at_once_and_nothing_is_saved_up() {
         let mut queue = Queue::default();
         (0..10).for_each(|_| queue.push(1, 0, ()));
         for _ in 0..5 {

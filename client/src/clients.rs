@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn watches_are_told_from_lists_by_their_query() {
+    fn watches_are_distinguished_from_lists_by_their_query() {
         assert!(is_watch(Some("limit=5&watch=true")) && is_watch(Some("watch=1")));
         assert!(!is_watch(None) && !is_watch(Some("labelSelector=watch%3Dtrue")) && !is_watch(Some("watch=false")));
     }

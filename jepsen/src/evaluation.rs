@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_judged_by_what_it_showed() {
+    fn a_run_is_evaluated_by_what_it_showed() {
         use FaultState::{Confirmed, Failed};
         assert_eq!(outcome(None, 900, Confirmed, "").0, Outcome::Passed);
         let (evaluated, sentence) = outcome(Some(Rule::Lost), 900, Confirmed, "");

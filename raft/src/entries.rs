@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_and_an_answer_that_makes_no_sense_are_told_to_all() {
+    fn a_refusal_and_an_answer_that_makes_no_sense_are_reported_to_all() {
         let overloaded = divide(Err(Refused::NotLeader(Some(2))), [1, 1].into_iter());
         assert_eq!(overloaded, [Err(Refused::NotLeader(Some(2))), Err(Refused::NotLeader(Some(2)))]);
         let unknown = Err(Refused::Unknown("1 replies to 2 commands".to_owned()));

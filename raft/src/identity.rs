@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_admitted_member_without_its_log_or_mark_does_not_found_anew() {
+    fn an_admitted_member_without_its_log_or_mark_does_not_found_again() {
         for left in [None, Some(crate::log::DIR), Some(crate::mark::FILE)] {
             let dir = tempfile::tempdir().expect("temporary directory");
             write(dir.path(), Identity { joining: false, ..ONE }).expect("write");

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_its_fingerprint_compares_nothing_and_has_all_begin_anew() {
+    fn who_does_not_know_its_fingerprint_compares_nothing_and_has_all_begin_again() {
         let unknown = StateRecord { has_applied: true, ..StateRecord::default() };
         assert_eq!((of(&unknown), of(&StateRecord::default())), (None, Some(Fingerprint::default())));
         let own = Fingerprint { hash: 7, compared_index: 3, compared_hash: 5, compared_revision: 2 };

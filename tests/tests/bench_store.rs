@@ -40,7 +40,7 @@ fn entries(directory: &Path) -> usize {
 }
 
 #[test]
-fn every_row_has_figures_of_both_and_the_documents_are_written() {
+fn every_row_has_numbers_of_both_and_the_documents_are_written() {
     let Some(etcd) = real() else { return };
     let (home, data) = (home(), home());
     let out = |name: &str| home.path().join(name);

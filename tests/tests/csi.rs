@@ -223,7 +223,7 @@ impl World {
         self.cluster.until("a pod is told why it waits", 30, || {
             let events =
                 self.cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=waits-0"]).stdout;
-            events.contains(&format!("CSI driver {DRIVER} has not answered")).then_some(())
+            events.contains(&format!("CSI driver {DRIVER} has not responded")).then_some(())
         });
         let given_up = waiting[1..].iter().map(String::as_str);
         self.cluster

@@ -56,7 +56,7 @@ struct Family {
 
 type Families = BTreeMap<String, Family>;
 
-fn told(store: &Store, at: usize) -> Families {
+fn scrape(store: &Store, at: usize) -> Families {
     let mut families = Families::new();
     let mut current = String::new();
     for line in get(store, at, "/metrics").lines() {
@@ -130,8 +130,8 @@ fn watching(store: &Store) -> KillOnDrop {
         .stdout(Stdio::null())
         .spawn();
     let watch = KillOnDrop(spawned.expect("start a watch"));
-    store.until("the watch was told everything", || {
-        let families = families(store, 0);
+    store.until("the watch has received everything", || {
+        let families = scrape(store, 0);
         let value = |name: &str| families[name].values[name];
         value("etcd_debugging_mvcc_events_total") >= value("etcd_debugging_mvcc_current_revision") - 4.0
             && value("etcd_debugging_mvcc_slow_watcher_total") == 0.0
@@ -152,9 +152,9 @@ fn everything_is_measured_that_etcd_measures_and_counted_as_it_counts() {
         families.get("etcd_network_active_peers").is_some_and(|family| family.values.values().any(|value| *value > 0.0))
     };
     for store in &stores {
-        store.until("the other member answers", || measured(&families(store, 0)));
+        store.until("the other member answers", || measured(&scrape(store, 0)));
     }
-    let [want, got] = stores.each_ref().map(|store| families(store, 0));
+    let [want, got] = stores.each_ref().map(|store| scrape(store, 0));
     let mut differences = String::new();
     for (name, family) in &want {
         if ABSENT.iter().any(|(beginning, _)| name.starts_with(beginning)) {

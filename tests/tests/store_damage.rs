@@ -346,7 +346,7 @@ fn records(path: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn sound_data_is_told_with_its_hash_and_a_running_member_is_left_alone() {
+fn sound_data_is_reported_with_its_hash_and_a_running_member_is_left_alone() {
     let mut filled = Filled::new();
     let dir = filled.store.home.path().join("m0");
     for copied in [&filled.stopped, &filled.killed] {

@@ -37,7 +37,7 @@ fn names_become_host_names() {
 }
 
 #[test]
-fn parts_of_bytes_are_told() {
+fn parts_of_bytes_are_reported() {
     let spec = json!({"containers": [{"name": "a", "resources": {"limits": {"memory": "100m", "cpu": "100m"}}}]});
     let want =
         r#"spec.containers[0].resources.limits[memory]: fractional byte value "100m" is invalid, must be an integer"#;
@@ -50,7 +50,7 @@ fn parts_of_bytes_are_told() {
 }
 
 #[test]
-fn renamed_labels_and_removed_fields_are_told() {
+fn renamed_labels_and_removed_fields_are_reported() {
     check_pod(
         json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"}, "terminationGracePeriodSeconds": -1,
             "volumes": [{"name": "v", "gitRepo": {"repository": "r"}}],
@@ -72,7 +72,7 @@ fn renamed_labels_and_removed_fields_are_told() {
 }
 
 #[test]
-fn what_hides_or_doubles_something_is_told() {
+fn what_hides_or_doubles_something_is_reported() {
     let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "$(A)2"}, {"name": "A", "value": "3"}]);
     let hides = r#"spec.containers[0].env[2]: hides previous definition of "A", which may be dropped when using apply"#;
     check_pod(json!({"containers": [{"name": "a", "env": env}]}), &[hides]);

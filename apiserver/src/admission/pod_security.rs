@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_update_is_judged_by_what_it_brings() {
+    async fn an_update_is_evaluated_by_what_it_brings() {
         let labels = || lister(json!({"pod-security.kubernetes.io/enforce": "baseline"}));
         let mut labelled = pod("p", true);
         labelled["metadata"]["labels"] = json!({"x": "y"});

@@ -48,7 +48,7 @@ fn warnings(line: &str, body: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_key_that_is_not_the_certificates_is_told() {
+fn a_key_that_is_not_the_certificates_is_reported() {
     let at = "/api/v1/namespaces/writes/secrets";
     let make = |algorithm| {
         let key = rcgen::KeyPair::generate_for(algorithm).expect("key");

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_restore_every_object_is_told_and_old_versions_count_no_more() {
+    fn after_a_restore_every_object_is_reported_and_old_versions_count_no_more() {
         let reflector = SharedReflector::detached();
         reflector.replace(vec![map("a", "1", 1), map("b", "2", 90)]);
         let log = logged(&reflector);

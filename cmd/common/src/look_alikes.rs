@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_that_a_text_program_has_changed_are_told_by_their_place() {
+    fn arguments_that_a_text_program_has_changed_are_reported_by_their_place() {
         for (line, text) in [
             ("agent --server “10.0.0.1:6443”", "the value of --server begins or ends with a typographic quote, “"),
             ("agent --server=10.0.0.1:6443”", "the value of --server begins or ends with a typographic quote, ”"),

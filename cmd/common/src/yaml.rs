@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place_and_what_to_write() {
+    fn what_is_wrong_is_reported_with_its_place_and_what_to_write() {
         let cases = [
             ("", "the file is empty"),
             ("# name: a\n---\n", "the file is empty"),

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_the_time_between_and_of_all_if_counting_began_anew() {
+    fn rates_are_of_the_time_between_and_of_all_if_counting_began_again() {
         let (total, rows) = rates(&response(1000, 10), &response(3000, 50));
         assert_eq!((total.writes, total.reads, rows[0].writes), (20.0, 0.0, 20.0));
         assert_eq!((rows[1].writes, rows[1].reads), (25.0, 2.0), "it was not there before");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn both_lists_are_told() {
+    fn both_lists_are_reported() {
         let text = text("e", &response(1000, 10), &response(2000, 50), 1);
         assert!(text.starts_with("e revision 0: 2 keys, 3.0 kB, 40.0 writes/s, 0.0 reads/s\nbusiest:\n"), "{text}");
         assert_eq!((text.matches("\"/b/\"").count(), text.matches("\"/a/\"").count()), (1, 1), "{text}");

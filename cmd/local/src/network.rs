@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_used_network_is_told_from_its_neighbours() {
+    fn a_used_network_is_distinguished_from_its_neighbours() {
         let addresses = "5: pintle1    inet 10.199.1.1/24 brd 10.199.1.255 scope global pintle1";
         assert!(is_used(addresses, 1) && !is_used(addresses, 10) && !is_used(addresses, 11));
     }

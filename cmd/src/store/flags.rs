@@ -639,7 +639,7 @@ mod tests {
 
     /// etcd treats this as an empty configuration, and bootstraps a member `default` in the working directory.
     #[test]
-    fn an_empty_file_is_told_and_starts_nothing() {
+    fn an_empty_file_is_reported_and_starts_nothing() {
         for text in ["", "# name: a\n"] {
             assert!(from_file(text).unwrap_err().to_string().starts_with("the file is empty"));
         }

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_is_recognised_with_its_hash_label_and_told_from_others() {
+    fn a_template_is_recognised_with_its_hash_label_and_distinguished_from_others() {
         let deployment = json!({"metadata": {"name": "web", "uid": "1"}, "spec": {"selector": {"matchLabels": {"app": "web"}},
             "template": template("a")}});
         let set = new_replica_set(&serde_json::from_value(deployment).expect("deployment"));

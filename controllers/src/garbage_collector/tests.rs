@@ -81,13 +81,13 @@ async fn collect(evaluated: &Value, stored: impl Into<Option<Value>>) -> (Vec<St
 }
 
 #[tokio::test]
-async fn an_object_is_deleted_in_the_version_it_was_judged_in() {
+async fn an_object_is_deleted_in_the_version_it_was_evaluated_in() {
     let (log, left, _) = collect(&pod(5, &["gone"]), pod(5, &["gone"])).await;
     assert_eq!((log, left), (vec!["delete u@5".to_owned()], false));
 }
 
 #[tokio::test]
-async fn an_object_that_got_another_owner_meanwhile_stays_and_is_judged_again() {
+async fn an_object_that_got_another_owner_meanwhile_stays_and_is_evaluated_again() {
     let (log, left, collector) = collect(&pod(5, &["gone"]), pod(7, &["gone", "living"])).await;
     assert_eq!((log, left), (vec!["delete u@5".to_owned()], true));
     assert_eq!(collector.graph.lock().get("u").map(|node| node.owners.len()), Some(2));

@@ -97,7 +97,7 @@ fn http(more: Value) -> Value {
 }
 
 #[test]
-fn a_gateway_with_a_route_is_told_to_agents_and_people() {
+fn a_gateway_with_a_route_is_published_to_agents_and_people() {
     let rule = json!({ "backendRefs": [{ "name": "web", "port": 80 }] });
     let mut objects = Objects::default()
         .gateway("g", json!([http(json!({ "hostname": "*.Example.com" }))]))

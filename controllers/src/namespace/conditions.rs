@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_has_passed_is_told_too() {
+    fn a_condition_that_has_passed_is_reported_too() {
         let before = Findings { finalizers: [("a/b".to_owned(), 1)].into(), ..Findings::default() };
         let now = pintle_client::object::time_now();
         let after = Findings::default().news(&before.news(&[], &now), &now);

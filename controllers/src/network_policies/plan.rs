@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_with_names_are_told_by_their_numbers() {
+    fn ports_with_names_are_reported_by_their_numbers() {
         let spec = json!({ "policyTypes": ["Egress"],
             "egress": [{ "to": [{ "podSelector": {} }], "ports": [{ "port": "web" }, { "port": 53, "protocol": "UDP" }] }] });
         let mut egress = policy(json!([]));

@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_pod_runs_while_its_node_is_tainted_and_starts_anew_with_the_next_taint() {
+    fn the_time_of_a_pod_runs_while_its_node_is_tainted_and_starts_again_with_the_next_taint() {
         let (start, mut memory) = (pintle_base::clock::now(), Memory::default());
         let after = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(memory.leaving("n", &["a"], after(1)), [after(1)]);

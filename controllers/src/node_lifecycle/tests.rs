@@ -147,7 +147,7 @@ async fn silence_is_measured_on_this_process_s_clock_from_what_it_saw_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_leaves_a_lost_node_after_its_toleration_and_a_new_leader_starts_counting_anew() {
+async fn a_pod_leaves_a_lost_node_after_its_toleration_and_a_new_leader_starts_counting_again() {
     let world = World::new();
     world.node("a", "True", OLD);
     world.node("b", "True", OLD);

@@ -70,7 +70,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_node_is_taken_for_gone_after_its_quarantine_and_counted_anew_if_it_was_seen() {
+    fn a_node_is_taken_for_gone_after_its_quarantine_and_counted_again_if_it_was_seen() {
         let (start, mut quarantine) = (clock::now(), Quarantine::default());
         let mut step = |names: &[&str], seconds: u64| {
             let missing = names.iter().map(|name| (*name).to_owned()).collect();

@@ -199,7 +199,7 @@ impl Autoscalers {
 /// Applies the request timeout, so that a stalled server does not block the other HPAs.
 async fn in_time<T>(request: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let result = clock::timeout(limits::AUTOSCALER_REQUEST_TIMEOUT, request).await;
-    result.unwrap_or_else(|_| Err(format!("no answer within {} s", limits::AUTOSCALER_REQUEST_TIMEOUT.as_secs())))
+    result.unwrap_or_else(|_| Err(format!("no response within {} s", limits::AUTOSCALER_REQUEST_TIMEOUT.as_secs())))
 }
 
 fn selects(selector: &Labels, pod: &Pod) -> bool {

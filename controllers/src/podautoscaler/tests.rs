@@ -174,7 +174,7 @@ async fn a_new_leader_watches_before_it_takes_replicas_away() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_is_told() {
+async fn what_is_not_served_is_reported() {
     let world = world(2);
     world.autoscaler("a", "example.com/v1", json!({}));
     world.pods(&[10, 10]);
@@ -266,5 +266,5 @@ async fn a_server_that_stalls_is_waited_for_a_little_and_null_is_nothing() {
     assert!(message.ends_with("no metrics returned from resource metrics API"), "{message}");
     world.server.lock().stalls = true;
     let message = world.look("ScalingActive").await.2;
-    assert!(message.ends_with("no answer within 10 s"), "{message}");
+    assert!(message.ends_with("no response within 10 s"), "{message}");
 }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_range_is_held_told_to_be_ready_and_let_go_when_it_is_empty() {
+    async fn a_range_is_held_reported_ready_and_let_go_when_it_is_empty() {
         let log: Arc<Mutex<Vec<Value>>> = Arc::default();
         let seen = Arc::clone(&log);
         let service = tower::service_fn(move |request: http::Request<Body>| {

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drivers_are_told_once_and_labels_are_not_taken_over() {
+    fn drivers_are_reported_once_and_labels_are_not_taken_over() {
         let segments = [("zone", "a"), ("rack", "7")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let topology = Topology { segments: segments.into() };
         let node_info = NodeInfo { node_id: "id".into(), max_volumes_per_node: 5, accessible_topology: Some(topology) };

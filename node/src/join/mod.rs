@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_that_is_refused_is_final_and_one_without_rights_yet_is_not() {
+    fn a_token_that_is_refused_is_final_and_one_without_permissions_yet_is_not() {
         let refused = |code: u16| {
             let mut status = kube::core::response::Status::failure("refused", "Because");
             status.code = code;

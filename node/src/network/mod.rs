@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_registered_anew_is_followed_to_its_new_range() {
+    async fn a_node_registered_again_is_followed_to_its_new_range() {
         let nodes = SharedReflector::detached();
         let node = |uid: &str, cidr: Option<&str>| {
             let node = json!({ "metadata": { "name": "w1", "uid": uid }, "spec": { "podCIDR": cidr } });

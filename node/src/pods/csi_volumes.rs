@@ -83,7 +83,7 @@ pub async fn set_up(
             Err(_) => {
                 let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
                 let text = format!(
-                    "volume \"{name}\" is not mounted after {seconds} s: CSI driver {driver} has not answered, or the volume is slow; \
+                    "volume \"{name}\" is not mounted after {seconds} s: CSI driver {driver} has not responded, or the volume is slow; \
                      look at the driver's log"
                 );
                 context.recorder.warning(reference(pod), "SlowMount", text);

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_told_and_tried_again_unless_it_is_final() {
+    fn a_refusal_is_reported_and_tried_again_unless_it_is_final() {
         let waiting = json!({"conditions": [{"type": "FileSystemResizePending", "status": "True"}]});
         assert!(is_due(&claim(&waiting)) && !is_due(&claim(&json!({}))));
         let after = |result: Result<bool, Code>| {

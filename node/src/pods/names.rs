@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn resolvers_that_only_the_machine_reaches_are_told_from_others() {
+    fn resolvers_that_only_the_machine_reaches_are_distinguished_from_others() {
         let table = [
             ("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .", true),
             ("nameserver ::1", true),

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_has_the_figures() {
+    fn the_reason_has_the_numbers() {
         let pod = pod("a", 0, json!({}));
         let short = Shortage { signal: Signal::Memory, least: 100 << 20, left: (90 << 20) + 5, grace: 1 };
         assert_eq!(

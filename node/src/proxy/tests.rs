@@ -74,7 +74,7 @@ async fn until_listed(what: &str, wanted: impl Fn(&str) -> bool) {
 }
 
 #[test]
-fn a_table_that_somebody_flushed_is_written_anew() {
+fn a_table_that_somebody_flushed_is_written_again() {
     alone(|| async {
         let world = World::new();
         world.services.replace(vec![service(60)]);

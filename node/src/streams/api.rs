@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_and_pods_are_told() {
+    fn health_and_pods_are_reported() {
         let pods = SharedReflector::detached();
         let code = |method, path| respond(&method, path, &pods).status().as_u16();
         assert_eq!([code(Method::GET, "/healthz"), code(Method::GET, "/pods/")], [200, 200]);

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_claim_is_told_once_with_its_file_system() {
+    async fn a_claim_is_reported_once_with_its_file_system() {
         let data = tempfile::tempdir().expect("directory");
         let pod = |name: &str| {
             let volumes = json!([{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } },

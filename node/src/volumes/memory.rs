@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_and_tokens_are_told_from_the_rest() {
+    fn secrets_and_tokens_are_distinguished_from_the_rest() {
         let of = |source: serde_json::Value| {
             is_secret(&volume(json!({ "name": "v", "projected": { "sources": [source] } })))
         };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_leaves_is_used_or_made_anew() {
+    fn what_a_crash_leaves_is_used_or_recreated() {
         let (world, mounts) = (World::new(), may_mount());
         // Between mounting and writing.
         ensure(&world.target(), Stage::Start).expect("mounted");

@@ -63,7 +63,7 @@ pub fn unresolved(line: &str) -> Option<&str> {
 async fn name(inquiry: &mut Inquiry<'_>, pod: &Value, host: &str) -> Option<Finding> {
     let me = Subject::of(Kind::Pod, pod);
     let broken = |why: String, next: String| {
-        Some(Finding::broken(Cause::Dns, format!("The program cannot resolve the name {host}: {why}."), next))
+        Some(Finding::broken(Cause::Dns, format!("The application cannot resolve the name {host}: {why}."), next))
     };
     let outside = || {
         broken(

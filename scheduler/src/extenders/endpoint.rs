@@ -160,7 +160,7 @@ impl Endpoint {
         verb: &Verb,
         body: impl FnOnce() -> serde_json::Result<Vec<u8>>,
     ) -> Result<String, String> {
-        let late = || format!("no answer within {:?}", self.timeout);
+        let late = || format!("no response within {:?}", self.timeout);
         if !verb.admits(self.timeout) {
             return Err(late());
         }
@@ -196,8 +196,8 @@ impl Endpoint {
                 }
                 Err(Failure::Broken(_)) if may_repeat => (),
                 Err(Failure::Broken(error)) => return Err(broken(&error)),
-                Err(Failure::Status(status)) => return Err(format!("the answer has status {}", status.as_u16())),
-                Err(Failure::TooLarge) => return Err("the answer is too large".to_owned()),
+                Err(Failure::Status(status)) => return Err(format!("the response has status {}", status.as_u16())),
+                Err(Failure::TooLarge) => return Err("the response is too large".to_owned()),
             }
         }
     }
@@ -289,7 +289,8 @@ async fn converse(
 
 fn broken(error: &hyper::Error) -> String {
     tracing::debug!(error = %pintle_base::error::Chain(error), "a connection to an extender broke");
-    if error.is_parse() { "the answer is not HTTP" } else { "the connection ended before the answer did" }.to_owned()
+    if error.is_parse() { "the response is not HTTP" } else { "the connection ended before the response did" }
+        .to_owned()
 }
 
 /// Describes a TLS failure. The messages of rustls are not used, because they include the time and the certificate's

@@ -8,7 +8,7 @@ use std::fmt;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-pub(super) const MALFORMED: &str = "the answer is not the JSON of the protocol";
+pub(super) const MALFORMED: &str = "the response is not the JSON of the protocol";
 
 /// A value that is not yet read; `None` if it is null or missing.
 #[derive(Clone, Copy)]

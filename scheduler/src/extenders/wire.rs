@@ -20,8 +20,8 @@ use crate::state::{Map, PodInfo, Set};
 pub(super) const MESSAGE_CHARACTERS: usize = 200;
 pub(super) const MESSAGES: usize = 8;
 
-const FOREIGN_NODE: &str = "the answer names a node that was not offered";
-const FOREIGN_VICTIM: &str = "the answer names a victim that was not offered";
+const FOREIGN_NODE: &str = "the response names a node that was not offered";
+const FOREIGN_VICTIM: &str = "the response names a victim that was not offered";
 
 type RequestBody = serde_json::Result<Vec<u8>>;
 
@@ -152,7 +152,7 @@ pub(super) fn agreed(response: &str, ways: &[Preemption], is_ignorable: bool) ->
         match (way.victims.is_empty(), is_ignorable) {
             (false, _) => agreed.push(way),
             (true, true) => (),
-            (true, false) => return Err("the answer names a node without a victim".to_owned()),
+            (true, false) => return Err("the response names a node without a victim".to_owned()),
         }
     }
     Ok(agreed)

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_slow_disk_and_what_is_dropped_is_counted_and_told() {
+    fn nobody_waits_for_a_slow_disk_and_what_is_dropped_is_counted_and_reported() {
         let (log, ask, lines, dropped) = slow();
         let more = 500;
         for _ in 0..limits::AUDIT_LINES + more {

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_alone_begins_anew_and_a_lost_one_is_made_again() {
+    fn one_file_alone_begins_again_and_a_lost_one_is_made_again() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("audit.log");
         let mut files = Files::open(&AuditOptions { file: file.clone(), max_bytes: 5, max_files: 1 }).unwrap();

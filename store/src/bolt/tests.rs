@@ -280,7 +280,7 @@ fn ends(raw: &[u8], kind: u8) -> (usize, usize) {
 }
 
 #[test]
-fn damage_is_told_with_its_page() {
+fn damage_is_reported_with_its_page() {
     let (raw, _) = victim();
     let (first_leaf, _) = ends(&raw, 2);
     let (first_branch, last_branch) = ends(&raw, 1);

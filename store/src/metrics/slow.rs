@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_are_told_each_second_and_the_others_counted() {
+    fn a_few_are_reported_each_second_and_the_others_counted() {
         let slow = Slow::new(Duration::from_millis(10));
         let mut logged = Vec::new();
         assert!(!slow.observe(Duration::from_millis(10), |_, _| panic!("it was not slow")));

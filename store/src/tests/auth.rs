@@ -250,7 +250,7 @@ fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
 }
 
 #[tokio::test]
-async fn every_call_is_judged_by_who_makes_it() {
+async fn every_call_is_evaluated_by_who_makes_it() {
     let (_local, address) = guarded().await;
     let (root, u) = (login(address, "root", "r").await, login(address, "u", "p").await);
     for (at, (who, token)) in [("nobody", ""), ("forger", "abcdefghijklmnop.9"), ("u", u.as_str())].iter().enumerate() {
@@ -356,7 +356,7 @@ async fn logins_end_with_the_password_the_user_and_their_time() {
 }
 
 #[tokio::test]
-async fn a_command_is_judged_when_it_is_applied_whatever_its_member_believed() {
+async fn a_command_is_evaluated_when_it_is_applied_whatever_its_member_believed() {
     let (local, address) = guarded().await;
     let root = login(address, "root", "r").await;
     let caller = |name: &str, auth_revision, credential_revision| {

@@ -281,7 +281,7 @@ async fn there_is_no_version_to_downgrade_to() {
 }
 
 #[tokio::test]
-async fn what_is_measured_is_told_under_the_names_of_etcd() {
+async fn what_is_measured_is_reported_under_the_names_of_etcd() {
     let (local, address, channel) = served_at().await;
     let mut kv = KvClient::new(channel.clone());
     kv.put(put("a", "12")).await.unwrap();

@@ -52,7 +52,7 @@ fn check(want: &str, tamper: impl FnOnce(&Generation, &mut WriteBatch)) {
 }
 
 #[test]
-fn whatever_does_not_fit_is_told() {
+fn whatever_does_not_fit_is_reported() {
     let version = |modified, created, version, lease| {
         let live = Live { created, version, lease, value: Bytes::from_static(b"x") };
         Version { modified, sub: 0, live: Some(live) }.encode()
@@ -126,7 +126,7 @@ fn a_first_start_that_was_cut_short_is_finished_by_the_next() {
 }
 
 #[test]
-fn a_received_state_that_is_gone_is_not_made_anew() {
+fn a_received_state_that_is_gone_is_not_recreated() {
     let dir = tempfile::tempdir().expect("directory");
     drop(Engine::open(dir.path(), EngineOptions::default()).expect("open"));
     let current = dir.path().join("CURRENT");

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_does_not_get_its_turn_remembers_so_many_changes_and_begins_anew() {
+    fn a_count_that_does_not_get_its_turn_remembers_so_many_changes_and_begins_again() {
         let top = Top::default();
         assert!(top.begin());
         for modified in 0..i64::try_from(limits::TOP_WAITING).unwrap() + 1 {

@@ -24,7 +24,7 @@ fn keys_are_read_and_written_as_by_etcdctl() {
 }
 
 #[test]
-fn transactions_are_read_and_told_as_by_etcdctl() {
+fn transactions_are_read_and_reported_as_by_etcdctl() {
     compare(TRANSACTIONS);
 }
 
@@ -44,7 +44,7 @@ fn locks_and_offices_are_held_as_by_etcdctl() {
 }
 
 #[test]
-fn the_cluster_is_told_of_as_by_etcdctl() {
+fn the_cluster_is_reported_as_by_etcdctl() {
     compare(CLUSTER);
 }
 

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_are_told_whole_or_not_at_all() {
+    fn gates_are_reported_whole_or_not_at_all() {
         let rule: HttpRule = serde_json::from_value(serde_json::json!({
             "matches": [{ "path": { "type": "PathPrefix", "value": "/a" } }],
             "backendRefs": [{ "name": "web", "namespace": "ns", "port": 80, "unknown": 1 }],

@@ -89,7 +89,7 @@ fn appliers_share_what_they_agree_on_and_conflict_otherwise() {
 }
 
 #[test]
-fn conflicts_are_told_by_manager_and_field() {
+fn conflicts_are_reported_by_manager_and_field() {
     let text = "Apply failed with 3 conflicts: conflicts with \"one\":\n- .text\n- .map.a\nconflicts with \"user\" using v1:\n- .number";
     check(
         &[

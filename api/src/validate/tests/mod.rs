@@ -648,7 +648,7 @@ fn junk_anywhere_breaks_nothing() {
 }
 
 #[test]
-fn a_job_is_told_apart_from_every_other() {
+fn a_job_is_distinguished_from_every_other() {
     let kind = kinds::by_resource("batch", "v1", "jobs").expect("a kind");
     let of = |labels: Value, selector: Value| {
         let template = json!({"metadata": {"labels": labels}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});

@@ -174,7 +174,7 @@ async fn a_refusal_carries_the_warnings_of_others() {
 }
 
 #[tokio::test]
-async fn only_requests_that_policy_and_binding_select_are_judged() {
+async fn only_requests_that_policy_and_binding_select_are_evaluated() {
     let rules = |change: Value| {
         let rule =
             json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
@@ -213,7 +213,7 @@ async fn only_requests_that_policy_and_binding_select_are_judged() {
 }
 
 #[tokio::test]
-async fn other_versions_are_judged_in_the_one_that_is_named() {
+async fn other_versions_are_evaluated_in_the_one_that_is_named() {
     let rule = json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
     let (user, scaler) =
         (UserInfo::internal(), by_gvk("autoscaling", "v2", "HorizontalPodAutoscaler").expect("served"));

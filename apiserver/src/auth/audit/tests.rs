@@ -114,7 +114,7 @@ async fn events_hold_what_their_level_allows() {
 }
 
 #[tokio::test]
-async fn a_stream_is_told_of_at_both_ends() {
+async fn a_stream_is_reported_at_both_ends() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let log = directory.path().join("audit.log");
     let audit = audit(directory.path(), json!({"audit-log-path": log, "audit-log-mode": "batch"}), &group);

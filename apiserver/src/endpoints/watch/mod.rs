@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_bookmark_is_of_a_revision_that_was_told() {
+    async fn the_last_bookmark_is_of_a_revision_that_was_reported() {
         let (mut session, cache, _dir) = session(&CancellationToken::new());
         let kind = kinds::by_gvk("", "v1", "ConfigMap").expect("served");
         cache.hear(kind, "a/m", 2, json!({"metadata": {"namespace": "a", "name": "m"}}));

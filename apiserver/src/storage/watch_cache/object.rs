@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_of_two_versions_do_not_make_each_other_convert_anew() {
+    fn readers_of_two_versions_do_not_make_each_other_convert_again() {
         let version = |name: &str| json!({"name": name, "served": true, "storage": name == "v1"});
         let versions = ["v1", "v2", "v3"].map(version);
         let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {"group": "example.com",

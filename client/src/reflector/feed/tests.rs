@@ -24,7 +24,7 @@ fn start_failed(code: u16) -> Error {
 }
 
 #[test]
-fn only_a_compacted_version_is_listed_anew() {
+fn only_a_compacted_version_is_listed_again() {
     assert_eq!(remedy(&start_failed(410)), Remedy::Relist);
     assert_eq!(remedy(&start_failed(422)), Remedy::UsePages);
     assert_eq!(remedy(&start_failed(503)), Remedy::Retry);
@@ -127,7 +127,7 @@ async fn a_compacted_version_leads_to_a_new_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_was_restored_from_a_backup_is_listed_anew() {
+async fn a_store_that_was_restored_from_a_backup_is_listed_again() {
     let (reflector, wrong) = run(vec![
         ("sendInitialEvents=true", 200, event("ADDED", "a", 40) + &end_of_list(50)),
         ("resourceVersion=50", 504, not_reached(50, 7)),

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_and_roles_are_told_as_commands() {
+    fn users_and_roles_are_reported_as_commands() {
         let permission = |kind: i32, key: &'static str, end: &'static str| Permission {
             perm_type: kind,
             key: key.into(),

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_is_told_with_rate_and_time_left() {
+    fn progress_is_reported_with_rate_and_time_left() {
         let message = progress(3000, 10_000, 6_000_000, Duration::from_secs(2));
         assert_eq!(message, "3000 of 10000 keys (30 %), 1500 keys/s, 3.0 MB/s, time left 0:05");
         let nothing = progress(0, 10, 0, Duration::from_secs(1));

@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_told_from_files() {
+    fn addresses_are_distinguished_from_files() {
         for text in ["127.0.0.1:2379", "a:1,b:2", "[::1]:2379"] {
             assert!(is_address(text), "{text}");
         }

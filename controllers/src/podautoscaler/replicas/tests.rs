@@ -64,7 +64,7 @@ fn share(wanted: i32, words: &str, values: &[i64], percent: i32, tolerance: Tole
 }
 
 #[test]
-fn utilization_of_processor_time() {
+fn utilization_of_cpu() {
     for (wanted, words, values, target, want) in [
         (3, "a:1000 b:1000 c:1000", &[300, 500, 700][..], 30, (5, 50)),
         (5, "a:1000 b:1000 c:1000 d:1000 e:1000", &[100, 300, 500, 250, 250], 50, (3, 28)),
@@ -111,7 +111,7 @@ fn tolerances_hold_for_their_direction() {
 }
 
 #[test]
-fn what_cannot_be_compared_is_told() {
+fn what_cannot_be_compared_is_reported() {
     let fails = |words: &str, values: &[i64]| share(1, words, values, 100, USUAL).expect_err("refused");
     assert_eq!(fails("", &[100]), NO_PODS);
     assert_eq!(fails("z:1000", &[100]), "no metrics returned matched known pods");
@@ -164,7 +164,7 @@ fn values_of_the_whole() {
 }
 
 #[test]
-fn processor_time_counts_once_the_start_is_over() {
+fn cpu_counts_once_the_start_is_over() {
     let settled = |started: i64, status: &str, changed: i64, measured: i64, window: i64| {
         let ready = json!([{"type": "Ready", "status": status, "lastTransitionTime": ago(changed).to_string()}]);
         let status = json!({"phase": "Running", "startTime": ago(started).to_string(), "conditions": ready});

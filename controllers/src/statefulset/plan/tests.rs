@@ -255,7 +255,7 @@ fn the_highest_pod_goes_if_it_is_the_only_one_that_is_down() {
 }
 
 #[test]
-fn pods_that_ended_are_made_anew_whatever_their_end() {
+fn pods_that_ended_are_recreated_whatever_their_end() {
     let mut world = World::new(json!({}));
     world.settle();
     for phase in ["Failed", "Succeeded"] {

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_no_resolver_left_all_are_asked_and_the_failure_is_told() {
+    async fn with_no_resolver_left_all_are_asked_and_the_failure_is_reported() {
         let group = Group::new("dns-test");
         let ((first, _one), (second, _two)) = (bind().await, bind().await);
         let timeout = Duration::from_millis(50);

@@ -185,7 +185,7 @@ impl Forwarder {
             }
         }
         match is_there {
-            true => own(StatusCode::BAD_GATEWAY, "the service behind this address did not answer\n"),
+            true => own(StatusCode::BAD_GATEWAY, "the service behind this address did not respond\n"),
             false => own(StatusCode::SERVICE_UNAVAILABLE, "the service behind this address has no pod that is ready\n"),
         }
     }

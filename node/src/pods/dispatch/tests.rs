@@ -237,7 +237,7 @@ async fn a_pod_of_the_list_is_no_orphan_while_it_has_no_worker_yet() {
 }
 
 #[test]
-fn a_silent_runtime_is_told_of_at_first_then_once_a_minute_and_when_it_answers() {
+fn a_silent_runtime_is_reported_at_first_then_once_a_minute_and_when_it_answers() {
     let (mut silence, start) = (Silence::default(), clock::now());
     let mut is_news = |second: u64, answers: bool| silence.is_news(answers, start + Duration::from_secs(second));
     assert!(!is_news(0, true), "nothing has changed");

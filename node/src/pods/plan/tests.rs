@@ -238,7 +238,7 @@ fn deletion_stops_what_runs_and_then_does_nothing() {
 }
 
 #[test]
-fn an_unstarted_container_is_made_anew_and_old_ones_are_removed() {
+fn an_unstarted_container_is_recreated_and_old_ones_are_removed() {
     let spec = json!({ "containers": [{ "name": "a" }] });
     check(spec.clone(), &observed(&["a created"]), "remove a0, start a 0");
     let mut observed = observed(&[]);

@@ -120,7 +120,7 @@ fn ends() {
 }
 
 #[test]
-fn a_final_phase_is_told_when_nothing_runs_any_more() {
+fn a_final_phase_is_reported_when_nothing_runs_any_more() {
     let spec = json!({ "restartPolicy": "Never", "containers": [{ "name": "a" }],
         "initContainers": [{ "name": "s", "restartPolicy": "Always" }] });
     let mut pod = pod(spec);

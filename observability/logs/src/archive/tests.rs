@@ -394,7 +394,7 @@ fn searches_see_whole_appends_while_threads_append_and_seal() {
 }
 
 #[test]
-fn a_search_ends_as_soon_as_it_can_or_is_told_to() {
+fn a_search_ends_as_soon_as_it_can_or_is_reported_to() {
     let (_directory, archive) = fresh(ROOMY);
     for hour in 0..8 {
         archive.maintain(hour * HOUR).expect("maintained");

@@ -177,7 +177,7 @@ fn other_lines_are_kept_as_they_are_with_the_time_of_their_neighbour() {
 }
 
 #[test]
-fn an_inode_with_new_content_is_read_anew_and_one_that_lost_its_end_is_not() {
+fn an_inode_with_new_content_is_read_again_and_one_that_lost_its_end_is_not() {
     let (mut node, long) = (Node::new(), format!("out F {}", "x".repeat(200)));
     let truncate =
         |node: &Node, size| File::options().write(true).open(node.path(LOG)).and_then(|file| file.set_len(size));

@@ -170,7 +170,7 @@ fn aggregations_fold_each_step() {
 }
 
 #[test]
-fn topk_chooses_anew_at_each_step_and_takes_nan_last() {
+fn topk_chooses_again_at_each_step_and_takes_nan_last() {
     check("topk(1, used)", "used,x,a: _ _ _ 4; used,x,b: 4 3 _ _; used,y,c: _ _ 5 _");
     check("bottomk by (node) (1, used)", "used,x,a: 1 2 3 4; used,y,c: _ _ 5 NaN");
     check("topk(time() / 90, took * 0)", "+Inf: _ _ _ 0");

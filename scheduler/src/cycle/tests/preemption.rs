@@ -133,7 +133,7 @@ fn avoidance_and_spreading_are_right_without_the_victims() {
 }
 
 #[test]
-fn promised_room_is_kept_from_lesser_pods_and_used_by_the_pod_itself() {
+fn nominated_capacity_is_kept_from_lesser_pods_and_used_by_the_pod_itself() {
     let mut cluster = Cluster::new();
     cluster.node("a", json!({})).on("a", pod("rest", "2", 20, json!({})));
     let waiting = cluster.info(pod("waiting", "2", 10, json!({})));
@@ -160,7 +160,7 @@ fn a_promise_also_keeps_what_is_no_amount() {
 }
 
 #[test]
-fn a_judged_node_is_refused_for_what_the_promised_pods_take_first_as_upstream_does() {
+fn a_evaluated_node_is_refused_for_what_the_nominated_pods_take_first_as_upstream_does() {
     let mut cluster = Cluster::new();
     cluster.node("a", json!({}));
     let port = json!({"spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}],
@@ -210,7 +210,7 @@ fn lesser_pods_lose_their_promise_to_a_greater_one() {
 }
 
 #[test]
-fn the_quick_verdict_on_a_node_with_promised_pods_is_the_thorough_one() {
+fn the_quick_verdict_on_a_node_with_nominated_pods_is_the_thorough_one() {
     let random = |cluster: &mut Cluster| {
         let app = || ["a", "b", "c"][rng::below(3) as usize];
         let term = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app()}}}]);

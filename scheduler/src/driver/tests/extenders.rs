@@ -27,7 +27,7 @@ impl Extender for ByName {
             };
             if self.lane(pod) == Some(0) {
                 clock::sleep(Duration::from_secs(30)).await;
-                return Err("the extender did not answer".to_owned());
+                return Err("the extender did not respond".to_owned());
             }
             Ok(Advice(nodes.into_iter().map(|node| (node.clone(), verdict(&node))).collect()))
         })
@@ -68,7 +68,7 @@ async fn an_extender_that_hangs_keeps_only_its_own_pods_waiting() {
     let refused = "condition blocked Unschedulable 0/2 nodes are available: 1 Insufficient cpu, 1 closed today.";
     assert_eq!(world.request().await, refused);
     assert!(began.elapsed() < Duration::from_secs(1));
-    assert_eq!(world.request().await, "condition slow-1 SchedulerError the extender did not answer");
+    assert_eq!(world.request().await, "condition slow-1 SchedulerError the extender did not respond");
     world.stop().await;
 }
 

@@ -325,7 +325,7 @@ async fn room_is_made_for_an_important_pod_which_is_told_where_and_bound_when_th
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_whose_victim_could_not_be_told_is_promised_nothing_and_tried_again() {
+async fn a_pod_whose_victim_could_not_be_told_is_not_nominated_and_tried_again() {
     let mut world = World::start();
     world.lead(true, 3);
     world.node("n1", "2");

@@ -33,7 +33,7 @@ async fn credentials_in_the_url_are_sent_and_not_shown() {
     let server = Server::start([status(401)]).await;
     let url = format!("{}/v1/", server.url.replace("://", "://me:p%40ss@"));
     let error = advice(&extenders(json!([entry(&server, json!({"urlPrefix": url}))]))).await;
-    assert_eq!(error, format!("extender {}/v1 failed to filter: the answer has status 401", server.url));
+    assert_eq!(error, format!("extender {}/v1 failed to filter: the response has status 401", server.url));
     let request = server.asked().remove(0);
     assert_eq!(request.path, "/v1/filter");
     assert!(request.head.contains(&format!("Authorization: Basic {}\r\n", STANDARD.encode("me:p@ss"))));
@@ -63,7 +63,7 @@ async fn after_a_timeout_calls_fail_at_once_until_one_gets_through() {
     let half = Reply::Keep("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{".into());
     let server = Server::start([half, keeps_all()]).await;
     let filter = extenders(json!([entry(&server, json!({}))]));
-    let late = format!("extender {} failed to filter: no answer within 5s", server.url);
+    let late = format!("extender {} failed to filter: no response within 5s", server.url);
     assert_eq!(timed_out(&filter, &server, 1).await, late);
     assert_eq!((advice(&filter).await, server.asked().len()), (late.clone(), 1));
 
@@ -154,7 +154,7 @@ async fn the_client_certificate_comes_from_files_or_data() {
     let ours = authority("ours", 4000);
     let (certificate, key) = issue(&ours);
     let server = secure(&certificate, &key, Some(&ours)).await;
-    check_tls(&server, trusting(&ours, NAME), "the connection ended before the answer did").await;
+    check_tls(&server, trusting(&ours, NAME), "the connection ended before the response did").await;
     let folder = tempfile::tempdir().unwrap();
     let (mut files, mut data) = (json!({"serverName": NAME}), json!({"serverName": NAME}));
     for (field, pem) in [("ca", ours.pem()), ("cert", certificate.pem()), ("key", key.serialize_pem())] {

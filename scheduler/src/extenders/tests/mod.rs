@@ -105,7 +105,7 @@ async fn an_extender_without_a_cache_gets_and_gives_whole_nodes() {
 
 #[tokio::test]
 async fn a_bad_answer_fails_the_pod_unless_the_extender_is_ignorable() {
-    let foreign = "the answer names a node that was not offered";
+    let foreign = "the response names a node that was not offered";
     let endless = Reply::Keep(format!("HTTP/1.1 200 OK\r\n\r\n{}", " ".repeat(endpoint::RESPONSE_BYTES + 10_000)));
     for (reply, want) in [
         (ok(json!({"NodeNames": ["a", "z"]})), foreign),
@@ -115,11 +115,11 @@ async fn a_bad_answer_fails_the_pod_unless_the_extender_is_ignorable() {
         (ok(json!({"FailedNodes": {"a": 1}})), json::MALFORMED),
         (ok("[".repeat(100_000)), json::MALFORMED),
         (ok(""), json::MALFORMED),
-        (status(500), "the answer has status 500"),
-        (status(307), "the answer has status 307"),
-        (endless, "the answer is too large"),
-        (Reply::Close("hello\r\n\r\n".into()), "the answer is not HTTP"),
-        (Reply::Close(String::new()), "the connection ended before the answer did"),
+        (status(500), "the response has status 500"),
+        (status(307), "the response has status 307"),
+        (endless, "the response is too large"),
+        (Reply::Close("hello\r\n\r\n".into()), "the response is not HTTP"),
+        (Reply::Close(String::new()), "the connection ended before the response did"),
     ] {
         let server = check(json!({}), [reply.clone()], &format!("extender URL failed to filter: {want}")).await;
         assert_eq!(server.asked().len(), 1);
@@ -230,7 +230,7 @@ async fn preemption_takes_no_node_or_victim_that_was_not_offered() {
         (json!({"c": x}), "a node that was not offered", "a vw 1"),
         (json!({"a": null, "b": x}), "a node without a victim", "b x 0"),
     ] {
-        let error = format!("extender URL failed to preempt: the answer names {error}");
+        let error = format!("extender URL failed to preempt: the response names {error}");
         check_choice(json!({}), response.clone(), &error).await;
         check_choice(json!({"ignorable": true}), response, ignored).await;
     }

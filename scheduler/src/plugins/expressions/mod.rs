@@ -33,7 +33,7 @@ const PHASE_COST: u64 = 2_000_000;
 /// for free.
 const PHASE_TIME: Duration = Duration::from_millis(500);
 
-const OUT_OF_BUDGET: &str = "node(s) were not judged, as the rules cost too much for this pod";
+const OUT_OF_BUDGET: &str = "node(s) were not evaluated, as the rules cost too much for this pod";
 
 pub struct Expressions {
     /// Unresolvable filters come first, so that preemption is not tried on a node that fails both kinds.
@@ -161,7 +161,9 @@ impl Filter for Expressions {
 
     fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(Filtering(phase)) = state.get() else {
-            return Err(Rejection::unresolvable("node(s) were not judged, as Expressions is not enabled at preFilter"));
+            return Err(Rejection::unresolvable(
+                "node(s) were not evaluated, as Expressions is not enabled at preFilter",
+            ));
         };
         let verdict = phase.on(&self.nodes, node, |node, cost| {
             phase.rules.iter().try_for_each(|at| self.filters[*at].filter(&phase.pod, node, cost))

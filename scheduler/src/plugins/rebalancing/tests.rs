@@ -223,7 +223,7 @@ async fn some_pods_never_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_pod_of_a_workload_goes_and_only_if_a_controller_makes_it_anew() {
+async fn one_pod_of_a_workload_goes_and_only_if_a_controller_makes_it_again() {
     for (kind, replicas, node, moves) in [
         ("ReplicaSet", 8, "", 1),
         ("StatefulSet", 8, "", 1),

@@ -59,7 +59,7 @@ fn everything(start_revision: i64) -> WatchOptions {
 /// Here events are the changes of the entry, created once: live watches, reads from memory and reads from disk all
 /// return every change once.
 #[tokio::test]
-async fn etcd_17247_a_transaction_is_told_once_and_to_all_alike() {
+async fn etcd_17247_a_transaction_is_reported_once_and_to_all_alike() {
     let local = Local::open();
     let mut live = local.store.watch(everything(0)).expect("watch");
     let nested = |success| Request::RequestTxn(txn(success));

@@ -21,7 +21,7 @@
 //! | CVE-2021-28235 | passwords were logged | `pintle-tests`, `store::users_of_etcdctl_log_in_and_may_do_what_their_roles_say` |
 //! | CVE-2018-5702 | a page of a rebound host name used the gateway | `tests::gateway::pages_of_named_origins_read_answers_and_foreign_hosts_get_none` |
 //! | CVE-2020-15106, -15112 | a crafted log entry panicked the member | `pintle_raft::codec::tests`, `pintle_raft::log::tests`, and the fuzz targets |
-//! | CVE-2026-33413 | calls were served to anybody because nobody had listed them | `etcd::interceptor::tests::every_method_of_the_protocol_has_the_rule_it_should_have`, `tests::auth::every_call_is_judged_by_who_makes_it` |
+//! | CVE-2026-33413 | calls were served to anybody because nobody had listed them | `etcd::interceptor::tests::every_method_of_the_protocol_has_the_rule_it_should_have`, `tests::auth::every_call_is_evaluated_by_who_makes_it` |
 //! | CVE-2026-44283 | previous values and leases of puts in a transaction were not authorized | `tests::auth::what_a_request_could_touch_counts_not_only_what_it_names`, CVE-2026-33343 here |
 //! | GHSA-xg4h-6gfc-h4m8 | who might read one key watched everything after it | `tests::auth::a_watch_needs_the_right_to_read_what_it_watches` |
 //! | GHSA-3wh4-j44w-pg92 | one of several listeners did not look at the revocation list | `pintle-tests`, `store_tls::ghsa_3wh4_j44w_pg92_*` |

@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_lacks_a_key_is_told() {
+    fn a_list_that_lacks_a_key_is_reported() {
         let mut generator = Generator::new(Workload::List(500), DATA);
         let mut message = Vec::new();
         generator.next_request(&mut message).expect("a request");

@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_walked_over_and_a_broken_message_is_told() {
+    fn fields_are_walked_over_and_a_broken_message_is_reported() {
         use pintle_proto::etcdserverpb::RangeResponse;
         use pintle_proto::mvccpb::KeyValue;
         let kv = KeyValue { key: "k".into(), value: vec![7; 300].into(), ..KeyValue::default() };
