@@ -48,6 +48,27 @@ export async function within(work) {
   }
 }
 
+/**
+ * Loads `address` in `tab`. Chromium aborts the connections that it is opening whenever a network interface changes, and
+ * every pod on this machine adds one, so a load with that error is repeated.
+ */
+export async function load(tab, address) {
+  const NETWORK_CHANGED = "net::ERR_NETWORK_CHANGED";
+  let isAborted;
+  tab.on("requestfailed", (request) => (isAborted ||= request.failure().errorText === NETWORK_CHANGED));
+  await until(`${new URL(address).origin} loads`, async () => {
+    isAborted = false;
+    try {
+      // Going to the same URL again would only change the fragment.
+      await (tab.url().startsWith("http") ? tab.reload() : tab.goto(address));
+    } catch (error) {
+      if (!error.message.includes(NETWORK_CHANGED)) throw error;
+      return false;
+    }
+    return !isAborted;
+  });
+}
+
 export const deployment = (name, replicas, container) => ({
   apiVersion: "apps/v1",
   kind: "Deployment",

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
-import { create, dashboard, deployment, inRepository, kubectl, pintle, status, until, within } from "./browser.js";
+import { create, dashboard, deployment, inRepository, kubectl, load, pintle, status, until, within } from "./browser.js";
 
 const MARKUP = `<img src=x onerror="document.title='run'"><script>document.title='run'</script>`;
 const alerts = () => JSON.parse(kubectl("get", "--raw", "/pintle/v1/alerts")).alerts;
@@ -27,7 +27,7 @@ async function open(address, options = {}) {
   tab.on("pageerror", (error) => errors.push(error));
   tab.on("console", (message) => /Content Security Policy|Trusted/.test(message.text()) && errors.push(message.text()));
   tab.on("dialog", (dialog) => dialog.accept());
-  await tab.goto(address);
+  await load(tab, address);
   return tab;
 }
 
