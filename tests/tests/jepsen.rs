@@ -217,7 +217,8 @@ fn a_store_of_ones_own_is_tested_by_its_address() {
     // The first start fails, as it does while the old process still holds its ports.
     let start_it = format!("mkdir {0}.tried || sh {0} $MEMBER $ENDPOINT", start.display());
     let mut command = jepsen(home.path(), &["--endpoints", &endpoint, "--kill", &kill_it, "--start", &start_it]);
-    let output = ran(command.args(["--time", "6s", "--faults", "kill-leader", "--out"]).arg(&out));
+    // The failed start takes about 15 s, and the verdict needs 500 responses, so the run goes on after it.
+    let output = ran(command.args(["--time", "24s", "--faults", "kill-leader", "--out"]).arg(&out));
     let last: i32 = std::fs::read_to_string(home.path().join("pid")).expect("a pid").trim().parse().expect("a pid");
     let keys = store.etcdctl(&["get", "", "--prefix", "--keys-only"]);
     kill(Pid::from_raw(last), Signal::SIGKILL).expect("end the member");
