@@ -42,7 +42,7 @@ pub struct Parent {
     pub annotations: Option<BTreeMap<String, String>>,
     pub owner: OwnerReference,
     /// Endpoints in one slice at most.
-    pub capacity: usize,
+    pub room: usize,
     /// Address families of which there is a slice even without endpoints.
     pub always: Vec<&'static str>,
 }
@@ -67,7 +67,7 @@ impl Parent {
             labels,
             annotations: None,
             owner: controller_reference(service),
-            capacity: limits::SLICE_ENDPOINTS,
+            room: limits::SLICE_ENDPOINTS,
             always: families(service).into_iter().map(Family::name).collect(),
         }
     }
@@ -205,7 +205,7 @@ fn distribute<'a>(
     kept.sort_by_key(|(slice, stay)| *stay == endpoints_of(slice));
     for (slice, stay) in &mut kept {
         let changed = *stay != endpoints_of(slice);
-        let free = parent.capacity.saturating_sub(stay.len());
+        let free = parent.room.saturating_sub(stay.len());
         if !new.is_empty() && free > 0 && (changed || new.len() <= free) {
             stay.extend(new.drain(..free.min(new.len())));
         }
@@ -221,7 +221,7 @@ fn distribute<'a>(
             plan.update.push(parent.update(slice, ports, endpoints));
         }
     }
-    let chunks = new.chunks(parent.capacity).map(|chunk| parent.create(family, ports, chunk.to_vec()));
+    let chunks = new.chunks(parent.room).map(|chunk| parent.create(family, ports, chunk.to_vec()));
     let before = plan.create.len();
     plan.create.extend(chunks);
     count + plan.create.len() - before

@@ -41,7 +41,7 @@ pub fn parent(endpoints: &Endpoints) -> Parent {
         labels,
         annotations: Some(annotations),
         owner: controller_reference(endpoints),
-        capacity: limits::ENDPOINTS_ADDRESSES,
+        room: limits::ENDPOINTS_ADDRESSES,
         always: Vec::new(),
     }
 }

@@ -115,7 +115,7 @@ fn parent(policy: &NetworkPolicy, peer: &str) -> Parent {
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
         annotations: None,
         owner: controller_reference(policy),
-        capacity: limits::SLICE_ENDPOINTS,
+        room: limits::SLICE_ENDPOINTS,
         always: Vec::new(),
     }
 }
