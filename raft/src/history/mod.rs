@@ -29,11 +29,13 @@ struct State {
     tag: Tag,
     /// Term of the leader whose id was adopted last.
     term: u64,
+    /// Raft runs on for a moment after [`History::disown`], and must not overwrite the mark by settling or adopting.
+    disowned: bool,
 }
 
 impl History {
     pub fn new(dir: PathBuf, tag: Tag) -> Self {
-        Self { dir, state: Mutex::new(State { tag, term: 0 }) }
+        Self { dir, state: Mutex::new(State { tag, term: 0, disowned: false }) }
     }
 
     pub fn tag(&self) -> Tag {
@@ -57,14 +59,15 @@ impl History {
         self.replace(&mut state, settled)
     }
 
-    /// Marks the directory so that it refuses to start again.
+    /// Marks the directory so that it refuses to start again. The tag never changes afterwards.
     pub fn disown(&self) -> io::Result<()> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.disowned = true;
         file::write(&self.dir, Stored::Disowned(state.tag))
     }
 
     fn replace(&self, state: &mut State, tag: Tag) -> io::Result<()> {
-        if tag != state.tag {
+        if tag != state.tag && !state.disowned {
             file::write(&self.dir, Stored::Active(tag))?;
             state.tag = tag;
         }
@@ -87,5 +90,17 @@ mod tests {
         let settled = Tag { settled: true, ..second };
         assert_eq!(history.adopt(third, 3).expect("written"), settled);
         assert_eq!(file::read(dir.path()).expect("read"), Some(Stored::Active(settled)));
+    }
+
+    #[test]
+    fn a_disowned_directory_stays_disowned_when_the_member_settles_or_adopts_before_it_exits() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let own = Tag::random(0);
+        let history = History::new(dir.path().to_owned(), own);
+        history.disown().expect("written");
+        assert_eq!(history.adopt(Tag::random(0), 1).expect("ignored"), own);
+        history.settle().expect("ignored");
+        assert_eq!(history.tag(), own);
+        assert_eq!(file::read(dir.path()).expect("read"), Some(Stored::Disowned(own)));
     }
 }
