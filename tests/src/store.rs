@@ -105,6 +105,11 @@ impl Store {
 
     pub fn start_all(&mut self) {
         (0..self.members.len()).for_each(|at| self.start(at, &[]));
+        self.until_all_ready();
+    }
+
+    /// One successful request shows only a quorum. A founder that started late refuses clients until it has the log.
+    pub fn until_all_ready(&self) {
         for at in 0..self.members.len() {
             self.until("a member serves", || self.log(at).contains("ready to serve client requests"));
         }

@@ -87,7 +87,8 @@ fn clocks_that_differ_by_hours_and_jump_end_no_lease_and_no_login() {
     for (at, seconds) in [0, 2 * HOUR, -2 * HOUR].into_iter().enumerate() {
         start_with_a_clock(&mut store, at, seconds);
     }
-    store.until("they serve", || store.etcdctl(&["put", "counter", "1"]).code == 0);
+    store.until_all_ready();
+    store.etcdctl(&["put", "counter", "1"]).ok();
     let granted = |ttl: &str| store.etcdctl(&["lease", "grant", ttl]).ok().split(' ').nth(1).expect("an id").to_owned();
     let (long, short) = (granted("600"), granted("8"));
     store.etcdctl(&["put", "long", "1", &format!("--lease={long}")]).ok();
