@@ -12,7 +12,7 @@ mod objects;
 
 use pintle_api::status::Status;
 use pintle_apiserver::types::PeerCerts;
-use pintle_common::admin_api::{Credentials, RotationRequest, RotationState, RotationStep};
+use pintle_common::admin_api::{ClusterStatus, Credentials, RotationRequest, RotationState, RotationStep};
 use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Leaf};
 
@@ -21,6 +21,13 @@ use super::{Routes, conflict, internal, no_quorum};
 use crate::server::keys::{Phase, Rotation};
 use crate::server::shared::View;
 use crate::server::upgrade;
+
+/// A server counts as down after this many failed probes in a row. A busy one may miss a single probe.
+const FAILURE_THRESHOLD: usize = 3;
+
+fn unresponsive(status: &ClusterStatus) -> impl Iterator<Item = String> {
+    status.members.iter().filter(|status| status.revision.is_none()).map(|status| status.member.name.clone())
+}
 
 impl Routes {
     pub(super) async fn rotate(&self, mut request: RotationRequest) -> Result<RotationState, Status> {
@@ -47,9 +54,15 @@ impl Routes {
     /// Refuses a rotation that could not finish.
     async fn begin_rotation(&self, view: &View, request: &RotationRequest) -> Result<RotationState, Status> {
         upgrade::require_confirmed(view, "a key rotation")?;
-        let status = self.status().await;
-        if let Some(down) = status.members.iter().find(|member| member.revision.is_none()) {
-            let name = &down.member.name;
+        let mut status = self.status().await;
+        let mut down: Vec<String> = unresponsive(&status).collect();
+        for _ in 1..FAILURE_THRESHOLD {
+            if !down.is_empty() {
+                status = self.status().await;
+                down = unresponsive(&status).filter(|name| down.contains(name)).collect();
+            }
+        }
+        if let Some(name) = down.first() {
             return Err(conflict(format!("server {name} is down; start it, or run `pintle member remove {name}`")));
         }
         if let Some(text) = status.key_conflicts.first() {
