@@ -76,12 +76,14 @@ export function useDebounced(route: Route): Route {
 
 /**
  * Loads a value and reloads it `every` so many milliseconds; 0 loads it once. The interval may be a function of how
- * long the load took. While the value for a new `key` loads, the old one is returned, marked as stale.
+ * long loading takes, which is the faster of the last two loads: one stall must not freeze a view for minutes. While the
+ * value for a new `key` loads, the old one is returned, marked as stale.
  */
 export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T>, every: number | ((took: number) => number) = REFRESH): Loaded<T> {
   const [state, setState] = useState<Loaded<T> & { key?: string }>({});
   useTask(
     async (signal) => {
+      let tookBefore = 0;
       for (let isFirst = true; !signal.aborted; isFirst = false) {
         const began = Date.now();
         if (isFirst || !document.hidden) {
@@ -96,7 +98,9 @@ export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T
             if (!signal.aborted) setState((old) => ({ key, error, value: isUnavailable && old.key === key ? old.value : undefined }));
           }
         }
-        await pause(typeof every === "number" ? every || REFRESH : every(Date.now() - began), signal);
+        const took = Date.now() - began;
+        await pause(typeof every === "number" ? every || REFRESH : every(Math.min(took, tookBefore)), signal);
+        tookBefore = took;
       }
     },
     [key],

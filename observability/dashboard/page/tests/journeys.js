@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
-import { create, dashboard, deployment, inRepository, kubectl, load, pintle, status, until, within } from "./browser.js";
+import { create, dashboard, deployment, inRepository, kubectl, load, pintle, sleep, status, until, within } from "./browser.js";
 
 const MARKUP = `<img src=x onerror="document.title='run'"><script>document.title='run'</script>`;
 const alerts = () => JSON.parse(kubectl("get", "--raw", "/pintle/v1/alerts")).alerts;
@@ -176,6 +176,9 @@ journey("the logs of a deleted pod are searched and paged, and stay text", async
   assert.deepEqual(await log.getByRole("mark").allInnerTexts(), ["699", "<img"]);
   await page.getByLabel("Words").fill('(end) "\\');
   await see("No lines in this time");
+  // The first audit query stalls and finds nothing. The view must still refresh soon.
+  const stall = (route) => sleep(4000).then(() => route.fulfill({ json: { data: { result: [] } } }));
+  await page.route(/query_range.*audit/, stall, { times: 1 });
   await page.getByLabel("Words").fill("mayfly admin");
   await page.getByLabel("Logs of").selectOption("Audit");
   await log.getByText("delete /api/v1/namespaces/kube-public/pods/mayfly").first().click();
