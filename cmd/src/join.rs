@@ -283,7 +283,10 @@ impl Cluster {
             ),
             _ => (
                 Exit::Unhealthy,
-                format!("cannot reach {server} ({}); check the address and the firewall", error.root_cause()),
+                format!(
+                    "cannot reach {server} ({}); check the address and the firewall, and run `pintle status` there",
+                    error.root_cause()
+                ),
             ),
         };
         exit::with(code, text)

@@ -155,7 +155,7 @@ impl Access {
         let result = clock::timeout(time, call).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
         result.map_err(|error| Refusal {
             code: 0,
-            message: format!("{} does not answer: {}; see: pintle status", self.server, error.root_cause()),
+            message: format!("{} does not respond: {}; see: pintle status", self.server, error.root_cause()),
         })
     }
 }

@@ -147,7 +147,8 @@ impl Installer {
             others.iter().for_each(|finding| self.progress.note(&finding.to_string()));
             return Err(exit::with(Exit::Usage, first.message().to_owned()));
         }
-        self.progress.done(step, &format!("{} of {} passed", findings.len() - problems.len(), findings.len()));
+        let warned = if tolerated.is_empty() { "" } else { "; warnings follow" };
+        self.progress.done(step, &format!("{} of {} passed{warned}", findings.len() - problems.len(), findings.len()));
         tolerated.iter().for_each(|finding| self.progress.note(&finding.to_string()));
         Ok(())
     }

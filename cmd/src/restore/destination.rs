@@ -130,7 +130,7 @@ impl<'a> Destination<'a> {
             }
             Ok(())
         })?;
-        self.progress.done(step, &format!("{} keys; revisions go on at {}", restored.keys, restored.revision));
+        self.progress.done(step, &format!("{} keys; revisions continue from {}", restored.keys, restored.revision));
         if let Some(aside) = aside {
             self.progress.note(&format!("The data from before the restore is in {}.", aside.display()));
         }

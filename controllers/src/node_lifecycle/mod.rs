@@ -224,7 +224,7 @@ impl NodeLifecycle {
         // Do this on every reconcile: an earlier one may have failed half-way, or ended with its leader.
         self.mark_pods(name, now, lead).await?;
         if let Some(conditions) = plan::silent_conditions(node, now) {
-            tracing::info!(node = name, silent = ?self.grace, "node fell silent");
+            tracing::info!(node = name, silent = ?self.grace, "node missed its heartbeats");
             let patch = json!({"status": {"conditions": conditions}});
             let nodes: Api<Node> = Api::all(lead.client.clone());
             match nodes.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {

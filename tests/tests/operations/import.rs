@@ -171,8 +171,12 @@ fn every_object_of_a_kubeadm_cluster_is_equal_and_its_credentials_work() {
     contains(&import("--dry-run").ok(), "cluster-cidr: 10.32.0.0/16");
     assert!(!servers.path("a/server.yaml").exists() && !servers.path("a/data/state").exists());
     let imported = import("");
-    let revision =
-        imported.stderr.split("revisions go on at ").nth(1).and_then(|rest| rest.split(' ').next()).map(str::to_owned);
+    let revision = imported
+        .stderr
+        .split("revisions continue from ")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next())
+        .map(str::to_owned);
     imported.ok();
     servers.use_own_ports('a');
     servers.start("a");
