@@ -20,6 +20,7 @@
 //! | [`hooks`] | [`Hooks`], the trait objects through which the registry calls up into admission |
 //! | [`webhook`] | the HTTP client for webhooks and extension API servers |
 //! | [`protocol`] | request paths, content negotiation, compression |
+//! | `cpu_queue` | runs CEL, schema validation and large patches beside the request threads, tenants in turn |
 //! | [`types`] | users, request attributes, and the traits of the hooks |
 //! | `config_file`, [`skew`], [`limits`] | configuration files, version skew, bounds |
 //!
@@ -50,6 +51,7 @@ mod config;
 mod config_file;
 pub mod context;
 mod controllers;
+mod cpu_queue;
 pub mod endpoints;
 pub mod hooks;
 pub mod limits;

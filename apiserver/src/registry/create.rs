@@ -14,15 +14,15 @@ use serde_json::Value;
 
 use super::managed_fields::{self, Changed, Writer};
 use super::{
-    Registry, Target, WriteOptions, Written, check_identity, invalid, metadata_path, review, stored_slot, strategy,
-    warnings_of,
+    Registry, Target, WriteOptions, Written, check_identity, invalid, is_costly_to_validate, metadata_path, review,
+    stored_slot, strategy, warnings_of,
 };
-use crate::limits;
 use crate::registry::crd::is_crd;
 use crate::storage::keys;
 use crate::storage::transaction::{Refused, Write};
 use crate::storage::watch_cache::Object;
 use crate::types::{Operation, Review};
+use crate::{cpu_queue, limits};
 
 impl Registry {
     /// Creates `object` in `namespace` (empty for cluster-scoped kinds).
@@ -95,7 +95,8 @@ impl Registry {
         let mut review = review(Operation::Create, kind, (namespace, &name, ""), options, object, None);
         review.warnings = warnings.to_vec();
         self.admission().allocate(&mut review).await?;
-        let errors = check_new(kind, &review.object);
+        let errors =
+            cpu_queue::run_if(is_costly_to_validate(kind), &options.user, || check_new(kind, &review.object)).await;
         if !errors.is_empty() {
             return Err(invalid(kind, &name, &errors).into());
         }

@@ -44,7 +44,6 @@ use crd::{CrdCache, ServedCrds};
 pub use delete::Deleted;
 pub(crate) use managed_fields::{Changed, Writer};
 pub use options::WriteOptions;
-pub(crate) use patch::offload;
 pub use patch::{Patch, PatchKind};
 pub use read::{ListOptions, Page, VersionMatch};
 pub use strategy::now;
@@ -211,6 +210,11 @@ fn stored_slot(kind: &Arc<Kind>) -> Result<Slot, Status> {
 
 fn not_found(kind: &Kind, name: &str) -> Status {
     Status::not_found(kind.group(), kind.resource(), name)
+}
+
+/// Returns true if validation compiles or evaluates what users wrote: schemas, CEL rules and device selectors.
+fn is_costly_to_validate(kind: &Kind) -> bool {
+    kind.rules().is_some() || crd::is_crd(kind) || kind.group() == "resource.k8s.io"
 }
 
 fn invalid(kind: &Kind, name: &str, errors: &[FieldError]) -> Status {

@@ -1,8 +1,8 @@
 //! Patch: an update whose new object is computed from the stored one.
 //!
 //! A patch without a resourceVersion is reapplied after a conflict ([`limits::PATCH_RETRIES`]). The result is decoded
-//! like any request body, so a patch cannot store anything that a PUT could not. Large patches run on blocking threads,
-//! a few at a time, so that they do not delay other requests.
+//! like any request body, so a patch cannot store anything that a PUT could not. Large patches go through the
+//! [`cpu_queue`], so that they do not delay other requests.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use pintle_api::patch::{self, PatchError};
 use pintle_api::status::Status;
 use pintle_api::tree;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
 use super::managed_fields::{Changed, Writer};
 use super::update::{Old, Target};
 use super::{Registry, WriteOptions, Written, check_identity};
-use crate::limits;
+use crate::types::UserInfo;
+use crate::{cpu_queue, limits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchKind {
@@ -91,6 +91,7 @@ impl Patch {
     /// Applies the patch to `old` and decodes the result like a request body. Also returns the warnings.
     async fn offload(
         self,
+        user: &UserInfo,
         writer: Writer,
         old: Option<Old>,
         validation: FieldValidation,
@@ -102,7 +103,7 @@ impl Patch {
             let decoded = codec::conform_patched(writer.kind(), changed.object, &self.notes, validation)?;
             Ok((Changed { object: decoded.object, ..changed }, decoded.warnings))
         };
-        offload(bytes, work).await
+        cpu_queue::run_patch(user, bytes, work).await
     }
 
     /// Returns true if the patch refers to `managedFields`. Only then must the patched object include them.
@@ -134,10 +135,10 @@ impl Registry {
         let warnings: Arc<Mutex<Vec<String>>> = Arc::default();
         let writer = Writer::new(target, options);
         let mut change = |old: Old| -> BoxFuture<'static, Result<Changed, Status>> {
-            let (work, warnings) =
-                (patch.clone().offload(writer.clone(), Some(old), validation), Arc::clone(&warnings));
+            let (patch, user, writer) = (patch.clone(), options.user.clone(), writer.clone());
+            let warnings = Arc::clone(&warnings);
             Box::pin(async move {
-                let (changed, said) = work.await?;
+                let (changed, said) = patch.offload(&user, writer, Some(old), validation).await?;
                 *warnings.lock() = said;
                 Ok(changed)
             })
@@ -145,7 +146,7 @@ impl Registry {
         let result = match self.modify(target, &mut change, options, limits::PATCH_RETRIES).await {
             Err(status) if status.code == 404 && creates => {
                 self.may_create(kind, namespace, name, &options.user)?;
-                let (changed, said) = patch.offload(writer, None, validation).await?;
+                let (changed, said) = patch.offload(&options.user, writer, None, validation).await?;
                 *warnings.lock() = said;
                 check_identity(&changed.object, namespace, name)?;
                 self.create_managed(kind, namespace, changed, options).await
@@ -157,28 +158,6 @@ impl Registry {
             written
         })
     }
-}
-
-/// Runs `work` inline if `bytes` is small, and on a blocking thread otherwise.
-///
-/// # Errors
-/// Those of `work`.
-pub(crate) async fn offload<T: Send + 'static>(
-    bytes: usize,
-    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
-    static LARGE: Semaphore = Semaphore::const_new(limits::LARGE_PATCHES);
-    if bytes < limits::LARGE_PATCH_BYTES {
-        return work();
-    }
-    let turn = LARGE.acquire().await.map_err(Status::internal)?;
-    // The work continues even if the request is cancelled, so it holds the permit itself.
-    let work = move || {
-        let result = work();
-        drop(turn);
-        result
-    };
-    tokio::task::spawn_blocking(work).await.map_err(Status::internal)?
 }
 
 /// Checks the `apiVersion` and `kind` of an apply configuration. The name is optional, because kube-rs omits it for an
@@ -208,23 +187,4 @@ fn check_keys(notes: &[String], validation: FieldValidation) -> Result<(), Statu
     Err(Status::bad_request(format!(
         "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  {notes}"
     )))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn large_work_leaves_the_thread_of_requests() {
-        let thread = |bytes| offload(bytes, || Ok(Value::from(format!("{:?}", std::thread::current().id()))));
-        let here = Value::from(format!("{:?}", std::thread::current().id()));
-        assert_eq!(thread(limits::LARGE_PATCH_BYTES - 1).await.expect("done"), here);
-        assert_ne!(thread(limits::LARGE_PATCH_BYTES).await.expect("done"), here);
-    }
-
-    #[tokio::test]
-    async fn large_work_that_panics_is_an_internal_error() {
-        let result = offload::<Value>(limits::LARGE_PATCH_BYTES, || panic!("a defect"));
-        assert_eq!(result.await.expect_err("failed").code, 500);
-    }
 }

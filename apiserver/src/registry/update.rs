@@ -20,15 +20,15 @@ use serde_json::Value;
 
 use super::managed_fields::{self, Changed, Managers, Writer};
 use super::{
-    Registry, WriteOptions, Written, check_identity, invalid, is_stored_form, metadata_path, not_found, review,
-    stored_slot, strategy, warnings_of,
+    Registry, WriteOptions, Written, check_identity, invalid, is_costly_to_validate, is_stored_form, metadata_path,
+    not_found, review, stored_slot, strategy, warnings_of,
 };
-use crate::limits;
 use crate::registry::crd::is_crd;
 use crate::storage::keys;
 use crate::storage::transaction::{Refused, Write};
 use crate::storage::watch_cache::Object;
 use crate::types::{Operation, Review};
+use crate::{cpu_queue, limits};
 
 /// Computes the new object from the old one. It is called again after a conflict.
 pub type Change<'a> = dyn FnMut(Old) -> BoxFuture<'static, Result<Changed, Status>> + Send + 'a;
@@ -226,7 +226,8 @@ impl Registry {
         strategy::before_update(kind, subresource, &mut review.object, &old_tree);
         self.admission().allocate(&mut review).await?;
         MetaMut::of(&mut review.object).set_resource_version(u64::try_from(old.revision).unwrap_or(0));
-        let errors = validation(kind, subresource, &review.object, &old_tree);
+        let validate = || validation(kind, subresource, &review.object, &old_tree);
+        let errors = cpu_queue::run_if(is_costly_to_validate(kind), &options.user, validate).await;
         if !errors.is_empty() {
             return Err(invalid(kind, name, &errors));
         }

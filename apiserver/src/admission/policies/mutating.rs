@@ -20,7 +20,7 @@ use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::matching::replace;
 use crate::admission::request::body_of;
 use crate::admission::{Chain, forbidden};
-use crate::registry::offload;
+use crate::cpu_queue;
 use crate::types::{Operation, Review};
 
 /// The reason why a mutation was not applied.
@@ -103,8 +103,9 @@ async fn applies(chain: &Chain, review: &Review<'_>, call: &Call<'_>) -> Result<
         return Ok(Ok(true));
     }
     let inputs = Inputs::of(chain, review, &call.kind).await?;
-    let variables = policy.complete(inputs.variables(), None, call.parameter.as_deref());
-    Ok(match all_hold(&policy.conditions, &variables) {
+    let evaluate =
+        || all_hold(&policy.conditions, &policy.complete(inputs.variables(), None, call.parameter.as_deref()));
+    Ok(match cpu_queue::run(review.user, evaluate).await {
         Err(_) if policy.ignores_failures => Ok(false),
         outcome => outcome,
     })
@@ -120,22 +121,22 @@ async fn make(
 ) -> Result<bool, MutationError> {
     let (object, patch) = {
         let inputs = Inputs::of(chain, review, &call.kind).await?;
-        let patch = patch_of(call, mutation, &inputs, namespace).map_err(MutationError::Failed)?;
-        (inputs.object.into_owned(), patch)
+        let patch = cpu_queue::run(review.user, || patch_of(call, mutation, &inputs, namespace)).await;
+        (inputs.object.into_owned(), patch.map_err(MutationError::Failed)?)
     };
     let (body, applied) = (body_of(&call.kind, review.subresource), mutation.applied);
     let bytes = [&object, &patch].iter().map(|value| serde_json::to_vec(value).map_or(0, |text| text.len())).sum();
-    let changed = offload(bytes, move || {
+    let changed = cpu_queue::run_patch(review.user, bytes, move || {
         let changed = match applied {
             true => overlaid(&body, object, patch),
             false => patched(&body, object, &patch),
         };
-        Ok(changed.map(|mut changed| {
+        changed.map(|mut changed| {
             defaults::apply(&body, &mut changed);
             changed
-        }))
+        })
     });
-    let changed = changed.await??;
+    let changed = changed.await?;
     Ok(replace(chain, review, &call.kind, changed).await?)
 }
 

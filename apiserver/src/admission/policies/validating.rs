@@ -11,6 +11,7 @@ use super::{is_exempt, namespace_of};
 use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::{Chain, forbidden};
 use crate::auth::audit;
+use crate::cpu_queue;
 use crate::types::Review;
 
 /// Longest message that an expression may give. Upstream's figure.
@@ -74,7 +75,8 @@ pub(in crate::admission) async fn validate(chain: &Chain, review: &Review<'_>) -
                     continue;
                 }
             };
-            let evaluation = evaluate(&call, &inputs, namespace.as_ref().and_then(Option::as_deref));
+            let namespace = namespace.as_ref().and_then(Option::as_deref);
+            let evaluation = cpu_queue::run(review.user, || evaluate(&call, &inputs, namespace)).await;
             verdict.add(&call, evaluation, &mut annotations);
             // A selector may give a binding thousands of parameters.
             tokio::task::yield_now().await;

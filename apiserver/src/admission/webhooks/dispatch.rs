@@ -18,7 +18,7 @@ use crate::admission::Chain;
 use crate::admission::matching::{converted, replace};
 use crate::admission::request::{about, body_of};
 use crate::auth::audit;
-use crate::registry::offload;
+use crate::cpu_queue;
 use crate::types::Review;
 
 /// The reason why a webhook did not admit a request.
@@ -104,7 +104,7 @@ pub(super) async fn call_mutating(
     let object = converted(chain, review.kind, kind, &review.object).await?.into_owned();
     let bytes = text.len() + serde_json::to_vec(&object).map_or(0, |text| text.len());
     let body = body_of(kind, review.subresource);
-    let changed = offload(bytes, move || {
+    let changed = cpu_queue::run_patch(review.user, bytes, move || -> Result<_, Status> {
         let patched = patch::json(object, &patch).map_err(Status::internal)?;
         let mut object = codec::conform(&body, patched, FieldValidation::Ignore).map_err(Status::internal)?.object;
         defaults::apply(&body, &mut object);

@@ -24,6 +24,7 @@ use super::expressions::{BOOL, Expression, Inputs, OF_WEBHOOKS, all_hold};
 use super::matching::is_exempt;
 use super::{ADMISSION, Chain, forbidden};
 use crate::auth::audit;
+use crate::cpu_queue;
 use crate::storage::lister::{GroupResource, Lister, name_of};
 use crate::types::Review;
 use crate::webhook::Client;
@@ -72,7 +73,7 @@ async fn form(chain: &Chain, review: &Review<'_>, hook: &Hook) -> Result<Option<
         return Ok(Some(kind));
     }
     let inputs = Inputs::of(chain, review, &kind).await?;
-    match all_hold(&hook.conditions, &inputs.variables()) {
+    match cpu_queue::run(review.user, || all_hold(&hook.conditions, &inputs.variables())).await {
         Ok(hold) => Ok(hold.then_some(kind)),
         Err(_) if hook.ignores_failures => Ok(None),
         Err(why) => Err(forbidden(review, &why)),

@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 
 use super::resource::{ResourcePath, options, patch_body, value_response};
 use super::{Handler, body};
+use crate::cpu_queue;
 use crate::endpoints::call::Call;
-use crate::registry::{Changed, Old, PatchKind, Target, Writer, at_once, offload};
+use crate::registry::{Changed, Old, PatchKind, Target, Writer, at_once};
 use crate::types::Response;
 
 pub(super) async fn serve(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath) -> Result<Response, Status> {
@@ -47,7 +48,8 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call, resource_path: Res
             let writer = Writer::new(target, &options);
             let mut change = |old: Old| -> BoxFuture<'static, Result<Changed, Status>> {
                 let (patch, writer, kind) = (patch.clone(), writer.clone(), Arc::clone(&resource_path.kind));
-                Box::pin(offload(old.object.size() + patch.bytes, move || {
+                let (user, bytes) = (options.user.clone(), old.object.size() + patch.bytes);
+                let work = move || {
                     if patch.kind == PatchKind::Apply {
                         codec::conform(scale_kind, Value::clone(&patch.body), FieldValidation::Strict)?;
                         return writer.apply(Some(&old), &configuration(&kind, &old.tree, &patch.body), patch.force);
@@ -55,7 +57,8 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call, resource_path: Res
                     let patched = patch.kind.apply(scale_kind, scale_of(&kind, &old.tree), &patch.body)?;
                     let decoded = codec::conform(scale_kind, patched, FieldValidation::Ignore)?;
                     set_replicas(&kind, &old.tree, &decoded.object).map(Changed::from)
-                }))
+                };
+                Box::pin(async move { cpu_queue::run_patch(&user, bytes, work).await })
             };
             registry.modify(target, &mut change, &options, crate::limits::PATCH_RETRIES).await?.object
         }
