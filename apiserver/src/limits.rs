@@ -15,6 +15,13 @@ pub const BODY_DEADLINE: Duration = Duration::from_secs(30);
 pub const BODIES_BYTES: usize = 128 * 1024 * 1024;
 /// Minimum charge of a body against [`BODIES_BYTES`], for its task and buffers. This also bounds the number of bodies.
 pub const BODY_COST: usize = 8 * 1024;
+/// Bytes of responses to reads that are encoded but not yet sent: an eighth of the memory, within this range.
+pub(crate) const RESPONSES_BYTES: std::ops::RangeInclusive<usize> = 128 << 20..=1 << 30;
+/// A response is charged at most one part in this many of that budget, so that a list of any size can be served, and
+/// its user's other requests beside it.
+pub(crate) const RESPONSE_MAX_PART: usize = 8;
+/// Smaller responses are not charged: they take about as much memory as their stream.
+pub(crate) const RESPONSE_CHARGED_FROM: usize = 16 * 1024;
 /// Largest stored object. etcd's default request limit, which clients know as the object limit.
 pub const OBJECT_BYTES: usize = 1536 * 1024;
 /// Longest path and query together; longer ones cannot name anything we serve.
@@ -77,8 +84,12 @@ pub const GZIP_FROM: usize = 128 * 1024;
 /// Lists with at least this many objects are not encoded inline by the request's task. Shorter ones take a few
 /// milliseconds.
 pub const LONG_LIST: usize = 2_000;
+/// The same for lists whose objects have at least this many bytes.
+pub(crate) const LONG_LIST_BYTES: usize = 4 * 1024 * 1024;
 /// Objects per chunk of a long list: a few hundred KB for pods.
 pub const LIST_PIECE: usize = 64;
+/// A chunk ends early with the object that reaches this size.
+pub(crate) const LIST_PIECE_BYTES: usize = 512 * 1024;
 /// Chunks buffered for the client, so that encoding overlaps with sending.
 pub const LIST_PIECES_AHEAD: usize = 2;
 /// Long lists encoded concurrently in a format that cannot be streamed (protobuf, YAML, tables), and likewise chunks of
@@ -148,10 +159,10 @@ pub const WATCH_TURN: usize = 256;
 
 /// Attempts for a patch without a resourceVersion. Upstream's value.
 pub const PATCH_RETRIES: u32 = 5;
-/// Combined size of object and patch from which the patch is applied on a blocking thread. Smaller ones take at most a
+/// Combined size of object and patch from which the patch goes through the CPU queue. Smaller ones take at most a
 /// few milliseconds, which is what the handoff can cost under load.
 pub const LARGE_PATCH_BYTES: usize = 16 * 1024;
-/// Large patches applied concurrently. Each may occupy a CPU for a second; the others wait.
+/// Minimum concurrency of the CPU queue, which otherwise has one slot per CPU. One tenant gets half of the slots.
 pub const LARGE_PATCHES: usize = 2;
 /// Attempts for internal read-modify-write loops and for deletes.
 pub const UPDATE_RETRIES: u32 = 16;

@@ -1,7 +1,8 @@
-//! Response body wrappers. One holds a guard, such as a permit or gauge, until the body ends for any reason. The other
-//! enforces a deadline.
+//! Response body wrappers. They hold a guard, such as a permit or gauge, until the body ends or is sent, or enforce a
+//! deadline.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -26,6 +27,57 @@ impl<G: Unpin> http_body::Body for Guarded<G> {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> http_body::SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Response extension of a chunked body: the most bytes of it that are in memory at a time.
+#[derive(Clone, Copy)]
+pub(crate) struct Buffered(pub usize);
+
+/// Returns the bytes that `response` keeps in memory while its client does not read, if they are known.
+pub(crate) fn buffered_bytes(response: &Response) -> Option<usize> {
+    let exact = || usize::try_from(http_body::Body::size_hint(response.body()).exact()?).ok();
+    response.extensions().get::<Buffered>().map(|buffered| buffered.0).or_else(exact)
+}
+
+/// Keeps `guard` until the connection has written or dropped every byte of the body. [`until_end_of`] would release it
+/// earlier: a connection takes a whole frame at once, however little its client reads.
+pub(crate) fn until_sent<G: Send + Sync + 'static>(response: Response, guard: Arc<G>) -> Response {
+    response.map(|body| Body::new(Unsent { body, guard }))
+}
+
+struct Unsent<G> {
+    body: Body,
+    guard: Arc<G>,
+}
+
+struct GuardedBytes<G> {
+    bytes: Bytes,
+    _guard: Arc<G>,
+}
+
+impl<G> AsRef<[u8]> for GuardedBytes<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl<G: Send + Sync + 'static> http_body::Body for Unsent<G> {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let guard = |bytes| Bytes::from_owner(GuardedBytes { bytes, _guard: Arc::clone(&self.guard) });
+        polled.map_ok(|frame| frame.map_data(guard))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -75,6 +127,17 @@ mod tests {
     use futures::{StreamExt, stream};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_guard_outlives_the_body_while_a_frame_is_unsent() {
+        let guard = Arc::new(());
+        let mut body = until_sent(http::Response::new(Body::from("text")), Arc::clone(&guard)).into_body();
+        let frame = http_body_util::BodyExt::frame(&mut body).await.expect("a frame").expect("data");
+        drop(body);
+        assert_eq!(Arc::strong_count(&guard), 2);
+        drop(frame);
+        assert_eq!(Arc::strong_count(&guard), 1);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_body_that_stalls_is_broken_off_and_one_that_ends_in_time_is_whole() {

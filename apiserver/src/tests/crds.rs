@@ -59,20 +59,22 @@ fn definition(group: &str, plural: &str, kind: &str) -> String {
 
 /// Creates a CRD and waits until it is served.
 pub(super) fn define(group: &str, plural: &str, kind: &str) {
+    establish(&serde_json::from_str(&definition(group, plural, kind)).expect("JSON"));
+}
+
+/// As [`define`], for any CRD.
+pub(super) fn establish(crd: &serde_json::Value) {
+    let text = |pointer: &str| pintle_api::tree::text(crd, pointer);
+    let (name, kind) = (text("/metadata/name"), text("/spec/names/kind"));
     static KEEPER: Once = Once::new();
     KEEPER.call_once(|| {
         let harness = harness();
         let (ctx, term) = (Arc::clone(harness.server.ctx()), harness.store.leadership().borrow().term);
         harness.runtime.spawn(async move { crd::run(&ctx, term).await });
     });
-    check(
-        &format!("POST {DEFINITIONS}"),
-        &definition(group, plural, kind),
-        &["/spec/names/listKind"],
-        &format!("201 {kind}List"),
-    );
+    check(&format!("POST {DEFINITIONS}"), &crd.to_string(), &["/spec/names/listKind"], &format!("201 {kind}List"));
     eventually("the definition is established", || {
-        let conditions = ask(&format!("GET {DEFINITIONS}/{plural}.{group}"), "").json()["status"]["conditions"].clone();
+        let conditions = ask(&format!("GET {DEFINITIONS}/{name}"), "").json()["status"]["conditions"].clone();
         let mut all = conditions.as_array().into_iter().flatten();
         all.any(|one| (&one["type"], &one["status"]) == (&json!("Established"), &json!("True")))
     });

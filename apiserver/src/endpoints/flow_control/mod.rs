@@ -1,14 +1,15 @@
 //! Overload protection: limits on in-flight requests, and API Priority and Fairness (APF).
 //!
-//! Reads, writes and long-running requests each have a pool of permits, and bodies have a byte budget. A request that
-//! finds its pool exhausted gets 429. [`shares`] divides permits and bytes among users. Among the requests with a
-//! permit, [`fairness`] decides the order by the cluster's FlowSchemas and priority levels.
+//! Reads, writes and long-running requests each have a pool of permits, and request bodies and unsent responses have byte
+//! budgets. A request that finds its pool exhausted gets 429. [`shares`] divides permits and bytes among users. Among
+//! the requests with a permit, [`fairness`] decides the order by the cluster's FlowSchemas and priority levels.
 //!
 //! A body is read before its request takes a permit ([`Throttle::bodies`]), so a slow sender holds none. Everything is
 //! released when the request or stream ends, for whatever reason.
 
 pub(crate) mod fairness;
 mod levels;
+mod memory;
 mod metrics;
 mod schemas;
 mod shares;
@@ -55,16 +56,26 @@ pub struct Throttle {
     mutating: Arc<Shares>,
     long: Arc<Shares>,
     bodies: Arc<Shares>,
+    responses: Arc<Shares>,
+    max_response_charge: usize,
     pub(crate) fairness: Fairness,
 }
 
 /// One in-flight request slot, released on drop.
 pub struct Permit(#[expect(dead_code, reason = "held for its drop")] Share);
 
+/// Response extension: the charge for the response's memory, to be held until its last byte is sent.
+#[derive(Clone)]
+pub(crate) struct Charge(pub Arc<Share>);
+
 impl Throttle {
     pub fn new(flows: Flows) -> Self {
         let shares = |count| Arc::new(Shares::new(count, count / limits::NODES_PART));
+        let (least, most) = limits::RESPONSES_BYTES.into_inner();
+        let responses_bytes = memory::limit().map_or(least, |memory| (memory / 8).clamp(least, most));
         Self {
+            responses: shares(responses_bytes),
+            max_response_charge: responses_bytes / limits::RESPONSE_MAX_PART,
             reading: shares(limits::READING),
             mutating: shares(limits::MUTATING),
             long: shares(limits::LONG_RUNNING),
@@ -92,6 +103,30 @@ impl Throttle {
     /// As [`Throttle::enter`].
     pub(crate) fn body(&self, user: &UserInfo) -> Result<Share, Status> {
         self.bodies.take(user, limits::BODY_COST).ok_or_else(too_many)
+    }
+
+    /// Charges a large response to its user. A write has already taken effect and cannot be refused, so its response is
+    /// added to the share of its `body`, which holds up the user's next writes.
+    ///
+    /// # Errors
+    /// 429 with Retry-After if the response to a read exceeds the user's share.
+    pub(crate) fn charge(&self, user: &UserInfo, body: Option<Share>, response: &mut Response) -> Result<(), Status> {
+        let bytes = response_body::buffered_bytes(response).unwrap_or_default();
+        if bytes < limits::RESPONSE_CHARGED_FROM {
+            return Ok(());
+        }
+        let share = match body {
+            Some(mut share) => {
+                share.overdraw(bytes.min(limits::BODY_BYTES));
+                share
+            }
+            None => self.responses.take(user, bytes.min(self.max_response_charge)).ok_or_else(|| {
+                let text = "the memory limit for unsent responses is reached; read earlier responses first, and paginate lists";
+                Status::too_many_requests(text, 1)
+            })?,
+        };
+        response.extensions_mut().insert(Charge(Arc::new(share)));
+        Ok(())
     }
 }
 

@@ -75,10 +75,7 @@ impl Shares {
         if with(&holder.user) > free || holder.namespace.as_ref().is_some_and(|name| with(name) > free * 2) {
             return false;
         }
-        held.all += amount;
-        for name in holder.names() {
-            *held.by.entry(Arc::clone(name)).or_default() += amount;
-        }
+        held.add(holder, amount);
         true
     }
 
@@ -92,6 +89,15 @@ impl Shares {
                     held.by.remove(name);
                 }
             }
+        }
+    }
+}
+
+impl Held {
+    fn add(&mut self, holder: &Holder, amount: usize) {
+        self.all += amount;
+        for name in holder.names() {
+            *self.by.entry(Arc::clone(name)).or_default() += amount;
         }
     }
 }
@@ -110,6 +116,14 @@ impl Share {
         let fits = more == 0 || holding.shares.add(&holding.holder, more);
         holding.amount += if fits { more } else { 0 };
         fits
+    }
+
+    /// Raises the held amount to at least `amount`, even beyond the user's share. Their next requests are refused then.
+    pub fn overdraw(&mut self, amount: usize) {
+        if let Some(holding) = self.0.as_mut().filter(|holding| amount > holding.amount) {
+            holding.shares.held.lock().add(&holding.holder, amount - holding.amount);
+            holding.amount = amount;
+        }
     }
 }
 

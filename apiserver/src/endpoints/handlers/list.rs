@@ -3,6 +3,8 @@
 //! A long list never blocks a runtime thread. As JSON it is encoded as the client reads it, and never held in full. A
 //! client that stops reading holds no permit, and holds the list's objects for at most a minute.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use futures::stream;
 use http::StatusCode;
@@ -14,6 +16,7 @@ use crate::endpoints::encode::Form;
 use crate::limits;
 use crate::protocol::compress::InPieces;
 use crate::protocol::negotiate;
+use crate::protocol::response_body::Buffered;
 use crate::registry::Page;
 use crate::types::{Body, Response};
 
@@ -23,7 +26,8 @@ static PIECES: Semaphore = Semaphore::const_new(limits::LONG_LISTS);
 pub(super) async fn serve(form: Form, page: Page) -> Result<Response, Status> {
     let (media_type, count) = (form.accepted.format.media_type(), page.objects.len());
     let respond = |bytes| negotiate::bytes_response(StatusCode::OK, media_type, bytes);
-    if count < limits::LONG_LIST {
+    let stored_bytes: usize = page.objects.iter().map(|object| object.size()).sum();
+    if count < limits::LONG_LIST && stored_bytes < limits::LONG_LIST_BYTES {
         return Ok(respond(form.list(&page)));
     }
     if !form.lists_in_pieces() {
@@ -33,27 +37,44 @@ pub(super) async fn serve(form: Form, page: Page) -> Result<Response, Status> {
     }
     let bytes = form.list_size(&page.objects);
     let (send, written) = mpsc::channel(limits::LIST_PIECES_AHEAD);
-    tokio::spawn(write_pieces(form, page, send));
-    let pieces = stream::try_unfold((written, count.div_ceil(limits::LIST_PIECE)), |(mut written, left)| async move {
+    let (ranges, largest) = split(page.objects.iter().map(|object| object.size()));
+    let left = ranges.len();
+    tokio::spawn(write_pieces(form, page, ranges, send));
+    let pieces = stream::try_unfold((written, left), |(mut written, left)| async move {
         let Some(left) = left.checked_sub(1) else { return Ok(None) };
         let piece = written.recv().await.ok_or("the list was not read within the allotted time");
         piece.map(|piece| Some((piece, (written, left))))
     });
     let mut response = respond(Bytes::new()).map(|_| Body::from_stream(Box::pin(pieces)));
     response.extensions_mut().insert(InPieces { bytes });
+    // The connection buffers one more chunk.
+    response.extensions_mut().insert(Buffered(largest * (limits::LIST_PIECES_AHEAD + 1)));
     Ok(response)
+}
+
+/// Splits objects of these sizes into chunks. Returns their indices, and the size of the largest chunk.
+fn split(sizes: impl ExactSizeIterator<Item = usize>) -> (Vec<Range<usize>>, usize) {
+    let (count, mut ranges) = (sizes.len(), Vec::new());
+    let (mut first, mut bytes, mut largest) = (0, 0, 0);
+    for (end, size) in (1..).zip(sizes) {
+        bytes += size;
+        if end == count || end - first == limits::LIST_PIECE || bytes >= limits::LIST_PIECE_BYTES {
+            ranges.push(first..end);
+            (first, bytes, largest) = (end, 0, largest.max(bytes));
+        }
+    }
+    (ranges, largest)
 }
 
 /// Runs as its own task. The body of a client that does not read is not polled, so it would miss its deadline and keep
 /// its permit.
-async fn write_pieces(form: Form, page: Page, send: mpsc::Sender<Bytes>) {
-    let count = page.objects.len();
-    for first in (0..count).step_by(limits::LIST_PIECE) {
+async fn write_pieces(form: Form, page: Page, ranges: Vec<Range<usize>>, send: mpsc::Sender<Bytes>) {
+    for range in ranges {
         let Ok(Ok(slot)) = clock::timeout(limits::REQUEST_DEADLINE, send.reserve()).await else { return };
         // The request has released its APF seat, so this permit is what keeps many lists from occupying all threads.
         let _turn = PIECES.acquire().await;
         tokio::task::yield_now().await;
-        slot.send(form.list_piece(&page, first..count.min(first + limits::LIST_PIECE)));
+        slot.send(form.list_piece(&page, range));
     }
 }
 
@@ -89,6 +110,12 @@ mod tests {
         let (kind, accepted) =
             (Arc::clone(PODS.kind().expect("pods")), Accepted::of(headers, pretty).expect("accepted"));
         Form { kind, accepted, include: Include::Metadata, now: Default::default() }
+    }
+
+    #[test]
+    fn chunks_end_at_a_count_or_a_size() {
+        assert_eq!(split([100; 130].into_iter()), (vec![0..64, 64..128, 128..130], 6400));
+        assert_eq!(split([1, 1 << 20, 1 << 20, 1].into_iter()), (vec![0..2, 2..3, 3..4], (1 << 20) + 1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -32,7 +32,7 @@ use crate::auth::authn::x509::Expiring;
 use crate::auth::{audit, authz};
 use crate::context::Ctx;
 use crate::endpoints::call::Call;
-use crate::endpoints::flow_control::{Class, MatchedUids, Throttle};
+use crate::endpoints::flow_control::{Charge, Class, MatchedUids, Throttle};
 use crate::endpoints::metrics::{Metrics, RequestLabels};
 use crate::endpoints::mounts::{Access, Mounts};
 use crate::endpoints::{discovery, health, resource_metrics};
@@ -126,7 +126,11 @@ impl Handler {
         };
         tracing::debug!(verb = %info.verb, path = %info.path, code = response.status().as_u16(),
             millis = started.elapsed().as_millis() as u64, "request");
-        crate::protocol::compress::compress(&headers, response).await
+        let mut response = crate::protocol::compress::compress(&headers, response).await;
+        match response.extensions_mut().remove::<Charge>() {
+            Some(Charge(share)) => response_body::until_sent(response, share),
+            None => response,
+        }
     }
 
     async fn respond(self: Arc<Self>, request: Request, info: RequestInfo, query: Query, class: Class) -> Response {
@@ -181,7 +185,7 @@ impl Handler {
             return Err(Status::from(&*sealed));
         }
         // Streams read their bodies as they go.
-        let (body, _bytes) = match class {
+        let (body, body_share) = match class {
             Class::Mutating => {
                 let mut share = self.throttle.body(&user)?;
                 (Body::from(body::receive(body, &mut share).await?), Some(share))
@@ -201,9 +205,9 @@ impl Handler {
         };
         parts.extensions.insert(user.clone());
         parts.extensions.insert(info.clone());
-        let call = Call::new(user, info, query, parts, body);
+        let call = Call::new(user.clone(), info, query, parts, body);
         let is_aggregated = route.is_some();
-        let response = match (route, mount) {
+        let mut response = match (route, mount) {
             (Some(route), _) => Box::pin(self.proxy_aggregated(&route, call)).await,
             (_, Some(mount)) => (mount.serve)(call.into_request()).await,
             _ if resource_metrics::owns(&call.info) => {
@@ -212,6 +216,9 @@ impl Handler {
             _ if call.info.is_resource => resource::serve(&self, call).await?,
             _ => Box::pin(self.non_resource(call)).await?,
         };
+        if class != Class::LongRunning && !is_aggregated {
+            self.throttle.charge(&user, body_share, &mut response)?;
+        }
         // Long-running and aggregated requests hold their permit until the response body ends.
         Ok(match permit {
             Some(permit) if class == Class::LongRunning || is_aggregated => permit.until_end_of(response),
