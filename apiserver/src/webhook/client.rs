@@ -124,6 +124,27 @@ impl Client {
         refusal::read(code, &headers, &body).map_err(CallError::Refused)
     }
 
+    /// As [`Client::call_at`], for a call without side effects. It is repeated with backoff while the server responds
+    /// with 429 or 5xx, within `timeout`.
+    pub(crate) async fn call_with_retries(
+        &self,
+        target: &Target,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<Value, CallError> {
+        let request = BufferedRequest::post(&target.path_for(timeout), body.to_string().into());
+        let (deadline, mut backoff) = (clock::now() + timeout, limits::RETRY_BACKOFF.into_iter());
+        loop {
+            let left = deadline.saturating_duration_since(clock::now());
+            let BufferedResponse { code, headers, body } = self.exchange(target, &request, left).await?;
+            let is_transient = code.is_server_error() || code == http::StatusCode::TOO_MANY_REQUESTS;
+            match backoff.next().map(Duration::from_millis) {
+                Some(pause) if is_transient && clock::now() + pause < deadline => clock::sleep(pause).await,
+                _ => return refusal::read(code, &headers, &body).map_err(CallError::Refused),
+            }
+        }
+    }
+
     /// Posts a document, and checks only that it was accepted.
     ///
     /// # Errors
@@ -137,14 +158,24 @@ impl Client {
     }
 
     /// Fetches JSON from an `https` URL, verified against `bundle` (PEM), or against the system's CAs if that is empty.
+    /// Follows redirects to other `https` URLs.
     ///
     /// # Errors
     /// As [`Client::call`].
     pub(crate) async fn get(&self, url: &str, bundle: &[u8], timeout: Duration) -> Result<Value, CallError> {
-        let (target, path) = Target::of_document(url, bundle).map_err(CallError::Config)?;
-        let BufferedResponse { code, headers, body } =
-            self.exchange(&target, &BufferedRequest::get(&path), timeout).await?;
-        refusal::read(code, &headers, &body).map_err(CallError::Refused)
+        let (mut url, deadline) = (url.to_owned(), clock::now() + timeout);
+        for _ in 0..=limits::REDIRECTS {
+            let (target, path) = Target::of_document(&url, bundle).map_err(CallError::Config)?;
+            let left = deadline.saturating_duration_since(clock::now());
+            let BufferedResponse { code, headers, body } =
+                self.exchange(&target, &BufferedRequest::get(&path), left).await?;
+            let location = headers.get(http::header::LOCATION).and_then(|location| location.to_str().ok());
+            match location.filter(|_| code.is_redirection()) {
+                Some(location) => url = redirected(&target.authority, &path, location),
+                None => return refusal::read(code, &headers, &body).map_err(CallError::Refused),
+            }
+        }
+        Err(CallError::NoAnswer { method: "Get", url, why: format!("stopped after {} redirects", limits::REDIRECTS) })
     }
 
     async fn send(&self, target: &Target, document: Bytes, timeout: Duration) -> Result<BufferedResponse, CallError> {
@@ -181,5 +212,19 @@ impl Client {
         }
         servers.insert(target, (Arc::clone(&server), clock::now()));
         Ok(server)
+    }
+}
+
+/// Resolves the `Location` of a response to `https://{authority}{path}`.
+pub(super) fn redirected(authority: &str, path: &str, location: &str) -> String {
+    let has_scheme = location.split(['/', '?']).next().is_some_and(|first| first.contains(':'));
+    match location {
+        _ if has_scheme => location.to_owned(),
+        _ if location.starts_with("//") => format!("https:{location}"),
+        _ if location.starts_with('/') => format!("https://{authority}{location}"),
+        _ => {
+            let directory = path.split('?').next().and_then(|path| path.rsplit_once('/')).unwrap_or_default().0;
+            format!("https://{authority}{directory}/{location}")
+        }
     }
 }

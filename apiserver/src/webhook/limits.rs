@@ -17,3 +17,7 @@ pub const IDLE_CONNECTIONS: usize = 16;
 pub const IDLE_TIME: Duration = Duration::from_secs(90);
 /// Servers whose connections are cached; the least recently used is evicted. Upstream's value.
 pub const SERVERS: usize = 200;
+/// Redirects that a request for an issuer's documents follows, about as many as Go's client.
+pub(super) const REDIRECTS: usize = 10;
+/// Milliseconds between the attempts of a call that is retried: upstream's half second, growing by half.
+pub(super) const RETRY_BACKOFF: [u64; 4] = [500, 750, 1125, 1688];

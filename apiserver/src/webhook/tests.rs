@@ -227,3 +227,25 @@ async fn a_server_that_hangs_takes_no_more_than_its_calls_with_it() {
     assert!(got.ends_with("the server has not responded to the 100 calls in flight"), "{got}");
     hanging.iter().for_each(tokio::task::JoinHandle::abort);
 }
+
+#[tokio::test]
+async fn a_document_is_fetched_through_redirects_but_not_through_a_loop() {
+    for (code_at_target, want) in [(200, r#"{"keys":[]}"#), (302, "stopped after 10 redirects")] {
+        let server = Webhook::start(move |path, _| async move {
+            (if path == "/elsewhere" { code_at_target } else { 302 }, br#"{"keys":[]}"#.to_vec())
+        })
+        .await;
+        let (url, bundle) = (format!("https://{}/keys", server.address), STANDARD.decode(&server.bundle).expect("PEM"));
+        let fetched = Client::external().get(&url, &bundle, LONG).await;
+        let fetched = fetched.map_or_else(|error| error.to_string(), |document| document.to_string());
+        assert!(fetched.ends_with(want), "{fetched}");
+    }
+    for (location, want) in [
+        ("http://b/x", "http://b/x"),
+        ("//b/x", "https://b/x"),
+        ("/x", "https://a/x"),
+        ("x?u=b:1", "https://a/d/x?u=b:1"),
+    ] {
+        assert_eq!(client::redirected("a", "/d/e?f=/g", location), want);
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! Whatever tokens arrive, the issuer is queried at most once per [`PAUSE`], and no wait exceeds [`TIMEOUT`].
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -31,31 +31,34 @@ pub(super) struct Keys {
     client: Client,
     known: ArcSwap<Vec<Key>>,
     /// The time of the last fetch. The lock is held during a fetch.
-    last_fetch: Mutex<Option<Instant>>,
+    last_fetch: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Keys {
     pub fn new(issuer: &Issuer, client: Client) -> Self {
-        let url = match issuer.discovery_url.as_str() {
-            "" => format!("{}{DISCOVERY}", issuer.url.trim_end_matches('/')),
-            url => url.to_owned(),
-        };
         Self {
             issuer: issuer.url.clone(),
-            url,
+            url: discovery_url(issuer),
             bundle: issuer.certificate_authority.clone().into_bytes(),
             client,
             known: ArcSwap::default(),
-            last_fetch: Mutex::default(),
+            last_fetch: Arc::default(),
         }
     }
 
-    /// Refreshes the keys until `holder` is dropped.
-    pub async fn run<T>(holder: Weak<T>, keys: impl Fn(&T) -> &Self) {
-        while let Some(held) = holder.upgrade() {
-            let result = keys(&held).refresh().await;
+    /// Whether these are the keys of `issuer`, fetched as it says.
+    pub fn are_of(&self, issuer: &Issuer) -> bool {
+        self.issuer == issuer.url
+            && self.url == discovery_url(issuer)
+            && self.bundle == issuer.certificate_authority.as_bytes()
+    }
+
+    /// Refreshes the keys until they are dropped.
+    pub async fn run(keys: Weak<Self>) {
+        while let Some(held) = keys.upgrade() {
+            let result = held.refresh().await;
             if let Err(why) = &result {
-                tracing::error!(issuer = keys(&held).issuer, why, "fetching the keys of an OIDC issuer failed");
+                tracing::error!(issuer = held.issuer, why, "fetching the keys of an OIDC issuer failed");
             }
             drop(held);
             clock::sleep(if result.is_ok() { REFRESH } else { PAUSE }).await;
@@ -64,7 +67,7 @@ impl Keys {
 
     /// # Errors
     /// If no key of the issuer has signed the token.
-    pub async fn check(&self, token: &Token<'_>) -> Result<(), String> {
+    pub async fn check(self: &Arc<Self>, token: &Token<'_>) -> Result<(), String> {
         if token.is_signed_by(&self.known.load()) {
             return Ok(());
         }
@@ -76,16 +79,21 @@ impl Keys {
     }
 
     /// Fetches the keys, unless that was tried a moment ago.
-    async fn refresh(&self) -> Result<(), String> {
+    async fn refresh(self: &Arc<Self>) -> Result<(), String> {
         let late = |_| format!("the issuer did not respond within {TIMEOUT:?}");
-        let mut last_fetch = clock::timeout(TIMEOUT, self.last_fetch.lock()).await.map_err(late)?;
+        let mut last_fetch = clock::timeout(TIMEOUT, Arc::clone(&self.last_fetch).lock_owned()).await.map_err(late)?;
         if last_fetch.is_some_and(|at| at.elapsed() < PAUSE) {
             return Ok(());
         }
         *last_fetch = Some(clock::now());
-        let keys = clock::timeout(TIMEOUT, self.fetch()).await.map_err(late)??;
-        self.known.store(keys.into());
-        Ok(())
+        // In its own task: otherwise a client that gives up would cancel each fetch, and keep new keys out.
+        let this = Arc::clone(self);
+        let fetch = tokio::spawn(async move {
+            let _fetching = last_fetch;
+            this.known.store(clock::timeout(TIMEOUT, this.fetch()).await.map_err(late)??.into());
+            Ok(())
+        });
+        fetch.await.map_err(|error| error.to_string())?
     }
 
     async fn fetch(&self) -> Result<Vec<Key>, String> {
@@ -103,5 +111,12 @@ impl Keys {
 
     async fn read(&self, url: &str) -> Result<Value, String> {
         self.client.get(url, &self.bundle, TIMEOUT).await.map_err(|error| error.to_string())
+    }
+}
+
+fn discovery_url(issuer: &Issuer) -> String {
+    match issuer.discovery_url.as_str() {
+        "" => format!("{}{DISCOVERY}", issuer.url.trim_end_matches('/')),
+        url => url.to_owned(),
     }
 }

@@ -66,7 +66,7 @@ struct Issuer {
     /// The accepted signing algorithms.
     algorithms: Vec<String>,
     mapper: Mapper,
-    keys: Keys,
+    keys: Arc<Keys>,
 }
 
 /// An error in the authentication options.
@@ -137,13 +137,16 @@ impl ExternalAuthenticator {
         if !errors.is_empty() {
             return Err(format!("invalid authentication configuration: {}", aggregate(&errors)));
         }
-        let mut issuers = Vec::new();
+        let (mut issuers, previous) = (Vec::new(), self.in_force.load_full());
         for (one, mapper) in config.jwt.into_iter().zip(mappers) {
-            let keys = Keys::new(&one.issuer, Client::external());
-            let issuer = Arc::new(Issuer { config: one.issuer, algorithms: algorithms.clone(), mapper, keys });
-            let holder = Arc::downgrade(&issuer);
-            group.spawn_until_stopped("issuer-keys", Keys::run(holder, |issuer: &Issuer| &issuer.keys));
-            issuers.push(issuer);
+            // The issuer may be down at this moment, and its users must not be locked out by an unrelated change.
+            let known = previous.issuers.iter().map(|issuer| &issuer.keys).find(|keys| keys.are_of(&one.issuer));
+            let keys = known.cloned().unwrap_or_else(|| {
+                let keys = Arc::new(Keys::new(&one.issuer, Client::external()));
+                group.spawn_until_stopped("issuer-keys", Keys::run(Arc::downgrade(&keys)));
+                keys
+            });
+            issuers.push(Arc::new(Issuer { config: one.issuer, algorithms: algorithms.clone(), mapper, keys }));
         }
         self.in_force.store(Arc::new(InForce { issuers, anonymous: config.anonymous }));
         Ok(())

@@ -66,9 +66,13 @@ impl Provider {
         found.map(|found| found.user).map_err(|why| why.to_string().replace(&self.url, "ISSUER"))
     }
 
-    fn configure(&self, rest: &str, group: &Group) -> Result<ExternalAuthenticator, String> {
+    fn issuer(&self) -> Value {
         let authority = String::from_utf8(STANDARD.decode(&self.server.bundle).expect("base64")).expect("PEM");
-        let issuer = json!({"url": self.url, "audiences": ["me"], "certificateAuthority": authority});
+        json!({"url": self.url, "audiences": ["me"], "certificateAuthority": authority})
+    }
+
+    fn configure(&self, rest: &str, group: &Group) -> Result<ExternalAuthenticator, String> {
+        let issuer = self.issuer();
         let text =
             format!("apiVersion: {}\nkind: {}\njwt:\n- issuer: {issuer}\n{rest}", config::VERSIONS[0], config::KIND);
         let file = tempfile::NamedTempFile::new().expect("file");
@@ -146,6 +150,35 @@ anonymous: {enabled: true, conditions: [{path: /livez}]}
     assert_eq!(refused, Err("token of ISSUER: validation expression failed: reserved".into()));
     assert!(external.allows_anonymous("/livez") && !external.allows_anonymous("/api"));
     assert!(ExternalAuthenticator::default().allows_anonymous("/api"));
+}
+
+#[tokio::test]
+async fn a_client_that_gives_up_does_not_cancel_the_fetch_of_keys() {
+    let provider = Provider::start().await;
+    let keys = Arc::new(Keys::new(&serde_json::from_value(provider.issuer()).expect("an issuer"), Client::external()));
+    let text = provider.token(json!({}));
+    let token = Token::read(&text).expect("a token");
+    assert_eq!(futures::FutureExt::now_or_never(keys.check(&token)), None);
+    assert_eq!(keys.check(&token).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_changed_configuration_keeps_the_keys_of_an_unchanged_issuer() {
+    let (provider, group, external) = (Provider::start().await, Group::new("test"), ExternalAuthenticator::default());
+    let keys_with = |issuer: Value, prefix: &str| {
+        let config =
+            json!({"jwt": [{"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": prefix}}}]});
+        external
+            .adopt(serde_json::from_value(config).expect("a configuration"), jws::algorithms(), "own", &group)
+            .expect("valid");
+        Arc::clone(&external.in_force.load().issuers[0].keys)
+    };
+    let first = keys_with(provider.issuer(), "a:");
+    assert!(Arc::ptr_eq(&first, &keys_with(provider.issuer(), "b:")));
+    assert_eq!(provider.ask(&external, json!({})).await.map(|user| user.name).as_deref(), Ok("b:ann"));
+    let mut moved = provider.issuer();
+    moved["discoveryURL"] = format!("{}/elsewhere", provider.url).into();
+    assert!(!Arc::ptr_eq(&first, &keys_with(moved, "b:")));
 }
 
 #[tokio::test]
@@ -227,4 +260,24 @@ async fn a_webhook_is_asked_once_for_a_token() {
     tokio::time::resume();
     assert_eq!(ask("secret", "api").await.as_deref(), Some("ann"));
     assert_eq!(calls.load(Ordering::Relaxed), 4, "after its time it is asked again");
+}
+
+#[tokio::test]
+async fn a_webhook_is_called_again_after_a_transient_error_only() {
+    for (first_code, want) in [(503, (true, 2)), (403, (false, 1))] {
+        let calls = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&calls);
+        let server = Server::start(move |_, _| {
+            let code = if count.fetch_add(1, Ordering::Relaxed) == 0 { first_code } else { 200 };
+            let response = json!({"status": {"authenticated": true, "user": {"username": "ann"}}});
+            async move { (code, response.to_string().into_bytes()) }
+        })
+        .await;
+        let file = kubeconfig::tests::file(&format!("https://{}/review", server.address), &server.bundle, "");
+        let options = json!({"authentication-token-webhook-config-file": file.path()});
+        let options: Options = serde_json::from_value(options).expect("settings");
+        let external = ExternalAuthenticator::start(&options, "https://own", &Group::new("test")).expect("starts");
+        let found = external.identify("secret", &["api".to_owned()], &["api".to_owned()]).await;
+        assert_eq!((found.is_ok(), calls.load(Ordering::Relaxed)), want);
+    }
 }

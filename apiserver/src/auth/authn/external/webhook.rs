@@ -70,7 +70,7 @@ impl Webhook {
             "status": {"user": {}},
         });
         let failed = |why: String| RefusedToken::External { who: "the authentication webhook".into(), why };
-        let mut response = self.client.call_at(&self.target, &review, TIMEOUT).await.map_err(|error| {
+        let mut response = self.client.call_with_retries(&self.target, &review, TIMEOUT).await.map_err(|error| {
             tracing::error!(%error, "the authentication webhook failed");
             failed(error.to_string())
         })?;
