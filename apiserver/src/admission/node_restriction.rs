@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use pintle_api::node_labels::may_set;
 use pintle_api::status::Status;
+use pintle_api::tree;
 use serde_json::Value;
 
 use super::{Chain, forbidden, is_mirror_pod};
@@ -27,6 +28,7 @@ pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), 
         }
         ("", "pods", Operation::Update) if review.subresource == "status" => check_pod_status(node, review),
         ("", "pods", Operation::Delete) => check_pod_delete(node, review),
+        ("", "persistentvolumeclaims", Operation::Update) => check_claim_status(node, review),
         ("", "nodes", _) => check_node(node, review),
         ("coordination.k8s.io", "leases", _) => own_name(node, review, "lease"),
         ("storage.k8s.io", "csinodes", _) => own_name(node, review, "CSINode"),
@@ -114,6 +116,27 @@ fn check_pod_status(node: &str, review: &Review<'_>) -> Result<(), Status> {
         return Err(forbidden(review, &format!("node {node:?} cannot update labels through pod status")));
     }
     Ok(())
+}
+
+/// A node may write only what it takes to report the expansion of a volume.
+fn check_claim_status(node: &str, review: &Review<'_>) -> Result<(), Status> {
+    const WRITABLE: [(&str, &[&str]); 2] = [
+        ("metadata", &["resourceVersion", "managedFields"]),
+        ("status", &["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"]),
+    ];
+    let Some(old) = review.old.as_deref() else { return Ok(()) };
+    let changed = WRITABLE.iter().find_map(|(part, writable)| {
+        let (old, new) = (&old[part], &review.object[part]);
+        let mut names = tree::entries(old, "").chain(tree::entries(new, "")).map(|(name, _)| name);
+        names
+            .find(|name| !writable.contains(name) && !tree::same(old.get(name), new.get(name)))
+            .map(|name| format!("{part}.{name}"))
+    });
+    let Some(field) = changed else { return Ok(()) };
+    let why = format!(
+        "node {node:?} is not allowed to update fields other than status.quantity and status.conditions: {field}"
+    );
+    Err(forbidden(review, &why))
 }
 
 fn check_pod_delete(node: &str, review: &Review<'_>) -> Result<(), Status> {
@@ -348,5 +371,22 @@ mod tests {
             )
             .is_err()
         );
+    }
+
+    #[test]
+    fn a_node_reports_only_the_expansion_of_a_pvc() {
+        let old =
+            json!({"metadata": {"name": "c", "resourceVersion": "1"}, "status": {"accessModes": ["ReadWriteOnce"]}});
+        for (part, field, value, is_allowed) in [
+            ("status", "capacity", json!({"storage": "2Gi"}), true),
+            ("status", "allocatedResourceStatuses", json!({"storage": "NodeResizeInProgress"}), true),
+            ("status", "accessModes", json!(["ReadWriteMany"]), false),
+            ("metadata", "labels", json!({"a": "b"}), false),
+            ("metadata", "annotations", json!({"a": "b"}), false),
+        ] {
+            let mut new = old.clone();
+            new[part][field] = value;
+            assert_eq!(run("persistentvolumeclaims", "status", new, Some(old.clone())).is_ok(), is_allowed, "{field}");
+        }
     }
 }
