@@ -10,7 +10,6 @@ use super::references::Loaded;
 use super::security::ImageUser;
 use crate::pod_spec::env::Sources;
 use crate::pod_spec::members::Member;
-use crate::runtime::RuntimeError;
 
 /// An image that is present on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +48,14 @@ pub async fn ensure(
         ));
     }
     let policy = wish.policy.unwrap_or(default_policy(name));
-    let unavailable =
-        |error: RuntimeError| ("ImageInspectError", format!("Failed to inspect image \"{name}\": {error}"));
-    let present = context.runtime.image(name).await.map_err(unavailable)?;
+    let unavailable = |error: String| ("ImageInspectError", format!("Failed to inspect image \"{name}\": {error}"));
+    let mut present = context.runtime.image(name).await.map_err(|error| unavailable(error.to_string()))?;
+    // As in the kubelet, a private image counts as absent for a pod that has not shown credentials for it.
+    if let Some(image) = &present
+        && !context.pull_records.allows(namespace_of(pod), name, image).await.map_err(unavailable)?
+    {
+        present = None;
+    }
     match (policy, present) {
         ("Never", None) => {
             Err(("ErrImageNeverPull", format!("Container image \"{name}\" is not present with pull policy of Never")))
@@ -74,7 +78,7 @@ async fn pull(
 ) -> Result<PresentImage, WaitingReason> {
     let started = pintle_base::clock::now();
     context.recorder.normal(wish.about.clone(), "Pulling", format!("Pulling image \"{name}\""));
-    if let Err(error) = try_logins(context, name, logins(pod, loaded).of(name)).await {
+    if let Err(error) = try_logins(context, namespace_of(pod), name, logins(pod, loaded).of(name)).await {
         let text = format!("failed to pull image \"{name}\": {error}");
         context.recorder.warning(wish.about.clone(), "Failed", format!("Failed to pull image \"{name}\": {error}"));
         return Err(("ErrImagePull", text));
@@ -89,19 +93,31 @@ async fn pull(
 }
 
 /// Tries each credential in turn until a pull succeeds. Pulls anonymously if there is none.
-async fn try_logins(context: &Context, name: &str, logins: Vec<api::AuthConfig>) -> Result<(), String> {
+async fn try_logins(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+    logins: Vec<api::AuthConfig>,
+) -> Result<(), String> {
     if logins.is_empty() {
-        return context.runtime.pull(name, None).await.map(|_| ()).map_err(|error| error.to_string());
+        context.runtime.pull(name, None).await.map_err(|error| error.to_string())?;
+        return context.pull_records.make_public(name).await;
     }
+    let images = async { context.runtime.images().await.map_err(|error| error.to_string()) };
+    let _pull = context.pull_records.begin_pull(name, images).await?;
     let mut errors = Vec::new();
     for login in logins {
         match context.runtime.pull(name, Some(login)).await {
-            Ok(_) => return Ok(()),
+            Ok(_) => return context.pull_records.grant(name, namespace).await,
             Err(error) => errors.push(error.to_string()),
         }
     }
     errors.dedup();
     Err(if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) })
+}
+
+fn namespace_of(pod: &Pod) -> &str {
+    pod.metadata.namespace.as_deref().unwrap_or_default()
 }
 
 fn logins(pod: &Pod, loaded: &Loaded) -> Keyring {

@@ -71,7 +71,7 @@ fn plain(key: &str) -> String {
 }
 
 /// `host/path` of an image, without tag and digest.
-fn repository(image: &str) -> String {
+pub(super) fn repository(image: &str) -> String {
     let name = image.split('@').next().unwrap_or_default();
     let name = match name.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => name,

@@ -21,6 +21,7 @@ mod oom;
 mod plan;
 mod probers;
 mod probes;
+mod pull_records;
 pub mod references;
 mod resize;
 pub(crate) mod sandbox_metadata;
@@ -99,6 +100,7 @@ pub struct Context {
     pub pressed: watch::Sender<NodePressure>,
     /// The resources and host ports allocated to each pod, by uid.
     pub claims: Mutex<BTreeMap<String, Allocation>>,
+    pull_records: pull_records::PullRecords,
     client: kube::Client,
 }
 
@@ -116,6 +118,7 @@ impl Context {
             usage,
             cgroups: Cgroups::new(&node.facts.cgroup_root, &node.allocatable, node.facts.memory_bound),
             retained_logs: OnceLock::new(),
+            pull_records: pull_records::PullRecords::new(&node.data_dir),
             node_name: node.name,
             data_dir: node.data_dir,
             host_ips: node.host_ips,
