@@ -203,3 +203,7 @@ pub const ANNOUNCEMENTS: usize = 64;
 /// Timeout of reading a Secret or ConfigMap that is not cached. Callers retry; a stuck read must not block their
 /// others.
 pub(crate) const REFERENCE_READ: Duration = Duration::from_secs(15);
+
+/// A container's environment, command and arguments together, after `$(VAR)` expansion. Linux gives a process at most
+/// this much, whatever its stack limit.
+pub(crate) const EXPANDED_BYTES: usize = 6 << 20;

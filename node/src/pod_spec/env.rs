@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, Pod, Service};
+use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Service};
 
 use super::downward::{self, DownwardContext, DownwardError};
 
@@ -124,6 +124,17 @@ fn value_of(
         let lookup = |name: &str| made.get(name).or_else(|| services.get(name).map(String::as_bytes));
         return Ok(Some(Bytes::from(expand(text, lookup))));
     };
+    referenced(pod, container, from, sources, around)
+}
+
+/// Returns the value of a `valueFrom`, or `None` if an optional reference is missing.
+pub(super) fn referenced(
+    pod: &Pod,
+    container: &Container,
+    from: &EnvVarSource,
+    sources: &dyn Sources,
+    around: &DownwardContext,
+) -> Result<Option<Bytes>, EnvError> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let missing = |kind, name: &str, key: &str| EnvError::Key {
         kind,
@@ -158,13 +169,17 @@ fn value_of(
 pub fn expand<'a>(input: &str, lookup: impl Fn(&str) -> Option<&'a [u8]>) -> Vec<u8> {
     let mut out = Vec::with_capacity(input.len());
     let mut rest = input;
+    // After the last `)` no reference can end. Searching for one from each `$(` would take quadratic time.
+    let unclosed = input.len() - input.rfind(')').map_or(0, |at| at + 1);
     while let Some(at) = rest.find('$') {
         out.extend_from_slice(&rest.as_bytes()[..at]);
         rest = &rest[at + 1..];
         if let Some(after) = rest.strip_prefix('$') {
             out.push(b'$');
             rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
+        } else if let Some((name, after)) =
+            rest.strip_prefix('(').filter(|inner| inner.len() > unclosed).and_then(|inner| inner.split_once(')'))
+        {
             match lookup(name) {
                 Some(value) => out.extend_from_slice(value),
                 None => out.extend_from_slice(format!("$({name})").as_bytes()),

@@ -31,6 +31,7 @@ use crate::devices::allocator::DeviceRequest;
 use crate::limits;
 use crate::pod_spec::downward::DownwardContext;
 use crate::pod_spec::env;
+use crate::pod_spec::expanded_size;
 use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
@@ -225,8 +226,7 @@ pub async fn prepare<'a>(
     let mut sandbox_config = config::sandbox(pod, sandbox.attempt, &context.facts, &given)
         .map_err(|error| config_error(error.to_string()))?;
     given.target = target_of(pod, container, observed).map_err(config_error)?;
-    let environment =
-        environment(context, pod, container, &loaded, sandbox).map_err(|error| config_error(error.to_string()))?;
+    let environment = environment(context, pod, container, &loaded, sandbox).map_err(config_error)?;
     let termination = dirs.termination(&container.name, attempt);
     let mounts = if context.runtime.is_real() {
         let by_runtime = by_runtime(context, pod, container, dirs, &loaded, &handler).await?;
@@ -405,7 +405,7 @@ fn environment(
     container: &Member<'_>,
     loaded: &Loaded,
     sandbox: &ObservedSandbox,
-) -> Result<env::Variables, env::EnvError> {
+) -> Result<env::Variables, String> {
     let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut services = context.services.in_namespace(namespace);
@@ -413,7 +413,9 @@ fn environment(
         services.extend(context.services.get(&pintle_client::Key::new("default", "kubernetes")));
     }
     let services = env::service_variables(services.iter().map(Arc::as_ref), namespace, links);
-    env::environment(pod, container, &services, loaded, &around(context, Some(sandbox), pod))
+    let around = around(context, Some(sandbox), pod);
+    expanded_size::check(pod, container, &services, loaded, &around).map_err(|error| error.to_string())?;
+    env::environment(pod, container, &services, loaded, &around).map_err(|error| error.to_string())
 }
 
 /// Adds /etc/hosts and the termination message file to the mounts, and makes the log's directory.
