@@ -110,9 +110,12 @@ fn a_device_has_one_user_at_a_time() {
     let directory = cluster.path("w1/data/device-plugins");
     let (devices, list) = watch::channel(vec![("a", true), ("b", true), ("c", false)]);
     let (_open, socket) = short(&directory, "probe.sock");
-    let calls = UnixListenerStream::new(UnixListener::bind(socket).expect("a socket"));
-    let serving = tonic::transport::Server::builder().add_service(DevicePluginServer::new(Plugin(list)));
-    runtime.spawn(serving.serve_with_incoming(calls));
+    let serve = || {
+        let calls = UnixListenerStream::new(UnixListener::bind(&socket).expect("a socket"));
+        let serving = tonic::transport::Server::builder().add_service(DevicePluginServer::new(Plugin(list.clone())));
+        runtime.spawn(serving.serve_with_incoming(calls));
+    };
+    serve();
     let registered = || runtime.block_on(register(&directory)).ok();
     cluster.until("the plugin is registered", 20, registered);
 
@@ -159,6 +162,9 @@ fn a_device_has_one_user_at_a_time() {
     let had = has("two");
     cluster.pintle(&["cluster", "kill", "w1"]).ok();
     cluster.pintle(&["cluster", "start", "w1"]).ok();
+    // This is how a plugin learns of the restart.
+    cluster.until("the plugin's socket is removed", 30, || (!socket.exists()).then_some(()));
+    serve();
     cluster.until("the plugin is registered again", 30, registered);
     cluster.kubectl(&["delete", "pod", "two", "--timeout=60s"]).ok();
     assert_eq!(has("three"), had);

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -296,7 +297,7 @@ impl Registration for RegistrationService {
     }
 }
 
-/// Serves `kubelet.sock` until the agent stops. Running plugins notice the new socket and register again.
+/// Serves `kubelet.sock` until the agent stops. Running plugins notice that their sockets are gone, and register again.
 pub async fn serve(devices: Arc<Devices>) {
     let listener = match listen(&devices.directory) {
         Ok(listener) => listener,
@@ -312,9 +313,15 @@ pub async fn serve(devices: Arc<Devices>) {
 
 fn listen(directory: &Path) -> io::Result<UnixListener> {
     fs::create_dir_all(directory)?;
-    match fs::remove_file(directory.join(SOCKET)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => (),
+    // As the kubelet does: plugins watch either its socket or their own.
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_socket() || entry.file_name() == SOCKET {
+            match fs::remove_file(entry.path()) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => (),
+            }
+        }
     }
     // A socket address is limited to about 100 bytes, and the path may be longer.
     let opened = fs::File::open(directory)?;
@@ -338,4 +345,19 @@ impl PluginHandler for Registered {
     }
 
     async fn forget(&self, _: &str) {} // its ListAndWatch stream ends by itself
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_starting_agent_removes_the_sockets_of_plugins_and_keeps_other_files() {
+        let directory = tempfile::tempdir().expect("directory");
+        let _plugin = UnixListener::bind(directory.path().join("gpu.sock")).expect("bound");
+        fs::write(directory.path().join("checkpoint"), "{}").expect("written");
+        let _agent = listen(directory.path()).expect("listens");
+        let exists = |name| directory.path().join(name).exists();
+        assert_eq!(["gpu.sock", "checkpoint", SOCKET].map(exists), [false, true, true]);
+    }
 }
