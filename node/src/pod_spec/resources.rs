@@ -83,9 +83,9 @@ impl Amounts {
         self.0.keys().map(String::as_str)
     }
 
-    /// Whole units, saturating.
+    /// Whole units, saturating. Rounds up as Kubernetes does, so that a limit of `512m` bytes does not become none.
     pub fn units(&self, name: &str) -> Option<i64> {
-        self.milli(name).map(|milli| i64::try_from(milli / 1000).unwrap_or(i64::MAX))
+        self.milli(name).map(|milli| i64::try_from((milli + 999).div_euclid(1000)).unwrap_or(i64::MAX))
     }
 
     fn positive(&self, name: &str) -> Option<i128> {
@@ -324,5 +324,12 @@ mod tests {
         sidecar["restartPolicy"] = json!("Always");
         let pod = pod(json!([cpu("a", "1"), cpu("b", "1")]), json!([sidecar, cpu("i", "3")]));
         assert_eq!(pod_requests(&pod).milli("cpu"), Some(4000));
+    }
+
+    #[test]
+    fn a_memory_limit_below_one_byte_is_still_a_limit() {
+        let container: Container =
+            serde_json::from_value(asks("a", json!({ "memory": "512m" }), json!({}))).expect("container");
+        assert_eq!(linux(&Pod::default(), &container, 1 << 30).memory_limit_in_bytes, 1);
     }
 }
