@@ -92,10 +92,11 @@ impl AlertState {
                 .replace('>', "&gt;"),
             false => format!("{} is resolved.", alert.name),
         });
+        let alerts: Vec<Value> = alerts.collect();
         Some(json!({
             "version": "4", "receiver": "pintle", "status": status(!firing.is_empty()), "groupKey": "{}:{}", "truncatedAlerts": 0,
-            "groupLabels": {}, "commonLabels": {}, "commonAnnotations": {}, "externalURL": "",
-            "alerts": alerts.collect::<Vec<_>>(),
+            "groupLabels": {}, "commonLabels": common(&alerts, "labels"), "commonAnnotations": common(&alerts, "annotations"),
+            "externalURL": "", "alerts": alerts,
             "text": format!("pintle, server {server}:\n{}", text.collect::<Vec<_>>().join("\n")),
         }))
     }
@@ -104,6 +105,13 @@ impl AlertState {
     pub fn note(&mut self, firing: &[Alert], at: Option<i64>) {
         self.notified = firing.iter().map(|alert| (alert.name, (alert.clone(), at))).collect();
     }
+}
+
+/// The entries of `field` that all alerts share, as in Alertmanager's notifications.
+fn common(alerts: &[Value], field: &str) -> Value {
+    let first = alerts.first().and_then(|alert| alert[field].as_object()).into_iter().flatten();
+    let shared = first.filter(|(name, value)| alerts.iter().all(|alert| alert[field].get(name) == Some(value)));
+    Value::Object(shared.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
 #[cfg(test)]
@@ -154,6 +162,20 @@ mod tests {
         assert_eq!(
             [step(14_405, &[], false), step(14_406, &[], true), step(14_407, &[], true)],
             ["resolved", "resolved", ""]
+        );
+    }
+
+    #[test]
+    fn a_notification_has_what_its_alerts_have_in_common() {
+        let mut state = AlertState::default();
+        let firing = state.firing(&facts(0, &["w1"]), 0, |_| None);
+        let single = state.notification(&firing, "s1", 0).expect("news");
+        assert_eq!(single["commonLabels"], single["alerts"][0]["labels"]);
+        assert_eq!(single["commonAnnotations"], single["alerts"][0]["annotations"]);
+        let two = [firing[0].clone(), Alert { name: "Other", ..firing[0].clone() }];
+        assert_eq!(
+            state.notification(&two, "s1", 0).expect("news")["commonLabels"],
+            json!({"severity": two[0].severity})
         );
     }
 
