@@ -100,8 +100,9 @@ fn parse(text: &str) -> Result<Vec<Manifest>> {
     let mut all = Vec::new();
     for (line, document) in documents.iter().filter(|(_, document)| says_something(document)) {
         let objects = || -> Result<Vec<Manifest>> {
-            let object =
-                codec::parse(Encoding::Yaml, document.as_bytes()).map_err(|status| anyhow!("{}", status.message))?;
+            let object = codec::parse(Encoding::Yaml, document.as_bytes()).map_err(|status| {
+                pintle_common::yaml::pasting_mistake(document).unwrap_or_else(|| anyhow!("{}", status.message))
+            })?;
             match object["items"].as_array().filter(|_| self::text(&object, "/kind").ends_with("List")) {
                 Some(items) => items.iter().cloned().map(manifest).collect(),
                 None => Ok(vec![manifest(object)?]),
@@ -149,6 +150,17 @@ mod tests {
         ] {
             let error = format!("{:#}", parse(&format!("{one}---\n{wrong}")).err().expect(wrong));
             assert!(error.contains("begins in line 5"), "{error}");
+        }
+    }
+
+    #[test]
+    fn mistakes_from_pasting_are_named() {
+        for (text, cause) in [
+            ("apiVersion: v1\nkind:\u{a0}Pod\nmetadata: {name: a}\n", "line 2, column 6: a no-break space"),
+            ("```yaml\napiVersion: v1\nkind: Pod\n```\n", "the frame that Markdown has around code"),
+        ] {
+            let error = format!("{:#}", parse(text).map(drop).expect_err(cause));
+            assert!(error.contains(cause), "{error}");
         }
     }
 }

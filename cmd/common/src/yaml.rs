@@ -20,6 +20,8 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
 
 /// Parses the settings in `text`.
 pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T> {
+    // YAML also ends a line at a lone CR, and `str::lines` does not.
+    let text = &text.replace("\r\n", "\n").replace('\r', "\n");
     if lines(text).next().is_none() {
         bail!("the file is empty, or all of it is a comment; write settings into it: `name: value` on each line");
     }
@@ -67,25 +69,36 @@ fn explained(text: &str, error: &Error) -> anyhow::Error {
     let Some(location) = error.location() else { return anyhow!("{}", UserMessageFormatter.format_message(error)) };
     let index = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     let (line, column) = (index(location.line()), index(location.column()));
+    pasted_near(text, line)
+        .unwrap_or_else(|| anyhow!("line {line}, column {column}: {}", describe(error, text, line, column)))
+}
+
+/// Explains a syntax error in `text` if it comes from copying YAML out of a web page or a chat.
+pub fn pasting_mistake(text: &str) -> Option<anyhow::Error> {
+    let location = serde_saphyr::from_str::<Value>(text).err()?.without_snippet().location()?;
+    pasted_near(text, usize::try_from(location.line()).ok()?)
+}
+
+fn pasted_near(text: &str, line: usize) -> Option<anyhow::Error> {
     // The parser often reports the line after the faulty one.
     let near = || lines(text).filter(|(number, _)| (line.saturating_sub(2)..=line + 1).contains(number));
     if let Some((number, _)) = near().find(|(_, line)| ["```", "~~~"].iter().any(|frame| line.starts_with(frame))) {
-        return anyhow!(
+        return Some(anyhow!(
             "line {number} is the frame that Markdown has around code; delete it, and the one at the other end"
-        );
+        ));
     }
     for (number, line) in near() {
         let said = line.split(" #").next().unwrap_or(line);
         if let Some((column, found)) =
             said.chars().zip(1..).find_map(|(character, at)| Some((at, LookAlike::of(character)?)))
         {
-            return anyhow!("line {number}, column {column}: {found}");
+            return Some(anyhow!("line {number}, column {column}: {found}"));
         }
         if line[..line.len() - line.trim_start().len()].contains('\t') {
-            return anyhow!("line {number} begins with a tab; write spaces");
+            return Some(anyhow!("line {number} begins with a tab; write spaces"));
         }
     }
-    anyhow!("line {line}, column {column}: {}", describe(error, text, line, column))
+    None
 }
 
 /// Describes the error at a position, and what to write there.
@@ -279,5 +292,10 @@ mod tests {
             "# “quoted”\u{a0}\nname: Zoë’s –\ndata-dir: \"/srv/it’s \u{a0} here\" # “so”\nmembers:\n  - name: ünï\n";
         let read = settings::<Settings>(text).expect("settings");
         assert_eq!((read.name.as_str(), read.members[0].name.as_str()), ("Zoë’s –", "ünï"));
+    }
+
+    #[test]
+    fn lines_may_end_in_a_carriage_return() {
+        assert_eq!(settings::<Settings>("# comment\rname: a\r").expect("settings").name, "a");
     }
 }
