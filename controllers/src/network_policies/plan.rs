@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -130,7 +130,7 @@ fn groups<'p>(peer: &Peer, pods: impl Iterator<Item = &'p Pod>) -> Groups {
         }
         for address in addresses(pod) {
             let family = Family::of_text(address).name();
-            groups.entry((family, ports.clone())).or_default().push(endpoint(pod, address));
+            groups.entry((family, ports.clone())).or_default().push(endpoint(address));
         }
     }
     groups
@@ -151,17 +151,11 @@ fn ports(peer: &Peer, pod: &Pod) -> Vec<Port> {
     ports
 }
 
-fn endpoint(pod: &Pod, address: &str) -> Endpoint {
+/// Has no `targetRef`: the policy's author can read the slice, and may have selected the pods of any namespace.
+fn endpoint(address: &str) -> Endpoint {
     Endpoint {
         addresses: vec![address.to_owned()],
         conditions: Some(EndpointConditions { ready: Some(true), serving: Some(true), terminating: Some(false) }),
-        target_ref: Some(ObjectReference {
-            kind: Some("Pod".to_owned()),
-            name: pod.metadata.name.clone(),
-            namespace: pod.metadata.namespace.clone(),
-            uid: pod.metadata.uid.clone(),
-            ..ObjectReference::default()
-        }),
         ..Endpoint::default()
     }
 }
@@ -213,6 +207,13 @@ mod tests {
         assert_eq!(found(json!({ "namespaceSelector": b })), "10.0.0.3");
         assert_eq!(found(json!({ "namespaceSelector": {}, "podSelector": x })), "10.0.0.1 10.0.0.3");
         assert_eq!(found(json!({ "ipBlock": { "cidr": "10.0.0.0/8" } })), "");
+    }
+
+    #[test]
+    fn slices_do_not_name_the_pods_of_other_namespaces() {
+        let all = policy(json!([{ "from": [{ "namespaceSelector": {} }] }]));
+        let slices = json!(planned(&all, &[pod("b", "secret-project", "10.0.0.3")], &[]).create).to_string();
+        assert!(slices.contains("10.0.0.3") && !slices.contains("secret-project"), "{slices}");
     }
 
     #[test]
