@@ -7,7 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use pintle_client::Key;
 use pintle_rules::gateways::api::{GROUP, GrantFrom, GrantTo, ObjectRef, ReferenceGrant};
-use x509_parser::pem::parse_x509_pem;
+use x509_parser::pem::Pem;
 
 /// A problem, as the reason and message of a condition.
 pub type Problem = (&'static str, String);
@@ -60,8 +60,7 @@ impl Named<'_> {
         let Some(secret) = (self.secret)(&key) else { return Err(invalid(format!("there is no Secret {key}"))) };
         for (part, label) in [("tls.crt", "CERTIFICATE"), ("tls.key", "PRIVATE KEY")] {
             let data = secret.data.as_ref().and_then(|data| data.get(part));
-            let block = data.and_then(|data| Some(parse_x509_pem(&data.0).ok()?.1.label));
-            if !block.is_some_and(|found| found.ends_with(label)) {
+            if !data.is_some_and(|data| has_block(&data.0, label)) {
                 return Err(invalid(format!("{part} of Secret {key} holds no {}", label.to_lowercase())));
             }
         }
@@ -91,4 +90,25 @@ impl Named<'_> {
 
 fn is_core(named: &ObjectRef) -> bool {
     named.group.as_deref().is_none_or(str::is_empty)
+}
+
+/// Whether any PEM block has a label that ends with `label`. `openssl ecparam -genkey` writes parameters first.
+fn has_block(pem: &[u8], label: &str) -> bool {
+    Pem::iter_from_buffer(pem).map_while(Result::ok).any(|block| block.label.ends_with(label))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_may_follow_its_parameters() {
+        let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
+        let key = rcgen::KeyPair::generate().expect("key").serialize_pem();
+        let has_key = |pem: String| has_block(pem.as_bytes(), "PRIVATE KEY");
+        assert_eq!(
+            [format!("{parameters}{key}"), parameters.to_owned(), String::new()].map(has_key),
+            [true, false, false]
+        );
+    }
 }
