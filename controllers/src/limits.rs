@@ -176,6 +176,9 @@ pub const GATEWAYS_SETTLE: Duration = Duration::from_millis(100);
 pub const GATEWAYS_RETRY: Duration = Duration::from_secs(1);
 pub const GATEWAYS_RESYNC: Duration = Duration::from_secs(600);
 
+/// Problems of one kind that an Ingress's Event names. An Event's message is cut at 1 KiB.
+pub(crate) const INGRESS_EVENT_ITEMS: usize = 5;
+
 /// Concurrent ACME orders. Each mostly waits, and CAs limit requests per second.
 pub const ACME_ORDERS: usize = 4;
 /// Timeout of an ACME order, which normally takes seconds.
@@ -192,6 +195,14 @@ pub const ACME_SPREAD: Duration = Duration::from_secs(3);
 /// Minutes until the next order after the first, second and each further one that failed. Let's Encrypt allows five
 /// failures an hour for a host.
 pub const ACME_RETRY_MINUTES: [u64; 4] = [1, 5, 20, 60];
+/// The last of those pauses then doubles up to this. Let's Encrypt blocks a host after 1,152 failures in a row.
+pub(crate) const ACME_RETRY_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The period in which orders are counted. Let's Encrypt allows an account 300 in it.
+pub(crate) const ACME_WINDOW: Duration = Duration::from_secs(3 * 3600);
+/// Orders of the cluster within [`ACME_WINDOW`].
+pub(crate) const ACME_CLUSTER_ORDERS: usize = 280;
+/// Orders of one namespace within [`ACME_WINDOW`]. Let's Encrypt issues no more for a domain in a week.
+pub(crate) const ACME_NAMESPACE_ORDERS: usize = 50;
 /// How often certificates are checked for renewal. They are valid for days at least.
 pub const ACME_RECHECK: Duration = Duration::from_secs(60);
 /// Shortest time between two checks that changes trigger: each reads all ordered certificates.

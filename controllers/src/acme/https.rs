@@ -2,10 +2,12 @@
 //!
 //! Invariants: only HTTPS is used, no redirect is followed, and a response is bounded in time and size.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::{HOST, RETRY_AFTER};
-use http::{Request, Uri, response};
+use http::{Request, StatusCode, Uri, response};
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use pintle_base::clock;
@@ -17,6 +19,14 @@ use crate::limits;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// The authority's refusal with a `Retry-After`, which `instant_acme` would drop.
+#[derive(Debug, thiserror::Error)]
+#[error("the authority asks to wait: {detail:.500}")]
+pub struct RateLimited {
+    pub retry_after: Duration,
+    detail: String,
+}
+
 pub struct Https(pub TlsConnector);
 
 impl HttpClient for Https {
@@ -25,7 +35,10 @@ impl HttpClient for Https {
         Box::pin(async move {
             let response = clock::timeout(limits::ACME_REQUEST, exchange(tls, request)).await;
             let response = response.unwrap_or_else(|_| Err("the request timed out".into()));
-            response.map_err(|error| Error::Other(format!("{url}: {error}").into()))
+            response.map_err(|error| match error.is::<RateLimited>() {
+                true => Error::Other(error),
+                false => Error::Other(format!("{url}: {error}").into()),
+            })
         })
     }
 }
@@ -41,11 +54,16 @@ async fn exchange(tls: TlsConnector, mut request: Request<BodyWrapper<Bytes>>) -
 }
 
 /// Handles responses on which `instant_acme` would panic: a `Retry-After` that overflows the clock, and a directory
-/// whose `newNonce` is not a URL.
+/// whose `newNonce` is not a URL. Turns a refusal with a `Retry-After` into [`RateLimited`].
 fn vetted(mut parts: response::Parts, body: Bytes) -> Result<BytesResponse, Failure> {
     let seconds = parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u64>().ok());
     if seconds.is_some_and(|seconds| seconds > u64::from(u32::MAX)) {
         parts.headers.insert(RETRY_AFTER, u32::MAX.into());
+    }
+    if let (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, Some(seconds)) = (parts.status, seconds) {
+        let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let detail = problem["detail"].as_str().unwrap_or(parts.status.as_str()).to_owned();
+        return Err(Box::new(RateLimited { retry_after: Duration::from_secs(seconds), detail }));
     }
     match serde_json::from_slice(&body) {
         Ok(Value::Array(_)) => Err("the response is not a JSON object".into()),
@@ -67,5 +85,15 @@ mod tests {
         for body in [r#"{"newNonce": "a b"}"#, r#"["a b"]"#] {
             assert!(vetted(parts(), body.into()).is_err(), "{body}");
         }
+    }
+
+    #[test]
+    fn a_rate_limit_keeps_its_retry_after() {
+        let response = http::Response::builder().status(429).header(RETRY_AFTER, 7200).body(()).expect("response");
+        let error =
+            vetted(response.into_parts().0, r#"{"detail": "too many new orders"}"#.into()).err().expect("refused");
+        assert_eq!(error.to_string(), "the authority asks to wait: too many new orders");
+        let error = super::super::order::OrderError::Authority(Error::Other(error));
+        assert_eq!(error.retry_after(), Some(Duration::from_secs(7200)));
     }
 }

@@ -6,13 +6,13 @@
 //! Invariants: a Secret that somebody else created is never changed. A failed order leaves the old certificate in use,
 //! and is retried slowly enough for the CA's rate limits.
 
+mod budget;
 mod https;
 mod order;
 mod plan;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -27,6 +27,7 @@ use tokio::sync::watch;
 use crate::limits;
 use crate::load_balancer::plan::ingress as addresses;
 use crate::runtime::{Context, Lead};
+use budget::Budget;
 use order::{OrderError, Orderer};
 use plan::{Site, WantedCertificate};
 
@@ -80,9 +81,9 @@ impl Orders {
         let mut changes =
             (self.ingresses.changes(), self.classes.changes(), self.services.changes(), self.secrets.changes());
         let mut gateways = self.gateways.clone();
-        let (mut attempts, mut orders) = (BTreeMap::new(), FuturesUnordered::new());
+        let (mut attempts, mut budget, mut orders) = (BTreeMap::new(), Budget::default(), FuturesUnordered::new());
         loop {
-            for wanted in self.due(authority, &mut attempts, limits::ACME_ORDERS - orders.len()) {
+            for wanted in self.due(authority, &mut attempts, &mut budget, limits::ACME_ORDERS - orders.len()) {
                 orders.push(async move { (orderer.fulfil(&wanted).await, wanted) });
             }
             let waits = attempts.values().filter_map(|one| one.not_before).filter(|at| *at > clock::now());
@@ -110,6 +111,7 @@ impl Orders {
         &self,
         authority: &Authority,
         attempts: &mut BTreeMap<Key, Attempts>,
+        budget: &mut Budget,
         free_slots: usize,
     ) -> Vec<WantedCertificate> {
         // The owner of a host cannot be determined without the Gateways.
@@ -136,9 +138,13 @@ impl Orders {
                 clock::unix_seconds(),
             );
             let is_reached = self.services.get(&wanted.service).is_some_and(|service| !addresses(&service).is_empty());
-            match is_due {
-                Ok(true) if is_reached && due.len() < free_slots => {
-                    tried.is_under_way = true;
+            let starts = is_due.and_then(|is_due| match is_due && is_reached && due.len() < free_slots {
+                true => budget.spend(&wanted.secret.namespace, clock::now()).map(|()| true),
+                false => Ok(false),
+            });
+            match starts {
+                Ok(true) => {
+                    (tried.is_under_way, tried.reported) = (true, None);
                     self.recorder.normal(
                         wanted.owner.clone(),
                         "OrderingCertificate",
@@ -168,7 +174,8 @@ impl Orders {
                 limits::ACME_SPREAD
             }
             Err(error) => {
-                let minutes = limits::ACME_RETRY_MINUTES[tried.failures.min(limits::ACME_RETRY_MINUTES.len() - 1)];
+                let pause = plan::retry_pause(tried.failures, error.retry_after());
+                let minutes = pause.as_secs().div_ceil(60);
                 tried.failures += 1;
                 tracing::warn!(secret = %wanted.secret, error = %Chain(&error), minutes, "no certificate was issued, will retry");
                 self.recorder.warning(
@@ -176,7 +183,7 @@ impl Orders {
                     "CertificateFailed",
                     format!("{}; next try in {minutes} min", Chain(&error)),
                 );
-                Duration::from_secs(60 * minutes)
+                pause
             }
         };
         (tried.is_under_way, tried.not_before) = (false, Some(clock::now() + pause));

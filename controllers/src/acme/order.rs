@@ -3,6 +3,8 @@
 //! Invariants: challenge responses are withdrawn when the order ends, or replaced by the next order. Keys are written
 //! only to Secrets.
 
+use std::time::Duration;
+
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
@@ -17,7 +19,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::Authority;
-use super::https::Https;
+use super::https::{Https, RateLimited};
 use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
 use crate::runtime::{ReconcileError, api};
@@ -35,6 +37,14 @@ pub enum OrderError {
     Api(#[from] ReconcileError),
     #[error("{0}")]
     Other(String),
+}
+
+impl OrderError {
+    /// How long the authority has asked to wait.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Self::Authority(instant_acme::Error::Other(error)) = self else { return None };
+        error.downcast_ref::<RateLimited>().map(|limited| limited.retry_after)
+    }
 }
 
 pub struct Orderer<'a> {

@@ -1,13 +1,15 @@
 //! Decides which certificates are wanted and which must be ordered now. Pure.
 //!
-//! Invariant: a host belongs to the namespace of the oldest Ingress or Gateway that names it. No other namespace gets a
-//! key for it.
+//! Invariant: of the namespaces that name a host, only that of the oldest Ingress or Gateway gets a key for it, and
+//! those that it shares the host with. Admission keeps an older Ingress from adding the host of another one (ADR 45).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use pintle_api::ingress::hosts::{SHARED_WITH, shares_with};
 use pintle_api::names;
 use pintle_client::object::reference;
 use pintle_client::{Key, ingresses};
@@ -80,18 +82,34 @@ pub struct WantedCertificate {
     foreign: Option<String>,
 }
 
+/// The namespace that a host belongs to.
+#[derive(Clone)]
+struct Owner<'a> {
+    namespace: &'a str,
+    /// The values of [`SHARED_WITH`] on its objects that name the host.
+    shared_with: Vec<&'a str>,
+}
+
+impl Owner<'_> {
+    fn allows(&self, namespace: &str) -> bool {
+        self.namespace == namespace || self.shared_with.iter().any(|list| shares_with(Some(list), namespace))
+    }
+}
+
 /// Returns the wanted certificates by Secret. Sites that name the same Secret share a certificate.
 pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, WantedCertificate> {
     sites.sort_by_key(|site| {
         (site.meta.creation_timestamp.as_ref().map(|time| time.0), &site.meta.namespace, &site.meta.name)
     });
-    let (mut owners, mut wishes) = (BTreeMap::<&str, &str>::new(), BTreeMap::new());
+    let (mut owners, mut wishes) = (BTreeMap::<&str, Owner<'_>>::new(), BTreeMap::new());
     for site in sites {
         let namespace = site.meta.namespace.as_deref().unwrap_or_default();
+        let shared_with = site.meta.annotations.as_ref().and_then(|all| all.get(SHARED_WITH));
         for host in &site.hosts {
             let above =
-                host.split_once('.').and_then(|(_, domain)| owners.get(format!("*.{domain}").as_str()).copied());
-            owners.entry(host).or_insert(above.unwrap_or(namespace));
+                host.split_once('.').and_then(|(_, domain)| owners.get(format!("*.{domain}").as_str()).cloned());
+            let owner = owners.entry(host).or_insert(above.unwrap_or(Owner { namespace, shared_with: Vec::new() }));
+            owner.shared_with.extend(shared_with.filter(|_| owner.namespace == namespace).map(String::as_str));
         }
         let wanted = site.meta.annotations.as_ref().and_then(|all| all.get(WANTED));
         if wanted.is_none_or(|wanted| wanted != "true") || site.meta.deletion_timestamp.is_some() {
@@ -108,8 +126,10 @@ pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, WantedCertificate> {
                     foreign: None,
                 });
             wish.hosts.extend_from_slice(hosts);
-            wish.foreign =
-                wish.foreign.take().or_else(|| hosts.iter().find(|host| owners[host.as_str()] != namespace).cloned());
+            wish.foreign = wish
+                .foreign
+                .take()
+                .or_else(|| hosts.iter().find(|host| !owners[host.as_str()].allows(namespace)).cloned());
         }
     }
     for wish in wishes.values_mut() {
@@ -142,6 +162,13 @@ pub fn is_due(wish: &WantedCertificate, secret: Option<&Secret>, directory: &str
         .ok_or_else(|| format!("Secret {name} was made by somebody else; delete it to have a certificate ordered"))?;
     let chain = secret.data.as_ref().and_then(|data| data.get("tls.crt"));
     Ok(issuer != directory || !chain.is_some_and(|chain| is_fresh(&chain.0, &wish.hosts, now)))
+}
+
+/// The pause after a failed order that follows `failures` others. `retry_after` is what the authority asked for.
+pub fn retry_pause(failures: usize, retry_after: Option<Duration>) -> Duration {
+    let last = limits::ACME_RETRY_MINUTES.len() - 1;
+    let minutes = limits::ACME_RETRY_MINUTES[failures.min(last)] << failures.saturating_sub(last).min(16);
+    Duration::from_secs(60 * minutes).max(retry_after.unwrap_or_default()).min(limits::ACME_RETRY_MAX)
 }
 
 /// Returns the ACME directory that issued the Secret, or `None` if somebody else created it.
@@ -221,6 +248,31 @@ mod tests {
         );
         assert!(why(&[("a", &["*.test"])], None).contains("one by one"));
         assert!(why(&[("a", &[])], None).contains("for 0 hosts"));
+    }
+
+    #[test]
+    fn only_the_owner_of_a_host_can_share_it() {
+        let is_foreign = |of_owner: &str, of_other: &str| {
+            let all = [("a", of_owner), ("b", of_other)].map(|(namespace, shared)| {
+                let meta = json!({ "namespace": namespace, "annotations": { WANTED: "true", SHARED_WITH: shared } });
+                let ingress =
+                    json!({ "metadata": meta, "spec": { "tls": [{ "secretName": "s", "hosts": ["x.test"] }] } });
+                serde_json::from_value::<Ingress>(ingress).expect("ingress")
+            });
+            wishes(all.iter().map(Site::of_ingress).collect())[&Key::new("b", "s")].foreign.is_some()
+        };
+        assert_eq!([is_foreign("b", ""), is_foreign("c", ""), is_foreign("", "*")], [false, true, true]);
+    }
+
+    #[test]
+    fn pauses_grow_to_a_day_and_follow_the_authority() {
+        let minutes =
+            |failures, asked: u64| retry_pause(failures, Some(Duration::from_secs(60 * asked))).as_secs() / 60;
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5, 8, 5000].map(|failures| minutes(failures, 0)),
+            [1, 5, 20, 60, 120, 240, 1440, 1440]
+        );
+        assert_eq!([minutes(0, 90), minutes(5, 90), minutes(0, 100_000)], [90, 240, 1440]);
     }
 
     #[test]
