@@ -59,6 +59,18 @@ pub const PATTERN_CACHE_BYTES: usize = 128 * 1024;
 /// Most copies that the repetitions of a pattern may make of a part, nested ones together. Go's limit.
 pub const PATTERN_REPEAT_MAX: u32 = 1000;
 
+/// Regular expressions among the paths of one Ingress. Every agent compiles them, and tries them in turn.
+pub(crate) const INGRESS_PATTERNS_MAX: usize = 128;
+
+/// Largest compiled path of an Ingress, in bytes. `/api(/|$)(.*)` takes about 2 KiB.
+pub(crate) const INGRESS_PATTERN_BYTES_MAX: usize = 128 * 1024;
+
+/// Longest value of an ingress-nginx annotation that is evaluated for each request. It holds 900 source ranges.
+pub(crate) const INGRESS_ANNOTATION_BYTES_MAX: usize = 16 * 1024;
+
+/// Variables in one annotation. Each may expand to a whole request target.
+pub(crate) const INGRESS_VARIABLES_MAX: usize = 16;
+
 /// Longest pattern, in bytes. The longest ones in widely used CRDs have about 600.
 pub const PATTERN_LENGTH_MAX: usize = 64 * 1024;
 

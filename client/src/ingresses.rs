@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use pintle_api::ingress::{CONTROLLER, OLD_CLASS, Restrictions, class_of};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressClass};
+use pintle_api::ingress::hosts::{self, Ownership};
+use pintle_api::ingress::{self, Annotations, CONTROLLER, OLD_CLASS, class_of};
 
 use crate::object::Key;
 use crate::reflector::SharedReflector;
@@ -12,7 +13,7 @@ use crate::reflector::SharedReflector;
 pub const SERVICE: &str = "pintle-ingress";
 /// Annotation of a Node: the port on which its agent serves Ingresses.
 pub const PORT: &str = "pintle.io/ingress-port";
-/// Annotation of that Service, whose value changes whenever a certificate changes.
+/// Annotation of that Service, whose value changes whenever a Secret of an Ingress changes.
 pub const CERTIFICATES: &str = "pintle.io/certificates";
 
 /// The key of the Service that routes clients to the agents.
@@ -22,16 +23,50 @@ pub fn service() -> Key {
 
 /// True if the class of the Ingress names pintle as its controller.
 pub fn is_ours(ingress: &Ingress, classes: &SharedReflector<IngressClass>) -> bool {
-    let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    let old = ingress.metadata.annotations.as_ref().and_then(|all| Some(all.get(OLD_CLASS)?.as_str()));
-    let class = class_of(named, old).and_then(|name| classes.get(&Key::cluster(name)));
+    let class = class_name(ingress).and_then(|name| classes.get(&Key::cluster(name)));
     class.is_some_and(|class| class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER))
 }
 
-/// The access control that an Ingress asks for and pintle does not enforce. Agents deny its requests.
-pub fn restrictions(ingress: &Ingress) -> Option<Restrictions<'_>> {
-    let annotations = ingress.metadata.annotations.iter().flatten();
-    Restrictions::of(annotations.map(|(key, value)| (key.as_str(), value.as_str())))
+/// The name of the Ingress's class, from its field or the legacy annotation.
+pub fn class_name(ingress: &Ingress) -> Option<&str> {
+    class_of(ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref()), annotation(ingress, OLD_CLASS))
+}
+
+/// The cluster's policy for the ownership of hosts.
+pub fn ownership(classes: &SharedReflector<IngressClass>) -> Ownership {
+    let class = classes.get(&Key::cluster(hosts::CLASS));
+    Ownership::of(
+        class.as_ref().and_then(|class| Some(class.metadata.annotations.as_ref()?.get(hosts::OWNERSHIP)?.as_str())),
+    )
+}
+
+pub fn annotation<'a>(ingress: &'a Ingress, key: &str) -> Option<&'a str> {
+    Some(ingress.metadata.annotations.as_ref()?.get(key)?)
+}
+
+/// Reads what the annotations of an Ingress ask for. Compiles its regular expressions.
+pub fn annotations(ingress: &Ingress) -> Annotations {
+    let all = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+    Annotations::read(namespace, all, paths(ingress).filter_map(|(_, path)| path.path.as_deref()))
+}
+
+pub fn is_canary(ingress: &Ingress) -> bool {
+    ingress::is_canary(|key| annotation(ingress, key))
+}
+
+/// The paths of all rules, each with its rule's host, which may be empty.
+pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)> {
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    rules.flat_map(|rule| {
+        rule.http.iter().flat_map(|http| &http.paths).map(|path| (rule.host.as_deref().unwrap_or_default(), path))
+    })
+}
+
+/// The Secret with the users for basic authentication.
+pub fn auth_secret(ingress: &Ingress) -> Option<Key> {
+    let namespace = ingress.metadata.namespace.as_deref()?;
+    Some(Key::new(namespace, ingress::auth_secret(namespace, |key| annotation(ingress, key))?))
 }
 
 /// The Secrets that an Ingress takes its certificates from, which are in its own namespace.

@@ -123,6 +123,31 @@ fn an_address_outlives_its_worker() {
     cluster.until("the Ingress answers", 30, || site.answer("http"));
     cluster.until("it answers with TLS", 30, || site.answer("https"));
 
+    println!("step: annotations of ingress-nginx rewrite a path and ask for the password in a Secret");
+    let set_password = |password: &str| {
+        let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "users" },
+            "stringData": { "auth": format!("ann:{{PLAIN}}{password}") } });
+        cluster.kubectl_with(&["apply", "-f", "-"], &secret.to_string()).ok();
+    };
+    set_password("first");
+    let annotations = ["auth-type=basic", "auth-secret=users", "rewrite-target=/"]
+        .map(|one| format!("--annotation=nginx.ingress.kubernetes.io/{one}"));
+    let rule = format!("--rule={HOST}/staff*=outside:80");
+    cluster
+        .kubectl(&[&["create", "ingress", "staff", &rule][..], &annotations.each_ref().map(String::as_str)].concat())
+        .ok();
+    let log_in = |user: &str| site.ask(&site.address, "https", "/staff/x", &["--user", user]);
+    cluster.until("the password is accepted", 30, || log_in("ann:first"));
+    assert_eq!(log_in("ann:second"), None);
+    set_password("second");
+    cluster.until("the new password is accepted", 30, || log_in("ann:second"));
+    assert_eq!(log_in("ann:first"), None);
+    let counts_logins = |node: &str| {
+        let metrics = cluster.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/metrics")]).ok();
+        metrics.contains(r#"pintle_ingress_requests_total{namespace="default",ingress="staff",code="4xx"}"#)
+    };
+    assert!(counts_logins("w1") || counts_logins("w2"));
+
     println!("step: a Gateway has an address of its own, and rules for paths");
     let gate = gateway(&cluster);
     assert!(gate != address && gate != site.address, "{gate}");

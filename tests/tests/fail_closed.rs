@@ -21,20 +21,21 @@ fn wait_for_warning(cluster: &Cluster, name: &str, text: &str) {
 
 #[test]
 fn an_ingress_with_access_control_gets_a_warning_an_event_and_no_address() {
-    const AUTH_URL: &str = "nginx.ingress.kubernetes.io/auth-url";
+    const CLIENT_CA: &str = "nginx.ingress.kubernetes.io/auth-tls-secret";
     let cluster = Cluster::up("closed-ing", &["--port", "0", "--servers", "1", "--agents", "0"]);
     let ingress = |name: &str, class: Option<&str>| {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
-            "metadata": {"name": name, "annotations": {AUTH_URL: "https://login.example.com"}},
+            "metadata": {"name": name, "annotations": {CLIENT_CA: "default/ca"}},
             "spec": {"ingressClassName": class, "defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}},
         })
     };
     assert_eq!(apply(&cluster, &ingress("foreign", Some("nginx"))).stderr, "");
     let warning = apply(&cluster, &ingress("admin", None)).stderr;
-    assert!(warning.contains("Warning: this Ingress is not served") && warning.contains(AUTH_URL), "{warning}");
-    wait_for_warning(&cluster, "admin", AUTH_URL);
-    assert_eq!(warnings(&cluster, "foreign"), "");
+    assert!(warning.contains("Warning: this Ingress is not served") && warning.contains(CLIENT_CA), "{warning}");
+    wait_for_warning(&cluster, "admin", CLIENT_CA);
+    wait_for_warning(&cluster, "foreign", "IngressClass nginx does not exist");
+    assert!(!warnings(&cluster, "foreign").contains(CLIENT_CA));
 
     // An address that an earlier release published is withdrawn.
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}).to_string();
@@ -43,6 +44,57 @@ fn an_ingress_with_access_control_gets_a_warning_an_event_and_no_address() {
         let addresses = "jsonpath={.status.loadBalancer.ingress[*].ip}";
         cluster.kubectl(&["get", "ingress", "admin", "-o", addresses]).ok().is_empty().then_some(())
     });
+}
+
+#[test]
+fn a_host_belongs_to_one_namespace_until_it_is_shared() {
+    let cluster = Cluster::up("owned-hosts", &["--port", "0", "--servers", "1", "--agents", "0"]);
+    cluster.kubectl(&["create", "namespace", "other"]).ok();
+    let create = |namespace: &str, name: &str, rule: &str| {
+        cluster.kubectl(&["create", "ingress", name, "-n", namespace, &format!("--rule={rule}=web:80")])
+    };
+    create("other", "older", "b.example.com/*").ok();
+    create("default", "shop", "shop.example.com/*").ok();
+    let edit = r#"[{"op": "replace", "path": "/spec/rules/0/host", "value": "shop.example.com"}]"#;
+    let edited = cluster.kubectl(&["patch", "ingress", "older", "-n", "other", "--type=json", "-p", edit]);
+    for refused in
+        [edited, create("other", "login", "shop.example.com/login"), create("other", "all", "*.example.com/*")]
+    {
+        assert!(refused.code != 0 && refused.stderr.contains("belongs to another namespace"), "{refused:?}");
+    }
+    cluster.kubectl(&["annotate", "ingress", "shop", "pintle.io/share-hosts-with=other"]).ok();
+    create("other", "login", "shop.example.com/login").ok();
+
+    // With the old behaviour a conflict can arise, which is reported once ownership is back.
+    let policy = |value: &str| {
+        cluster.kubectl(&[
+            "annotate",
+            "--overwrite",
+            "ingressclass",
+            "pintle",
+            &format!("pintle.io/host-ownership={value}"),
+        ])
+    };
+    assert!(policy("off").stderr.contains("must be one of Strict, Admission, Off"));
+    policy("Off").ok();
+    cluster
+        .until("any host is admitted", 30, || (create("default", "second", "b.example.com/x").code == 0).then_some(()));
+    policy("Strict").ok();
+    wait_for_warning(&cluster, "second", "another namespace has rules for host b.example.com");
+}
+
+#[test]
+fn a_broken_ingress_gets_warnings_and_events_that_name_the_cause() {
+    let cluster = Cluster::up("broken-ing", &["--port", "0", "--servers", "1", "--agents", "0"]);
+    let annotation = "--annotation=nginx.ingress.kubernetes.io/proxy-body-size=8Mi";
+    let created =
+        cluster.kubectl(&["create", "ingress", "web", "--rule=a.example.com/*=web:8080,tls=cert", annotation]);
+    assert!(created.stderr.contains("proxy-body-size has no effect: must be a size"), "{created:?}");
+    for cause in ["proxy-body-size has no effect", "Service web does not exist", "Secret cert does not exist"] {
+        wait_for_warning(&cluster, "web", cause);
+    }
+    cluster.kubectl(&["create", "service", "clusterip", "web", "--tcp=80"]).ok();
+    wait_for_warning(&cluster, "web", "Service web has no port 8080 (it has 80)");
 }
 
 #[test]

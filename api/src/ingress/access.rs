@@ -1,7 +1,7 @@
-//! Detects annotations with which other Ingress controllers restrict access: authentication and source ranges.
+//! Detects annotations with which Ingress controllers restrict access: authentication and source ranges.
 //!
-//! pintle enforces none of them, so serving such an Ingress would publish what its author protected. The API server
-//! (warning), the controller (Event) and the agents (403) all decide with [`Restrictions::of`].
+//! Serving an Ingress whose restrictions pintle does not enforce would publish what its author protected. So the API
+//! server warns, the controller records an Event, and the agents respond with 403.
 
 use std::fmt;
 
@@ -39,23 +39,28 @@ enum Scope {
 }
 
 /// The access restrictions that an Ingress asks for and pintle does not enforce. Displays as the message for users.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restrictions<'a> {
-    annotations: Vec<&'a str>,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restrictions {
+    annotations: Vec<String>,
     covers_hosts: bool,
 }
 
-impl<'a> Restrictions<'a> {
-    /// `None` if these annotations restrict nothing, so that the Ingress can be served.
-    pub fn of(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Self> {
-        let mut found = Self { annotations: Vec::new(), covers_hosts: false };
-        for (key, value) in annotations {
-            if let Some(scope) = scope(key, value.trim()) {
-                found.annotations.push(key);
-                found.covers_hosts |= scope == Scope::Hosts;
-            }
-        }
-        (!found.annotations.is_empty()).then_some(found)
+impl Restrictions {
+    /// Adds an annotation that pintle does not implement, if it restricts access. Returns whether it does.
+    pub(super) fn detect(&mut self, key: &str, value: &str) -> bool {
+        let Some(scope) = scope(key, value) else { return false };
+        self.annotations.push(key.to_owned());
+        self.covers_hosts |= scope == Scope::Hosts;
+        true
+    }
+
+    /// Adds an annotation that pintle implements, but not with this value.
+    pub(super) fn add_invalid(&mut self, key: &str, reason: &str) {
+        self.annotations.push(format!("{key} ({reason})"));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.annotations.is_empty()
     }
 
     /// Whether they apply to whole hosts, and not only to the paths of the Ingress.
@@ -64,26 +69,33 @@ impl<'a> Restrictions<'a> {
     }
 }
 
-impl fmt::Display for Restrictions<'_> {
+impl fmt::Display for Restrictions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = self.annotations[..self.annotations.len().min(NAMED_MAX)].join(", ");
         let more = if self.annotations.len() > NAMED_MAX { " and more" } else { "" };
         write!(
             f,
             "this Ingress is not served and its requests get 403: pintle does not enforce the access control of \
-             {named}{more}. Set spec.ingressClassName to a controller that does, or protect the application in \
-             another way and remove these annotations"
+             {named}{more}. Correct these annotations, set spec.ingressClassName to a controller that enforces them, \
+             or protect the application in another way and remove them"
         )
     }
 }
 
-fn scope(key: &str, value: &str) -> Option<Scope> {
+/// Returns the name of an annotation that configures one of the widespread controllers.
+pub(super) fn controller_annotation(key: &str) -> Option<&str> {
     let (domain, name) = key.split_once('/')?;
     let is_within = |known: &&str| domain.strip_suffix(known).is_some_and(|sub| sub.is_empty() || sub.ends_with('.'));
-    let is_off = ["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off));
-    if is_off || !DOMAINS.iter().any(is_within) {
-        return None;
-    }
+    DOMAINS.iter().any(is_within).then_some(name)
+}
+
+/// Whether a value switches its annotation off. Charts often write such values as defaults.
+pub(super) fn is_off(value: &str) -> bool {
+    ["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off))
+}
+
+fn scope(key: &str, value: &str) -> Option<Scope> {
+    let name = controller_annotation(key).filter(|_| !is_off(value))?;
     let paths_if = |restricts: bool| restricts.then_some(Scope::Paths);
     match name {
         // Passwords, tokens and external authentication services.
@@ -113,7 +125,7 @@ fn scope(key: &str, value: &str) -> Option<Scope> {
 }
 
 /// Charts often default an allow list to `0.0.0.0/0`, which means that there is none.
-fn allows_everybody(ranges: &str) -> bool {
+pub(super) fn allows_everybody(ranges: &str) -> bool {
     let ranges = || ranges.split([',', ' ', '\n']).filter(|range| !range.is_empty());
     ranges().any(|range| range == "0.0.0.0/0") && ranges().all(|range| matches!(range, "0.0.0.0/0" | "::/0"))
 }
@@ -128,14 +140,14 @@ fn rejects_clients(snippet: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn detected<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Restrictions> {
+        let mut found = Restrictions::default();
+        annotations.into_iter().filter(|(key, value)| found.detect(key, value)).count().gt(&0).then_some(found)
+    }
+
     #[test]
     fn access_control_of_other_controllers_is_detected() {
         for (key, value) in [
-            ("nginx.ingress.kubernetes.io/auth-type", "basic"),
-            ("nginx.ingress.kubernetes.io/auth-url", "https://login.example.com/check"),
-            ("nginx.ingress.kubernetes.io/whitelist-source-range", "10.0.0.0/8"),
-            ("nginx.ingress.kubernetes.io/allowlist-source-range", "0.0.0.0/0, 2001:db8::/32"),
-            ("nginx.ingress.kubernetes.io/denylist-source-range", "0.0.0.0/0"),
             ("nginx.ingress.kubernetes.io/configuration-snippet", "allow 10.0.0.0/8;deny all;"),
             ("ingress.kubernetes.io/auth-secret", "users"),
             ("traefik.ingress.kubernetes.io/router.middlewares", "default-login@kubernetescrd"),
@@ -149,11 +161,11 @@ mod tests {
             ("konghq.com/plugins", "key-auth"),
             ("k8s.apisix.apache.org/blocklist-source-range", "192.0.2.1"),
         ] {
-            let found = Restrictions::of([("a", "b"), (key, value)]).unwrap_or_else(|| panic!("{key}"));
-            assert!(found.to_string().contains(&format!("access control of {key}. Set")), "{found}");
+            let found = detected([("a", "b"), (key, value)]).unwrap_or_else(|| panic!("{key}"));
+            assert!(found.to_string().contains(&format!("access control of {key}. Correct")), "{found}");
             assert!(!found.covers_hosts(), "{key}");
         }
-        let certificates = Restrictions::of([("nginx.ingress.kubernetes.io/auth-tls-secret", "ns/ca")]);
+        let certificates = detected([("nginx.ingress.kubernetes.io/auth-tls-secret", "ns/ca")]);
         assert!(certificates.is_some_and(|found| found.covers_hosts()));
     }
 
@@ -161,7 +173,7 @@ mod tests {
     fn annotations_that_restrict_nothing_are_ignored() {
         let harmless = [
             ("nginx.ingress.kubernetes.io/proxy-body-size", "1m"),
-            ("nginx.ingress.kubernetes.io/auth-url", " "),
+            ("nginx.ingress.kubernetes.io/auth-url", ""),
             ("nginx.ingress.kubernetes.io/enable-global-auth", "false"),
             ("nginx.ingress.kubernetes.io/whitelist-source-range", "0.0.0.0/0, ::/0"),
             ("nginx.ingress.kubernetes.io/configuration-snippet", r#"more_set_headers "X-Frame-Options: DENY";"#),
@@ -170,6 +182,6 @@ mod tests {
             ("mynginx.org/auth-type", "basic"),
             ("auth-type", "basic"),
         ];
-        assert_eq!(Restrictions::of(harmless), None);
+        assert_eq!(detected(harmless), None);
     }
 }

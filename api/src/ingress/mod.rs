@@ -2,8 +2,14 @@
 //! these rules.
 
 mod access;
+mod annotations;
+pub mod hosts;
+pub mod settings;
+pub mod template;
+mod values;
 
 pub use access::Restrictions;
+pub use annotations::{Annotations, auth_secret, is_canary};
 
 /// The `spec.controller` of an IngressClass whose Ingresses the agents serve.
 pub const CONTROLLER: &str = "pintle.io/ingress";

@@ -15,7 +15,8 @@ mod classes;
 mod derived;
 mod expressions;
 pub(crate) mod external_ips;
-mod ingress_access;
+mod ingress_annotations;
+mod ingress_hosts;
 mod limit_range;
 pub(crate) mod matching;
 mod namespace_lifecycle;
@@ -111,7 +112,9 @@ static STEPS: &[Row] = &[
     row("RuntimeClass", "", "pods", CREATE, Step::Validate(|chain, review| Box::pin(runtime_class::check(chain, review)))),
     row("CertificateApproval", CERTIFICATES, "certificatesigningrequests", WRITE, Step::Refuse(certificates::check)),
     row("DefaultIngressClass", "networking.k8s.io", "ingresses", CREATE, Step::Change(classes::complete_ingress)),
-    row("IngressAccessControl", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(async { Ok(ingress_access::warnings(chain, review)) }))),
+    row("IngressHostOwnership", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(ingress_hosts::check(chain, review)))),
+    row("IngressHostOwnership", "networking.k8s.io", "ingressclasses", WRITE, Step::Refuse(ingress_hosts::check_class)),
+    row("IngressAnnotations", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(async { Ok(ingress_annotations::warnings(chain, review)) }))),
     row("DenyServiceExternalIPs", "", "services", WRITE, Step::Refuse(external_ips::check)),
     row("PodTopologyLabels", "", "pods", CREATE, Step::Change(pod_defaults::copy_topology_labels)),
     row("PodResizeValidator", "", "pods", UPDATE, Step::Refuse(resize::check_pod)),

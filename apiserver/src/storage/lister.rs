@@ -60,6 +60,9 @@ pub(crate) trait Lister: Send + Sync {
     /// All objects of the kind, in any order.
     fn list(&self, res: GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
+    /// The objects of all namespaces whose JSON contains one of `texts`. Others are not decoded.
+    fn mentioning(&self, res: GroupResource, texts: &[String]) -> Vec<Arc<Value>>;
+
     /// Returns the JSON of an object's `managedFields`, for callers that rewrite the object.
     fn managers(&self, _: GroupResource, _: &str, _: &str) -> String {
         String::new()
@@ -143,6 +146,15 @@ impl Lister for CacheLister {
 
     fn list(&self, res: GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
         self.objects(res, namespace).iter().map(|object| object.tree()).collect()
+    }
+
+    fn mentioning(&self, res: GroupResource, texts: &[String]) -> Vec<Arc<Value>> {
+        let mentions = |json: &[u8]| texts.iter().any(|text| holds(json, text.as_bytes()));
+        self.objects(res, None)
+            .iter()
+            .filter(|object| mentions(&object.text(false)))
+            .map(|object| object.tree())
+            .collect()
     }
 
     fn managers(&self, res: GroupResource, namespace: &str, name: &str) -> String {
@@ -280,6 +292,13 @@ pub(crate) mod tests {
             let here = |object: &Value| namespace.is_none_or(|wanted| namespace_of(object) == wanted);
             let found = objects.iter().filter(|(kind, object)| *kind == res && here(object));
             found.map(|(_, object)| Arc::clone(object)).collect()
+        }
+
+        fn mentioning(&self, res: GroupResource, texts: &[String]) -> Vec<Arc<Value>> {
+            self.list(res, None)
+                .into_iter()
+                .filter(|object| texts.iter().any(|text| object.to_string().contains(text)))
+                .collect()
         }
 
         fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool {

@@ -1,14 +1,15 @@
 //! The Ingress controllers, which lead external clients to the agents that serve Ingresses. [`IngressService`] creates
-//! one Service for all Ingresses, [`Addresses`] writes its address into the status of each, and [`IngressEndpoints`]
+//! one Service for all Ingresses, [`Addresses`] writes its address and its [`problems`] to each, and [`IngressEndpoints`]
 //! makes the nodes the endpoints of this Service and of those of Gateways ([`crate::gateways`]).
 //!
 //! Such a Service is served on the node where traffic arrives, so the agent sees the client's address and no packet
 //! takes a second hop.
 //!
 //! Invariants: the Service is created once and then belongs to users, except for one annotation. Ingresses of other
-//! classes are left alone.
+//! classes are never changed.
 
 mod plan;
+mod problems;
 
 use std::sync::Arc;
 
@@ -16,8 +17,9 @@ use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
+use pintle_api::ingress::hosts::Ownership;
 use pintle_client::object::reference;
-use pintle_client::{Key, ObjectEvent, Recorder, SharedReflector, ingresses};
+use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector, ingresses};
 use serde_json::json;
 
 #[doc(hidden)]
@@ -58,8 +60,9 @@ impl Controller for IngressService {
             let key = Key::of(&service.metadata);
             (key == ingresses::service()).then_some(key)
         });
-        intake.mapped(&self.secrets, |secret| {
-            (secret.type_.as_deref() == Some("kubernetes.io/tls")).then(ingresses::service)
+        let by_secret = index_by(&self.ingresses, plan::secrets);
+        intake.mapped(&self.secrets, move |secret| {
+            (by_secret.count(&Key::of(&secret.metadata).to_string()) > 0).then(ingresses::service)
         });
     }
 
@@ -94,6 +97,14 @@ impl Controller for IngressService {
         }
         Ok(Outcome::Done)
     }
+}
+
+/// Indexes Ingresses by the keys of the objects that they name.
+fn index_by<I>(all: &SharedReflector<Ingress>, keys: fn(&Ingress) -> I) -> Index<Ingress>
+where
+    I: IntoIterator<Item = Key> + 'static,
+{
+    Index::new(all, move |ingress| keys(ingress).into_iter().map(|key| key.to_string()))
 }
 
 /// Makes the nodes the endpoints of the Services that agents serve themselves.
@@ -156,19 +167,54 @@ fn served(services: &SharedReflector<Service>) -> Vec<Key> {
     all.iter().filter(|service| plan::is_served(service)).map(|service| Key::of(&service.metadata)).collect()
 }
 
-/// Publishes the address of each served Ingress. One that is not served gets an Event instead.
+/// Publishes the address of each served Ingress, and records Events for what is wrong with it.
 pub struct Addresses {
     ingresses: SharedReflector<Ingress>,
     classes: SharedReflector<IngressClass>,
     services: SharedReflector<Service>,
+    secrets: SharedReflector<Secret>,
+    by_host: Index<Ingress>,
     recorder: Recorder,
 }
 
 impl Addresses {
     pub fn new(context: &Context) -> Self {
-        let reflectors = &context.reflectors;
-        let recorder = context.recorder("ingress-controller");
-        Self { ingresses: reflectors.of(), classes: reflectors.of(), services: reflectors.of(), recorder }
+        let all = &context.reflectors;
+        let (ingresses, classes, services, secrets) = (all.of(), all.of(), all.of(), all.of());
+        let by_host = Index::new(&ingresses, problems::rule_hosts);
+        Self { ingresses, classes, services, secrets, by_host, recorder: context.recorder("ingress-controller") }
+    }
+
+    /// Records the Ingress's problems. Returns whether it is served, and whether there were any.
+    fn report(&self, ingress: &Ingress) -> (bool, bool) {
+        let annotations = ingresses::annotations(ingress);
+        let lookup = problems::Lookup {
+            service: &|key| self.services.get(key),
+            secret: &|key| self.secrets.get(key),
+            with_host: &|host| {
+                self.by_host.get(host).into_iter().filter(|one| ingresses::is_ours(one, &self.classes)).collect()
+            },
+            has_owners: ingresses::ownership(&self.classes) != Ownership::Off,
+        };
+        let found = problems::of(ingress, &annotations, &lookup);
+        found.iter().for_each(|(reason, message)| self.recorder.warning(reference(ingress), reason, message));
+        (annotations.restrictions.is_none(), !found.is_empty())
+    }
+
+    /// Reports an Ingress that no controller will serve. One that has an address has found a controller.
+    fn report_missing_class(&self, ingress: &Ingress) -> Outcome {
+        let message = match ingresses::class_name(ingress) {
+            _ if !plan::has(ingress).is_empty() => return Outcome::Done,
+            Some(name) if self.classes.get(&Key::cluster(name)).is_some() => return Outcome::Done,
+            Some(name) => format!(
+                "IngressClass {name:.253} does not exist; for pintle to serve this Ingress, use the class pintle, or create \
+                 the class with the controller {}",
+                pintle_api::ingress::CONTROLLER
+            ),
+            None => "it has no class; for pintle to serve this Ingress, set spec.ingressClassName to pintle".to_owned(),
+        };
+        self.recorder.warning(reference(ingress), "IngressClassNotFound", message);
+        Outcome::After(limits::EVENT_REFRESH)
     }
 }
 
@@ -187,6 +233,22 @@ impl Controller for Addresses {
         intake.mapped(&self.services, move |service| {
             if Key::of(&service.metadata) == ingresses::service() { all() } else { Vec::new() }
         });
+        let keys = |found: Vec<Arc<Ingress>>| found.iter().map(|one| Key::of(&one.metadata)).collect::<Vec<_>>();
+        let (by_service, by_secret) =
+            (index_by(&self.ingresses, problems::services), index_by(&self.ingresses, plan::secrets));
+        intake.mapped(&self.services, move |service| keys(by_service.get(&Key::of(&service.metadata).to_string())));
+        intake.mapped(&self.secrets, move |secret| keys(by_secret.get(&Key::of(&secret.metadata).to_string())));
+        // A conflict concerns both sides, and a canary depends on its main Ingress.
+        let by_host = self.by_host.clone();
+        intake.mapped(&self.ingresses, move |ingress| {
+            let mut related: Vec<_> = problems::rule_hosts(ingress)
+                .iter()
+                .filter(|host| !host.is_empty())
+                .flat_map(|host| by_host.get(host))
+                .collect();
+            related.retain(|one| one.metadata.namespace != ingress.metadata.namespace || ingresses::is_canary(one));
+            keys(related)
+        });
     }
 
     fn all(&self) -> Vec<Key> {
@@ -195,16 +257,15 @@ impl Controller for Addresses {
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let Some(ingress) = self.ingresses.get(key) else { return Ok(Outcome::Done) };
-        if !ingresses::is_ours(&ingress, &self.classes) || ingress.metadata.deletion_timestamp.is_some() {
+        if ingress.metadata.deletion_timestamp.is_some() {
             return Ok(Outcome::Done);
         }
-        let (service, outcome) = match ingresses::restrictions(&ingress) {
-            Some(restrictions) => {
-                self.recorder.warning(reference(&*ingress), "AccessControlNotEnforced", restrictions.to_string());
-                (None, Outcome::After(limits::EVENT_REFRESH))
-            }
-            None => (self.services.get(&ingresses::service()), Outcome::Done),
-        };
+        if !ingresses::is_ours(&ingress, &self.classes) {
+            return Ok(self.report_missing_class(&ingress));
+        }
+        let (is_served, has_problems) = self.report(&ingress);
+        let outcome = if has_problems { Outcome::After(limits::EVENT_REFRESH) } else { Outcome::Done };
+        let service = self.services.get(&ingresses::service()).filter(|_| is_served);
         let wanted = service.map(|service| plan::addresses(&service)).unwrap_or_default();
         if plan::has(&ingress) == wanted {
             return Ok(outcome);

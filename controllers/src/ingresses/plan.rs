@@ -56,18 +56,23 @@ pub fn service(certificates: &str) -> Service {
     serde_json::from_value(service).unwrap_or_default()
 }
 
-/// A hash that changes whenever a certificate that one of `served` names is created, changed or deleted.
+/// A hash that changes whenever a Secret that one of `served` names is created, changed or deleted.
 pub fn certificates<'i>(
     served: impl Iterator<Item = &'i Ingress>,
     find: impl Fn(&Key) -> Option<Arc<Secret>>,
 ) -> String {
-    let names: BTreeSet<Key> = served.flat_map(ingresses::secrets).collect();
+    let names: BTreeSet<Key> = served.flat_map(secrets).collect();
     let mut hasher = DefaultHasher::new();
     for name in names {
         let version = find(&name).and_then(|secret| secret.metadata.resource_version.clone());
         (name.namespace, name.name, version).hash(&mut hasher);
     }
     format!("{:016x}", hasher.finish())
+}
+
+/// The Secrets that agents read for an Ingress: its certificates and its users.
+pub fn secrets(ingress: &Ingress) -> impl Iterator<Item = Key> + use<> {
+    ingresses::secrets(ingress).into_iter().chain(ingresses::auth_secret(ingress))
 }
 
 /// Whether agents serve the clients of a Service themselves.

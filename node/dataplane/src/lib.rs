@@ -8,6 +8,8 @@ pub mod dns;
 pub mod endpoints;
 pub mod ingress;
 pub mod limits;
+pub mod metrics;
+mod permits;
 pub mod tls;
 
 use pintle_base::clock;

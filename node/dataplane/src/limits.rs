@@ -33,6 +33,8 @@ pub const PROXY_SETTLE: Duration = Duration::from_millis(50);
 /// Concurrent client connections to Ingresses and Gateways; further ones are closed at once. The buffers of an idle
 /// connection take about 20 KiB.
 pub const INGRESS_CONNECTIONS: usize = 10_000;
+/// One client address, or IPv6 /64, may hold this many times the free connections: 7,500 when it is alone.
+pub(crate) const INGRESS_CLIENT_SHARE: usize = 3;
 /// Timeout for an HTTP client's first byte, and for its TLS handshake.
 pub const HTTP_HELLO: Duration = Duration::from_secs(10);
 /// Timeout for reading request headers, and the keep-alive timeout between requests. Browsers use about the same.
@@ -49,6 +51,14 @@ pub const INGRESS_TRIES: usize = 3;
 pub const INGRESS_IDLE: Duration = Duration::from_secs(30);
 /// Idle pooled connections per pod.
 pub const INGRESS_IDLE_CONNECTIONS: usize = 64;
+/// Timeout of an external authentication service, and of a password check with its wait for a turn.
+pub(crate) const INGRESS_AUTH: Duration = Duration::from_secs(30);
+/// Passwords that are hashed at once. Anybody can cause that work, which must not take all of a node's CPUs.
+pub(crate) const PASSWORD_CHECKS: usize = 1;
+/// Highest bcrypt cost, which takes about a second. `htpasswd -B` uses 5, and most libraries 10 or 12.
+pub(crate) const BCRYPT_COST: u32 = 14;
+/// Longest `user:password`, in bytes. MD5-crypt hashes the password 2,000 times.
+pub(crate) const CREDENTIALS_BYTES: usize = 1024;
 /// Age at which a cached ConfigMap or Secret is read again, so that volumes update within 60-90 s, as upstream.
 pub const REFERENCE_AGE: Duration = Duration::from_secs(45);
 /// How long irreversible decisions (starting a pod, returning NXDOMAIN, writing rules) wait for a server to confirm

@@ -60,18 +60,21 @@ pub async fn shown(method: &Method, path: &str, pods: &SharedReflector<Pod>, con
 async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Option<Reply> {
     let (usage, data_dir) = (&context.usage, &context.data_dir);
     let text = |text: String| response(StatusCode::OK, METRICS, text);
+    let agent = async || {
+        usage.kubelet(data_dir, pods.list()).await + &pintle_dataplane::metrics::Exposition::default().to_string()
+    };
     let result = match path.trim_end_matches('/') {
         "/stats/summary" => {
             usage.summary(data_dir, pods.list()).await.map(|summary| json_response(StatusCode::OK, &summary))
         }
-        "/metrics" => Ok(text(usage.kubelet(data_dir, pods.list()).await)),
+        "/metrics" => Ok(text(agent().await)),
         "/metrics/resource" => usage.resources().await.map(text),
         "/metrics/cadvisor" => usage.whole_cadvisor(&context.facts.cgroup_root, pods.list()).await.map(text),
         "/metrics/node" => Ok(text(usage.machine().await)),
         // All metrics that servers retain, in one response. Node metrics are returned even if the runtime fails.
         "/metrics/kept" => {
             let containers = usage.whole_cadvisor(&context.facts.cgroup_root, pods.list()).await.unwrap_or_default();
-            Ok(text(containers + &usage.machine().await + &usage.kubelet(data_dir, pods.list()).await))
+            Ok(text(containers + &usage.machine().await + &agent().await))
         }
         _ => return None,
     };

@@ -41,7 +41,7 @@ enum Scope {
     ClaimedVolume,
     /// A secret that such a volume names: its driver needs it to mount the volume.
     VolumeSecret,
-    /// A secret with the certificate of an Ingress or a Gateway that agents serve.
+    /// A Secret with the certificate or the users of an Ingress or a Gateway that agents serve.
     Certificate,
 }
 
@@ -193,7 +193,10 @@ pub(crate) fn is_own_ingress(lister: &dyn Lister, ingress: &Value) -> bool {
 
 /// Returns true if the Secret is referenced by an Ingress that agents serve, or by the Service of a Gateway.
 fn certifies(lister: &dyn Lister, namespace: &str, secret: &str) -> bool {
-    let names = |ingress: &Value| items(ingress, "/spec/tls").any(|tls| text(tls, "/secretName") == secret);
+    let names = |ingress: &Value| {
+        items(ingress, "/spec/tls").any(|tls| text(tls, "/secretName") == secret)
+            || ingress::auth_secret(namespace, |key| Meta::of(ingress).annotation(key)) == Some(secret)
+    };
     let names_it = |text: &str| ingress::names_secret(text, namespace, secret);
     lister.find(INGRESSES, Some(namespace), &mut |ingress| names(ingress) && is_own_ingress(lister, ingress)).is_some()
         || lister

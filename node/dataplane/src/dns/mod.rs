@@ -10,7 +10,6 @@ pub mod zone;
 
 mod cache;
 mod forward;
-mod permits;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,9 +29,9 @@ use pintle_client::SharedReflector;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::limits;
+use crate::permits::Permits;
+use crate::{limits, metrics};
 use forward::Forward;
-use permits::Permits;
 use zone::{Answer, Zone};
 
 /// The DNS server's address, cluster domain and upstream resolvers.
@@ -143,7 +142,10 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
                 Err(error) => return error,
             };
-            let Some(permit) = self.queries.take(from.ip()) else { continue };
+            let Some(permit) = self.queries.take(from.ip()) else {
+                metrics::count_dropped_dns_query();
+                continue;
+            };
             let (server, socket, query) = (Arc::clone(&self), Arc::clone(&socket), buffer[..count].to_vec());
             group.spawn_until_stopped("dns-query", async move {
                 let _permit = permit;
@@ -167,7 +169,10 @@ impl Server {
                 Ok(accepted) => accepted,
                 Err(error) => return error,
             };
-            let Some(permit) = connections.take(from.ip()) else { continue };
+            let Some(permit) = connections.take(from.ip()) else {
+                metrics::count_dropped_dns_query();
+                continue;
+            };
             let server = Arc::clone(&self);
             group.spawn_until_stopped("dns-connection", async move {
                 let _permit = permit;
@@ -197,6 +202,13 @@ impl Server {
 
     /// Returns the encoded response, or `None` if the message must be ignored.
     async fn answer(&self, bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
+        let response = self.resolve(bytes, tcp).await?;
+        // The response code is the low half of the header's fourth byte.
+        metrics::count_dns_response(ResponseCode::from_low(response.get(3)? & 0x0f));
+        Some(response)
+    }
+
+    async fn resolve(&self, bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
         let query = match Message::from_vec(bytes) {
             Ok(query) if query.metadata.message_type == MessageType::Query => query,
             Ok(_) => return None, // never respond to a response

@@ -3,48 +3,65 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
+use pintle_api::ingress::settings::BackendProtocol;
 use pintle_client::Key;
+use ring::digest;
 
 use crate::endpoints::{Reachable, Slices};
-
-/// The protocol used towards a backend's pods.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AppProtocol {
-    #[default]
-    Http,
-    /// HTTP/2 without TLS (h2c), which gRPC needs.
-    Http2,
-    Tls,
-}
 
 /// A port of a Service.
 #[derive(Debug, Default)]
 pub struct Backend {
-    pub app_protocol: AppProtocol,
+    pub app_protocol: BackendProtocol,
     /// The addresses of the ready pods.
     addresses: Vec<SocketAddr>,
     /// Whether the Service has `ClientIP` session affinity.
     is_sticky: bool,
     next: AtomicUsize,
+    /// The Service's UID, which keeps clients from guessing a pod's address from its cookie.
+    uid: String,
+    /// The affinity cookie of each address. Few Services need them.
+    cookies: OnceLock<Vec<String>>,
 }
 
 impl Backend {
-    /// Returns all pod addresses, in the order to try them for `client`.
-    pub fn in_turn(&self, client: IpAddr) -> impl Iterator<Item = SocketAddr> {
-        let first = match self.is_sticky {
-            true => {
+    /// Returns all pod addresses, in the order to try them for `client`, which may have an affinity `cookie`.
+    pub fn in_turn(&self, client: IpAddr, cookie: Option<&str>) -> impl Iterator<Item = SocketAddr> + use<'_> {
+        let first = match cookie.and_then(|cookie| self.position_of(cookie)) {
+            Some(position) => position,
+            None if self.is_sticky => {
                 let mut hasher = DefaultHasher::new();
                 client.hash(&mut hasher);
                 usize::try_from(hasher.finish() >> 32).unwrap_or_default()
             }
-            false => self.next.fetch_add(1, Ordering::Relaxed),
+            None => self.next.fetch_add(1, Ordering::Relaxed),
         };
         let from = first.checked_rem(self.addresses.len()).unwrap_or_default();
         self.addresses[from..].iter().chain(&self.addresses[..from]).copied()
+    }
+
+    pub fn has_pods(&self) -> bool {
+        !self.addresses.is_empty()
+    }
+
+    /// The affinity cookie for a pod. Every agent computes the same one.
+    pub fn cookie_of(&self, pod: SocketAddr) -> String {
+        let digest = digest::digest(&digest::SHA256, format!("{}/{pod}", self.uid).as_bytes());
+        hex::encode(&digest.as_ref()[..16])
+    }
+
+    /// Whether an affinity cookie is that of a ready pod.
+    pub fn knows(&self, cookie: &str) -> bool {
+        self.position_of(cookie).is_some()
+    }
+
+    fn position_of(&self, cookie: &str) -> Option<usize> {
+        let cookies = self.cookies.get_or_init(|| self.addresses.iter().map(|pod| self.cookie_of(*pod)).collect());
+        cookies.iter().position(|known| known == cookie)
     }
 }
 
@@ -83,20 +100,21 @@ impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
         let found = Reachable::of(port, self.slices.behind(service), self.topology.0, self.topology.1);
         let addresses = found.cluster.into_iter().map(|back| SocketAddr::new(back.address, back.port)).collect();
         let is_sticky = spec.session_affinity.as_deref() == Some("ClientIP");
-        Some(Backend { app_protocol: app_protocol(port), addresses, is_sticky, next: AtomicUsize::default() })
+        let uid = service.metadata.uid.clone().unwrap_or_default();
+        Some(Backend { app_protocol: app_protocol(port), addresses, is_sticky, uid, ..Backend::default() })
     }
 }
 
 /// Reads the protocol from `appProtocol`. Many TLS ports do not set it, and are recognised by name or number.
-fn app_protocol(port: &ServicePort) -> AppProtocol {
+fn app_protocol(port: &ServicePort) -> BackendProtocol {
     let app_protocol = port.app_protocol.as_deref().unwrap_or_default().to_ascii_lowercase();
     match app_protocol.as_str() {
-        "kubernetes.io/h2c" | "grpc" => AppProtocol::Http2,
-        "https" | "kubernetes.io/wss" => AppProtocol::Tls,
+        "kubernetes.io/h2c" | "grpc" => BackendProtocol::Grpc,
+        "https" | "kubernetes.io/wss" => BackendProtocol::Https,
         "" if port.port == 443 || port.name.as_deref().is_some_and(|name| name.starts_with("https")) => {
-            AppProtocol::Tls
+            BackendProtocol::Https
         }
-        _ => AppProtocol::Http,
+        _ => BackendProtocol::Http,
     }
 }
 
@@ -111,23 +129,24 @@ mod tests {
         let address = |last: u16| SocketAddr::from(([10, 0, 0, 1], last));
         let mut backend = Backend { addresses: (1..=3).map(address).collect(), ..Backend::default() };
         let client = |last: u8| IpAddr::from([192, 0, 2, last]);
-        let first = |backend: &Backend, from: u8| backend.in_turn(client(from)).next().map(|address| address.port());
+        let first =
+            |backend: &Backend, from: u8| backend.in_turn(client(from), None).next().map(|address| address.port());
         assert_eq!([1, 1, 1, 1].map(|from| first(&backend, from)), [Some(1), Some(2), Some(3), Some(1)]);
-        assert_eq!(backend.in_turn(client(1)).count(), 3, "all of them can be tried");
+        assert_eq!(backend.in_turn(client(1), None).count(), 3, "all of them can be tried");
         backend.is_sticky = true;
         assert!((0..50).all(|from| first(&backend, from) == first(&backend, from)));
-        assert_eq!(Backend::default().in_turn(client(1)).next(), None);
+        assert_eq!(Backend::default().in_turn(client(1), None).next(), None);
     }
 
     #[test]
     fn ports_say_what_they_speak() {
         for (port, expected) in [
-            (json!({ "port": 80 }), AppProtocol::Http),
-            (json!({ "port": 443 }), AppProtocol::Tls),
-            (json!({ "port": 8443, "name": "https-web" }), AppProtocol::Tls),
-            (json!({ "port": 443, "appProtocol": "http" }), AppProtocol::Http),
-            (json!({ "port": 80, "appProtocol": "HTTPS" }), AppProtocol::Tls),
-            (json!({ "port": 80, "appProtocol": "kubernetes.io/h2c" }), AppProtocol::Http2),
+            (json!({ "port": 80 }), BackendProtocol::Http),
+            (json!({ "port": 443 }), BackendProtocol::Https),
+            (json!({ "port": 8443, "name": "https-web" }), BackendProtocol::Https),
+            (json!({ "port": 443, "appProtocol": "http" }), BackendProtocol::Http),
+            (json!({ "port": 80, "appProtocol": "HTTPS" }), BackendProtocol::Https),
+            (json!({ "port": 80, "appProtocol": "kubernetes.io/h2c" }), BackendProtocol::Grpc),
         ] {
             assert_eq!(app_protocol(&serde_json::from_value(port.clone()).expect("port")), expected, "{port}");
         }

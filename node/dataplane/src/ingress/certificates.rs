@@ -1,16 +1,14 @@
-//! Loads the TLS certificates of Ingresses and Gateways from their Secrets, and selects one by SNI.
+//! Holds the TLS certificates of Ingresses and Gateways, and selects one by SNI.
 //!
 //! Invariants: a broken or missing Secret does not affect other hosts; a host without a certificate gets a self-signed
 //! one; keys are never logged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::networking::v1::Ingress;
 use parking_lot::RwLock;
-use pintle_api::ingress::SECRETS;
-use pintle_base::clock;
-use pintle_client::{Key, ingresses};
+use pintle_client::Key;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -19,8 +17,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::gateway::Port;
-use super::{Secrets, Views};
-use crate::{limits, tls};
+use super::table::{site, wildcard};
+use crate::tls;
 
 /// Certificates by lower-case host name. A wildcard's name starts with a dot.
 type ByName = BTreeMap<String, Arc<CertifiedKey>>;
@@ -49,6 +47,12 @@ impl Certificates {
     pub fn new() -> Result<Self, String> {
         let own = tls::own(Vec::new(), "pintle has no certificate for this name")?;
         Ok(Self { known: Arc::default(), by_secret: Arc::default(), own })
+    }
+
+    /// Replaces all certificates. `served` is sorted oldest first.
+    pub fn replace(&self, served: &[Arc<Ingress>], by_secret: BTreeMap<Key, Arc<CertifiedKey>>) {
+        *self.known.write() = assign(served, &by_secret);
+        *self.by_secret.write() = by_secret;
     }
 
     fn find(&self, name: Option<&str>) -> Arc<CertifiedKey> {
@@ -95,7 +99,7 @@ impl ResolvesServerCert for AtPort {
 }
 
 /// Reads a Secret of type `kubernetes.io/tls`.
-fn read(data: &BTreeMap<String, String>) -> Result<CertifiedKey, String> {
+pub fn read(data: &BTreeMap<String, String>) -> Result<CertifiedKey, String> {
     let part = |name: &str| data.get(name).map(String::as_bytes).ok_or_else(|| format!("it has no {name}"));
     let chain = CertificateDer::pem_slice_iter(part("tls.crt")?).collect::<Result<Vec<_>, _>>();
     let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("tls.crt holds no certificate")?;
@@ -116,87 +120,35 @@ fn names(certificate: &CertifiedKey) -> Vec<String> {
 }
 
 /// Maps hosts to certificates. The oldest Ingress that names a host wins.
+///
+/// An entry of `spec.tls` without hosts is for the names in its certificate. Admission cannot see those, and anybody
+/// can sign a certificate with any name, so they only fill gaps.
 fn assign(served: &[Arc<Ingress>], read: &BTreeMap<Key, Arc<CertifiedKey>>) -> ByName {
-    let mut by_name = ByName::new();
+    let (mut by_name, mut unnamed) = (ByName::new(), Vec::new());
     for ingress in served {
-        let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-        for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
+        let (Some(namespace), Some(spec)) = (ingress.metadata.namespace.as_deref(), &ingress.spec) else { continue };
+        for tls in spec.tls.iter().flatten() {
             let secret = tls.secret_name.as_deref().map(|name| Key::new(namespace, name));
             let Some(certificate) = secret.and_then(|secret| read.get(&secret)) else { continue };
-            let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty()).unwrap_or_else(|| names(certificate));
+            let mut hosts: Vec<String> = tls.hosts.iter().flatten().map(|host| site(host)).collect();
+            if hosts.is_empty() {
+                let names: Vec<String> = names(certificate).iter().map(|name| site(name)).collect();
+                let is_covered =
+                    |host: &String| names.iter().any(|name| name == host || Some(&**name) == wildcard(host));
+                let of_rules = spec.rules.iter().flatten().filter_map(|rule| rule.host.as_deref());
+                hosts.extend(of_rules.map(site).filter(is_covered));
+                unnamed.extend(names.into_iter().map(|name| (name, certificate)));
+            }
             for host in hosts {
-                let name = host.strip_prefix('*').unwrap_or(&host).to_ascii_lowercase();
-                by_name.entry(name).or_insert_with(|| Arc::clone(certificate));
+                by_name.entry(host).or_insert_with(|| Arc::clone(certificate));
             }
         }
+    }
+    unnamed.retain(|(name, _)| wildcard(name).is_none_or(|wildcard| !by_name.contains_key(wildcard)));
+    for (name, certificate) in unnamed {
+        by_name.entry(name).or_insert_with(|| Arc::clone(certificate));
     }
     by_name
-}
-
-/// Reloads the certificates when Ingresses, Gateways or their Secrets change. Runs until dropped.
-pub async fn follow(views: &Views, secrets: &dyn Secrets, certificates: &Certificates) {
-    let mut changes = (views.ingresses.changes(), views.classes.changes(), views.services.changes());
-    let mut logged: BTreeMap<Key, String> = BTreeMap::new();
-    // The inputs and the time of the last load.
-    let (mut last, mut at) = (None, clock::now());
-    loop {
-        let served = views.served();
-        let mut wanted: BTreeSet<Key> = served.iter().flat_map(|ingress| ingresses::secrets(ingress)).collect();
-        let mut stamps = Vec::new();
-        for service in views.services.in_namespace("kube-system") {
-            let Some(annotations) = &service.metadata.annotations else { continue };
-            // This annotation changes with each certificate. It is needed because the agent may not watch Secrets.
-            stamps.extend(annotations.get(ingresses::CERTIFICATES).cloned());
-            let names = annotations.get(SECRETS).into_iter().flat_map(|text| text.split(','));
-            wanted
-                .extend(names.filter_map(|one| one.split_once('/')).map(|(namespace, name)| Key::new(namespace, name)));
-        }
-        let hosts: Vec<_> =
-            served.iter().map(|ingress| ingress.spec.as_ref().and_then(|spec| spec.tls.clone())).collect();
-        let now = Some((wanted, stamps, hosts));
-        if last != now || at.elapsed() >= limits::REFERENCE_AGE {
-            let is_news = last != now;
-            (last, at) = (now, clock::now());
-            let wanted = last.iter().flat_map(|(wanted, ..)| wanted);
-            let read = load(secrets, wanted, is_news, &mut logged).await;
-            *certificates.known.write() = assign(&served, &read);
-            *certificates.by_secret.write() = read;
-        }
-        tokio::select! {
-            () = changes.0.changed() => (),
-            () = changes.1.changed() => (),
-            () = changes.2.changed() => (),
-            () = clock::sleep(limits::REFERENCE_AGE) => (),
-        }
-        clock::sleep(limits::PROXY_SETTLE).await;
-    }
-}
-
-/// Reads the Secrets, and logs each distinct error once.
-async fn load(
-    secrets: &dyn Secrets,
-    wanted: impl Iterator<Item = &Key>,
-    is_news: bool,
-    logged: &mut BTreeMap<Key, String>,
-) -> BTreeMap<Key, Arc<CertifiedKey>> {
-    let age = if is_news { std::time::Duration::ZERO } else { limits::REFERENCE_AGE };
-    let (mut loaded, mut names) = (BTreeMap::new(), BTreeSet::new());
-    let mut wrong = BTreeMap::new();
-    for key in wanted {
-        names.insert(key.clone());
-        match secrets.read(key, age).await.and_then(|data| read(&data)) {
-            Ok(certificate) => drop(loaded.insert(key.clone(), Arc::new(certificate))),
-            Err(error) => {
-                if logged.get(key) != Some(&error) {
-                    tracing::warn!(secret = %key, error, "cannot use the TLS Secret of an Ingress or Gateway");
-                }
-                wrong.insert(key.clone(), error);
-            }
-        }
-    }
-    *logged = wrong;
-    secrets.keep(names);
-    loaded
 }
 
 #[cfg(test)]
@@ -245,6 +197,27 @@ mod tests {
             (None, &certificates.own),
         ] {
             assert!(Arc::ptr_eq(&certificates.find(name), expected), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn the_names_in_an_older_certificate_do_not_replace_the_certificate_of_a_host() {
+        let certificate = |names: &[&str]| Arc::new(read(&secret(names)).expect("read"));
+        let (foreign, own) = (certificate(&["a.x", "b.y", "*.z"]), certificate(&["a.x", "*.y", "*.z"]));
+        let ingress = |namespace: &str, spec: serde_json::Value| {
+            let ingress = json!({ "metadata": { "namespace": namespace }, "spec": spec });
+            Arc::new(serde_json::from_value(ingress).expect("ingress"))
+        };
+        let served = [
+            ingress("foreign", json!({ "tls": [{ "secretName": "s" }] })),
+            ingress("own", json!({ "tls": [{ "secretName": "s", "hosts": ["a.x", "*.y"] }] })),
+            ingress("own", json!({ "tls": [{ "secretName": "s" }], "rules": [{ "host": "c.z" }] })),
+        ];
+        let certificates = Certificates::new().expect("made");
+        certificates
+            .replace(&served, [(Key::new("foreign", "s"), foreign), (Key::new("own", "s"), own.clone())].into());
+        for host in ["a.x", "b.y", "c.z"] {
+            assert!(Arc::ptr_eq(&certificates.find(Some(host)), &own), "{host}");
         }
     }
 

@@ -4,8 +4,8 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, header};
 use pintle_rules::gateways::api::{self, Filter, PathChange};
 
-use super::forward::HOPS;
-use super::gateway::RequestHead;
+use super::head::RequestHead;
+use super::headers::HOPS;
 use super::paths::below;
 
 #[derive(Debug, Default)]
@@ -123,11 +123,6 @@ fn changed(change: &PathChange, path: &str, prefix: &str) -> String {
         (None, None) => path.to_owned(),
     };
     if new.starts_with('/') { new } else { format!("/{new}") }
-}
-
-/// Builds the `Location` header; `None` if `address` is not a valid header value.
-pub fn location(address: &str) -> Option<(HeaderName, HeaderValue)> {
-    Some((header::LOCATION, address.parse().ok()?))
 }
 
 #[cfg(test)]

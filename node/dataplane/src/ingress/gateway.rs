@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, StatusCode};
 use k8s_openapi::api::core::v1::Service;
 use percent_encoding::percent_decode_str;
 use pintle_base::rng;
@@ -22,20 +22,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::backends::{Backend, Backends};
 use super::filters::{Changes, Target};
+use super::head::RequestHead;
 use super::paths::{below, plain};
-
-/// The parts of a request that rules match on.
-pub struct RequestHead<'r> {
-    /// In lower case, without a port.
-    pub host: &'r str,
-    /// The SNI host name.
-    pub server_name: Option<&'r str>,
-    pub is_tls: bool,
-    pub path: &'r str,
-    pub query: &'r str,
-    pub method: &'r Method,
-    pub headers: &'r HeaderMap,
-}
 
 /// The status and public message for a request that cannot be routed.
 pub type Refusal = (StatusCode, &'static str);
@@ -78,13 +66,23 @@ struct Listener {
 #[derive(Debug)]
 struct VirtualHost {
     host: String,
-    route_matches: Vec<RouteMatch>,
+    /// The matches of each HTTPRoute, oldest route first. Shared, because a copy for each listener and host would grow
+    /// with the product of all three.
+    routes: Vec<Arc<[RouteMatch]>>,
+}
+
+impl VirtualHost {
+    /// Of equally good matches, that of the oldest route wins.
+    fn best_match(&self, head: &RequestHead<'_>, path: &str) -> Option<&RouteMatch> {
+        let of_each = self.routes.iter().filter_map(|matches| matches.iter().find(|one| one.holds(head, path)));
+        of_each.min_by_key(|one| one.rank())
+    }
 }
 
 /// One match of an HTTPRoute rule.
 #[derive(Debug)]
 struct RouteMatch {
-    when: Arc<HttpMatch>,
+    when: HttpMatch,
     /// A prefix has no trailing `/`.
     path: String,
     is_exact: bool,
@@ -95,7 +93,7 @@ struct RouteMatch {
 pub struct Rule {
     pub changes: Changes,
     legs: Vec<WeightedBackend>,
-    /// Timeout for the start of the response.
+    /// Timeout for the whole response.
     pub timeout: Option<Duration>,
 }
 
@@ -137,11 +135,16 @@ impl Gateways {
     where
         F: Fn(&Key) -> Option<Arc<Service>>,
     {
-        let rules: Vec<Vec<_>> =
-            gate.routes.iter().map(|route| route.rules.iter().map(|rule| compile(rule, backends)).collect()).collect();
+        let mut matches_of = |rules: &[HttpRule]| {
+            let mut matches: Vec<RouteMatch> = rules.iter().flat_map(|rule| compile(rule, backends)).collect();
+            // The stable sort keeps the order of the rules for ties.
+            matches.sort_by_key(RouteMatch::rank);
+            matches.into()
+        };
+        let routes: Vec<Arc<[RouteMatch]>> = gate.routes.iter().map(|route| matches_of(&route.rules)).collect();
         let mut ports: BTreeMap<u16, Vec<Listener>> = BTreeMap::new();
         for listener in &gate.listeners {
-            ports.entry(listener.port).or_default().push(Listener::new(listener, &rules));
+            ports.entry(listener.port).or_default().push(Listener::new(listener, &routes));
         }
         let Some(spec) = &service.spec else { return };
         let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
@@ -176,24 +179,18 @@ fn precision(host: &str) -> Reverse<(bool, usize)> {
 }
 
 impl Listener {
-    /// `rules` holds the compiled rules of each route.
-    fn new(spec: &gateways::Listener, rules: &[Vec<(Arc<Rule>, Vec<Arc<HttpMatch>>)>]) -> Self {
-        let mut sites: BTreeMap<&str, Vec<RouteMatch>> = BTreeMap::new();
+    /// `routes` holds the sorted matches of each route.
+    fn new(spec: &gateways::Listener, routes: &[Arc<[RouteMatch]>]) -> Self {
+        let mut sites: BTreeMap<&str, Vec<Arc<[RouteMatch]>>> = BTreeMap::new();
         for attached in &spec.attached {
-            let Some(rules) = rules.get(attached.route) else { continue };
+            let Some(matches) = routes.get(attached.route) else { continue };
             for host in &attached.hosts {
-                let route_matches =
-                    rules.iter().flat_map(|(rule, matches)| matches.iter().map(|when| RouteMatch::new(when, rule)));
-                sites.entry(host).or_default().extend(route_matches);
+                sites.entry(host).or_default().push(Arc::clone(matches));
             }
         }
-        let mut sites: Vec<VirtualHost> = sites
-            .into_iter()
-            .map(|(host, route_matches)| VirtualHost { host: host.to_owned(), route_matches })
-            .collect();
+        let mut sites: Vec<VirtualHost> =
+            sites.into_iter().map(|(host, routes)| VirtualHost { host: host.to_owned(), routes }).collect();
         sites.sort_by_key(|site| precision(&site.host));
-        // Routes arrive oldest first, and the stable sort keeps that order for ties.
-        sites.iter_mut().for_each(|site| site.route_matches.sort_by_key(RouteMatch::rank));
         let key = |text: &String| text.split_once('/').map(|(namespace, name)| Key::new(namespace, name));
         let certificates = spec.certificates.as_ref().map(|all| all.iter().filter_map(key).collect());
         Self { host: spec.host.clone(), certificates, sites }
@@ -201,20 +198,20 @@ impl Listener {
 }
 
 impl RouteMatch {
-    fn new(when: &Arc<HttpMatch>, rule: &Arc<Rule>) -> Self {
+    fn new(when: &HttpMatch, rule: &Arc<Rule>) -> Self {
         let is_exact = when.path.as_ref().is_some_and(|path| path.type_.as_deref() == Some("Exact"));
         let path = when.path.as_ref().and_then(|path| path.value.as_deref()).unwrap_or("/");
         let path = if is_exact { path } else { path.trim_end_matches('/') };
-        Self { when: Arc::clone(when), path: path.to_owned(), is_exact, rule: Arc::clone(rule) }
+        Self { when: when.clone(), path: path.to_owned(), is_exact, rule: Arc::clone(rule) }
     }
 
     fn rank(&self) -> Reverse<(bool, usize, bool, usize, usize)> {
-        let HttpMatch { headers, query_params, method, .. } = &*self.when;
+        let HttpMatch { headers, query_params, method, .. } = &self.when;
         Reverse((self.is_exact, self.path.len(), method.is_some(), headers.len(), query_params.len()))
     }
 
     fn holds(&self, head: &RequestHead<'_>, path: &str) -> bool {
-        let HttpMatch { headers, query_params, method, .. } = &*self.when;
+        let HttpMatch { headers, query_params, method, .. } = &self.when;
         (if self.is_exact { self.path == path } else { below(path, &self.path).is_some() })
             && method.as_deref().is_none_or(|method| method == head.method.as_str())
             && distinct(headers, str::eq_ignore_ascii_case).all(|wanted| has_header(head.headers, wanted))
@@ -239,7 +236,7 @@ fn has_parameter(query: &str, wanted: &ValueMatch) -> bool {
 }
 
 /// Compiles a rule and its matches. A rule without matches applies to all requests.
-fn compile<F>(spec: &HttpRule, backends: &mut Backends<'_, F>) -> (Arc<Rule>, Vec<Arc<HttpMatch>>)
+fn compile<F>(spec: &HttpRule, backends: &mut Backends<'_, F>) -> Vec<RouteMatch>
 where
     F: Fn(&Key) -> Option<Arc<Service>>,
 {
@@ -252,9 +249,9 @@ where
     let legs = spec.backend_refs.iter().map(leg).collect();
     let timeouts = spec.timeouts.iter().flat_map(|timeouts| [&timeouts.request, &timeouts.backend_request]);
     let timeout = timeouts.flatten().filter_map(|text| duration(text)).min();
-    let rule = Rule { changes: Changes::of(&spec.filters), legs, timeout };
-    let matches: Vec<_> = spec.matches.iter().cloned().map(Arc::new).collect();
-    (Arc::new(rule), if matches.is_empty() { vec![Arc::default()] } else { matches })
+    let rule = Arc::new(Rule { changes: Changes::of(&spec.filters), legs, timeout });
+    let any = spec.matches.is_empty().then(HttpMatch::default);
+    spec.matches.iter().chain(&any).map(|when| RouteMatch::new(when, &rule)).collect()
 }
 
 /// Parses durations such as `1h30m` or `100ms`. `None` means no timeout.
@@ -290,11 +287,8 @@ impl Port {
             return Err((StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own\n"));
         }
         let path = &*plain(head.path);
-        let sites = listener.sites.iter().filter(|site| covers(&site.host, head.host));
-        let route_match = sites
-            .flat_map(|site| &site.route_matches)
-            .find(|route_match| route_match.holds(head, path))
-            .ok_or(NOTHING)?;
+        let mut sites = listener.sites.iter().filter(|site| covers(&site.host, head.host));
+        let route_match = sites.find_map(|site| site.best_match(head, path)).ok_or(NOTHING)?;
         let target = || route_match.rule.changes.target(head, path, &route_match.path);
         if let Some((status, address)) = route_match.rule.changes.redirect(head, path, &route_match.path, self.number) {
             return Ok(Verdict::Redirect(status, address));
@@ -324,6 +318,7 @@ impl Rule {
 
 #[cfg(test)]
 mod tests {
+    use http::Method;
     use k8s_openapi::api::discovery::v1::EndpointSlice;
     use serde_json::{Value, json};
 
@@ -366,7 +361,7 @@ mod tests {
         let head = RequestHead { host, server_name, is_tls, path, query, method: &Method::GET, headers };
         match port.route(&head) {
             Ok(Verdict::Pass(selection)) => {
-                let address = selection.backend.in_turn(IpAddr::from([192, 0, 2, 7])).next();
+                let address = selection.backend.in_turn(IpAddr::from([192, 0, 2, 7]), None).next();
                 Ok(address.map(|address| address.port()).unwrap_or_default())
             }
             Ok(Verdict::Redirect(status, _)) | Err((status, _)) => Err(status.as_u16()),
@@ -435,6 +430,14 @@ mod tests {
         }
         assert_eq!(ask(&port, "b.org", None, "/", &none), Err(400));
         assert_eq!(port.certificates("x.a.org"), [Key::new("ns", "2")]);
+    }
+
+    #[test]
+    fn listeners_and_hosts_share_the_matches_of_a_route() {
+        let hosts: Vec<String> = (0..16).map(|number| format!("{number}.a.org")).collect();
+        let listeners = vec![json!({ "port": 80, "attached": [{ "route": 0, "hosts": hosts }] }); 64];
+        let port = port(json!({ "listeners": listeners, "routes": [{ "rules": [{ "backendRefs": to("s1") }] }] }));
+        assert_eq!(Arc::strong_count(&port.listeners[0].sites[0].routes[0]), 64 * 16);
     }
 
     #[test]

@@ -1,22 +1,35 @@
 //! The Ingress and Gateway API proxy: routes external HTTP requests by host and path to the pods of Services.
 //!
 //! Flow: a Service (one for all Ingresses, one per Gateway) sends clients to the agent of the node they reached →
-//! [`serve`] (TLS with one of [`certificates`], HTTP) → [`table`] or [`gateway`] (selects the Service) → [`forward`]
-//! (to one of its pods).
+//! [`serve`] (TLS with one of [`certificates`], HTTP) → [`table`] or [`gateway`] (selects the Service) → [`respond`]
+//! (redirects, access control, rewrites) → [`forward`] (to one of its pods, over a connection of the [`pool`]).
 //!
 //! Invariants: no request needs a server, so traffic continues while all servers are down; Ingresses of other classes
 //! are ignored.
 
+mod affinity;
+mod auth;
 mod backends;
+mod body;
 mod certificates;
 mod challenges;
-mod denied;
+mod compiled;
+mod cors;
 mod filters;
 mod forward;
 mod gateway;
+mod guarded;
+mod head;
+mod headers;
 mod paths;
+mod pool;
+mod redirects;
+mod respond;
+mod secrets;
 mod serve;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -37,11 +50,13 @@ use pintle_rules::gateways;
 
 use crate::endpoints::Slices;
 use crate::{limits, settled};
+use auth::basic::UserLists;
 use backends::Backends;
 use certificates::Certificates;
 use challenges::Challenges;
-use forward::Forwarder;
+use compiled::Compiler;
 use gateway::Gateways;
+use pool::Pool;
 use table::Table;
 
 /// The caches that routing is built from.
@@ -74,7 +89,7 @@ impl Views {
     }
 }
 
-/// The source of the TLS certificates of Ingresses and Gateways.
+/// The source of the TLS certificates of Ingresses and Gateways, and of the users for basic authentication.
 pub trait Secrets: Send + Sync {
     /// Returns the data of a Secret, at most `age` old. The error is a message for the log.
     fn read<'a>(&'a self, key: &'a Key, age: Duration) -> BoxFuture<'a, Result<BTreeMap<String, String>, String>>;
@@ -88,7 +103,8 @@ struct Shared {
     table: RwLock<Arc<Table>>,
     gates: RwLock<Arc<Gateways>>,
     certificates: Certificates,
-    forwarder: Forwarder,
+    users: UserLists,
+    pool: Pool,
 }
 
 /// Serves at `addresses` until the group stops.
@@ -112,9 +128,10 @@ async fn run(
     topology: BoxStream<'static, (String, String)>,
     addresses: Vec<SocketAddr>,
 ) {
-    let shared = match (Certificates::new(), Forwarder::new()) {
-        (Ok(certificates), Ok(forwarder)) => {
-            Arc::new(Shared { table: RwLock::default(), gates: RwLock::default(), certificates, forwarder })
+    let shared = match (Certificates::new(), Pool::new()) {
+        (Ok(certificates), Ok(pool)) => {
+            let (table, gates, users) = Default::default();
+            Arc::new(Shared { table, gates, certificates, users, pool })
         }
         (Err(error), _) | (_, Err(error)) => {
             tracing::error!(error, "Ingresses are not served on this node");
@@ -124,7 +141,8 @@ async fn run(
     tokio::join!(settled(&views.ingresses), settled(&views.classes), settled(&views.services), settled(&views.slices));
     tokio::join!(
         follow(&views, topology, &shared),
-        certificates::follow(&views, &*secrets, &shared.certificates),
+        secrets::follow(&views, &*secrets, &shared),
+        shared.pool.close_idle(),
         futures::future::join_all(addresses.into_iter().map(|address| serve::run(address, &shared)))
     );
 }
@@ -159,17 +177,17 @@ impl GatewayConfigs {
 async fn follow(views: &Views, mut topology: BoxStream<'static, (String, String)>, shared: &Shared) {
     let mut changes =
         (views.ingresses.changes(), views.classes.changes(), views.services.changes(), views.slices.changes());
-    let mut configs = GatewayConfigs::default();
+    let (mut configs, mut compiler) = (GatewayConfigs::default(), Compiler::default());
     let (mut node, mut zone) = topology.next().await.unwrap_or_default();
     loop {
         let own = views.services.in_namespace("kube-system");
-        let (served, configs) = (views.served(), configs.read(&own));
+        let (served, configs) = (compiler.compile(views.served()), configs.read(&own));
         let (mut table, mut gates) = (Table::default(), Gateways::default());
         if !served.is_empty() || !configs.is_empty() {
             let slices = views.slices.list();
             let slices = Slices::of(&slices);
             let mut backends = Backends::new(|key: &Key| views.services.get(key), &slices, (&node, &zone));
-            table = Table::build(&served, &mut backends);
+            table = Table::build(&served, ingresses::ownership(&views.classes), &mut backends);
             configs.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
         }
         table.challenges = Challenges::of(&own);

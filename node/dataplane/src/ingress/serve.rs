@@ -1,10 +1,11 @@
 //! Accepts TLS and plain connections on the same port; the first byte distinguishes them.
 //!
-//! Invariants: the number of connections is bounded; a silent connection is closed; no client can end another's
-//! connection.
+//! Invariants: the number of connections is bounded, and no client can take all; a connection without a request is
+//! closed; no client can end another's connection.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,15 +17,16 @@ use nix::sys::socket::{SockaddrIn, SockaddrIn6, getsockopt};
 use pintle_base::clock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use super::Shared;
+use super::body::Activity;
 use super::certificates::{AtPort, Certificates};
-use super::forward::ClientConnection;
 use super::gateway::{Gateways, Port};
-use crate::{limits, tls};
+use super::respond::{ClientConnection, respond};
+use crate::permits::Permits;
+use crate::{limits, metrics, tls};
 
 /// The first byte of a TLS connection: the handshake record type.
 const HANDSHAKE: u8 = 22;
@@ -41,7 +43,7 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
         }
     };
     let listener = listen(address).await;
-    let permits = Arc::new(Semaphore::new(limits::INGRESS_CONNECTIONS));
+    let permits = Permits::elastic(limits::INGRESS_CONNECTIONS, limits::INGRESS_CLIENT_SHARE);
     let mut connections = JoinSet::new();
     loop {
         let (stream, client) = tokio::select! {
@@ -55,7 +57,10 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
             },
             Some(_) = connections.join_next() => continue,
         };
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
+        let Some(permit) = permits.take(network_of(client.ip())) else {
+            metrics::count_refused_connection();
+            continue;
+        };
         let (shared, tls) = (Arc::clone(shared), tls.clone());
         let gate = reached(&stream, &shared.gates.read());
         let conn = ClientConnection { client, gate, is_tls: false, server_name: None, permit: Arc::new(permit) };
@@ -63,6 +68,14 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
             // A client that disconnects or does not speak HTTP needs no response.
             let _ = serve(stream, conn, shared, tls).await;
         });
+    }
+}
+
+/// What counts as one client: an IPv6 host can use any address of its /64.
+fn network_of(client: IpAddr) -> IpAddr {
+    match client.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
     }
 }
 
@@ -95,7 +108,7 @@ fn reached(stream: &TcpStream, gates: &Gateways) -> Option<Arc<Port>> {
     gates.at(address).cloned()
 }
 
-type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+pub type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 async fn serve(stream: TcpStream, mut conn: ClientConnection, shared: Arc<Shared>, tls: TlsAcceptor) -> Ended {
     stream.set_nodelay(true)?;
@@ -127,7 +140,7 @@ fn of_port(port: &Arc<Port>, certificates: &Certificates) -> Result<TlsAcceptor,
     port.tls.0.get_or_init(make).clone()
 }
 
-async fn serve_http(
+pub async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     conn: ClientConnection,
     shared: Arc<Shared>,
@@ -140,172 +153,20 @@ async fn serve_http(
         .keep_alive_interval(limits::HTTP_HEAD)
         .max_concurrent_streams(limits::INGRESS_STREAMS)
         .max_header_list_size(limits::HTTP_HEADERS as u32);
-    let service = service_fn(move |request| {
-        let (shared, conn) = (Arc::clone(&shared), conn.clone());
-        async move {
-            let table = Arc::clone(&shared.table.read());
-            Ok::<_, Infallible>(shared.forwarder.respond(&table, request, &conn).await)
-        }
+    let activity = Activity::new();
+    let service = service_fn(|request| {
+        let (shared, conn, request_guard) = (Arc::clone(&shared), conn.clone(), activity.begin());
+        async move { Ok::<_, Infallible>(respond(&shared, request, &conn).await.map(|body| body.holding(request_guard))) }
     });
-    builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::Ipv4Addr;
-
-    use k8s_openapi::api::core::v1::Service;
-    use k8s_openapi::api::discovery::v1::EndpointSlice;
-    use parking_lot::RwLock;
-    use pintle_base::task::Group;
-    use serde_json::json;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    use super::super::backends::Backends;
-    use super::super::forward::Forwarder;
-    use super::super::table::Table;
-    use super::*;
-    use crate::endpoints::Slices;
-
-    /// A pod that responds with the request's head, or upgrades the protocol and echoes.
-    async fn pod() -> SocketAddr {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("bound");
-        let address = listener.local_addr().expect("address");
-        tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                tokio::spawn(async move {
-                    let mut head = Vec::new();
-                    while !head.ends_with(b"\r\n\r\n") {
-                        head.push(stream.read_u8().await?);
-                    }
-                    if head.windows(9).any(|part| part.eq_ignore_ascii_case(b"websocket")) {
-                        stream
-                            .write_all(b"HTTP/1.1 101 S\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
-                            .await?;
-                        let (mut read, mut write) = stream.split();
-                        return tokio::io::copy(&mut read, &mut write).await.map(drop);
-                    }
-                    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", head.len());
-                    stream.write_all(&[response.as_bytes(), &head].concat()).await
-                });
-            }
-        });
-        address
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    // hyper's own timeout covers neither HTTP/2 nor the bytes by which it tells the versions apart.
+    tokio::select! {
+        ended = &mut connection => return ended,
+        () = activity.idle_for(limits::HTTP_HEAD) => connection.as_mut().graceful_shutdown(),
     }
-
-    /// Serves one Ingress for the host `a`, with an address where nobody listens beside the pod's. `/none` leads to a
-    /// Service without pods.
-    async fn served(group: &Group) -> SocketAddr {
-        let (pod, closed) = (pod().await, pintle_base::ports::free().expect("a port"));
-        let slice = |port: u16| {
-            let slice = json!({ "addressType": "IPv4", "ports": [{ "name": "", "port": port }],
-                "endpoints": [{ "addresses": ["127.0.0.1"] }],
-                "metadata": { "namespace": "ns", "labels": { "kubernetes.io/service-name": "web" } } });
-            Arc::new(serde_json::from_value::<EndpointSlice>(slice).expect("slice"))
-        };
-        let slices = [slice(pod.port()), slice(closed)];
-        let path = |path: &str, service: &str| json!({ "path": path, "pathType": "Prefix", "backend": { "service": { "name": service, "port": { "number": 80 } } } });
-        let rule = json!({ "host": "a", "http": { "paths": [path("/", "web"), path("/none", "none")] } });
-        let ingress = json!({ "metadata": { "namespace": "ns" }, "spec": { "rules": [rule] } });
-        let rule = json!({ "host": "a", "http": { "paths": [path("/admin", "web")] } });
-        let annotations = json!({ "nginx.ingress.kubernetes.io/auth-type": "basic" });
-        let admin =
-            json!({ "metadata": { "namespace": "ns", "annotations": annotations }, "spec": { "rules": [rule] } });
-        let ingresses = [ingress, admin].map(|ingress| Arc::new(serde_json::from_value(ingress).expect("ingress")));
-        let find = |key: &pintle_client::Key| {
-            let service =
-                json!({ "metadata": { "namespace": "ns", "name": key.name }, "spec": { "ports": [{ "port": 80 }] } });
-            Some(Arc::new(serde_json::from_value::<Service>(service).expect("service")))
-        };
-        let table = Table::build(&ingresses, &mut Backends::new(find, &Slices::of(&slices), ("w1", "")));
-        let (certificates, forwarder) = (Certificates::new().expect("made"), Forwarder::new().expect("made"));
-        let shared =
-            Arc::new(Shared { table: RwLock::new(Arc::new(table)), gates: RwLock::default(), certificates, forwarder });
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, pintle_base::ports::free().expect("a port")));
-        group.spawn_until_stopped("ingress", async move { run(address, &shared).await });
-        let reached = async {
-            while TcpStream::connect(address).await.is_err() {
-                clock::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        clock::timeout(Duration::from_secs(20), reached).await.expect("it listens");
-        address
-    }
-
-    /// Sends a request, and reads until the connection is closed.
-    async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, path: &str) -> String {
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nX-Forwarded-For: 9.9.9.9\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.expect("sent");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.expect("answered");
-        response.to_ascii_lowercase()
-    }
-
-    #[tokio::test]
-    async fn requests_reach_a_pod_that_answers() {
-        let group = Group::new("ingress-test");
-        let address = served(&group).await;
-        let plain = async || TcpStream::connect(address).await.expect("connected");
-        for _ in 0..4 {
-            let response = ask(plain().await, "A:80", "/x?y=%20").await;
-            assert!(response.starts_with("http/1.1 200"), "one of two addresses is dead: {response}");
-            for part in
-                ["get /x?y=%20 http/1.1", "host: a:80", "x-forwarded-for: 127.0.0.1", "x-forwarded-proto: http\r"]
-            {
-                assert!(response.contains(part), "{part} in {response}");
-            }
-            assert!(!response.contains("9.9.9.9"), "{response}");
-        }
-        assert!(ask(plain().await, "b", "/").await.starts_with("http/1.1 404"));
-        assert!(ask(plain().await, "a", "/none/x").await.starts_with("http/1.1 503"));
-        assert!(ask(plain().await, "a", "/admin/x").await.starts_with("http/1.1 403"));
-
-        let connector = tokio_rustls::TlsConnector::from(tls::unchecked().expect("TLS"));
-        let name = rustls::pki_types::ServerName::try_from("a").expect("a name");
-        let secured = connector.connect(name, plain().await).await.expect("a handshake");
-        assert!(ask(secured, "a", "/").await.contains("x-forwarded-proto: https"));
-        group.stop(Duration::from_secs(10)).await.expect("stopped");
-    }
-
-    #[tokio::test]
-    async fn a_connection_becomes_a_websocket() {
-        let group = Group::new("ingress-test");
-        let mut stream = TcpStream::connect(served(&group).await).await.expect("connected");
-        let request = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-        stream.write_all(request).await.expect("sent");
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") {
-            head.push(stream.read_u8().await.expect("a head"));
-        }
-        let head = String::from_utf8_lossy(&head).to_ascii_lowercase();
-        assert!(head.starts_with("http/1.1 101") && head.contains("upgrade: websocket"), "{head}");
-        stream.write_all(b"ping").await.expect("sent");
-        let mut echo = [0; 4];
-        stream.read_exact(&mut echo).await.expect("echoed");
-        assert_eq!(&echo, b"ping");
-        group.stop(Duration::from_secs(10)).await.expect("stopped");
-    }
-
-    #[tokio::test]
-    async fn cookies_of_an_http2_client_reach_the_pod_in_one_header() {
-        use http_body_util::{BodyExt, Empty};
-        use hyper_util::rt::{TokioExecutor, TokioIo};
-
-        let group = Group::new("ingress-test");
-        let stream = TcpStream::connect(served(&group).await).await.expect("connected");
-        let exchange = async {
-            let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-            let (mut sender, connection) = handshake.await.expect("a handshake");
-            tokio::spawn(connection);
-            let request = http::Request::get("http://a/").header("cookie", "csrf=abc").header("cookie", "session=1");
-            let response = sender.send_request(request.body(Empty::<bytes::Bytes>::new()).expect("request")).await;
-            response.expect("a response").into_body().collect().await.expect("a body").to_bytes()
-        };
-        let head = clock::timeout(Duration::from_secs(20), exchange).await.expect("in time");
-        let head = String::from_utf8_lossy(&head).to_ascii_lowercase();
-        let cookies: Vec<&str> = head.lines().filter(|line| line.starts_with("cookie:")).collect();
-        assert_eq!(cookies, ["cookie: csrf=abc; session=1"]);
-        group.stop(Duration::from_secs(10)).await.expect("stopped");
+    // A request that crossed the GOAWAY is still served.
+    tokio::select! {
+        ended = connection => ended,
+        () = activity.idle_for(limits::HTTP_HEAD + limits::HTTP_HELLO) => Ok(()),
     }
 }

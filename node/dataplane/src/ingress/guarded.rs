@@ -1,4 +1,4 @@
-//! Matches requests against the paths of an Ingress that is denied because of its access restrictions. No I/O.
+//! Matches requests against the paths of an Ingress that restricts access. No I/O.
 //!
 //! These paths were written for another controller, and a request that slips past them may reach the same application
 //! through a broader rule. So they match at least what ingress-nginx would match.
@@ -10,9 +10,9 @@ use super::paths::{below, plain};
 /// Characters that make a path a regular expression or a glob. A dot alone does not.
 const PATTERN: [char; 13] = ['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
 
-/// A path that is denied, in lower case: controllers match regular expressions without regard to case.
+/// A guarded path, in lower case: controllers match regular expressions without regard to case.
 #[derive(Debug)]
-pub enum DeniedPath {
+pub enum GuardedPath {
     Exact(String),
     /// Ends at a segment boundary.
     Segments(String),
@@ -20,7 +20,7 @@ pub enum DeniedPath {
     Prefix(String),
 }
 
-impl DeniedPath {
+impl GuardedPath {
     pub fn new(path_type: &str, path: &str) -> Self {
         let path = path.to_ascii_lowercase();
         match path_type {
@@ -31,12 +31,17 @@ impl DeniedPath {
         }
     }
 
+    /// A regular expression that is only a literal prefix. `None` if it has operators.
+    pub fn literal(pattern: &str) -> Option<Self> {
+        (!pattern.contains(PATTERN)).then(|| Self::Prefix(pattern.to_ascii_lowercase()))
+    }
+
     pub fn matches(&self, path: &str) -> bool {
         let path = path.to_ascii_lowercase();
         match self {
-            Self::Exact(denied) => path == *denied,
-            Self::Segments(denied) => below(&path, denied).is_some(),
-            Self::Prefix(denied) => path.starts_with(denied),
+            Self::Exact(guarded) => path == *guarded,
+            Self::Segments(guarded) => below(&path, guarded).is_some(),
+            Self::Prefix(guarded) => path.starts_with(guarded),
         }
     }
 }

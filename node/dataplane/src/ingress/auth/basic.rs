@@ -1,0 +1,132 @@
+//! HTTP basic authentication (RFC 7617) against the users in a Secret.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use parking_lot::{Mutex, RwLock};
+use pintle_api::ingress::settings::BasicAuth;
+use pintle_base::clock;
+use pintle_client::Key;
+use ring::digest;
+use subtle::ConstantTimeEq;
+use tokio::sync::Semaphore;
+
+use super::htpasswd::{self, PasswordHash};
+use crate::ingress::body::{ProxyResponse, own};
+use crate::ingress::head::RequestHead;
+use crate::ingress::headers;
+use crate::limits;
+
+struct User {
+    hash: PasswordHash,
+    /// A digest of the last correct credentials. Browsers send them with every request, and hashing is slow by design.
+    verified: Mutex<Option<digest::Digest>>,
+}
+
+/// The users of one Secret, in both layouts that an Ingress can choose.
+#[derive(Default)]
+pub struct UserList {
+    in_file: BTreeMap<String, User>,
+    in_map: BTreeMap<String, User>,
+    /// Held while waiting for a CPU, so that guessing at one site delays the others by only one check.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl UserList {
+    /// Reads a Secret. The second result is a message if users were left out.
+    pub fn read(data: &BTreeMap<String, String>) -> (Self, Option<String>) {
+        let user = |hash: &str| Some(User { hash: PasswordHash::parse(hash.trim())?, verified: Mutex::default() });
+        let (mut list, mut unsupported) = (Self::default(), 0);
+        for (name, hash) in data.get("auth").into_iter().flat_map(|file| htpasswd::entries(file)) {
+            match user(hash) {
+                Some(user) => drop(list.in_file.entry(name.to_owned()).or_insert(user)),
+                None => unsupported += 1,
+            }
+        }
+        for (name, hash) in data {
+            match user(hash) {
+                Some(user) => drop(list.in_map.insert(name.clone(), user)),
+                None => unsupported += usize::from(!data.contains_key("auth")),
+            }
+        }
+        let is_empty = list.in_file.is_empty() && list.in_map.is_empty();
+        let problem = (unsupported > 0 || is_empty).then(|| {
+            let cost = limits::BCRYPT_COST;
+            format!(
+                "it has no users, or some cannot log in; use MD5, SHA-1 or bcrypt hashes with a cost of at most {cost}"
+            )
+        });
+        (list, problem)
+    }
+}
+
+/// The users of all Secrets that Ingresses name.
+pub struct UserLists {
+    by_secret: RwLock<BTreeMap<Key, Arc<UserList>>>,
+    cpus: Arc<Semaphore>,
+}
+
+impl Default for UserLists {
+    fn default() -> Self {
+        Self { by_secret: RwLock::default(), cpus: Arc::new(Semaphore::new(limits::PASSWORD_CHECKS)) }
+    }
+}
+
+impl UserLists {
+    pub fn replace(&self, by_secret: BTreeMap<Key, Arc<UserList>>) {
+        *self.by_secret.write() = by_secret;
+    }
+
+    /// Returns the response for the client if it may not pass.
+    pub async fn refusal(&self, namespace: &str, auth: &BasicAuth, head: &RequestHead<'_>) -> Option<ProxyResponse> {
+        let unavailable = |text| Some(own(StatusCode::SERVICE_UNAVAILABLE, text));
+        let list = self.by_secret.read().get(&Key::new(namespace, auth.secret.as_str())).cloned();
+        let Some(list) = list else { return unavailable("the users for this address cannot be read\n") };
+        let credentials = head.header("authorization").and_then(credentials).unwrap_or_default();
+        match clock::timeout(limits::INGRESS_AUTH, self.verify(&list, auth.is_map, &credentials)).await {
+            Ok(Some(true)) => None,
+            Ok(_) => Some(challenge(&auth.realm)),
+            Err(_) => unavailable("too many logins at once; try again\n"),
+        }
+    }
+
+    /// `None` if the user is unknown, or the check could not run.
+    async fn verify(&self, list: &UserList, is_map: bool, credentials: &[u8]) -> Option<bool> {
+        let (name, password) = credentials.split_at(credentials.iter().position(|byte| *byte == b':')?);
+        let user = if is_map { &list.in_map } else { &list.in_file }.get(str::from_utf8(name).ok()?)?;
+        let digest = digest::digest(&digest::SHA256, credentials);
+        let is_verified = || user.verified.lock().is_some_and(|known| known.as_ref().ct_eq(digest.as_ref()).into());
+        if is_verified() {
+            return Some(true);
+        }
+        let _turn = list.turn.lock().await;
+        // A page's requests arrive together, and the first one verifies for all.
+        if is_verified() {
+            return Some(true);
+        }
+        let cpu = Arc::clone(&self.cpus).acquire_owned().await.ok()?;
+        let (hash, password) = (user.hash.clone(), password[1..].to_vec());
+        // The permit moves into the task, because that runs on when the client leaves.
+        let (matches, _cpu) = tokio::task::spawn_blocking(move || (hash.matches(&password), cpu)).await.ok()?;
+        if matches {
+            *user.verified.lock() = Some(digest);
+        }
+        Some(matches)
+    }
+}
+
+/// Decodes an `Authorization` header into `user:password`.
+fn credentials(header: &str) -> Option<Vec<u8>> {
+    let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    STANDARD.decode(encoded.trim()).ok().filter(|decoded| decoded.len() <= limits::CREDENTIALS_BYTES)
+}
+
+fn challenge(realm: &str) -> ProxyResponse {
+    let mut response = own(StatusCode::UNAUTHORIZED, "authentication required\n");
+    let realm = realm.replace('\\', r"\\").replace('"', r#"\""#);
+    headers::set(response.headers_mut(), "www-authenticate", &format!(r#"Basic realm="{realm}""#));
+    response
+}

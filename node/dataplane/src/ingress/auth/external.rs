@@ -1,0 +1,181 @@
+//! External authentication (`auth-url`): a service sees each request's headers, and 2xx lets the request pass.
+//!
+//! Invariants: the service's response body never reaches the client. The author of an Ingress cannot make the agent
+//! connect to the node's loopback or to a link-local address, where cloud metadata is served.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+
+use http::header::{self, HeaderMap, HeaderName};
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use pintle_api::ingress::settings::{AuthServer, BackendProtocol, ExternalAuth, Origin};
+use pintle_base::clock;
+use pintle_base::error::Chain;
+use pintle_wire::tls::{CaBundle, client_builder};
+use pintle_wire::{http1, tls};
+use tokio::net::{TcpStream, lookup_host};
+
+use crate::ingress::body::{ProxyResponse, RequestBody, own};
+use crate::ingress::forward::Forwarding;
+use crate::ingress::headers;
+use crate::ingress::pool::Pool;
+use crate::ingress::redirects::{Matched, redirect};
+use crate::ingress::table::Table;
+use crate::limits;
+
+/// Verifies services outside the cluster with the node's CAs.
+static REMOTE_TLS: LazyLock<Arc<rustls::ClientConfig>> =
+    LazyLock::new(|| Arc::new(client_builder(CaBundle::system().unwrap_or_default().verifier()).with_no_client_auth()));
+
+/// The headers of the service's response to a request that may pass.
+pub struct Granted(HeaderMap);
+
+impl Granted {
+    /// Sets `auth-response-headers` in the request for the pod. The client's own values are removed in any case.
+    pub fn identify(&self, auth: &ExternalAuth, request: &mut HeaderMap) {
+        let names: Vec<HeaderName> = auth.response_headers.iter().filter_map(|name| name.parse().ok()).collect();
+        // Framing headers describe the service's response, not the client's request.
+        let names = names.iter().filter(|name| !headers::HOPS.contains(name) && *name != header::CONTENT_LENGTH);
+        let spelled: Vec<String> = names.clone().map(|name| name.as_str().replace('_', "-")).collect();
+        headers::remove_matching(request, |name| spelled.iter().any(|listed| listed == name));
+        for name in names {
+            request.extend(self.0.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+        }
+    }
+
+    /// Passes the service's cookies to the client, as when it has refreshed a session.
+    pub fn refresh_cookies(&self, response: &mut HeaderMap) {
+        copy(header::SET_COOKIE, &self.0, response);
+    }
+}
+
+/// Asks the service about a request, whose headers are already those for the pod. The error is the client's response.
+pub async fn check(
+    auth: &ExternalAuth,
+    matched: &Matched<'_>,
+    table: &Table,
+    pool: &Pool,
+) -> Result<Granted, Box<ProxyResponse>> {
+    let asked = clock::timeout(limits::INGRESS_AUTH, ask(auth, matched, table, pool)).await;
+    let failure = match asked.unwrap_or_else(|_| Err("no response in time".to_owned())) {
+        Ok((status, headers)) if status.is_success() => return Ok(Granted(headers)),
+        Ok((status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), headers)) => {
+            let mut response = match auth.signin.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED) {
+                Some(signin) => redirect(StatusCode::FOUND, &matched.expand(signin)),
+                None => own(status, "access denied\n"),
+            };
+            copy(header::WWW_AUTHENTICATE, &headers, response.headers_mut());
+            copy(header::SET_COOKIE, &headers, response.headers_mut());
+            return Err(Box::new(response));
+        }
+        Ok((status, _)) => format!("status {status} is neither 2xx, 401 nor 403"),
+        Err(failure) => failure,
+    };
+    let ingress = &matched.route.ingress;
+    if ingress.metrics.may_log() {
+        tracing::warn!(ingress = %ingress.key, error = failure, "external authentication failed; requests get 500");
+    }
+    Err(Box::new(own(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service for this address failed\n")))
+}
+
+async fn ask(
+    auth: &ExternalAuth,
+    matched: &Matched<'_>,
+    table: &Table,
+    pool: &Pool,
+) -> Result<(StatusCode, HeaderMap), String> {
+    let request = subrequest(auth, matched).map_err(|error| format!("auth-url: {error}"))?;
+    let forwarding = match (&auth.server, &matched.route.auth_backend) {
+        (AuthServer::Remote(origin), _) => {
+            return Ok(head_of(ask_remote(origin, request).await.map_err(|error| Chain(&error).to_string())?).await);
+        }
+        (AuthServer::Service { origin, .. }, Some(backend)) => {
+            let protocol = if origin.is_tls { BackendProtocol::Https } else { BackendProtocol::Http };
+            Forwarding { protocol, ..Forwarding::new(backend, matched.client) }
+        }
+        _ => {
+            // If the service's own Ingress is missing, the path leads to the application, whose 200 would open it.
+            let route = table.find(matched.head.host, request.uri().path()).ok();
+            let route = route.filter(|route| !route.ingress.is_closed() && !route.ingress.settings().requires_login());
+            let route = route.ok_or("the host has no rule without authentication for the path of auth-url")?;
+            let protocol = route.ingress.settings().backend_protocol.unwrap_or(route.backend.app_protocol);
+            Forwarding { protocol, ..Forwarding::new(&route.backend, matched.client) }
+        }
+    };
+    let (response, _) = forwarding.send(pool, request).await.map_err(|failure| format!("{failure:?}"))?;
+    Ok(head_of(response).await)
+}
+
+/// Builds the request to the service, with the headers that ingress-nginx sends.
+fn subrequest(auth: &ExternalAuth, matched: &Matched<'_>) -> http::Result<Request<RequestBody>> {
+    let head = matched.head;
+    let builder = Request::builder().method(auth.method.as_str()).uri(matched.expand(&auth.path));
+    let mut request = builder.body(RequestBody::default())?;
+    let all = request.headers_mut();
+    *all = head.headers.clone();
+    headers::remove_matching(all, |name| name.starts_with("x-original-") || name == "content-length");
+    let (target, way_back) = (head.target(), auth.request_redirect.as_ref().map(|template| matched.expand(template)));
+    headers::set(all, "x-original-url", &format!("{}://{}{target}", head.scheme(), matched.authority));
+    headers::set(all, "x-original-uri", &target);
+    headers::set(all, "x-original-method", head.method.as_str());
+    headers::set(all, "x-auth-request-redirect", way_back.as_ref().unwrap_or(&target));
+    if let AuthServer::Service { origin, .. } | AuthServer::Remote(origin) = &auth.server {
+        headers::set(all, "host", &origin.authority);
+    }
+    Ok(request)
+}
+
+async fn ask_remote(origin: &Origin, request: Request<RequestBody>) -> io::Result<Response<Incoming>> {
+    let resolved = lookup_host((origin.host.as_str(), origin.port)).await?;
+    let addresses: Vec<SocketAddr> = resolved.filter(|address| !is_node_local(address.ip())).collect();
+    if addresses.is_empty() {
+        return Err(io::Error::other("auth-url must not lead to a loopback or link-local address"));
+    }
+    let stream = TcpStream::connect(&addresses[..]).await?;
+    stream.set_nodelay(true)?;
+    let response = match origin.is_tls {
+        true => http1::send(tls::connect(&REMOTE_TLS, &origin.host, stream).await?, request).await,
+        false => http1::send(stream, request).await,
+    };
+    response.map_err(io::Error::other)
+}
+
+fn is_node_local(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local() || v4.octets()[0] == 0,
+        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unspecified(),
+    }
+}
+
+/// Reads a short body to its end, so that the connection can be used again.
+async fn head_of(response: Response<Incoming>) -> (StatusCode, HeaderMap) {
+    let (head, body) = response.into_parts();
+    if let Err(error) = Limited::new(body, limits::HTTP_HEADERS).collect().await {
+        tracing::debug!(%error, "response body of an authentication service is incomplete");
+    }
+    (head.status, head.headers)
+}
+
+fn copy(name: HeaderName, from: &HeaderMap, to: &mut HeaderMap) {
+    for value in from.get_all(&name) {
+        to.append(&name, value.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_that_only_the_node_can_reach_are_recognised() {
+        let is_local = |address: &str| is_node_local(address.parse().expect("an address"));
+        assert_eq!(
+            ["127.0.0.2", "0.0.0.0", "169.254.0.1", "::ffff:127.0.0.1", "::1", "::", "fe80::1"].map(is_local),
+            [true; 7]
+        );
+        assert_eq!(["10.0.0.1", "192.0.2.1", "2001:db8::1"].map(is_local), [false; 3]);
+    }
+}

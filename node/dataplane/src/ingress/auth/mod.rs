@@ -1,0 +1,7 @@
+//! Authentication of an Ingress's clients: by password, or by asking another service.
+//!
+//! Invariant: a request passes only after a positive result. Every error refuses it.
+
+pub mod basic;
+pub mod external;
+mod htpasswd;

@@ -1,0 +1,105 @@
+//! Loads the Secrets of Ingresses and Gateways: TLS certificates, and users for basic authentication.
+//!
+//! Invariant: a broken or missing Secret affects only those who name it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::networking::v1::Ingress;
+use pintle_api::ingress::SECRETS;
+use pintle_base::clock;
+use pintle_client::{Key, ingresses};
+
+use super::auth::basic::UserList;
+use super::{Secrets, Shared, Views, certificates};
+use crate::limits;
+
+/// The Secrets in use.
+#[derive(Default, PartialEq)]
+struct Wanted {
+    certificates: BTreeSet<Key>,
+    users: BTreeSet<Key>,
+    /// Hashes that controllers change with each of these Secrets. Agents may not watch Secrets.
+    stamps: Vec<String>,
+}
+
+impl Wanted {
+    fn of(served: &[Arc<Ingress>], views: &Views) -> Self {
+        let mut wanted = Self {
+            certificates: served.iter().flat_map(|ingress| ingresses::secrets(ingress)).collect(),
+            users: served.iter().filter_map(|ingress| ingresses::auth_secret(ingress)).collect(),
+            stamps: Vec::new(),
+        };
+        for service in views.services.in_namespace("kube-system") {
+            let Some(annotations) = &service.metadata.annotations else { continue };
+            wanted.stamps.extend(annotations.get(ingresses::CERTIFICATES).cloned());
+            let names = annotations.get(SECRETS).into_iter().flat_map(|text| text.split(','));
+            let keys = names.filter_map(|one| one.split_once('/')).map(|(namespace, name)| Key::new(namespace, name));
+            wanted.certificates.extend(keys);
+        }
+        wanted
+    }
+}
+
+/// Reloads the Secrets when they, Ingresses or Gateways change. Runs until dropped.
+pub async fn follow(views: &Views, secrets: &dyn Secrets, shared: &Shared) {
+    let mut changes = (views.ingresses.changes(), views.classes.changes(), views.services.changes());
+    let mut problems = BTreeMap::new();
+    // The inputs and the time of the last load.
+    let (mut last, mut at) = (None, clock::now());
+    loop {
+        let served = views.served();
+        let specs: Vec<_> =
+            served.iter().map(|ingress| ingress.spec.clone().filter(|spec| spec.tls.is_some())).collect();
+        let now = (Wanted::of(&served, views), specs);
+        let is_news = last.as_ref() != Some(&now);
+        if is_news || at.elapsed() >= limits::REFERENCE_AGE {
+            at = clock::now();
+            let age = if is_news { Duration::ZERO } else { limits::REFERENCE_AGE };
+            let found = load(secrets, &now.0, age, &served, shared).await;
+            for (key, error) in found.iter().filter(|(key, error)| problems.get(*key) != Some(*error)) {
+                tracing::warn!(secret = %key, error, "cannot use a Secret of an Ingress or Gateway");
+            }
+            (last, problems) = (Some(now), found);
+        }
+        tokio::select! {
+            () = changes.0.changed() => (),
+            () = changes.1.changed() => (),
+            () = changes.2.changed() => (),
+            () = clock::sleep(limits::REFERENCE_AGE) => (),
+        }
+        clock::sleep(limits::PROXY_SETTLE).await;
+    }
+}
+
+/// Reads the Secrets, at most `age` old, and puts them to use. Returns what is wrong with them.
+async fn load(
+    secrets: &dyn Secrets,
+    wanted: &Wanted,
+    age: Duration,
+    served: &[Arc<Ingress>],
+    shared: &Shared,
+) -> BTreeMap<Key, String> {
+    let (mut loaded, mut lists, mut problems) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for key in &wanted.certificates {
+        match secrets.read(key, age).await.and_then(|data| certificates::read(&data)) {
+            Ok(certificate) => drop(loaded.insert(key.clone(), Arc::new(certificate))),
+            Err(error) => drop(problems.insert(key.clone(), error)),
+        }
+    }
+    shared.certificates.replace(served, loaded);
+    for key in &wanted.users {
+        let problem = match secrets.read(key, age).await.map(|data| UserList::read(&data)) {
+            Ok((list, problem)) => {
+                lists.insert(key.clone(), Arc::new(list));
+                problem
+            }
+            Err(error) => Some(error),
+        };
+        problems.extend(problem.map(|problem| (key.clone(), problem)));
+    }
+    shared.users.replace(lists);
+    secrets.keep(wanted.certificates.union(&wanted.users).cloned().collect());
+    problems
+}

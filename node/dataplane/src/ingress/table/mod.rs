@@ -1,0 +1,296 @@
+//! The Ingress routing table: maps host and path to a backend. No I/O.
+//!
+//! Precedence: the most specific host that has a rule for the path, then the longest path; the older Ingress wins a
+//! conflict.
+//!
+//! Invariants: a request for the path of a guarded Ingress never falls through to a broader rule. With strict host
+//! ownership, a request for a named host reaches only namespaces that its Ingresses trust.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, IngressBackend};
+use pintle_api::ingress::Restrictions;
+use pintle_api::ingress::hosts::Ownership;
+use pintle_api::ingress::settings::AuthServer;
+use pintle_client::Key;
+use regex::Regex;
+
+use super::backends::{Backend, Backends};
+use super::challenges::Challenges;
+use super::compiled::CompiledIngress;
+use super::guarded::{self, GuardedPath};
+use super::paths::{below, plain};
+
+/// The destination of a request.
+#[derive(Clone, Debug)]
+pub struct Route {
+    pub ingress: Arc<CompiledIngress>,
+    /// The rule's path as it is written. Empty for a default backend.
+    pub path: String,
+    pub backend: Arc<Backend>,
+    /// The Service that `auth-url` names.
+    pub auth_backend: Option<Arc<Backend>>,
+    /// The route of a canary Ingress with the same host and path.
+    pub canary: Option<Box<Route>>,
+}
+
+impl Route {
+    pub fn pattern(&self) -> Option<&Regex> {
+        self.ingress.annotations.patterns.get(&self.path)
+    }
+}
+
+/// Why a request has no route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoRoute {
+    NotFound,
+    /// Its host asks for access control that pintle does not enforce.
+    Closed,
+    /// Its path is that of one guarded Ingress as sent, and of another one when decoded.
+    Ambiguous,
+}
+
+#[derive(Debug)]
+enum PathMatch {
+    Exact,
+    Segments,
+    /// At least what ingress-nginx would match. Its patterns without operators are such prefixes too.
+    Broad(GuardedPath),
+    Pattern(Regex),
+}
+
+#[derive(Debug)]
+struct Rule {
+    /// Has no trailing `/` unless it is exact.
+    path: String,
+    is_exact: bool,
+    matches: PathMatch,
+    route: Route,
+}
+
+impl Rule {
+    /// `None` if the path is an invalid regular expression.
+    fn new(spec: &HTTPIngressPath, route: Route) -> Option<Self> {
+        let (ingress, is_exact) = (&route.ingress, spec.path_type == "Exact");
+        let is_pattern = ingress.settings().is_pattern(&route.path) && !ingress.is_closed();
+        let matches = match route.pattern() {
+            Some(regex) if is_pattern => PathMatch::Pattern(regex.clone()),
+            None if is_pattern => PathMatch::Broad(GuardedPath::literal(&route.path)?),
+            _ if ingress.is_guarded() => PathMatch::Broad(GuardedPath::new(&spec.path_type, &route.path)),
+            _ if is_exact => PathMatch::Exact,
+            _ => PathMatch::Segments,
+        };
+        let path = if is_exact { &route.path } else { route.path.trim_end_matches('/') }.to_owned();
+        Some(Self { path, is_exact, matches, route })
+    }
+
+    fn holds(&self, path: &str) -> bool {
+        match &self.matches {
+            PathMatch::Exact => self.path == path,
+            PathMatch::Segments => below(path, &self.path).is_some(),
+            PathMatch::Broad(broad) => broad.matches(path),
+            PathMatch::Pattern(regex) => regex.is_match(path),
+        }
+    }
+
+    /// Longest first, then exact before prefix.
+    fn rank(&self) -> (Reverse<(usize, bool)>, &str) {
+        (Reverse((self.path.len(), self.is_exact)), &self.path)
+    }
+}
+
+/// The rules of one host.
+#[derive(Debug, Default)]
+struct VirtualHost {
+    /// The Ingresses that name this host, oldest first.
+    ingresses: Vec<Arc<CompiledIngress>>,
+    /// Sorted by rank. Of those with equal paths, the first wins.
+    rules: Vec<Rule>,
+    /// For paths without a rule, oldest first.
+    defaults: Vec<Route>,
+    /// Those whose restriction covers the whole host.
+    closed_by: Vec<Arc<CompiledIngress>>,
+    /// The result for paths without a rule if a guarded Ingress names this host. They never reach a broader host.
+    dead_end: Option<NoRoute>,
+}
+
+impl VirtualHost {
+    fn add_ingress(&mut self, ingress: &Arc<CompiledIngress>, is_named: bool, default: Option<&Route>) {
+        if self.ingresses.last().is_some_and(|last| Arc::ptr_eq(last, ingress)) {
+            return;
+        }
+        self.ingresses.push(Arc::clone(ingress));
+        self.defaults.extend(default.cloned());
+        if ingress.annotations.restrictions.as_ref().is_some_and(Restrictions::covers_hosts) {
+            self.closed_by.push(Arc::clone(ingress));
+        }
+        if is_named && ingress.is_closed() {
+            self.dead_end = Some(NoRoute::Closed);
+        } else if is_named && ingress.is_guarded() {
+            self.dead_end.get_or_insert(NoRoute::NotFound);
+        }
+    }
+
+    /// Sorts the rules, which were added oldest first, and attaches canaries to their main rules.
+    fn finish(&mut self) {
+        let is_canary = |rule: &Rule| rule.route.ingress.settings().canary.is_some() && !rule.route.ingress.is_closed();
+        let (canaries, mains): (Vec<_>, Vec<_>) = std::mem::take(&mut self.rules).into_iter().partition(is_canary);
+        let identity = |rule: &Rule| (rule.route.ingress.key.namespace.clone(), rule.is_exact, rule.path.clone());
+        let mut positions = BTreeMap::new();
+        for rule in mains {
+            match positions.get(&identity(&rule)).map(|at: &usize| &mut self.rules[*at]) {
+                // Within a namespace the restriction wins, whichever Ingress is older.
+                Some(old) if rule.route.ingress.is_guarded() && !old.route.ingress.is_guarded() => *old = rule,
+                Some(_) => (),
+                None => {
+                    positions.insert(identity(&rule), self.rules.len());
+                    self.rules.push(rule);
+                }
+            }
+        }
+        for canary in canaries {
+            if let Some(at) = positions.get(&identity(&canary)) {
+                self.rules[*at].route.canary.get_or_insert(Box::new(canary.route));
+            }
+        }
+        self.rules.sort_by(|one, other| one.rank().cmp(&other.rank()));
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Table {
+    /// ACME challenges, which take precedence over all rules, also at Gateways.
+    pub challenges: Challenges,
+    /// By lower-case host. A leading dot is a wildcard for one label, and the empty host matches all.
+    sites: BTreeMap<String, VirtualHost>,
+    /// The default backends, oldest first, for requests that match no rule.
+    defaults: Vec<Route>,
+    /// The hosts in `spec.tls`, keyed like `sites`.
+    tls_hosts: BTreeSet<String>,
+    has_guards: bool,
+    is_strict: bool,
+}
+
+impl Table {
+    /// Builds the table from `served`, which is sorted oldest first.
+    pub fn build<F>(served: &[Arc<CompiledIngress>], ownership: Ownership, backends: &mut Backends<'_, F>) -> Self
+    where
+        F: Fn(&Key) -> Option<Arc<Service>>,
+    {
+        let mut table = Self { is_strict: ownership == Ownership::Strict, ..Self::default() };
+        for ingress in served {
+            table.add(ingress, backends);
+        }
+        table.sites.values_mut().for_each(VirtualHost::finish);
+        table
+    }
+
+    fn add<F>(&mut self, ingress: &Arc<CompiledIngress>, backends: &mut Backends<'_, F>)
+    where
+        F: Fn(&Key) -> Option<Arc<Service>>,
+    {
+        let Some(spec) = &ingress.object.spec else { return };
+        self.has_guards |= ingress.is_guarded();
+        let auth_backend = match ingress.settings().external_auth.as_ref().map(|auth| &auth.server) {
+            Some(AuthServer::Service { namespace, name, origin }) => {
+                Some(backends.get(Key::new(namespace.as_str(), name.as_str()), origin.port.to_string()))
+            }
+            _ => None,
+        };
+        let mut route = |path: &str, named: &IngressBackend| Route {
+            ingress: Arc::clone(ingress),
+            path: path.to_owned(),
+            backend: backend(&ingress.key.namespace, named, backends),
+            auth_backend: auth_backend.clone(),
+            canary: None,
+        };
+        let default = spec.default_backend.as_ref().filter(|_| ingress.settings().canary.is_none());
+        let default = default.map(|named| route("", named));
+        for rule in spec.rules.iter().flatten() {
+            let host = rule.host.as_deref().unwrap_or_default();
+            let site = self.sites.entry(site(host)).or_default();
+            site.add_ingress(ingress, !host.is_empty(), default.as_ref());
+            for path in rule.http.iter().flat_map(|http| &http.paths) {
+                site.rules.extend(Rule::new(path, route(path.path.as_deref().unwrap_or_default(), &path.backend)));
+            }
+        }
+        self.defaults.extend(default);
+        for tls in spec.tls.iter().flatten() {
+            let listed = tls.hosts.as_deref().unwrap_or_default();
+            // An entry without hosts is for those of the rules.
+            let of_rules = spec.rules.iter().flatten().filter(|_| listed.is_empty());
+            self.tls_hosts
+                .extend(listed.iter().chain(of_rules.filter_map(|rule| rule.host.as_ref())).map(|host| site(host)));
+        }
+    }
+
+    /// Whether an Ingress has TLS for `host`.
+    pub fn has_tls(&self, host: &str) -> bool {
+        self.tls_hosts.contains(host) || wildcard(host).is_some_and(|wildcard| self.tls_hosts.contains(wildcard))
+    }
+
+    /// Returns the route of a request. `host` is in lower case and has no port.
+    pub fn find(&self, host: &str, path: &str) -> Result<&Route, NoRoute> {
+        let found = self.lookup(host, &plain(path));
+        let Some(decoded) = self.has_guards.then(|| guarded::decoded(path)).flatten() else { return found };
+        // The application may read the path either way, so the guard of each reading must apply.
+        let is_guarded = |route: &Route| route.ingress.is_guarded();
+        match (found, self.lookup(host, &decoded)) {
+            (Ok(one), Ok(other)) if is_guarded(one) && is_guarded(other) => {
+                if Arc::ptr_eq(&one.ingress, &other.ingress) { found } else { Err(NoRoute::Ambiguous) }
+            }
+            (_, Ok(other)) if is_guarded(other) => Ok(other),
+            (_, Err(NoRoute::Closed)) => Err(NoRoute::Closed),
+            _ => found,
+        }
+    }
+
+    fn lookup(&self, host: &str, path: &str) -> Result<&Route, NoRoute> {
+        let named = [Some(host).filter(|host| !host.is_empty()), wildcard(host)];
+        let named = named.into_iter().flatten().filter_map(|name| self.sites.get(name));
+        let owner = named.clone().next().filter(|_| self.is_strict);
+        let is_trusted = |ingress: &CompiledIngress| {
+            owner.is_none_or(|owner| owner.ingresses.iter().any(|own| own.trusts(&ingress.key.namespace)))
+        };
+        let mut default = None;
+        for site in named.chain(self.sites.get("")) {
+            if site.closed_by.iter().any(|ingress| is_trusted(ingress)) {
+                return Err(NoRoute::Closed);
+            }
+            if let Some(rule) = site.rules.iter().find(|rule| rule.holds(path) && is_trusted(&rule.route.ingress)) {
+                return Ok(&rule.route);
+            }
+            default = default.or_else(|| site.defaults.iter().find(|route| is_trusted(&route.ingress)));
+            if let Some(refusal) = site.dead_end {
+                return default.ok_or(refusal);
+            }
+        }
+        default.or_else(|| self.defaults.iter().find(|route| is_trusted(&route.ingress))).ok_or(NoRoute::NotFound)
+    }
+}
+
+fn backend<F>(namespace: &str, named: &IngressBackend, backends: &mut Backends<'_, F>) -> Arc<Backend>
+where
+    F: Fn(&Key) -> Option<Arc<Service>>,
+{
+    let Some(service) = &named.service else { return Arc::default() };
+    let (name, number) = service.port.as_ref().map(|port| (port.name.clone(), port.number)).unwrap_or_default();
+    let port = number.map_or_else(|| name.unwrap_or_default(), |number| number.to_string());
+    backends.get(Key::new(namespace, service.name.as_str()), port)
+}
+
+/// Returns the table key for a host.
+pub fn site(host: &str) -> String {
+    host.strip_prefix('*').unwrap_or(host).to_ascii_lowercase()
+}
+
+/// Returns the table key of the wildcard that covers a host.
+pub fn wildcard(host: &str) -> Option<&str> {
+    host.find('.').map(|dot| &host[dot..])
+}
+
+#[cfg(test)]
+mod tests;
