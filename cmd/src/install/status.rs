@@ -85,6 +85,9 @@ async fn cluster(
     let (api, servers) = (config.public_api()?, format!("{}/{} servers up", reachable.len(), members.len()));
     reachable.retain(|api| !api.is_empty());
     let Some(leader) = leader else {
+        if details.is_none() {
+            problems.push("the servers are counted from server.yaml, which lacks any that joined later".to_owned());
+        }
         problems.push("without a leader nothing can be changed; start a majority of the servers".to_owned());
         return Ok(format!("{servers}, no leader."));
     };
