@@ -1,10 +1,12 @@
 //! Warnings about objects that are stored anyway. They are sent as `Warning` headers, which `kubectl` prints.
 //!
-//! There are two sources: the warnings of upstream's strategies, with their wording ([`ROWS`]), and features that this
-//! server stores but does not implement yet ([`unenforced`]). Pure functions on trees, run after validation.
+//! There are two sources: the warnings of upstream's strategies, with their wording ([`ROWS`]), and features
+//! ([`unenforced`]) or single fields ([`ineffective`]) that this server stores but does not implement. Pure functions on
+//! trees, run after validation.
 //! Invariants: a body gets at most [`limits::WARNINGS_MAX`] warnings, none longer than [`limits::WARNING_BYTES_MAX`],
 //! and takes time proportional to its size.
 
+mod ineffective;
 mod network;
 mod node;
 mod other;
@@ -107,6 +109,7 @@ static ROWS: &[Row] = &[
 pub fn of_write(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Warnings::default();
     unenforced::warn(kind, new, &mut warnings);
+    ineffective::warn(kind, new, &mut warnings);
     if let Some(row) = ROWS.iter().find(|row| row.group == kind.group() && row.kind == kind.kind()) {
         (row.warn)(&Write { kind, new, old }, &mut warnings);
     }

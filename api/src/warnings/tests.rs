@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{of_status, of_write, unenforced};
+use super::{ineffective, of_status, of_write, unenforced};
 use crate::{kinds, limits, patch};
 
 /// The warnings for a new object, except those about unenforced features.
@@ -12,6 +12,7 @@ fn check(group: &str, kind: &str, object: Value, want: &[&str]) {
     let object = patch::merge(json!({"kind": kind, "metadata": {"name": "web"}}), &object).expect("merge patch");
     let mut unenforced = super::Warnings::default();
     unenforced::warn(of, &object, &mut unenforced);
+    ineffective::warn(of, &object, &mut unenforced);
     let got = of_write(of, &object, None);
     assert_eq!(got[unenforced.0.len()..], *want);
 }

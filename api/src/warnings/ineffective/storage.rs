@@ -1,0 +1,5 @@
+//! Fields without effect: volumes, storage and nodes.
+
+use super::{Row, row};
+
+pub(super) static ROWS: &[Row] = &[];
