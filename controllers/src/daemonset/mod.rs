@@ -99,16 +99,23 @@ impl DaemonSets {
         self.publish(key, set, DaemonSetStatus { collision_count: Some(collisions), ..status }, lead).await?;
         result.map_err(Failure::into_error)?;
         if may_act {
-            let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
-            let live = |revision: &ControllerRevision| {
-                let hash = hash_of(revision);
-                own.iter().any(|pod| pod_hash(pod) == Some(&hash))
-            };
-            history::truncate(&revisions, live, revisions.len().saturating_sub(limit), lead).await?;
+            for revision in expired(spec, &revisions, &own) {
+                history::delete(&revision, lead).await?;
+            }
         }
         let later = pods::next_available(&own, set.min_ready_seconds(), now);
         Ok([later, again].into_iter().flatten().min().map_or(Outcome::Done, Outcome::After))
     }
+}
+
+/// The `old` revisions beyond `revisionHistoryLimit`. Those that pods still run count, but are kept.
+fn expired(spec: &DaemonSetSpec, old: &[Arc<ControllerRevision>], own: &[Arc<Pod>]) -> Vec<Arc<ControllerRevision>> {
+    let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
+    let live = |revision: &ControllerRevision| {
+        let hash = hash_of(revision);
+        own.iter().any(|pod| pod_hash(pod) == Some(&hash))
+    };
+    history::oldest(old, live, old.len().saturating_sub(limit))
 }
 
 fn spot(set: &DaemonSet, node: &str) -> Spot {
@@ -200,5 +207,25 @@ impl Controller for DaemonSets {
         };
         let may_act = self.pods.trust_cache(key, lead).await;
         self.sync(key, &set, spec, may_act, lead).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_oldest_unused_revisions_beyond_the_limit_expire() {
+        let old: [Arc<ControllerRevision>; 3] = ["a", "b", "c"].map(|name| {
+            Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "revision": 1})).expect("revision"))
+        });
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": {(plan::HASH): "a"}}})).expect("pod");
+        let own = [Arc::new(pod)];
+        for (limit, want) in [(None, ""), (Some(2), "b"), (Some(0), "b c")] {
+            let spec = DaemonSetSpec { revision_history_limit: limit, ..DaemonSetSpec::default() };
+            let names: Vec<_> = expired(&spec, &old, &own).iter().filter_map(|one| one.metadata.name.clone()).collect();
+            assert_eq!(names.join(" "), want, "{limit:?}");
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! The revision history of pod templates, stored as ControllerRevisions, which `kubectl rollout history` and `undo`
 //! read. StatefulSets and DaemonSets share it.
 //!
-//! Flow: template → [`Snapshot`] → [`current`] finds, renumbers or creates its revision → [`truncate`] deletes the
-//! oldest unused ones.
+//! Flow: template → [`Snapshot`] → [`current`] finds, renumbers or creates its revision → the [`oldest`] unused
+//! ones are deleted.
 //!
 //! Invariants: a revision's data is byte for byte the patch that upstream's controllers write, so the histories of
 //! migrated clusters continue. A template is recognised by its data, never by its hash.
@@ -153,21 +153,13 @@ fn prefix(name: &str) -> &str {
     name.get(..limits::REVISION_PREFIX).unwrap_or(name)
 }
 
-/// Deletes the `surplus` oldest of `revisions`, which are in order, that are not `live`.
-///
-/// # Errors
-/// [`ReconcileError`] if a deletion fails for another reason than that the revision is gone.
-pub(crate) async fn truncate(
+/// The `surplus` oldest of `revisions`, which are in order, that are not `live`.
+pub(crate) fn oldest(
     revisions: &[Arc<ControllerRevision>],
-    live: impl Fn(&ControllerRevision) -> bool + Send,
+    live: impl Fn(&ControllerRevision) -> bool,
     surplus: usize,
-    lead: &Lead,
-) -> Result<(), ReconcileError> {
-    let oldest: Vec<_> = revisions.iter().filter(|revision| !live(revision)).take(surplus).collect();
-    for revision in oldest {
-        delete(revision, lead).await?;
-    }
-    Ok(())
+) -> Vec<Arc<ControllerRevision>> {
+    revisions.iter().filter(|revision| !live(revision)).take(surplus).cloned().collect()
 }
 
 /// Deletes a revision.

@@ -268,3 +268,16 @@ async fn a_server_that_stalls_is_waited_for_a_little_and_null_is_nothing() {
     let message = world.look("ScalingActive").await.2;
     assert!(message.ends_with("no response within 10 s"), "{message}");
 }
+
+#[tokio::test]
+async fn usage_within_the_tolerance_changes_nothing() {
+    // 120% of the request is 1.5 times the default target.
+    for (tolerance, want) in [("0.1", 3), ("0.6", 2)] {
+        let world = world(2);
+        let policies = json!([{"type": "Pods", "value": 4, "periodSeconds": 15}]);
+        let up = json!({"tolerance": tolerance, "stabilizationWindowSeconds": 0, "policies": policies});
+        world.autoscaler("a", "example.com/v1", json!({"behavior": {"scaleUp": up}}));
+        world.pods(&[1200, 1200]);
+        assert_eq!(world.look("AbleToScale").await.0, want, "{tolerance}");
+    }
+}

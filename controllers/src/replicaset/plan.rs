@@ -73,6 +73,7 @@ fn has_all(labels: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, 
 mod tests {
     use super::*;
     use k8s_openapi::api::apps::v1::ReplicaSet;
+    use k8s_openapi::api::core::v1::ReplicationController;
     use serde_json::json;
 
     /// Pods as words: name, `@node`, and flags `P`ending, `F`ailed, `R`eady, `D`eleting.
@@ -141,5 +142,14 @@ mod tests {
         assert_eq!(counts, want);
         let earlier = count(&set, &own, "2026-01-01T00:59:59Z".parse().expect("time"));
         assert_eq!(earlier.available, 0);
+    }
+
+    #[test]
+    fn a_replication_controller_counts_pods_that_were_ready_long_enough() {
+        for (seconds, want) in [(60, 1), (7200, 0)] {
+            let owner = json!({"metadata": {}, "spec": {"minReadySeconds": seconds}});
+            let owner: ReplicationController = serde_json::from_value(owner).expect("controller");
+            assert_eq!(count(&owner, &pods_of("a@n1"), at()).available, want, "{seconds}");
+        }
     }
 }

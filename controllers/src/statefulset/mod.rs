@@ -95,14 +95,27 @@ impl StatefulSets {
         let status = StatefulSetStatus { collision_count: Some(collisions), ..plan.status };
         self.publish(key, set, status, lead).await?;
         done?;
-        let live = |revision: &ControllerRevision| {
-            let name = revision.metadata.name.as_deref().unwrap_or_default();
-            name == current || name == update || own.iter().any(|pod| identity::revision(pod) == name)
-        };
-        let old = revisions.iter().filter(|revision| !live(revision)).count();
-        let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
-        history::truncate(&revisions, live, old.saturating_sub(limit), lead).await
+        for revision in expired(spec, &revisions, [current.as_str(), update.as_str()], own) {
+            history::delete(&revision, lead).await?;
+        }
+        Ok(())
     }
+}
+
+/// The revisions beyond `revisionHistoryLimit`. Those that the status names or that pods still run do not count.
+fn expired(
+    spec: &StatefulSetSpec,
+    revisions: &[Arc<ControllerRevision>],
+    in_status: [&str; 2],
+    own: &[Arc<Pod>],
+) -> Vec<Arc<ControllerRevision>> {
+    let live = |revision: &ControllerRevision| {
+        let name = revision.metadata.name.as_deref().unwrap_or_default();
+        name == in_status[0] || name == in_status[1] || own.iter().any(|pod| identity::revision(pod) == name)
+    };
+    let old = revisions.iter().filter(|revision| !live(revision)).count();
+    let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
+    history::oldest(revisions, live, old.saturating_sub(limit))
 }
 
 impl Controller for StatefulSets {
@@ -148,5 +161,26 @@ impl Controller for StatefulSets {
         }
         let later = pods::next_available(&own, set.min_ready_seconds(), pods::now());
         Ok(later.map_or(Outcome::Done, Outcome::After))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_oldest_unused_revisions_beyond_the_limit_expire() {
+        let all: [Arc<ControllerRevision>; 5] = ["a", "b", "c", "d", "e"].map(|name| {
+            Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "revision": 1})).expect("revision"))
+        });
+        let pod = json!({"metadata": {"labels": {"controller-revision-hash": "a"}}});
+        let own: [Arc<Pod>; 1] = [Arc::new(serde_json::from_value(pod).expect("pod"))];
+        for (limit, want) in [(None, ""), (Some(2), ""), (Some(1), "b"), (Some(0), "b c")] {
+            let spec = StatefulSetSpec { revision_history_limit: limit, ..StatefulSetSpec::default() };
+            let expired = expired(&spec, &all, ["d", "e"], &own);
+            let names: Vec<_> = expired.iter().filter_map(|one| one.metadata.name.clone()).collect();
+            assert_eq!(names.join(" "), want, "{limit:?}");
+        }
     }
 }

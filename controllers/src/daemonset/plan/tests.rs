@@ -150,3 +150,17 @@ fn a_large_cluster_is_covered_in_bursts() {
     let step = view(one_down(), &text, |view| view.step(|_| None));
     assert_eq!(step.create.len(), limits::DAEMON_BURST);
 }
+
+#[test]
+fn a_pod_is_available_once_it_was_ready_long_enough() {
+    let (nodes, pods) = cluster("a:N");
+    // The pod has been ready for an hour.
+    let now: Timestamp = "2026-01-01T01:00:00Z".parse().expect("time");
+    for (seconds, available) in [(60, 1), (7200, 0)] {
+        let mut set = set(one_down());
+        set.spec.as_mut().expect("spec").min_ready_seconds = Some(seconds);
+        let spec = set.spec.as_ref().expect("spec");
+        let input = Input { set: &set, spec, nodes: &nodes, pods: &pods, hash: "new", now };
+        assert_eq!(View::new(&input).status(true).number_available.unwrap_or(0), available, "{seconds}");
+    }
+}

@@ -293,3 +293,13 @@ fn a_deployment_that_is_being_deleted_only_reports() {
     world.settle();
     assert_eq!(world.take(), "");
 }
+
+#[test]
+fn the_newest_set_gets_the_time_for_which_pods_must_be_ready() {
+    let seconds = |world: &World| world.sets[0].spec.as_ref().and_then(|spec| spec.min_ready_seconds);
+    let mut world = settled(json!({"minReadySeconds": 5}));
+    assert_eq!(seconds(&world), Some(5));
+    world.set_spec(|spec| spec.min_ready_seconds = Some(9));
+    world.settle();
+    assert_eq!(seconds(&world), Some(9));
+}

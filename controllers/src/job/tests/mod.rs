@@ -438,3 +438,9 @@ async fn pods_without_a_job_are_let_go() {
     orphans.reconcile(&key, &world.lead).await.expect("reconcile");
     assert!(!is_held(&world.server.lock().pods[&0]));
 }
+
+#[tokio::test]
+async fn a_job_that_another_controller_manages_is_left_alone() {
+    check(json!({"managedBy": "example.com/queue"}), &[("", "[]")]).await;
+    check(json!({"managedBy": "kubernetes.io/job-controller"}), &[("", "[0] active=1")]).await;
+}
