@@ -1,6 +1,7 @@
 //! Scheduling cycles as scripts: nodes and pods as JSON fragments, placements and messages as text.
 
 mod preemption;
+mod terms;
 
 use std::sync::Arc;
 

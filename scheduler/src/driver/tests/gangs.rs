@@ -116,3 +116,15 @@ async fn a_new_leader_finishes_the_gang_that_the_last_one_began() {
     assert_eq!(world.deeds().await, ["bind last"], "the last pod of a Job has nobody to wait for");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_of_a_basic_group_waits_for_no_other() {
+    let mut world = world();
+    world.node("n1", "4");
+    let group = json!({"metadata": {"namespace": "ns", "name": "g", "uid": "g"},
+        "spec": {"schedulingPolicy": {"basic": {}}}});
+    world.sources.of::<PodGroup>().apply(serde_json::from_value(group).expect("a group"));
+    world.member("a", None, 0);
+    assert_eq!(world.deeds().await, ["bind a"]);
+    world.stop().await;
+}

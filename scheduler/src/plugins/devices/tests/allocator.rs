@@ -336,3 +336,32 @@ fn the_answer_is_that_of_trying_everything() {
         );
     }
 }
+
+#[test]
+fn a_subrequest_selects_devices_as_an_exact_request_does() {
+    let check = |fields: Value, want: &str| {
+        let world = World::new(1);
+        let sized = |name: &str, memory: &str| json!({"name": name, "capacity": {"memory": {"value": memory}}});
+        let (mut hot, mut big) = (sized("hot", "1Gi"), sized("big", "8Gi"));
+        hot["taints"] = json!([{"key": "hot", "effect": "NoSchedule"}]);
+        big["attributes"] = json!({"fast": {"bool": true}});
+        world.offer("n0", json!([hot, sized("small", "1Gi"), big]));
+        let mut choice = json!({"name": "s", "deviceClassName": "gpu"});
+        merge(&mut choice, &fields);
+        assert_eq!(world.give("c", json!({"requests": [{"name": "r", "firstAvailable": [choice]}]})), want, "{fields}");
+    };
+    let any = json!([{"operator": "Exists"}]);
+    check(json!({}), "n0 r/s=small");
+    check(selecting("has(device.attributes['gpu.io'].fast)"), "n0 r/s=big");
+    check(json!({"capacity": {"requests": {"memory": "4Gi"}}}), "n0 r/s=big");
+    check(json!({"tolerations": any}), "n0 r/s=hot");
+    check(json!({"tolerations": any, "allocationMode": "All"}), "n0 r/s=hot r/s=small r/s=big");
+}
+
+#[test]
+fn a_slice_for_all_nodes_is_reached_from_each() {
+    let world = World::new(2);
+    world.slice("s", json!({"allNodes": true, "devices": plain(1)}));
+    world.claim("c", asking(json!({})));
+    assert_eq!(world.filter(&pod("p", &["c"])).expect("a claim").1, ["fits", "fits"]);
+}
