@@ -281,16 +281,10 @@ pub fn mounts(
                 target
             }
         };
-        // Files that the agent swaps must not be changed by the pod.
-        let claim = volume.persistent_volume_claim.as_ref();
-        let read_only = mount.read_only == Some(true)
-            || is_projected(volume)
-            || volume.image.is_some()
-            || claim.is_some_and(|claim| claim.read_only == Some(true));
         mounts.push(ReadyMount {
             container_path: absolute(&mount.mount_path),
             host_path,
-            read_only,
+            read_only: mount.read_only == Some(true) || is_read_only(volume),
             recursive_read_only: recursive(mount, by_runtime.recursive_read_only)?,
             propagation,
             relabel: volume.host_path.is_none(),
@@ -300,19 +294,27 @@ pub fn mounts(
     Ok(mounts)
 }
 
+/// Whether every mount of the volume is read-only, whatever the container requests.
+fn is_read_only(volume: &Volume) -> bool {
+    // Files that the agent swaps must not be changed by the pod, and a CSI driver may ignore `readonly`.
+    is_projected(volume)
+        || volume.image.is_some()
+        || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
+        || volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
+        || volume.nfs.as_ref().is_some_and(|source| source.read_only == Some(true))
+}
+
 /// The block devices of a container.
 pub fn devices(dirs: &PodDirs, pod: &Pod, container: &Container) -> Result<Vec<Device>, VolumeError> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     let device = |wish: &VolumeDevice| {
         let unknown = || VolumeError::Unknown { container: container.name.clone(), volume: wish.name.clone() };
         let volume = volumes.iter().find(|volume| volume.name == wish.name).ok_or_else(unknown)?;
-        let claim = volume.persistent_volume_claim.as_ref();
-        let read_only = claim.is_some_and(|claim| claim.read_only == Some(true));
         let found = fs::canonicalize(dirs.volume(&wish.name)).map_err(failed(&wish.name, "find its device"))?;
         Ok(Device {
             container_path: wish.device_path.clone(),
             host_path: found.to_string_lossy().into_owned(),
-            permissions: if read_only { "r" } else { "mrw" }.to_owned(),
+            permissions: if is_read_only(volume) { "r" } else { "mrw" }.to_owned(),
         })
     };
     container.volume_devices.iter().flatten().map(device).collect()
@@ -339,7 +341,7 @@ fn absolute(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     #[test]
     fn host_paths_are_checked() {
@@ -413,5 +415,65 @@ mod tests {
         let error =
             mounts(&dirs, &Pod::default(), &container, &Vec::new(), &ByRuntime::default()).expect_err("unknown");
         assert!(error.to_string().contains("does not have"));
+    }
+
+    /// Returns a pod with the volume `v`, and its only container.
+    fn pod_with(mut volume: Value, container: Value) -> (Pod, Container) {
+        volume["name"] = json!("v");
+        let pod = json!({ "spec": { "containers": [container], "volumes": [volume] } });
+        (serde_json::from_value(pod).expect("pod"), serde_json::from_value(container).expect("container"))
+    }
+
+    /// Returns the mount of a volume at `/v`. `mount` has the other fields of the volumeMount.
+    fn mount_of(volume: Value, mut mount: Value) -> ReadyMount {
+        let dirs = PodDirs::new(Path::new("/data"), "u1").expect("plain");
+        mount["name"] = json!("v");
+        mount["mountPath"] = json!("/v");
+        let (pod, container) = pod_with(volume, json!({ "name": "c", "volumeMounts": [mount] }));
+        mounts(&dirs, &pod, &container, &Vec::new(), &ByRuntime::default()).expect("mounts").remove(0)
+    }
+
+    #[test]
+    fn a_mount_is_read_only_if_it_or_its_volume_says_so() {
+        for read_only in [false, true] {
+            assert_eq!(mount_of(json!({ "emptyDir": {} }), json!({ "readOnly": read_only })).read_only, read_only);
+            for volume in [
+                json!({ "persistentVolumeClaim": { "claimName": "data", "readOnly": read_only } }),
+                json!({ "csi": { "driver": "d", "readOnly": read_only } }),
+                json!({ "nfs": { "server": "files", "path": "/srv", "readOnly": read_only } }),
+            ] {
+                assert_eq!(mount_of(volume.clone(), json!({ "readOnly": false })).read_only, read_only, "{volume}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_mount_has_its_paths_and_its_propagation() {
+        for (mode, want) in [
+            ("None", MountPropagation::PropagationPrivate),
+            ("HostToContainer", MountPropagation::PropagationHostToContainer),
+            ("Bidirectional", MountPropagation::PropagationBidirectional),
+        ] {
+            let made = mount_of(json!({ "hostPath": { "path": "/srv" } }), json!({ "mountPropagation": mode }));
+            assert_eq!((made.host_path.as_path(), made.container_path.as_str()), (Path::new("/srv"), "/v"));
+            assert_eq!(made.propagation, want as i32);
+        }
+    }
+
+    #[test]
+    fn a_block_volume_appears_at_its_device_path() {
+        let dir = tempfile::tempdir().expect("directory");
+        let dirs = PodDirs::new(dir.path(), "u1").expect("plain");
+        link_volume(&dirs.volume("v"), Path::new("/dev/null")).expect("linked");
+        for (read_only, permissions) in [(false, "mrw"), (true, "r")] {
+            let volume = json!({ "persistentVolumeClaim": { "claimName": "data", "readOnly": read_only } });
+            let container = json!({ "name": "c", "volumeDevices": [{ "name": "v", "devicePath": "/dev/data" }] });
+            let (pod, container) = pod_with(volume, container);
+            let made = devices(&dirs, &pod, &container).expect("devices").remove(0);
+            assert_eq!(
+                [made.host_path, made.container_path, made.permissions],
+                ["/dev/null", "/dev/data", permissions]
+            );
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{NFSVolumeSource, PersistentVolume, Pod};
 use nix::mount::{MsFlags, mount};
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, ownership};
 use crate::{limits, program};
@@ -23,8 +24,9 @@ pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume)
         let source = spec.local.as_ref().ok_or_else(unsupported)?;
         return device(name, &dirs.on_host(&source.path), &target);
     }
+    let options = spec.mount_options.as_deref().unwrap_or_default();
     if let Some(source) = &spec.nfs {
-        return nfs(name, source, spec.mount_options.as_deref().unwrap_or_default(), &target);
+        return nfs(name, source, options, &target);
     }
     let (path, is_local) = match (&spec.local, &spec.host_path) {
         (Some(source), _) => {
@@ -42,7 +44,8 @@ pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume)
         (None, None) => return Err(unsupported()),
     };
     if is_mount_point(&target).map_err(failed(name, "inspect directory"))? {
-        return Ok(());
+        // An earlier attempt may have ended between the two steps.
+        return apply_options(name, &target, options);
     }
     // Before the mount, because the mount marks the setup as complete.
     if let Some(group) = super::group_of(pod).filter(|_| is_local) {
@@ -53,7 +56,36 @@ pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume)
     }
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     mount(Some(&path), &target, None::<&str>, flags, None::<&str>)
-        .map_err(|error| failed(name, format!("mount {}", path.display()))(error.into()))
+        .map_err(|error| failed(name, format!("mount {}", path.display()))(error.into()))?;
+    apply_options(name, &target, options)
+}
+
+/// Applies `mountOptions` to a bind mount. The kernel ignores flags when it creates one, so this takes a remount.
+fn apply_options(name: &str, target: &Path, options: &[String]) -> Result<(), VolumeError> {
+    if options.is_empty() {
+        return Ok(());
+    }
+    let remounted = statvfs(target).and_then(|found| {
+        let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | bind_flags(options, found.flags());
+        mount(None::<&str>, target, None::<&str>, flags, None::<&str>)
+    });
+    remounted.map_err(|error| failed(name, "apply mountOptions")(error.into()))
+}
+
+/// Returns the flags for `options`, and those for the restrictions that the mount already has, which a remount would
+/// lift. Options of a file system do not apply to a bind mount.
+fn bind_flags(options: &[String], current: FsFlags) -> MsFlags {
+    let known = [
+        ("ro", MsFlags::MS_RDONLY, FsFlags::ST_RDONLY),
+        ("nosuid", MsFlags::MS_NOSUID, FsFlags::ST_NOSUID),
+        ("nodev", MsFlags::MS_NODEV, FsFlags::ST_NODEV),
+        ("noexec", MsFlags::MS_NOEXEC, FsFlags::ST_NOEXEC),
+        ("noatime", MsFlags::MS_NOATIME, FsFlags::ST_NOATIME),
+        ("nodiratime", MsFlags::MS_NODIRATIME, FsFlags::ST_NODIRATIME),
+    ];
+    let wanted: Vec<&str> = options.iter().flat_map(|option| option.split(',')).collect();
+    let set = known.into_iter().filter(|(option, _, reported)| wanted.contains(option) || current.contains(*reported));
+    set.map(|(_, flag, _)| flag).collect()
 }
 
 /// Links the pod's volume to a block device.
@@ -130,5 +162,33 @@ mod tests {
         assert_eq!(arguments(&source(Some(true)), &options), want);
         let ipv6 = NFSVolumeSource { server: "fd00::1".into(), ..source(None) };
         assert_eq!(arguments(&ipv6, &[]), ["-t", "nfs", "--", "[fd00::1]:/srv"]);
+    }
+
+    #[test]
+    fn mount_options_add_to_the_restrictions_of_the_disk() {
+        let options = ["ro,noexec".to_owned(), "discard".to_owned(), "suid".to_owned()];
+        let want = MsFlags::MS_RDONLY | MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID;
+        assert_eq!(bind_flags(&options, FsFlags::ST_NOSUID), want);
+    }
+
+    #[test]
+    fn a_local_volume_is_mounted_with_its_options() {
+        let data = tempfile::tempdir().expect("directory");
+        let (dirs, disk) = (PodDirs::new(data.path(), "u1").expect("plain"), data.path().join("disk"));
+        fs::create_dir(&disk).expect("mkdir");
+        if let Err(error) = mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), None::<&str>) {
+            return pintle_base::testing::skip(format_args!("mounting is refused: {error}"));
+        }
+        let written = fs::write(disk.join("row"), "1");
+        let local = volume(json!({"local": {"path": disk}, "mountOptions": ["noexec"]}));
+        let mounted = claimed(&dirs, &Pod::default(), "data", &local);
+        let is_there = dirs.volume("data").join("row").exists();
+        let noexec = [dirs.volume("data"), disk]
+            .map(|path| statvfs(&path).map(|found| found.flags().contains(FsFlags::ST_NOEXEC)));
+        crate::volumes::unmount_all(data.path()).expect("unmounted");
+        written.expect("written");
+        mounted.expect("mounted");
+        assert!(is_there);
+        assert_eq!(noexec, [Ok(true), Ok(false)]);
     }
 }

@@ -192,8 +192,10 @@ fn projection(
         Ok(())
     } else if part.cluster_trust_bundle.is_some() {
         Err(PayloadError::Unsupported("clusterTrustBundle"))
-    } else {
+    } else if part.pod_certificate.is_some() {
         Err(PayloadError::Unsupported("podCertificate"))
+    } else {
+        Ok(()) // an empty source is valid, and has no files
     }
 }
 
@@ -298,5 +300,23 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("pod");
             assert_eq!(token_mode(&pod, None), want, "{security} {users:?}");
         }
+    }
+
+    #[test]
+    fn an_empty_source_has_no_files_and_an_unsupported_one_fails() {
+        let of = |source: Value| files(json!({ "name": "v", "projected": { "sources": [source] } }));
+        assert_eq!(of(json!({})), Ok(String::new()));
+        let bundle = json!({ "clusterTrustBundle": { "name": "roots", "path": "ca.crt" } });
+        assert_eq!(of(bundle), Err(PayloadError::Unsupported("clusterTrustBundle")));
+        let certificate = json!({ "podCertificate": { "signerName": "example.com/pods", "keyType": "ED25519" } });
+        assert_eq!(of(certificate), Err(PayloadError::Unsupported("podCertificate")));
+    }
+
+    #[test]
+    fn a_token_is_requested_with_its_audience_and_lifetime() {
+        let token = json!({ "serviceAccountToken": { "path": "t", "audience": "vault", "expirationSeconds": 600 } });
+        let volume = json!({ "name": "v", "projected": { "sources": [token] } });
+        let specs = token_specs(&serde_json::from_value(volume).expect("volume"));
+        assert_eq!(specs, [TokenSpec { audience: "vault".into(), seconds: 600 }]);
     }
 }
