@@ -137,6 +137,16 @@ fn impossible(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     if modes.any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany")) {
         return Some("a local volume is used on one node: only ReadWriteOnce and ReadWriteOncePod are possible");
     }
+    let selects = spec.selector.as_ref().is_some_and(|selector| {
+        selector.match_labels.as_ref().is_some_and(|labels| !labels.is_empty())
+            || selector.match_expressions.as_ref().is_some_and(|expressions| !expressions.is_empty())
+    });
+    if selects {
+        return Some("a new local volume has no labels: a PVC with a selector needs an existing PersistentVolume");
+    }
+    if spec.volume_attributes_class_name.as_ref().is_some_and(|name| !name.is_empty()) {
+        return Some("a local volume has no attributes: volumeAttributesClassName needs a CSI driver");
+    }
     (spec.volume_mode.as_deref() == Some("Block")).then_some("a local volume is a directory, not a block device")
 }
 
@@ -157,7 +167,7 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, name
             "accessModes": spec.and_then(|spec| spec.access_modes.as_ref()),
             "volumeMode": "Filesystem", "storageClassName": class.metadata.name,
             "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
-            "local": {"path": path}, "claimRef": reference(claim),
+            "local": {"path": path}, "mountOptions": class.mount_options, "claimRef": reference(claim),
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
                 {"key": HOSTNAME, "operator": "In", "values": [host]},
             ]}]}},
@@ -302,5 +312,24 @@ mod tests {
         assert!(reaches("host-1") && !reaches("w1"));
         assert!(claims::is_reserved_for(&made, &claim(&["ReadWriteOnce"], "Filesystem")));
         assert_eq!(claims::size_of(&made).to_string(), "5Gi");
+    }
+
+    #[test]
+    fn a_selector_or_an_attributes_class_is_not_ignored() {
+        let is_refused =
+            |spec: Value| impossible(&serde_json::from_value(json!({"spec": spec})).expect("a claim")).is_some();
+        assert!(is_refused(json!({"selector": {"matchLabels": {"disk": "fast"}}})));
+        assert!(is_refused(json!({"selector": {"matchExpressions": [{"key": "disk", "operator": "Exists"}]}})));
+        assert!(is_refused(json!({"volumeAttributesClassName": "fast"})));
+        assert!(!is_refused(json!({"selector": {}, "volumeAttributesClassName": ""})));
+    }
+
+    #[test]
+    fn a_volume_has_the_reclaim_policy_and_mount_options_of_its_class() {
+        let class = json!({"provisioner": PROVISIONER, "reclaimPolicy": "Retain", "mountOptions": ["noexec"]});
+        let class: StorageClass = serde_json::from_value(class).expect("a class");
+        let made = volume(&claim(&["ReadWriteOnce"], "Filesystem"), &class, &Node::default(), "pvc-u", "/data/pvc-u");
+        assert_eq!(made["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+        assert_eq!(made["spec"]["mountOptions"], json!(["noexec"]));
     }
 }
