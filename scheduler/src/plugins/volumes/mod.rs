@@ -280,8 +280,10 @@ fn can_provision(class: &StorageClass, target: NodeLabels<'_>) -> bool {
     class.provisioner != claims::NO_PROVISIONER
         && (terms.peek().is_none()
             || terms.any(|term| {
-                let mut wishes = term.match_label_expressions.iter().flatten();
-                wishes.all(|wish| target.labels.get(&wish.key).is_some_and(|value| wish.values.contains(value)))
+                // An empty term matches no node.
+                let mut wishes = term.match_label_expressions.iter().flatten().peekable();
+                wishes.peek().is_some()
+                    && wishes.all(|wish| target.labels.get(&wish.key).is_some_and(|value| wish.values.contains(value)))
             }))
 }
 
@@ -556,5 +558,38 @@ mod tests {
         assert_eq!(world.place("p", &["data"]), "n1 n2");
         world.claim("data", json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n2"}}}));
         assert_eq!(world.place("p", &["data"]), "n2");
+    }
+
+    #[test]
+    fn a_volume_is_made_only_in_the_allowed_topologies() {
+        let world = World::new("WaitForFirstConsumer", "p");
+        world.claim("data", json!({}));
+        let term = |key: &str, value: &str| json!({"matchLabelExpressions": [{"key": key, "values": [value]}]});
+        for (terms, want) in [
+            (json!([]), "n1 n2"),
+            (json!([term("host", "n2")]), "n2"),
+            (json!([term("zone", "n2"), term("host", "n1")]), "n1"),
+            (json!([{}]), ""),
+        ] {
+            let class = json!({"metadata": {"name": "c"}, "provisioner": "p",
+                "volumeBindingMode": "WaitForFirstConsumer", "allowedTopologies": terms});
+            world.0.storage.classes.apply(serde_json::from_value(class).expect("a class"));
+            assert_eq!(world.place("p", &["data"]), want, "{terms}");
+        }
+    }
+
+    #[test]
+    fn only_the_largest_volume_of_the_claims_class_counts() {
+        let world = World::new("WaitForFirstConsumer", "p");
+        world.claim("data", json!({}));
+        let storage = &world.0.storage;
+        let driver = json!({"metadata": {"name": "p"}, "spec": {"storageCapacity": true}});
+        storage.drivers.apply(serde_json::from_value(driver).expect("a driver"));
+        for (class, largest, want) in [("c", "1Gi", "n1 n2"), ("c", "500Mi", ""), ("other", "1Gi", "")] {
+            let capacity = json!({"metadata": {"namespace": "a", "name": "all"}, "storageClassName": class,
+                "capacity": "9Gi", "maximumVolumeSize": largest, "nodeTopology": {}});
+            storage.capacities.apply(serde_json::from_value(capacity).expect("a capacity"));
+            assert_eq!(world.place("p", &["data"]), want, "{class} {largest}");
+        }
     }
 }
