@@ -17,6 +17,7 @@ fn data_stays_with_its_claim() {
     a_claim_of_ones_own(&cluster);
     a_pod_brings_its_own_claim(&cluster);
     what_cannot_be_had_says_why(&cluster);
+    an_image_volume_follows_its_pull_policy(&cluster);
 }
 
 fn step(name: &str) {
@@ -151,4 +152,20 @@ fn what_cannot_be_had_says_why(cluster: &Cluster) {
     let pod = json(cluster, &["pod", "waits"]);
     assert_eq!(pod["spec"]["nodeName"], Value::Null);
     cluster.kubectl(&["delete", "pod/waits", "pvc/shared", "--timeout=30s"]).ok();
+}
+
+fn an_image_volume_follows_its_pull_policy(cluster: &Cluster) {
+    step("the image of a volume is not pulled if its policy forbids that");
+    let manifest = r#"{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "never"}, "spec": {
+        "terminationGracePeriodSeconds": 0,
+        "containers": [{"name": "c", "image": "pintle.local/busybox:1", "command": ["sleep", "100000"],
+            "volumeMounts": [{"name": "tools", "mountPath": "/tools"}]}],
+        "volumes": [{"name": "tools", "image": {"reference": "pintle.local/absent:1", "pullPolicy": "Never"}}]}}"#;
+    cluster.kubectl_with(&["apply", "-f", "-"], manifest).ok();
+    let waiting = cluster.until("the reason", 30, || {
+        let waiting = json(cluster, &["pod", "never"])["status"]["containerStatuses"][0]["state"]["waiting"].clone();
+        Some(waiting).filter(|waiting| waiting["reason"] == "ErrImageNeverPull")
+    });
+    assert!(waiting["message"].to_string().contains("absent:1"), "{waiting}");
+    cluster.kubectl(&["delete", "pod", "never", "--timeout=30s"]).ok();
 }

@@ -301,4 +301,14 @@ mod tests {
         assert_eq!(why(volume("a", "5Gi", json!({"storageClassName": null}))), "storageClassName does not match");
         assert_eq!(why(volume("a", "5Gi", json!({"accessModes": ["ReadOnlyMany"]}))), "incompatible accessMode");
     }
+
+    #[test]
+    fn the_volume_mode_and_the_attributes_class_must_be_the_same() {
+        for more in [json!({"volumeMode": "Block"}), json!({"volumeAttributesClassName": "fast"})] {
+            let volumes = [volume("special", "5Gi", more.clone()), volume("plain", "9Gi", json!({}))];
+            check(&claim(json!({})), &volumes, None, Some("plain"));
+            check(&claim(more.clone()), &volumes, None, Some("special"));
+            check(&claim(more), &volumes[1..], None, None);
+        }
+    }
 }

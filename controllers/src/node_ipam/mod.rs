@@ -39,6 +39,11 @@ fn block(node: &Node) -> Option<&str> {
     node.spec.as_ref()?.pod_cidr.as_deref().filter(|cidr| !cidr.is_empty())
 }
 
+/// The node's blocks of both address families.
+fn blocks_of(node: &Node) -> impl Iterator<Item = &str> {
+    Family::ALL.into_iter().filter_map(move |family| addresses::block(node, family))
+}
+
 impl Controller for NodeIpam {
     const NAME: &'static str = "node-ipam";
     const WORKERS: usize = 1;
@@ -71,8 +76,8 @@ impl Controller for NodeIpam {
         let (used, waiting): (Vec<String>, Vec<&str>) = {
             let mut given = self.given.lock();
             given.retain(|name, _| waiting.contains(name.as_str()));
-            let used = nodes.iter().flat_map(|node| Family::ALL.map(|family| addresses::block(node, family)));
-            let used = used.flatten().map(str::to_owned).chain(given.values().cloned()).collect();
+            let used = nodes.iter().flat_map(|node| blocks_of(node));
+            let used = used.map(str::to_owned).chain(given.values().cloned()).collect();
             (used, waiting.into_iter().filter(|name| !given.contains_key(*name)).collect())
         };
         let blocks = self.range.assign(used.iter().map(String::as_str), waiting.len());
@@ -90,5 +95,18 @@ impl Controller for NodeIpam {
             }
         }
         Ok(Outcome::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_block_of_a_node_is_in_use_too() {
+        let spec = json!({"podCIDR": "10.244.0.0/24", "podCIDRs": ["10.244.0.0/24", "fd00::/64"]});
+        let node: Node = serde_json::from_value(json!({"spec": spec})).expect("a node");
+        let range = Range::new("10.244.0.0/16,fd00::/56", 24).expect("a range");
+        assert_eq!(range.assign(blocks_of(&node), 1), ["10.244.1.0/24,fd00:0:0:1::/64"]);
     }
 }

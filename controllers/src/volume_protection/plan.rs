@@ -104,4 +104,15 @@ mod tests {
         let uses = |grace| super::uses(&serde_json::from_value(pod(grace)).expect("pod"), &claim);
         assert_eq!((uses(30), uses(0)), (true, false));
     }
+
+    #[test]
+    fn a_claim_uses_its_requested_current_and_target_attributes_classes() {
+        let status = json!({"currentVolumeAttributesClassName": "current",
+            "modifyVolumeStatus": {"status": "InProgress", "targetVolumeAttributesClassName": "target"}});
+        let claim = json!({"spec": {"volumeAttributesClassName": "requested"}, "status": status});
+        let claim: PersistentVolumeClaim = serde_json::from_value(claim).expect("a claim");
+        let mut classes: Vec<&str> = classes_of_claim(&claim).collect();
+        classes.sort_unstable();
+        assert_eq!(classes, ["current", "requested", "target"]);
+    }
 }
