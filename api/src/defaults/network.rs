@@ -10,7 +10,6 @@ static SERVICE: Rules = &[
     ("spec+/type", To::Text("ClusterIP")),
     ("spec+/sessionAffinity", To::Text("None")),
     ("spec/ports/*/protocol", To::Text("TCP")),
-    ("status/loadBalancer/ingress/*/ipMode", To::Text("VIP")),
 ];
 
 static SLICE: Rules = &[("ports/*/name", To::Text("")), ("ports/*/protocol", To::Text("TCP"))];
@@ -20,6 +19,12 @@ static POLICY: Rules =
 
 pub(super) fn service(object: &mut Value) {
     rules::apply(object, SERVICE);
+    // Validation forbids `ipMode` on an entry that has only a hostname.
+    for ingress in tree::list_mut(object, "/status/loadBalancer/ingress") {
+        if tree::some_text(ingress, "/ip").is_some() {
+            rules::apply(ingress, &[("ipMode", To::Text("VIP"))]);
+        }
+    }
     let Some(spec) = object.get_mut("spec") else { return };
     match tree::text(spec, "/sessionAffinity") {
         "None" => drop(tree::remove(spec, "sessionAffinityConfig")),

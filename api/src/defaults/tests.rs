@@ -130,6 +130,20 @@ fn services() {
 }
 
 #[test]
+fn only_a_load_balancer_with_an_ip_gets_an_ip_mode() {
+    for (ingress, want) in [
+        (json!({"ip": "192.0.2.1"}), json!("VIP")),
+        (json!({"ip": "192.0.2.1", "ipMode": "Proxy"}), json!("Proxy")),
+        (json!({"hostname": "lb.example.com"}), Value::Null),
+        (json!({"hostname": "lb.example.com", "ip": ""}), Value::Null),
+    ] {
+        let service = json!({"spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": [ingress]}}});
+        let service = defaulted("", "Service", service);
+        assert_eq!(service["status"]["loadBalancer"]["ingress"][0]["ipMode"], want, "{ingress}");
+    }
+}
+
+#[test]
 fn string_data_becomes_data() {
     let object = defaulted("", "Secret", json!({"stringData": {"a": "hello"}, "data": {"b": "Yg=="}}));
     assert_eq!(object, json!({"type": "Opaque", "data": {"b": "Yg==", "a": "aGVsbG8="}}));
