@@ -22,6 +22,9 @@ pub use crate::compat::model::*;
 /// Services with one of these labels are not proxied.
 const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 
+/// The older form of `loadBalancerSourceRanges`, a comma-separated list. It applies if the field is empty.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
 /// A frontend: the destination at which packets for a Service port arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Front {
@@ -184,7 +187,7 @@ fn add(
     let external: Vec<IpAddr> = external.filter(|ip| !taken.bars_external_ip(ip)).collect();
     let balancers: Vec<IpAddr> =
         of_family(balancers(service), settings.family).filter(|ip| !taken.bars_ingress(ip)).collect();
-    let allowed = source_ranges(spec, settings.family);
+    let allowed = source_ranges(service, spec, settings.family);
     for port in spec.ports.iter().flatten() {
         let (Some(protocol), Ok(number)) = (Protocol::parse(port.protocol.as_deref()), u16::try_from(port.port)) else {
             continue;
@@ -240,12 +243,15 @@ fn balancers(service: &Service) -> impl Iterator<Item = &String> {
 }
 
 /// Returns the `loadBalancerSourceRanges` in `family`; empty allows all clients.
-fn source_ranges(spec: &ServiceSpec, family: Family) -> Vec<IpNet> {
-    let texts = spec.load_balancer_source_ranges.iter().flatten();
+fn source_ranges(service: &Service, spec: &ServiceSpec, family: Family) -> Vec<IpNet> {
+    let field = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
+    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
+    let annotated = annotation.filter(|_| field.is_empty()).into_iter().flat_map(|list| list.split(','));
+    let texts = field.iter().map(String::as_str).chain(annotated);
     let all = texts.filter_map(|text| text.trim().parse::<IpNet>().ok()).map(|range| range.trunc());
     let (ranges, others): (Vec<IpNet>, Vec<IpNet>) = all.partition(|range| Family::of(range.addr()) == family);
-    if family == Family::V6 && ranges.is_empty() && !others.is_empty() {
-        // Ranges for IPv4 only must not open all of IPv6. No client has this address.
+    if ranges.is_empty() && !others.is_empty() {
+        // Ranges for one family only must not open all of the other. No client has this address.
         return vec![family.address(0).into()];
     }
     match ranges.iter().any(|range| range.prefix_len() == 0) {
@@ -435,6 +441,22 @@ mod tests {
         assert_eq!(line(json!(["203.0.113.0/25", "0.0.0.0/0"]), "VIP", ip), "192.0.2.1:80/tcp -> [] masquerade");
         let own = "192.0.2.1:80/tcp -> [] masquerade from 192.0.2.1/32 from 192.168.0.0/24";
         assert_eq!(line(json!(["192.168.0.0/24"]), "VIP", ip), own);
+    }
+
+    #[test]
+    fn source_ranges_come_from_the_field_or_else_from_the_annotation() {
+        for (field, annotation, want) in [
+            (json!([]), "", "[]"),
+            (json!([]), "192.0.2.0/24, 203.0.113.0/24", "[192.0.2.0/24, 203.0.113.0/24]"),
+            (json!(["198.51.100.0/24"]), "192.0.2.0/24", "[198.51.100.0/24]"),
+            (json!(["2001:db8::/32"]), "", "[0.0.0.0/32]"),
+        ] {
+            let service = json!({ "metadata": { "annotations": { SOURCE_RANGES: annotation } },
+                "spec": { "loadBalancerSourceRanges": field } });
+            let service: Service = serde_json::from_value(service).expect("service");
+            let ranges = source_ranges(&service, service.spec.as_ref().expect("spec"), Family::V4);
+            assert_eq!(format!("{ranges:?}"), want, "{field} {annotation}");
+        }
     }
 
     #[test]
