@@ -168,8 +168,35 @@ pub(crate) fn duration<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Du
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// Checks that `read` accepts `example`, and names an unknown key in whichever of its mappings it is.
+    #[track_caller]
+    pub(crate) fn check_unknown_keys(example: &str, read: impl Fn(&str) -> Result<(), String>) {
+        assert_eq!(read(example), Ok(()));
+        let example = value(example).expect("YAML");
+        for pointer in mappings(&example, "") {
+            let mut changed = example.clone();
+            changed.pointer_mut(&pointer).expect("a mapping")["misspelt"] = "hush".into();
+            let why = read(&changed.to_string()).expect_err(&pointer);
+            assert!(why.contains("misspelt") && !why.contains("hush"), "{pointer}: {why}");
+        }
+    }
+
+    /// Returns the JSON pointers of all mappings in `value`, which is at `at`.
+    fn mappings(value: &Value, at: &str) -> Vec<String> {
+        match value {
+            Value::Object(members) => {
+                let below = members.iter().flat_map(|(key, member)| mappings(member, &format!("{at}/{key}")));
+                below.chain([at.to_owned()]).collect()
+            }
+            Value::Array(items) => {
+                items.iter().enumerate().flat_map(|(index, item)| mappings(item, &format!("{at}/{index}"))).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
 
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields, default)]

@@ -86,6 +86,7 @@ impl Audit {
     /// # Errors
     /// As [`Audit::start`].
     pub fn start_with_sink(options: &Options, sink: Option<Sink>, group: &Group) -> Result<Self, StartError> {
+        options.check_policy_is_set().map_err(StartError::Flag)?;
         let Some(path) = &options.audit_policy_file else { return Ok(Self::default()) };
         let text = Text::read(path)?;
         let policy: Policy = text.document(policy::KIND, &policy::VERSIONS)?;

@@ -105,6 +105,16 @@ pub(super) struct BatchOptions {
 }
 
 impl Options {
+    /// Refuses a backend without a policy: it would record nothing, and nobody would notice until the record is needed.
+    pub(super) fn check_policy_is_set(&self) -> Result<(), String> {
+        let flag = match (&self.audit_policy_file, &self.audit_log_path, &self.audit_webhook_config_file) {
+            (None, Some(_), _) => "audit-log-path",
+            (None, _, Some(_)) => "audit-webhook-config-file",
+            _ => return Ok(()),
+        };
+        Err(format!("{flag} needs audit-policy-file: without a policy, no request is recorded"))
+    }
+
     /// # Errors
     /// For an invalid flag, with upstream's message where there is one.
     pub(super) fn log(&self) -> Result<QueueOptions, String> {
@@ -173,4 +183,22 @@ fn queue_options(backend: &str, mode: &str, buffer: usize, most: Option<usize>) 
 
 fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text).map(|nanos| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_backend_needs_a_policy() {
+        for flag in ["audit-log-path", "audit-webhook-config-file"] {
+            let mut options: Options = serde_json::from_value(json!({flag: "a"})).expect("options");
+            assert!(options.check_policy_is_set().expect_err(flag).starts_with(flag));
+            options.audit_policy_file = Some("policy.yaml".into());
+            assert_eq!(options.check_policy_is_set(), Ok(()));
+        }
+        assert_eq!(Options::default().check_policy_is_set(), Ok(()));
+    }
 }

@@ -1,9 +1,9 @@
 //! The `audit.k8s.io` Policy: the audit level of each request. The first matching rule decides.
 
-use pintle_api::names;
 use pintle_api::status::{FieldError, Path};
+use pintle_api::{names, schema};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::types::{RequestInfo, UserInfo};
 
@@ -48,9 +48,8 @@ fn named<T: Copy>(table: &[(&str, T)], word: &str) -> Option<T> {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "camelCase")]
 pub(super) struct Policy {
-    /// Of no effect here.
-    #[serde(rename = "metadata")]
-    _metadata: Value,
+    /// Only its keys are checked: a wrongly indented setting would otherwise be lost here.
+    metadata: Map<String, Value>,
     rules: Vec<Rule>,
     omit_stages: Vec<String>,
     omit_managed_fields: bool,
@@ -91,6 +90,10 @@ impl Policy {
     /// Returns all validation errors.
     pub fn check(&self) -> Vec<FieldError> {
         let mut errors = stages(&self.omit_stages, &Path::new("omitStages"));
+        let object_meta = schema::message("meta.v1.ObjectMeta");
+        for key in self.metadata.keys().filter(|key| object_meta.is_none_or(|meta| meta.field(key).is_none())) {
+            errors.push(FieldError::invalid(&Path::new("metadata"), key.as_str(), "unknown field"));
+        }
         if self.rules.is_empty() {
             errors.push(FieldError::required(&Path::new("rules"), "loaded illegal policy with 0 rules"));
         }
@@ -263,5 +266,21 @@ mod tests {
             let errors: Vec<String> = policy(&format!("- {rule}")).check().iter().map(ToString::to_string).collect();
             assert_eq!(errors, [want]);
         }
+    }
+
+    #[test]
+    fn an_unknown_key_is_an_error_at_every_level() {
+        let example = "apiVersion: audit.k8s.io/v1
+kind: Policy
+metadata: {name: default}
+omitStages: [RequestReceived]
+omitManagedFields: true
+rules:
+- {level: None, users: [ann], userGroups: [dev], verbs: [get], nonResourceURLs: [/healthz], omitStages: [Panic]}
+- {level: Metadata, namespaces: [a], resources: [{group: '', resources: [secrets], resourceNames: [s]}]}";
+        config_file::tests::check_unknown_keys(example, |text| {
+            let policy: Policy = config_file::parse(text, KIND, &VERSIONS)?;
+            policy.check().first().map_or(Ok(()), |error| Err(error.to_string()))
+        });
     }
 }

@@ -320,4 +320,20 @@ mod tests {
         );
         check(&(named("[secrets]") + &named("['*.']") + &named("['*.*']")), "");
     }
+
+    #[test]
+    fn an_unknown_key_is_an_error_at_every_level() {
+        let example = "apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- resources: [secrets]
+  providers:
+  - kms: {apiVersion: v2, name: a, endpoint: 'unix:///run/kms.sock', timeout: 3s}
+  - aesgcm: {keys: [{name: k, secret: c2VjcmV0}]}
+  - aescbc: {keys: [{name: k, secret: c2VjcmV0}]}
+  - secretbox: {keys: [{name: k, secret: c2VjcmV0}]}
+  - identity: {}";
+        let read = |text: &str| config_file::parse::<Configuration>(text, KIND, &VERSIONS).map(drop);
+        config_file::tests::check_unknown_keys(example, read);
+    }
 }

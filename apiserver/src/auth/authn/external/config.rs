@@ -307,3 +307,40 @@ pub(super) fn required(one: &Authenticator) -> BTreeMap<String, String> {
     let rules = one.claim_validation_rules.iter().filter(|rule| !rule.claim.is_empty());
     rules.map(|rule| (rule.claim.clone(), rule.required_value.clone())).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config_file;
+
+    const EXAMPLE: &str = "apiVersion: apiserver.config.k8s.io/v1
+kind: AuthenticationConfiguration
+anonymous: {enabled: true, conditions: [{path: /livez}]}
+jwt:
+- issuer: {url: 'https://issuer.example.com', audiences: [me]}
+  claimValidationRules: [{claim: team, requiredValue: red}]
+  claimMappings:
+    username: {claim: sub, prefix: 'oidc:'}
+    groups: {claim: groups, prefix: 'oidc:'}
+    uid: {claim: id}
+    extra: [{key: example.com/team, valueExpression: claims.team}]
+  userValidationRules: [{expression: 'size(user.username) > 0', message: nameless}]";
+
+    fn read(text: &str) -> Result<(), String> {
+        let config: Configuration = config_file::parse(text, KIND, &VERSIONS)?;
+        check(&config, "https://own.example.com").1.first().map_or(Ok(()), |error| Err(error.to_string()))
+    }
+
+    #[test]
+    fn an_unknown_key_is_an_error_at_every_level() {
+        config_file::tests::check_unknown_keys(EXAMPLE, read);
+    }
+
+    #[test]
+    fn a_key_without_effect_is_an_error() {
+        for (after, key) in [("claim: id", "prefix"), ("audiences: [me]", "egressSelectorType")] {
+            let why = read(&EXAMPLE.replace(after, &format!("{after}, {key}: cluster"))).expect_err(key);
+            assert!(why.contains(key), "{why}");
+        }
+    }
+}

@@ -166,6 +166,13 @@ fn source(source: &config::Source, path: &Path, prefixed: bool, errors: &mut Vec
                 let why = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
                 errors.push(FieldError::required(&path.child("prefix"), why));
             }
+            if let Some(prefix) = source.prefix.as_deref().filter(|_| !prefixed) {
+                errors.push(FieldError::invalid(
+                    &path.child("prefix"),
+                    prefix,
+                    "only username and groups have a prefix",
+                ));
+            }
             Source::Claim { name: name.to_owned(), prefix: source.prefix.clone().unwrap_or_default() }
         }
         _ => {
