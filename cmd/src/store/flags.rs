@@ -465,8 +465,8 @@ impl FlagValues {
         duration(text).with_context(|| format!("--{name}: {text:?} is no time, such as 10m"))
     }
 
-    /// Returns the settings that are ignored, each with the reason. As in etcd, this includes unknown keys and
-    /// variables.
+    /// Returns the settings that are ignored, each with the reason. As in etcd, this includes unknown variables,
+    /// and unknown keys that do not concern security.
     pub fn no_effect(&self) -> impl Iterator<Item = (String, &'static str)> {
         let flags = self.flags.keys().filter_map(|name| match find(name)?.effect {
             Effect::Ignored(why) => Some(((*name).to_owned(), why)),
@@ -479,6 +479,9 @@ impl FlagValues {
     /// Sets one key from a file.
     fn insert(&mut self, key: &str, value: &Value) -> Result<()> {
         let Some(flag) = find(key) else {
+            if concerns_security(key, value) {
+                bail!("unknown key {key:?}, which may be a misspelt security setting; correct or remove it");
+            }
             self.unknown.push(key.to_owned());
             return Ok(());
         };
@@ -513,6 +516,32 @@ impl FlagValues {
         }
         Ok(())
     }
+}
+
+/// True if an unknown key, or a key below it, may have been meant to protect the store: it has a word of such settings,
+/// or is within two edits of one.
+fn concerns_security(key: &str, value: &Value) -> bool {
+    const WORDS: [&str; 11] =
+        ["allowed", "audit", "auth", "cert", "cipher", "crl", "key", "secur", "tls", "trust", "whitelist"];
+    let key = key.to_lowercase();
+    let mut names = SECURITY.iter().chain(OWN).map(|flag| flag.name).chain(TLS_BLOCKS.map(|block| block.name));
+    WORDS.iter().any(|word| key.contains(word))
+        || names.any(|name| edit_distance(name, &key) <= 2)
+        || value.as_object().into_iter().flatten().any(|(key, value)| concerns_security(key, value))
+}
+
+/// The Levenshtein distance, in bytes.
+fn edit_distance(from: &str, to: &str) -> usize {
+    let mut row: Vec<usize> = (0..=from.len()).collect();
+    for new in to.bytes() {
+        let mut diagonal = row[0];
+        row[0] += 1;
+        for (at, old) in from.bytes().enumerate() {
+            let best = (diagonal + usize::from(old != new)).min(row[at] + 1).min(row[at + 1] + 1);
+            diagonal = std::mem::replace(&mut row[at + 1], best);
+        }
+    }
+    row[from.len()]
 }
 
 /// Returns the text of `--help`.
@@ -635,6 +664,22 @@ mod tests {
         assert_eq!(given.no_effect().count(), 1, "it is logged as having no effect");
         // Not a key of etcd, but it has always taken effect here.
         assert_eq!(from_file("peer-transport-security:\n  crl-file: /l\n").unwrap().text("peer-crl-file"), "/l");
+    }
+
+    #[test]
+    fn a_misspelt_security_key_is_an_error_and_any_other_a_warning() {
+        let refused = |key: &str, value: &str| {
+            let error = from_file(&format!("{key}: {value}\n")).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("unknown key {key:?}")), "{error}");
+        };
+        for name in SECURITY.iter().chain(OWN).map(|flag| flag.name).chain(TLS_BLOCKS.map(|block| block.name)) {
+            for at in 0..name.len() {
+                refused(&format!("{}q{}", &name[..at], &name[at + 1..]), "a");
+            }
+        }
+        refused("clientCertAuth", "true");
+        refused("clients", "{trusted-ca-file: /ca}");
+        assert_eq!(from_file("snapshot-cuont: 5\n").unwrap().unknown, ["snapshot-cuont"]);
     }
 
     /// etcd treats this as an empty configuration, and bootstraps a member `default` in the working directory.
