@@ -23,6 +23,16 @@ use crate::plugins::registry::{PLUGINS, Row};
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 
+/// Fields that configure kube-scheduler as a process of its own.
+const IGNORED: [&str; 6] = [
+    "parallelism",
+    "leaderElection",
+    "clientConnection",
+    "enableProfiling",
+    "enableContentionProfiling",
+    "delayCacheUntilActive",
+];
+
 /// Maximum size of a file, also after its YAML aliases are expanded. One with every default and a few certificates has
 /// 20 KiB.
 pub const FILE_BYTES: usize = 1 << 20;
@@ -106,8 +116,22 @@ impl Configuration {
 
     /// Builds the profiles, and returns them with the initial and maximum backoff.
     pub(crate) fn profiles(&self, sources: &Sources) -> Result<(Profiles, (Duration, Duration)), String> {
+        for field in self.ignored_fields()? {
+            tracing::warn!(field, "a field of the scheduler's configuration has no effect");
+        }
         let setup = self.build(sources)?;
         Ok((Profiles::new(setup.profiles).ok_or("profiles: Required value")?, setup.backoff))
+    }
+
+    /// Returns the paths of the fields that the file sets and that have no effect.
+    fn ignored_fields(&self) -> Result<Vec<String>, String> {
+        let file = Field::root(&self.document);
+        let mut fields: Vec<Field<'_>> = IGNORED.iter().map(|name| file.get(name)).collect();
+        for profile in file.get("profiles").items()? {
+            let configs = profile.get("pluginConfig").items()?;
+            fields.extend(configs.iter().map(|config| config.get("args").get("bindTimeoutSeconds")));
+        }
+        Ok(fields.into_iter().filter(Field::is_given).map(|field| field.path).collect())
     }
 
     fn build_from(&self, rows: &[Row], sources: &Sources, extenders: Option<Arc<Extenders>>) -> Result<Setup, String> {

@@ -165,6 +165,30 @@ fn a_profile_has_its_own_percentage_or_that_of_the_file() {
 }
 
 #[test]
+fn fields_without_effect_are_reported() {
+    let ignored = |body: &str| {
+        let file = Configuration::parse(&format!("{HEAD}{body}")).expect("valid");
+        file.ignored_fields().expect("valid").join(" ")
+    };
+    assert_eq!(ignored("percentageOfNodesToScore: 30"), "");
+    assert_eq!(ignored("parallelism: 4\nleaderElection: {leaderElect: false}"), "parallelism leaderElection");
+    assert_eq!(
+        ignored("profiles: [{pluginConfig: [{name: VolumeBinding, args: {bindTimeoutSeconds: 5}}]}]"),
+        "profiles[0].pluginConfig[0].args.bindTimeoutSeconds"
+    );
+}
+
+#[test]
+fn tls_settings_of_an_extender_need_an_https_url() {
+    for (setting, field) in [("enableHTTPS: true", "enableHTTPS"), ("tlsConfig: {caFile: /ca.pem}", "tlsConfig")] {
+        refused(
+            &format!("extenders: [{{urlPrefix: 'http://extender.example', filterVerb: f, {setting}}}]"),
+            &format!("extenders[0].{field}: has no effect unless urlPrefix begins with https://"),
+        );
+    }
+}
+
+#[test]
 fn mistakes_are_refused_with_their_path() {
     refused("profile: []", "profile: unknown field");
     refused("parallelism: 1.5", "parallelism: must be an integer of 32 bits");

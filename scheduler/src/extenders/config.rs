@@ -99,9 +99,12 @@ impl Entry {
         }
         let timeout = self.timeout().map_err(|error| format!("httpTimeout: {error}"))?;
         let address = Address::parse(&self.url_prefix).map_err(|error| format!("urlPrefix: {error}"))?;
-        let tls = arguments(&self.tls_config).and_then(|config: TlsConfig| {
-            address.is_secure.then(|| tls::read(&config, self.enable_https, &address)).transpose()
-        });
+        let config: TlsConfig = arguments(&self.tls_config).map_err(|error| format!("tlsConfig: {error}"))?;
+        if !address.is_secure && (self.enable_https || config.authenticates()) {
+            let field = if self.enable_https { "enableHTTPS" } else { "tlsConfig" };
+            return Err(format!("{field}: has no effect unless urlPrefix begins with https://"));
+        }
+        let tls = address.is_secure.then(|| tls::read(&config, self.enable_https, &address)).transpose();
         let tls = tls.map_err(|error| format!("tlsConfig: {error}"))?;
         let verb = |name: &'static str, text: &str| {
             let verb = (!text.is_empty()).then(|| Verb::new(name, &address, text));

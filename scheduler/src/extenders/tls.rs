@@ -31,6 +31,14 @@ pub(super) struct TlsConfig {
     ca_data: String,
 }
 
+impl TlsConfig {
+    /// True if it asks for either side to be authenticated.
+    pub(super) fn authenticates(&self) -> bool {
+        let Self { insecure: _, server_name, cert_file, key_file, ca_file, cert_data, key_data, ca_data } = self;
+        [server_name, cert_file, key_file, ca_file, cert_data, key_data, ca_data].iter().any(|text| !text.is_empty())
+    }
+}
+
 pub(super) struct Tls {
     pub connector: TlsConnector,
     /// The name that the extender's certificate must be valid for.
