@@ -416,3 +416,19 @@ fn services_of_definitions_come_and_go_with_them() {
     check(&format!("DELETE {definition}"), "", &[], "200");
     eventually("they are gone", || ask(&format!("GET {SERVICES}/v1.local.example.com"), "").code == 404);
 }
+
+#[test]
+fn a_server_of_an_unknown_authority_is_available_only_without_verification() {
+    start("unknown", good);
+    for (group, skips, want) in
+        [("verified.example.com", false, "False FailedDiscoveryCheck"), ("unverified.example.com", true, "True Passed")]
+    {
+        let service = json!({"metadata": {"name": format!("v1.{group}")}, "spec": {
+            "group": group, "version": "v1", "groupPriorityMinimum": 2000, "versionPriority": 200,
+            "insecureSkipTLSVerify": skips, "service": {"namespace": "aggregated", "name": "unknown"},
+        }});
+        check(&format!("POST {SERVICES}"), &service.to_string(), &[], "201");
+        said(group, want);
+        check(&format!("DELETE {SERVICES}/v1.{group}"), "", &[], "200");
+    }
+}

@@ -101,6 +101,34 @@ fn a_custom_object_is_scaled_where_its_definition_says() {
     check(&format!("GET {at}/one"), "", &["/spec"], r#"200 {"size":3,"count":3}"#);
 }
 
+#[test]
+fn names_scope_deprecation_columns_and_scale_paths_reach_clients() {
+    let mut crd: serde_json::Value =
+        serde_json::from_str(&definition("shown.example.com", "mice", "Rodent")).expect("JSON");
+    crd["spec"]["scope"] = json!("Cluster");
+    crd["spec"]["names"] = json!({ "plural": "mice", "singular": "mouse", "kind": "Rodent", "listKind": "RodentList",
+        "shortNames": ["ms"], "categories": ["pets"] });
+    let version = &mut crd["spec"]["versions"][0];
+    version["deprecated"] = json!(true);
+    version["deprecationWarning"] = json!("mice are leaving");
+    version["subresources"]["scale"]["labelSelectorPath"] = json!(".spec.colour");
+    version["additionalPrinterColumns"] = json!([{ "name": "Size", "type": "integer", "jsonPath": ".spec.size",
+        "format": "int32", "description": "Length", "priority": 1 }]);
+    establish(&crd);
+
+    let names = ["/resources/0/singularName", "/resources/0/shortNames/0", "/resources/0/categories/0"];
+    check("GET /apis/shown.example.com/v1", "", &names, "200 mouse ms pets");
+    let at = "/apis/shown.example.com/v1/mice";
+    let body = thing("shown.example.com/v1", "Rodent", "one", json!({ "count": 2, "colour": "fur=grey" }));
+    let created = check(&format!("POST {at}"), &body, &["/metadata/namespace"], "201 -");
+    assert!(format!("{:?}", created.headers).contains("mice are leaving"), "{:?}", created.headers);
+    check(&format!("GET {at}"), "", &["/kind"], "200 RodentList");
+    let column = ["/columnDefinitions/1/format", "/columnDefinitions/1/description", "/columnDefinitions/1/priority"];
+    check(&format!("GET {at} accept=application/json;as=Table;v=v1;g=meta.k8s.io"), "", &column, "200 int32 Length 1");
+    check(&format!("PATCH {at}/one/status type=application/merge-patch+json"), r#"{"status":{"count":1}}"#, &[], "200");
+    check(&format!("GET {at}/one/scale"), "", &["/status/replicas", "/status/selector"], "200 1 fur=grey");
+}
+
 /// Sets the conversion webhook and the storage version of a CRD.
 fn convert(name: &str, webhook: &Webhook, path: &str, storage: &str) {
     let mut versions = ask(&format!("GET {DEFINITIONS}/{name}"), "").json()["spec"]["versions"].clone();

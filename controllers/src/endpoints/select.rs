@@ -190,6 +190,14 @@ mod tests {
     }
 
     #[test]
+    fn a_service_may_publish_pods_that_are_not_ready() {
+        let (mut service, pods) = (service(json!([{"port": 80}])), [pod("a", "10.0.0.1", false)]);
+        check(&service, &pods, "10.0.0.1:80 not-ready");
+        service.spec.as_mut().expect("spec").publish_not_ready_addresses = Some(true);
+        check(&service, &pods, "10.0.0.1:80 ready");
+    }
+
+    #[test]
     fn an_empty_selector_selects_nothing() {
         let mut service = service(json!([]));
         assert!(selects(&service, &pod("a", "10.0.0.1", true)));

@@ -235,4 +235,16 @@ mod tests {
         assert!(!wanted(json!({"labels": {SKIP: "true"}})));
         assert!(!wanted(json!({"annotations": {ELECTION: "{}"}})));
     }
+
+    #[test]
+    fn an_address_keeps_its_hostname_node_and_target_and_a_port_its_name_and_protocol() {
+        let address = json!({"ip": "10.1.2.3", "hostname": "db", "nodeName": "w1", "targetRef": {"name": "p"}});
+        let port = json!({"name": "dns", "port": 53, "protocol": "UDP", "appProtocol": "example.com/dns"});
+        let made = slices(&endpoints(json!({}), json!([{"addresses": [address], "ports": [port]}])), &[]).create;
+        let slice = serde_json::to_value(&made[0]).expect("JSON");
+        assert_eq!((&slice["ports"][0], &slice["endpoints"][0]["addresses"][0]), (&port, &address["ip"]));
+        for field in ["hostname", "nodeName", "targetRef"] {
+            assert_eq!(slice["endpoints"][0][field], address[field], "{field}");
+        }
+    }
 }

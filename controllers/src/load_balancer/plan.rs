@@ -220,6 +220,14 @@ mod tests {
     }
 
     #[test]
+    fn a_service_with_a_class_is_left_to_its_controller() {
+        let mut service = service("web", 80, json!([]));
+        assert!(is_ours(&service));
+        service.spec.as_mut().expect("spec").load_balancer_class = Some("example.com/other".to_owned());
+        assert!(!is_ours(&service));
+    }
+
+    #[test]
     fn a_port_is_the_older_services() {
         let (first, second) = (service("a", 80, json!([])), service("b", 80, json!([])));
         assert_eq!(rival(&second, [&first, &second]), Some((Key::new("a", "a"), "80/TCP".to_owned())));

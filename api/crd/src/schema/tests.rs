@@ -72,6 +72,22 @@ fn lists_and_maps_have_sizes_and_items() {
 }
 
 #[test]
+fn each_keyword_tells_good_values_from_bad_ones() {
+    let outside = json!([{"maximum": 1}, {"minimum": 9}]);
+    let inside = json!([{"minimum": 1}, {"maximum": 9}]);
+    for (schema, good, bad) in [
+        (json!({"type": "integer", "minimum": 1, "exclusiveMinimum": true}), json!(2), json!(1)),
+        (json!({"type": "array", "minItems": 1, "items": {"type": "integer"}}), json!([1]), json!([])),
+        (json!({"type": "object", "maxProperties": 1}), json!({"a": 1}), json!({"a": 1, "b": 2})),
+        (json!({"type": "integer", "anyOf": outside}), json!(10), json!(5)),
+        (json!({"type": "integer", "allOf": inside}), json!(5), json!(10)),
+    ] {
+        let is_valid = |x: Value| with(schema.clone()).validate(&json!({"x": x})).is_empty();
+        assert_eq!((is_valid(good), is_valid(bad)), (true, false), "{schema}");
+    }
+}
+
+#[test]
 fn alternatives_name_the_nearest() {
     let one = json!({"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": "string"}},
         "oneOf": [{"required": ["a"]}, {"required": ["b"]}]});

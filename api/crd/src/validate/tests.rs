@@ -85,6 +85,22 @@ fn some_keys_are_forbidden() {
 }
 
 #[test]
+fn keywords_without_effect_are_rejected() {
+    for (key, value) in [
+        ("id", json!("a")),
+        ("$schema", json!("http://json-schema.org/draft-04/schema#")),
+        ("patternProperties", json!({"^a": {"type": "string"}})),
+        ("dependencies", json!({"a": ["b"]})),
+        ("additionalItems", json!({"type": "string"})),
+        ("definitions", json!({"a": {"type": "string"}})),
+    ] {
+        let schema = json!({"type": "object", "properties": {"x": {"type": "object", key: value}}});
+        let errors = texts(create(&definition(schema))).join("\n");
+        assert!(errors.contains(key.trim_start_matches('$')) && errors.contains("is not supported"), "{key}: {errors}");
+    }
+}
+
+#[test]
 fn lists_need_types_and_keys() {
     let list = |more: Value| {
         let mut list = json!({"type": "array", "items": {"type": "object", "properties": {"k": {"type": "string"}}, "required": ["k"]}});

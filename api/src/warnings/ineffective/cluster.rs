@@ -2,4 +2,8 @@
 
 use super::{Row, row};
 
-pub(super) static ROWS: &[Row] = &[];
+pub(super) static ROWS: &[Row] = &[row(
+    "networking.v1.IngressBackend",
+    "resource",
+    "has no effect in the built-in Ingress controller: only Services are backends",
+)];
