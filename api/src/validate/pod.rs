@@ -35,6 +35,20 @@ pub(super) fn create_only(object: &Value, errors: &mut Errors) {
         let text = "cannot be set until all schedulingGates have been cleared";
         errors.push(FieldError::forbidden(&super::spec().child("nodeName"), text));
     }
+    for role in [Role::App, Role::Init] {
+        for (index, container) in tree::list(object, &format!("/spec/{}", role.key())).iter().enumerate() {
+            proc_mount(errors, object, container, &super::spec().child(role.key()).index(index));
+        }
+    }
+}
+
+/// Outside a user namespace, an unmasked `/proc` lets the container's root change the host's kernel.
+pub(super) fn proc_mount(errors: &mut Errors, pod: &Value, container: &Value, path: &Path) {
+    let has_own_users = tree::at(pod, "/spec/hostUsers").and_then(Value::as_bool) == Some(false);
+    if tree::text(container, "/securityContext/procMount") == "Unmasked" && !has_own_users {
+        let path = path.child("securityContext").child("procMount");
+        errors.push(FieldError::invalid(&path, "Unmasked", "`hostUsers` must be false to use `Unmasked`"));
+    }
 }
 
 pub(super) fn pod_template(object: &Value, errors: &mut Errors) {

@@ -1,5 +1,6 @@
-//! Pod updates. Only images and the deadline may change, tolerations be added, and scheduling gates be removed. Other
-//! changes need a subresource or a new pod.
+//! Pod updates. Only images and the deadline may change, tolerations be added, and scheduling gates be removed. A pod
+//! with scheduling gates may also narrow its node selector and node affinity. Other changes need a subresource or a new
+//! pod.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,6 +9,7 @@ use serde_json::Value;
 use super::container::Role;
 use super::{Errors, checks, pod, spec};
 use crate::status::{FieldError, Path};
+use crate::strategy::qos_class;
 use crate::tree;
 
 const MUTABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
@@ -34,14 +36,58 @@ pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
         }
     }
     let expected = with_mutable_fields_of(old, new);
-    let was_gated = !tree::list(old, "/spec/schedulingGates").is_empty();
-    let changes = changes(tree::at(&expected, "/spec"), tree::at(new, "/spec"), was_gated);
+    let changes = changes(tree::at(&expected, "/spec"), tree::at(new, "/spec"));
     if !changes.is_empty() {
         errors.push(FieldError::forbidden(&path, format!("{MUTABLE}\n{}", changes.join("\n"))));
     }
-    if was_gated {
+    if is_gated(old) {
+        node_selector(errors, new, old, &path);
+        node_affinity(errors, new, old, &path);
         pod::object(new, errors);
     }
+}
+
+fn is_gated(pod: &Value) -> bool {
+    !tree::list(pod, "/spec/schedulingGates").is_empty()
+}
+
+/// Admission may have confined the pod to some nodes when it was created, so labels may only be added.
+fn node_selector(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
+    let now = tree::at(new, "/spec/nodeSelector").unwrap_or(&Value::Null);
+    if tree::entries(old, "/spec/nodeSelector").any(|(label, value)| now.get(label) != Some(value)) {
+        let text = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.push(FieldError::invalid(&path.child("nodeSelector"), now.clone(), text));
+    }
+}
+
+/// Required terms are alternatives, so another term would widen the choice of nodes. Preferences may change freely.
+fn node_affinity(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    let pointer = format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms");
+    let path = path.child("affinity").child("nodeAffinity").child(REQUIRED).child("nodeSelectorTerms");
+    let (now, before) = (tree::list(new, &pointer), tree::list(old, &pointer));
+    if !before.is_empty() && now.len() != before.len() {
+        let text = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errors.push(FieldError::invalid(&path, now.to_vec(), text));
+        return;
+    }
+    for (index, (now, before)) in now.iter().zip(before).enumerate() {
+        if !narrows(now, before) {
+            let text = "only additions are allowed (no mutations or deletions)";
+            errors.push(FieldError::invalid(&path.index(index), now.clone(), text));
+        }
+    }
+}
+
+/// Whether a term only appends requirements. An empty term matches no node, so it must stay empty.
+fn narrows(new: &Value, old: &Value) -> bool {
+    let lists = ["/matchExpressions", "/matchFields"].map(|list| (tree::list(new, list), tree::list(old, list)));
+    if lists.iter().all(|(_, before)| before.is_empty()) {
+        return lists.iter().all(|(now, _)| now.is_empty());
+    }
+    lists.into_iter().all(|(now, before)| {
+        now.len() >= before.len() && now.iter().zip(before).all(|(now, before)| tree::same(Some(now), Some(before)))
+    })
 }
 
 /// `old` with the fields that may change taken from `new`.
@@ -63,6 +109,13 @@ fn with_mutable_fields_of(old: &Value, new: &Value) -> Value {
     if negative_grace && grace_is_one {
         taken.push("terminationGracePeriodSeconds");
     }
+    if is_gated(old) {
+        taken.push("nodeSelector");
+        if let Some(affinity) = tree::object(spec, "affinity") {
+            let nodes = tree::at(new, "/spec/affinity/nodeAffinity").cloned().unwrap_or_default();
+            tree::set(affinity, "nodeAffinity", nodes);
+        }
+    }
     for key in taken {
         match tree::at(new, &format!("/spec/{key}")) {
             Some(value) => tree::set(spec, key, value.clone()),
@@ -72,8 +125,8 @@ fn with_mutable_fields_of(old: &Value, new: &Value) -> Value {
     expected
 }
 
-/// The fields that differ, as lines. A pod that was gated may still narrow down where it runs.
-fn changes(old: Option<&Value>, new: Option<&Value>, was_gated: bool) -> Vec<String> {
+/// The fields that differ, as lines.
+fn changes(old: Option<&Value>, new: Option<&Value>) -> Vec<String> {
     let empty = Value::Null;
     let (old, new) = (old.unwrap_or(&empty), new.unwrap_or(&empty));
     let keys =
@@ -81,7 +134,6 @@ fn changes(old: Option<&Value>, new: Option<&Value>, was_gated: bool) -> Vec<Str
     let mut all = keys(old);
     all.extend(keys(new).into_iter().filter(|key| old.get(key).is_none()));
     all.into_iter()
-        .filter(|key| !(was_gated && matches!(key.as_str(), "nodeSelector" | "affinity")))
         .filter(|key| !tree::same(old.get(key), new.get(key)))
         .take(CHANGES_NAMED)
         .map(|key| {
@@ -219,26 +271,76 @@ pub fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> {
             Some(_) => {}
         }
     }
+    // Only added containers are checked: stored ones may be older than these rules, and cannot change.
+    let stored = by_name(tree::list(old, "/spec/ephemeralContainers"));
+    for (index, container) in tree::list(new, "/spec/ephemeralContainers").iter().enumerate() {
+        if stored.contains_key(tree::text(container, "/name")) {
+            continue;
+        }
+        let path = path.index(index);
+        pod::proc_mount(&mut errors, new, container, &path);
+        for key in ["restartPolicy", "restartPolicyRules"] {
+            if !tree::same(container.get(key), None) {
+                errors.push(FieldError::forbidden(&path.child(key), "cannot be set for an Ephemeral Container"));
+            }
+        }
+    }
     errors.0
 }
 
-/// The errors of a write to `pods/resize`: only amounts of cpu and memory of containers may differ.
+/// The errors of a write to `pods/resize`: only amounts of cpu and memory of containers may differ, none may be
+/// removed, and the QoS class must stay, because it decides the pod's cgroup.
 pub fn resize(new: &Value, old: &Value) -> Vec<FieldError> {
+    if tree::entries(old, "/metadata/annotations").any(|(key, _)| key == "kubernetes.io/config.mirror") {
+        return vec![FieldError::forbidden(&spec(), "static pods cannot be resized")];
+    }
     let mut errors = Errors::default();
     pod::object(new, &mut errors);
-    let mut plain = new.clone();
-    for list in ["containers", "initContainers"] {
-        let amounts: Vec<Value> = tree::list(old, &format!("/spec/{list}"))
-            .iter()
-            .map(|container| container.get("resources").cloned().unwrap_or_default())
-            .collect();
-        for (container, amounts) in tree::list_mut(&mut plain, &format!("/spec/{list}")).iter_mut().zip(amounts) {
-            tree::set(container, "resources", amounts);
+    if qos_class(new) != qos_class(old) {
+        let text = "Pod QOS Class may not change as a result of resizing";
+        errors.push(FieldError::invalid(&spec(), qos_class(old), text));
+    }
+    for role in [Role::App, Role::Init] {
+        let list = format!("/spec/{}", role.key());
+        for (index, (now, before)) in tree::list(new, &list).iter().zip(tree::list(old, &list)).enumerate() {
+            resized_container(&mut errors, now, before, role, &spec().child(role.key()).index(index));
         }
     }
-    if !tree::same(tree::at(&plain, "/spec"), tree::at(old, "/spec")) {
-        let text = "only cpu and memory resources are mutable";
-        errors.push(FieldError::forbidden(&spec(), text));
+    if !tree::same(without_cpu_and_memory(new).get("spec"), without_cpu_and_memory(old).get("spec")) {
+        errors.push(FieldError::forbidden(&spec(), "only cpu and memory resources are mutable"));
     }
     errors.0
+}
+
+fn resized_container(errors: &mut Errors, new: &Value, old: &Value, role: Role, path: &Path) {
+    for amounts in ["requests", "limits"] {
+        let pointer = format!("/resources/{amounts}");
+        let now = tree::at(new, &pointer).unwrap_or(&Value::Null);
+        if tree::entries(old, &pointer).any(|(name, _)| now.get(name).is_none()) {
+            let text = format!("resource {amounts} cannot be removed");
+            errors.push(FieldError::forbidden(&path.child("resources").child(amounts), text));
+        }
+    }
+    let runs_once = role == Role::Init && tree::text(new, "/restartPolicy") != "Always";
+    let restarts = tree::list(new, "/resizePolicy")
+        .iter()
+        .any(|policy| tree::text(policy, "/restartPolicy") == "RestartContainer");
+    if runs_once && restarts && !tree::same(Some(new), Some(old)) {
+        let text = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+        errors.push(FieldError::forbidden(path, text));
+    }
+}
+
+fn without_cpu_and_memory(pod: &Value) -> Value {
+    let mut pod = pod.clone();
+    for list in ["/spec/containers", "/spec/initContainers"] {
+        for container in tree::list_mut(&mut pod, list) {
+            for pointer in ["/resources/requests", "/resources/limits"] {
+                if let Some(amounts) = container.pointer_mut(pointer).and_then(Value::as_object_mut) {
+                    amounts.retain(|name, _| name != "cpu" && name != "memory");
+                }
+            }
+        }
+    }
+    pod
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{check, check_update, compare, good, kind, with};
-use crate::validate::{update, update_status};
+use crate::validate::{pod_ephemeral_containers, pod_resize, update, update_status};
 use crate::{defaults, patch};
 
 fn container(fields: Value) -> Value {
@@ -303,4 +303,105 @@ fn pod_changes() {
         update_status(pod, &revived, &ended),
         &["status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"],
     );
+}
+
+#[test]
+fn a_gated_pod_may_only_narrow_its_choice_of_nodes() {
+    let pod = kind("", "Pod");
+    let has = |key: &str| json!({"key": key, "operator": "Exists"});
+    let required = "requiredDuringSchedulingIgnoredDuringExecution";
+    let terms = |terms: Value| json!({"affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": terms}}}});
+    let term = |requirements: Value| terms(json!([{"matchExpressions": requirements}]));
+    let selector = |labels: Value| json!({"nodeSelector": labels});
+    let apart = json!({"affinity": {"podAntiAffinity": {required: [{"topologyKey": "zone"}]}}});
+    let (one, count, edited) = (term(json!([has("a")])), "no additions/deletions", "[0]: Invalid value");
+    // (the stored spec, the patch, the error)
+    let table = [
+        (selector(json!({"a": "1"})), selector(json!({"b": "2"})), None),
+        (selector(json!({"a": "1"})), selector(json!({"a": "2"})), Some("only additions to spec.nodeSelector")),
+        (selector(json!({"a": ""})), selector(Value::Null), Some("only additions to spec.nodeSelector")),
+        (json!({}), one.clone(), None),
+        (one.clone(), term(json!([has("a"), has("b")])), None),
+        (one.clone(), json!({"schedulingGates": null}), None),
+        (one.clone(), term(json!([has("b")])), Some(edited)),
+        (terms(json!([{}])), one.clone(), Some(edited)),
+        (one.clone(), terms(json!([{"matchExpressions": [has("a")]}, {"matchExpressions": [has("b")]}])), Some(count)),
+        (one, json!({"affinity": null}), Some(count)),
+        (apart, json!({"affinity": null}), Some("pod updates may not change fields other than")),
+    ];
+    for (mut stored, change, want) in table {
+        stored["schedulingGates"] = json!([{"name": "g"}]);
+        let old = with(pod, &json!({"spec": stored}));
+        let new = patch::merge(old.clone(), &json!({"spec": change})).expect("patch");
+        compare(update(pod, &new, &old), want.as_slice());
+    }
+    check_update("", "Pod", json!({"spec": selector(json!({"a": "1"}))}), &["pod updates may not change fields"]);
+}
+
+#[test]
+fn a_resize_changes_only_cpu_and_memory_and_keeps_the_qos_class() {
+    let sized = |resources: Value| with(kind("", "Pod"), &container(json!({"resources": resources})));
+    let requests = |amounts: Value| sized(json!({"requests": amounts}));
+    let old = requests(json!({"cpu": "1", "memory": "1Gi"}));
+    let table = [
+        (sized(json!({"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"cpu": "3"}})), None),
+        (sized(json!({"limits": {"cpu": "1", "memory": "1Gi"}})), Some("Pod QOS Class may not change")),
+        (requests(json!({"cpu": "1"})), Some("resources.requests: Forbidden: resource requests cannot be removed")),
+        (requests(json!({"cpu": "1", "memory": "1Gi", "ephemeral-storage": "1Gi"})), Some("only cpu and memory")),
+    ];
+    for (new, want) in table {
+        compare(pod_resize(&new, &old), want.as_slice());
+    }
+    let mut mirror = old;
+    mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
+    compare(pod_resize(&mirror, &mirror), &["static pods cannot be resized"]);
+}
+
+#[test]
+fn a_resize_does_not_restart_an_init_container() {
+    let pod = |cpu: &str, policy: &str| {
+        let policy = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
+        let init = container(json!({"name": "i", "resources": {"requests": {"cpu": cpu}}, "resizePolicy": policy}));
+        with(kind("", "Pod"), &json!({"spec": {"initContainers": init["spec"]["containers"]}}))
+    };
+    compare(pod_resize(&pod("2", "NotRequired"), &pod("1", "NotRequired")), &[]);
+    let errors = pod_resize(&pod("2", "RestartContainer"), &pod("1", "RestartContainer"));
+    compare(errors, &["spec.initContainers[0]: Forbidden: non-sidecar init containers"]);
+}
+
+#[test]
+fn an_unmasked_proc_needs_a_user_namespace() {
+    let mut pod = container(json!({"securityContext": {"procMount": "Unmasked"}}));
+    check("", "Pod", pod.clone(), &["`hostUsers` must be false to use `Unmasked`"]);
+    pod["spec"]["hostUsers"] = json!(false);
+    check("", "Pod", pod, &[]);
+}
+
+#[test]
+fn an_ephemeral_container_has_no_ports_probes_resources_or_restarts() {
+    let old = good(kind("", "Pod"));
+    let added = |key: &str, value: Value| {
+        let mut new = old.clone();
+        new["spec"]["ephemeralContainers"] =
+            json!([{"name": "e", "image": "i", "imagePullPolicy": "Always", "terminationMessagePolicy": "File"}]);
+        new["spec"]["ephemeralContainers"][0][key] = value;
+        pod_ephemeral_containers(&new, &old)
+    };
+    let exec = json!({"exec": {"command": ["true"]}});
+    let table = [
+        ("ports", json!([{"containerPort": 80}])),
+        ("resources", json!({"limits": {"cpu": "1"}})),
+        ("resizePolicy", json!([{"resourceName": "cpu", "restartPolicy": "NotRequired"}])),
+        ("restartPolicy", json!("Always")),
+        ("restartPolicyRules", json!([{"action": "Restart"}])),
+        ("livenessProbe", exec.clone()),
+        ("readinessProbe", exec.clone()),
+        ("startupProbe", exec.clone()),
+        ("lifecycle", json!({"preStop": exec})),
+    ];
+    for (key, value) in table {
+        compare(added(key, value), &[format!("{key}: Forbidden: cannot be set for an Ephemeral Container").as_str()]);
+    }
+    compare(added("securityContext", json!({"procMount": "Unmasked"})), &["`hostUsers` must be false"]);
+    compare(added("tty", json!(true)), &[]);
 }
