@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Service};
+use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, FileKeySelector, Pod, Service};
 
 use super::downward::{self, DownwardContext, DownwardError};
 
@@ -16,6 +16,11 @@ pub type Data = BTreeMap<String, Bytes>;
 pub trait Sources {
     fn config_map(&self, name: &str) -> Option<&Data>;
     fn secret(&self, name: &str) -> Option<&Data>;
+
+    /// The value of a `fileKeyRef`. Whoever reads the files reports a missing value that is not optional.
+    fn file_value(&self, _selector: &FileKeySelector) -> Option<Bytes> {
+        None
+    }
 }
 
 /// Names and values as a process gets them: values are bytes, and need not be text.
@@ -160,6 +165,8 @@ pub(super) fn referenced(
         }
         let data = found.ok_or_else(|| EnvError::Secret(reference.name.clone()))?;
         data.get(&reference.key).cloned().map(Some).ok_or_else(|| missing("Secret", &reference.name, &reference.key))
+    } else if let Some(selector) = &from.file_key_ref {
+        Ok(sources.file_value(selector))
     } else {
         Ok(Some(Bytes::new()))
     }
@@ -197,6 +204,15 @@ pub fn expand<'a>(input: &str, lookup: impl Fn(&str) -> Option<&'a [u8]>) -> Vec
 pub fn expand_text(input: &str, variables: &Variables) -> String {
     let lookup = |name: &str| variables.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_ref());
     String::from_utf8_lossy(&expand(input, lookup)).into_owned()
+}
+
+/// Returns the Service variables of a pod, as its `enableServiceLinks` asks.
+pub(crate) fn service_links<'a>(
+    pod: &Pod,
+    services: impl IntoIterator<Item = &'a Service>,
+) -> BTreeMap<String, String> {
+    let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
+    service_variables(services, pod.metadata.namespace.as_deref().unwrap_or_default(), links)
 }
 
 /// Returns the variables for the Services in `namespace` and for the `kubernetes` Service. With `links` off, only the
@@ -354,6 +370,12 @@ mod tests {
         assert!(!variables.keys().any(|name| name.starts_with("HEADLESS") || name.starts_with('X')));
         let only_api = service_variables(&services, "ns", false);
         assert!(only_api.keys().all(|name| name.starts_with("KUBERNETES_")) && !only_api.is_empty());
+        let linked = |enabled: Value| {
+            let spec = json!({ "containers": [], "enableServiceLinks": enabled });
+            let pod = serde_json::from_value(json!({ "metadata": { "namespace": "ns" }, "spec": spec })).expect("pod");
+            service_links(&pod, &services)
+        };
+        assert_eq!((linked(Value::Null), linked(json!(false))), (variables, only_api));
     }
 
     #[test]
@@ -363,5 +385,14 @@ mod tests {
             assert_eq!(expand(text, none), text.as_bytes());
         }
         assert_eq!(expand("$$$(A)$$", |_| Some(b"x")), b"$x$");
+    }
+
+    #[test]
+    fn optional_references_may_be_missing() {
+        let gone = json!({ "name": "gone", "key": "k", "optional": true });
+        let container = json!({ "name": "c", "envFrom": [{ "configMapRef": gone }, { "secretRef": gone }], "env": [
+            { "name": "A", "valueFrom": { "configMapKeyRef": gone } }, { "name": "B", "valueFrom": { "secretKeyRef": gone } },
+        ] });
+        assert_eq!(made(container, &[]).as_deref(), Ok(""));
     }
 }

@@ -125,4 +125,20 @@ mod tests {
         assert_eq!(roles, want.map(|(name, role)| (name.to_owned(), role)));
         assert_eq!(find(&pod, "e").and_then(|member| member.image.clone()).as_deref(), Some("x"));
     }
+
+    /// The code that starts containers sees only the converted spec.
+    #[test]
+    fn an_ephemeral_container_is_started_like_a_container_with_the_same_fields() {
+        let spec = json!({
+            "name": "e", "image": "x", "imagePullPolicy": "Never", "command": ["sh"], "args": ["-i"], "workingDir": "/w",
+            "env": [{ "name": "A", "value": "1" }], "envFrom": [{ "secretRef": { "name": "s" } }],
+            "volumeMounts": [{ "name": "v", "mountPath": "/v" }], "volumeDevices": [{ "name": "d", "devicePath": "/d" }],
+            "terminationMessagePath": "/end", "terminationMessagePolicy": "File", "securityContext": { "runAsUser": 5 },
+            "stdin": true, "stdinOnce": true, "tty": true,
+        });
+        let pod = json!({ "spec": { "containers": [], "ephemeralContainers": [spec] } });
+        let pod: Pod = serde_json::from_value(pod).expect("pod");
+        let member = find(&pod, "e").expect("there");
+        assert_eq!(serde_json::to_value(&*member).expect("value"), spec);
+    }
 }

@@ -3,6 +3,7 @@
 
 pub mod downward;
 pub mod env;
+pub(crate) mod env_file;
 pub(crate) mod expanded_size;
 pub mod members;
 pub mod resources;

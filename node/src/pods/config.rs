@@ -15,7 +15,7 @@ use crate::limits;
 use crate::pod_spec::env;
 use crate::pod_spec::members::Member;
 use crate::pod_spec::resources::{self, Qos};
-use crate::pod_spec::sysctls::Allowed;
+use crate::pod_spec::sysctls::{Allowed, dotted};
 use crate::runtime::label;
 
 pub use super::names::{DnsSettings, HostResolver};
@@ -112,7 +112,7 @@ pub fn sandbox(pod: &Pod, attempt: u32, node: &NodeFacts, given: &Given) -> Resu
         linux: Some(api::LinuxPodSandboxConfig {
             cgroup_parent: Qos::of(pod).cgroup_parent(&node.cgroup_root, &uid),
             security_context: Some(security::sandbox(pod, given)),
-            sysctls: sysctls.iter().map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
+            sysctls: sysctls.iter().map(|sysctl| (dotted(&sysctl.name), sysctl.value.clone())).collect(),
             ..Default::default()
         }),
         metadata: Some(api::PodSandboxMetadata { name, uid, namespace, attempt }),
@@ -244,10 +244,13 @@ pub fn container(
     })
 }
 
+/// The longest grace period in seconds. A much longer one would overflow the clock.
+pub(super) const GRACE_MAX: i64 = 7 * 24 * 3600;
+
 /// Returns the pod's termination grace period in seconds, at most seven days.
 pub fn grace(pod: &Pod) -> i64 {
     let spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-    pod.metadata.deletion_grace_period_seconds.unwrap_or(spec).clamp(0, 7 * 24 * 3600)
+    pod.metadata.deletion_grace_period_seconds.unwrap_or(spec).clamp(0, GRACE_MAX)
 }
 
 /// Whether the spec has more containers than the agent handles.
@@ -305,5 +308,36 @@ mod tests {
         let member = crate::pod_spec::members::find(&pod, "a").expect("there");
         let made = container(&pod, &member, &NodeFacts::default(), parts).expect("config");
         assert_eq!((made.command, made.log_path.as_str()), (vec!["echo".to_owned(), "1$(Y)".to_owned()], "a/1.log"));
+    }
+
+    #[test]
+    fn the_runtime_gets_sysctls_in_dotted_notation() {
+        let sysctls = json!([{ "name": "net/ipv4/conf/eth0.1/rp_filter", "value": "1" }]);
+        let pod = pod(json!({ "containers": [], "securityContext": { "sysctls": sysctls } }));
+        let config = sandbox(&pod, 0, &NodeFacts::default(), &Given::default()).expect("config");
+        assert_eq!(config.linux.expect("linux").sysctls["net.ipv4.conf.eth0/1.rp_filter"], "1");
+    }
+
+    #[test]
+    fn the_runtime_gets_the_containers_name_image_directory_and_terminal() {
+        let pod = pod(json!({ "containers": [
+            { "name": "a", "image": "x:1", "workingDir": "/w", "stdin": true, "stdinOnce": true, "tty": true },
+        ] }));
+        let parts = Parts {
+            attempt: 0,
+            image: "id".into(),
+            image_user: ImageUser::Id(0),
+            environment: vec![],
+            mounts: vec![],
+            devices: vec![],
+            needed: ContainerAllocateResponse::default(),
+            termination_file: None,
+            given: &Given::default(),
+        };
+        let member = crate::pod_spec::members::find(&pod, "a").expect("there");
+        let made = container(&pod, &member, &NodeFacts::default(), parts).expect("config");
+        let names = [made.metadata.expect("metadata").name, made.image.expect("image").user_specified_image];
+        assert_eq!(names, ["a", "x:1"]);
+        assert_eq!((made.working_dir.as_str(), made.stdin, made.stdin_once, made.tty), ("/w", true, true, true));
     }
 }

@@ -72,11 +72,7 @@ pub async fn set_up(
     if is_first || policy.wants_to_publish_again() {
         policy.check(source).map_err(failed)?;
         let given = given(context, pod, source, &policy, is_first).await?;
-        let group = group_of(pod);
-        let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-        let change = security.and_then(|security| security.fs_group_change_policy.as_deref());
-        let ownership = group.filter(|_| is_first && policy.gives_to_groups(source));
-        let ownership = ownership.map(|group| Ownership { group, unless_right: change == Some("OnRootMismatch") });
+        let ownership = ownership_of(pod).filter(|_| is_first && policy.gives_to_groups(source));
         let mut publishing = pin!(context.drivers.publish(dirs, &volume.name, source, given, ownership));
         let published = match clock::timeout(limits::DRIVER_SLOW, &mut publishing).await {
             Ok(published) => published,
@@ -178,4 +174,28 @@ async fn leave_if_full(context: &Context, pod: &Pod, source: &Source, attachment
 
 async fn secret_of(context: &Context, secret: &SecretName) -> Result<BTreeMap<String, String>, String> {
     context.references.secret(secret, SECRET_AGE).await.map_err(|error| Chain(&error).to_string())?
+}
+
+/// Returns how the files of a volume are given to the pod's `fsGroup`, if it has one.
+fn ownership_of(pod: &Pod) -> Option<Ownership> {
+    let change = pod.spec.as_ref()?.security_context.as_ref()?.fs_group_change_policy.as_deref();
+    Some(Ownership { group: group_of(pod)?, unless_right: change == Some("OnRootMismatch") })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_change_policy_decides_whether_a_volume_with_the_right_root_is_skipped() {
+        let with = |policy: &str| {
+            let security = json!({ "fsGroup": 5, "fsGroupChangePolicy": policy });
+            let pod = json!({ "spec": { "containers": [], "securityContext": security } });
+            let ownership = ownership_of(&serde_json::from_value(pod).expect("pod")).expect("ownership");
+            (ownership.group, ownership.unless_right)
+        };
+        assert_eq!(["Always", "OnRootMismatch"].map(with), [(5, false), (5, true)]);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{HTTPGetAction, HTTPHeader, LifecycleHandler};
+use k8s_openapi::api::core::v1::{HTTPGetAction, HTTPHeader, LifecycleHandler, TCPSocketAction};
 use pintle_base::clock;
 use tokio::net::TcpStream;
 
@@ -40,11 +40,15 @@ async fn try_run(handler: &LifecycleHandler, target: &Target, limit: Duration) -
         return send_http(get, target).await;
     }
     if let Some(tcp) = &handler.tcp_socket {
-        let port = probes::port(&tcp.port, &target.container).ok_or("port not found in the container")?;
-        let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
-        return TcpStream::connect((host, port)).await.map(|_| ()).map_err(|error| error.to_string());
+        return connect(tcp, target).await;
     }
     Ok(())
+}
+
+async fn connect(tcp: &TCPSocketAction, target: &Target) -> Result<(), String> {
+    let port = probes::port(&tcp.port, &target.container).ok_or("port not found in the container")?;
+    let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
+    TcpStream::connect((host, port)).await.map(|_| ()).map_err(|error| error.to_string())
 }
 
 /// Sends the hook's HTTP request. Any response counts as success.
@@ -78,6 +82,15 @@ mod tests {
     use super::*;
     use crate::runtime::SimulatedRuntime;
 
+    fn target() -> Target {
+        Target {
+            runtime: Arc::new(SimulatedRuntime::default()),
+            container_id: String::new(),
+            ip: "127.0.0.1".to_owned(),
+            container: Container::default(),
+        }
+    }
+
     /// Runs a hook against a server that sends `response` to each request.
     async fn told(scheme: &str, response: &'static str) -> Result<(), String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -90,13 +103,7 @@ mod tests {
             }
         });
         let get = serde_json::from_value(json!({ "port": port, "scheme": scheme })).expect("action");
-        let target = Target {
-            runtime: Arc::new(SimulatedRuntime::default()),
-            container_id: String::new(),
-            ip: "127.0.0.1".to_owned(),
-            container: Container::default(),
-        };
-        let result = send_http(&get, &target).await;
+        let result = send_http(&get, &target()).await;
         server.abort();
         result
     }
@@ -109,5 +116,24 @@ mod tests {
             assert_eq!(told("HTTPS", response).await, Ok(()), "plain text where TLS was expected: {response}");
         }
         assert!(told("HTTP", "nonsense\r\n\r\n").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_sleep_hook_lasts_for_its_seconds() {
+        let sleep = |seconds: i64| -> LifecycleHandler {
+            serde_json::from_value(json!({ "sleep": { "seconds": seconds } })).expect("handler")
+        };
+        assert_eq!(run(&sleep(0), &target(), Duration::from_secs(60)).await, Ok(()));
+        let ended = run(&sleep(3600), &target(), Duration::from_millis(1)).await;
+        assert_eq!(ended, Err("hook did not end within 1ms".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn a_tcp_socket_hook_connects_to_its_port() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let port = listener.local_addr().expect("address").port();
+        let tcp: TCPSocketAction = serde_json::from_value(json!({ "port": port })).expect("action");
+        assert_eq!(connect(&tcp, &target()).await, Ok(()));
+        clock::timeout(Duration::from_secs(60), listener.accept()).await.expect("in time").expect("a connection");
     }
 }

@@ -8,14 +8,17 @@
 
 pub mod admission;
 pub mod config;
+mod credential_plugin;
 mod csi_volumes;
 mod dispatch;
+mod env_files;
 mod expansion;
 mod hooks;
 mod images;
 mod keyring;
 mod log_files;
 mod names;
+pub(crate) mod node_logins;
 pub mod observed;
 mod oom;
 mod plan;

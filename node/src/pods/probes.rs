@@ -116,6 +116,10 @@ async fn try_run(probe: &Probe, target: &Target, timeout: Duration) -> Result<()
     if !target.runtime.is_real() {
         return Ok(()); // nothing listens behind a simulated address
     }
+    network_probe(probe, target, timeout).await
+}
+
+async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Result<(), String> {
     if let Some(get) = &probe.http_get {
         let port = port(&get.port, &target.container).ok_or("port not found in the container")?;
         let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
@@ -266,7 +270,13 @@ async fn get_once(
     if !own("user-agent") {
         request = request.header("User-Agent", "kube-probe/1.36");
     }
-    for header in headers {
+    if !own("accept") {
+        request = request.header("Accept", "*/*");
+    }
+    // As in the kubelet, an empty value removes the default Accept header.
+    for header in
+        headers.iter().filter(|header| !(header.value.is_empty() && header.name.eq_ignore_ascii_case("accept")))
+    {
         request = request.header(&header.name, &header.value);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
@@ -368,5 +378,64 @@ mod tests {
         );
         let nonsense = server(vec!["garbage\r\n\r\n"]).await;
         assert!(http_get("127.0.0.1", nonsense, "/", false, &[]).await.is_err());
+    }
+
+    #[test]
+    fn a_probe_has_its_own_timing() {
+        let probe = json!({ "initialDelaySeconds": 2, "periodSeconds": 3, "timeoutSeconds": 4 });
+        let timing = Timing::of(&serde_json::from_value(probe).expect("probe"));
+        assert_eq!([timing.delay, timing.period, timing.timeout], [2, 3, 4].map(Duration::from_secs));
+    }
+
+    /// Runs a probe against a pod with the address `ip`.
+    async fn probed(probe: serde_json::Value, ip: &str) -> Result<(), String> {
+        let target = Target {
+            runtime: Arc::new(crate::runtime::SimulatedRuntime::default()),
+            container_id: String::new(),
+            ip: ip.to_owned(),
+            container: Container::default(),
+        };
+        let probe: Probe = serde_json::from_value(probe).expect("probe");
+        network_probe(&probe, &target, Duration::from_secs(30)).await
+    }
+
+    /// Returns what a probe has sent to a local port when `end` arrives.
+    async fn sent(handler: &str, mut action: serde_json::Value, ip: &str, end: &str) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        action["port"] = json!(listener.local_addr().expect("address").port());
+        let received = async {
+            let (mut stream, _) = listener.accept().await.expect("accept");
+            let mut bytes: Vec<u8> = Vec::new();
+            while !String::from_utf8_lossy(&bytes).contains(end) {
+                bytes.push(stream.read_u8().await.expect("more of the request"));
+            }
+            (String::from_utf8_lossy(&bytes).to_lowercase(), stream)
+        };
+        tokio::select! {
+            (text, _stream) = received => text,
+            result = probed(json!({ handler: action }), ip) => format!("the probe ended first: {result:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn probes_send_what_their_action_says() {
+        let get = |name: &str, value: &str| json!({ "host": "127.0.0.1", "path": "/up", "httpHeaders": [{ "name": name, "value": value }] });
+        let request = sent("httpGet", get("X-Probe", "1"), "", "\r\n\r\n").await;
+        for want in ["get /up http/1.1\r\n", "\r\nx-probe: 1\r\n", "\r\naccept: */*\r\n"] {
+            assert!(request.contains(want), "{request}");
+        }
+        let request = sent("httpGet", get("Accept", ""), "", "\r\n\r\n").await;
+        assert!(request.starts_with("get ") && !request.contains("accept"), "{request}");
+        let hello = sent("httpGet", json!({ "scheme": "HTTPS" }), "127.0.0.1", "\x03").await;
+        assert_eq!(hello, "\x16\x03", "the start of a TLS handshake");
+        let request = sent("grpc", json!({ "service": "shop.cart" }), "127.0.0.1", "shop.cart").await;
+        assert!(request.ends_with("shop.cart"), "{request}");
+    }
+
+    #[tokio::test]
+    async fn a_tcp_probe_connects_to_its_host_instead_of_the_pod() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let port = listener.local_addr().expect("address").port();
+        assert_eq!(probed(json!({ "tcpSocket": { "host": "127.0.0.1", "port": port } }), "").await, Ok(()));
     }
 }

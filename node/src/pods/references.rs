@@ -550,4 +550,11 @@ mod tests {
         let error = read.expect("in time").expect_err("no response");
         assert!(error.source.to_string().contains("no response"), "{}", error.source);
     }
+
+    #[test]
+    fn the_pull_secrets_of_a_pod_are_loaded_for_its_containers() {
+        let pod = serde_json::json!({ "spec": { "containers": [], "imagePullSecrets": [{ "name": "registry" }] } });
+        let pod: Pod = serde_json::from_value(pod).expect("pod");
+        assert!(names(&pod, Part::Containers).contains(&(Kind::Secret, "registry".to_owned())));
+    }
 }

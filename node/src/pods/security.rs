@@ -9,8 +9,7 @@ use pintle_proto::cri_v1 as api;
 use pintle_proto::cri_v1::security_profile::ProfileType;
 
 use super::config::ConfigError;
-use crate::pod_spec::members::Member;
-use crate::pod_spec::resources;
+use crate::pod_spec::members::{self, Member};
 
 /// The directory of `Localhost` seccomp profiles, as with the kubelet.
 const SECCOMP_PROFILES: &str = "/var/lib/kubelet/seccomp";
@@ -158,7 +157,8 @@ pub fn sandbox(pod: &Pod, given: &Given) -> api::LinuxSandboxSecurityContext {
         run_as_group: security.run_as_group.filter(|_| security.run_as_user.is_some()).map(number),
         supplemental_groups,
         supplemental_groups_policy: policy,
-        privileged: resources::containers(pod).any(|container| is_privileged(container.security_context.as_ref())),
+        // Ephemeral containers count too: the runtime checks this flag each time it creates a privileged container.
+        privileged: members::all(pod).any(|container| is_privileged(container.security_context.as_ref())),
         // Not the pod's profile, which may forbid system calls that the pause binary needs.
         seccomp: Some(api::SecurityProfile {
             profile_type: ProfileType::RuntimeDefault as i32,
@@ -247,7 +247,6 @@ fn not_root(user: Option<i64>, image: &ImageUser, about: impl Fn() -> String) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod_spec::members;
     use serde_json::{Value, json};
 
     /// The context of the only container, with `pod` and `own` as security contexts.
@@ -358,5 +357,50 @@ mod tests {
         assert_eq!((own.pid, own.target_id.as_str()), (api::NamespaceMode::Target as i32, "id"));
         let shared = namespaces(&spec(json!({ "containers": [], "shareProcessNamespace": true })), &given);
         assert_eq!((shared.pid, shared.target_id.as_str()), (api::NamespaceMode::Pod as i32, ""));
+    }
+
+    #[test]
+    fn a_privileged_ephemeral_container_makes_the_sandbox_privileged() {
+        let is_open = |privileged: bool| {
+            let debug = json!([{ "name": "e", "securityContext": { "privileged": privileged } }]);
+            let pod = json!({ "spec": { "containers": [{ "name": "a" }], "ephemeralContainers": debug } });
+            sandbox(&serde_json::from_value(pod).expect("pod"), &Given::default()).privileged
+        };
+        assert_eq!([true, false].map(is_open), [true, false]);
+    }
+
+    #[test]
+    fn a_pod_shares_only_the_host_namespaces_that_it_names() {
+        let on_host = |field: &str| {
+            let spec: PodSpec = serde_json::from_value(json!({ "containers": [], field: true })).expect("spec");
+            let made = namespaces(&spec, &Given::default());
+            [made.network, made.pid, made.ipc].map(|mode| mode == api::NamespaceMode::Node as i32)
+        };
+        let want = [[true, false, false], [false, true, false], [false, false, true]];
+        assert_eq!(["hostNetwork", "hostPID", "hostIPC"].map(on_host), want);
+    }
+
+    #[test]
+    fn privileges_and_labels_reach_the_runtime() {
+        let with = |own: Value| made(json!({}), own, &ImageUser::Id(0)).expect("context");
+        let capabilities = with(json!({ "capabilities": { "add": ["NET_ADMIN"], "drop": ["ALL"] } })).capabilities;
+        let capabilities = capabilities.expect("capabilities");
+        assert_eq!([capabilities.add_capabilities, capabilities.drop_capabilities], [["NET_ADMIN"], ["ALL"]]);
+        let openness = |own: Value| {
+            let made = with(own);
+            (made.privileged, made.masked_paths.is_empty(), made.readonly_paths.is_empty())
+        };
+        assert_eq!(openness(json!({})), (false, false, false));
+        assert_eq!(openness(json!({ "procMount": "Unmasked" })), (false, true, true));
+        assert_eq!(openness(json!({ "privileged": true })), (true, true, true));
+        let labels = json!({ "seLinuxOptions": { "user": "u", "role": "r", "type": "t", "level": "l" } });
+        let labels = with(labels).selinux_options.expect("labels");
+        assert_eq!([labels.user, labels.role, labels.r#type, labels.level], ["u", "r", "t", "l"]);
+    }
+
+    #[test]
+    fn a_container_inherits_run_as_non_root_unless_it_sets_it() {
+        let starts = |own: Value| made(json!({ "runAsNonRoot": true }), own, &ImageUser::Id(0)).is_ok();
+        assert_eq!([json!({}), json!({ "runAsNonRoot": false })].map(starts), [false, true]);
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{AcquireError, SemaphorePermit};
 use super::admission::{self, Allocation, Host};
 use super::config::{self, Parts};
 use super::csi_volumes::{self, Unready};
+use super::env_files::WithFiles;
 use super::images::{self, ImageRequest, PresentImage, WaitingReason, about};
 use super::observed::{Observed, ObservedSandbox};
 use super::probes::Target;
@@ -114,19 +115,22 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
 /// Returns the security settings that the node adds; the same for the sandbox and all containers.
 async fn given(context: &Context, pod: &Pod, dirs: &PodDirs, handler: &str) -> Result<Given, String> {
     let mut given = Given { seccomp_default: context.facts.seccomp_default, ..Given::default() };
-    if pod.spec.as_ref().and_then(|spec| spec.host_users) != Some(false) {
-        return Ok(given);
-    }
-    let features = context.runtime.features().await.map_err(|error| Chain(&error).to_string())?;
-    if !features.user_namespaces.contains(handler) {
-        let who = if handler.is_empty() { "runtime".to_owned() } else { format!("RuntimeClass handler \"{handler}\"") };
-        return Err(format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces"));
+    if userns::is_wanted(pod) {
+        check_user_namespaces(context, handler).await?;
     }
     if context.runtime.is_real() {
-        let users = userns::mapping(dirs.root()).map_err(|error| format!("create user namespace: {error}"))?;
-        given.users = Some(users);
+        given.users = userns::of(pod, dirs.root()).map_err(|error| format!("create user namespace: {error}"))?;
     }
     Ok(given)
+}
+
+async fn check_user_namespaces(context: &Context, handler: &str) -> Result<(), String> {
+    let features = context.runtime.features().await.map_err(|error| Chain(&error).to_string())?;
+    if features.user_namespaces.contains(handler) {
+        return Ok(());
+    }
+    let who = if handler.is_empty() { "runtime".to_owned() } else { format!("RuntimeClass handler \"{handler}\"") };
+    Err(format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces"))
 }
 
 async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
@@ -226,7 +230,7 @@ pub async fn prepare<'a>(
     let mut sandbox_config = config::sandbox(pod, sandbox.attempt, &context.facts, &given)
         .map_err(|error| config_error(error.to_string()))?;
     given.target = target_of(pod, container, observed).map_err(config_error)?;
-    let environment = environment(context, pod, container, &loaded, sandbox).map_err(config_error)?;
+    let environment = environment(context, pod, container, dirs, &loaded, sandbox).map_err(config_error)?;
     let termination = dirs.termination(&container.name, attempt);
     let mounts = if context.runtime.is_real() {
         let by_runtime = by_runtime(context, pod, container, dirs, &loaded, &handler).await?;
@@ -403,19 +407,23 @@ fn environment(
     context: &Context,
     pod: &Pod,
     container: &Member<'_>,
+    dirs: &PodDirs,
     loaded: &Loaded,
     sandbox: &ObservedSandbox,
 ) -> Result<env::Variables, String> {
-    let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
+    let mut sources = WithFiles::new(loaded);
+    if context.runtime.is_real() {
+        sources.load(pod, container, dirs)?;
+    }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut services = context.services.in_namespace(namespace);
     if namespace != "default" {
         services.extend(context.services.get(&pintle_client::Key::new("default", "kubernetes")));
     }
-    let services = env::service_variables(services.iter().map(Arc::as_ref), namespace, links);
+    let services = env::service_links(pod, services.iter().map(Arc::as_ref));
     let around = around(context, Some(sandbox), pod);
-    expanded_size::check(pod, container, &services, loaded, &around).map_err(|error| error.to_string())?;
-    env::environment(pod, container, &services, loaded, &around).map_err(|error| error.to_string())
+    expanded_size::check(pod, container, &services, &sources, &around).map_err(|error| error.to_string())?;
+    env::environment(pod, container, &services, &sources, &around).map_err(|error| error.to_string())
 }
 
 /// Adds /etc/hosts and the termination message file to the mounts, and makes the log's directory.

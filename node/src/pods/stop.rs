@@ -117,27 +117,30 @@ pub async fn one(
 ) -> Result<(), RuntimeError> {
     let Some(current) = observed.containers.iter().find(|container| container.id == id) else { return Ok(()) };
     let spec = members::find(pod, &current.name);
-    let mut grace = config::grace(pod);
     if let Some(spec) = &spec {
-        let (probe, text) = match why {
-            StopReason::Liveness(_) => (
-                spec.liveness_probe.as_ref(),
-                format!("Container {} failed liveness probe, will be restarted", spec.name),
-            ),
-            StopReason::Startup(_) => (
-                spec.startup_probe.as_ref(),
-                format!("Container {} failed startup probe, will be restarted", spec.name),
-            ),
-            StopReason::SpecChanged => (None, format!("Container {} definition changed, will be restarted", spec.name)),
-            StopReason::Resized => (None, format!("Container {} resize requires restart", spec.name)),
-            StopReason::Unknown => (None, format!("Container {} is in an unknown state, will be restarted", spec.name)),
+        let text = match why {
+            StopReason::Liveness(_) => format!("Container {} failed liveness probe, will be restarted", spec.name),
+            StopReason::Startup(_) => format!("Container {} failed startup probe, will be restarted", spec.name),
+            StopReason::SpecChanged => format!("Container {} definition changed, will be restarted", spec.name),
+            StopReason::Resized => format!("Container {} resize requires restart", spec.name),
+            StopReason::Unknown => format!("Container {} is in an unknown state, will be restarted", spec.name),
         };
-        grace = probe.and_then(|probe| probe.termination_grace_period_seconds).unwrap_or(grace);
         context.recorder.normal(about(pod, spec), "Killing", text);
     }
-    let (_fixed, deadline) = watch::channel(clock::now() + seconds(grace));
+    let (_fixed, deadline) = watch::channel(clock::now() + seconds(grace_period(pod, spec.as_ref(), why)));
     let ending = Ending { context, pod, observed, deadline, running: watch::Sender::default() };
     ending.stop(spec.as_ref(), current, BTreeSet::new()).await
+}
+
+/// Returns the grace period in seconds: that of the failed probe if it has one, or else the pod's.
+fn grace_period(pod: &Pod, container: Option<&Member<'_>>, why: &StopReason) -> i64 {
+    let probe = container.and_then(|container| match why {
+        StopReason::Liveness(_) => container.liveness_probe.as_ref(),
+        StopReason::Startup(_) => container.startup_probe.as_ref(),
+        StopReason::SpecChanged | StopReason::Resized | StopReason::Unknown => None,
+    });
+    let own = probe.and_then(|probe| probe.termination_grace_period_seconds);
+    own.map_or_else(|| config::grace(pod), |seconds| seconds.clamp(0, config::GRACE_MAX))
 }
 
 /// Returns the containers that must stop before `member`: for a sidecar, the app containers and all later sidecars.
@@ -225,5 +228,19 @@ mod tests {
             before(&pod, &member).into_iter().collect::<Vec<_>>().join(" ")
         };
         assert_eq!(["s1", "s2", "a", "b", "i"].map(waits), ["a b s2", "a b", "", "", ""]);
+    }
+
+    #[test]
+    fn the_grace_period_of_a_failed_probe_overrides_the_pods() {
+        let pod: Pod = serde_json::from_value(json!({ "spec": { "terminationGracePeriodSeconds": 60, "containers": [{
+            "name": "a",
+            "livenessProbe": { "terminationGracePeriodSeconds": 5 },
+            "startupProbe": { "terminationGracePeriodSeconds": i64::MAX },
+        }] } }))
+        .expect("pod");
+        let member = members::find(&pod, "a");
+        let reasons =
+            [StopReason::Liveness(String::new()), StopReason::Startup(String::new()), StopReason::SpecChanged];
+        assert_eq!(reasons.map(|why| grace_period(&pod, member.as_ref(), &why)), [5, config::GRACE_MAX, 60]);
     }
 }

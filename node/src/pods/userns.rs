@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use k8s_openapi::api::core::v1::Pod;
 use pintle_base::rng;
 use pintle_proto::cri_v1 as api;
 
@@ -14,11 +15,20 @@ const LENGTH: u32 = 1 << 16;
 /// The ID blocks that systemd reserves for containers, which never include host users.
 const BLOCKS: Range<u32> = 8..28_672;
 
-/// Returns the ID mapping of the pod whose directory is `dir`; the first call allocates it.
+/// Whether the pod asks for a user namespace of its own.
+pub fn is_wanted(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|spec| spec.host_users) == Some(false)
+}
+
+/// Returns the ID mapping of the pod whose directory is `dir`, if it wants one; the first call allocates it.
 ///
 /// # Errors
 /// Any I/O error.
-pub fn mapping(dir: &Path) -> io::Result<api::UserNamespace> {
+pub fn of(pod: &Pod, dir: &Path) -> io::Result<Option<api::UserNamespace>> {
+    is_wanted(pod).then(|| mapping(dir)).transpose()
+}
+
+fn mapping(dir: &Path) -> io::Result<api::UserNamespace> {
     let block = match kept(dir) {
         Some(block) => block,
         None => choose(dir)?,
@@ -59,5 +69,15 @@ mod tests {
         assert_eq!(first("7"), first("7"));
         fs::write(dir.path().join("7/ids"), "nonsense").expect("write");
         assert!(first("7") >= 524_288);
+    }
+
+    #[test]
+    fn only_a_pod_without_host_users_gets_ids() {
+        let dir = tempfile::tempdir().expect("directory");
+        let has_ids = |host_users: Option<bool>| {
+            let pod = serde_json::json!({ "spec": { "containers": [], "hostUsers": host_users } });
+            of(&serde_json::from_value(pod).expect("pod"), &dir.path().join("pod")).expect("ids").is_some()
+        };
+        assert_eq!([None, Some(true), Some(false)].map(has_ids), [false, false, true]);
     }
 }

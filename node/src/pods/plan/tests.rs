@@ -303,3 +303,11 @@ fn a_container_gets_its_new_size_while_it_runs_or_by_a_restart() {
     memory.failed("a0", "ResizeError", String::new(), SECOND, now);
     assert_eq!(shown("NotRequired", &memory), "wake @101");
 }
+
+#[test]
+fn a_restart_rule_can_name_the_exit_codes_that_do_not_restart() {
+    let rule = json!([{ "action": "Restart", "exitCodes": { "operator": "NotIn", "values": [42] } }]);
+    let spec = json!({ "containers": [{ "name": "a", "restartPolicy": "Never", "restartPolicyRules": rule }] });
+    check(spec.clone(), &observed(&["a exited 42"]), "stop pod");
+    check(spec, &observed(&["a exited 1"]), "start a 1");
+}

@@ -520,14 +520,14 @@ fn ready(pod: &Pod, status: &PodStatus, old: &PodStatus, phase: &str) -> Wanted 
         .spec
         .iter()
         .flat_map(|spec| spec.readiness_gates.iter().flatten())
-        .filter(|gate| {
-            !old.conditions
-                .iter()
-                .flatten()
-                .any(|condition| condition.type_ == gate.condition_type && condition.status == "True")
-        })
-        .map(|gate| {
-            format!("corresponding condition of pod readiness gate \"{}\" does not exist.", gate.condition_type)
+        .filter_map(|gate| {
+            let name = &gate.condition_type;
+            let condition = old.conditions.iter().flatten().find(|condition| condition.type_ == *name);
+            match condition.map(|condition| condition.status.as_str()) {
+                Some("True") => None,
+                Some(other) => Some(format!("the status of pod readiness gate {name:?} is not \"True\", but {other}")),
+                None => Some(format!("corresponding condition of pod readiness gate {name:?} does not exist.")),
+            }
         })
         .collect();
     if open.is_empty() {

@@ -234,3 +234,19 @@ fn a_pull_that_fails_shows_its_reason() {
     );
     assert_eq!(status["phase"], "Pending");
 }
+
+#[test]
+fn a_pod_is_ready_only_while_the_conditions_of_its_readiness_gates_are_true() {
+    let gated = |kind: &str, status: &str| {
+        let mut pod = pod(json!({ "containers": [{ "name": "a" }], "readinessGates": [{ "conditionType": "lb" }] }));
+        pod.status =
+            serde_json::from_value(json!({ "conditions": [{ "type": kind, "status": status }] })).expect("status");
+        let status = observe(&pod, true, vec![container("a", State::Running, 0)], &Memory::default());
+        condition(&status, "Ready").clone()
+    };
+    assert_eq!(gated("lb", "True")["status"], "True");
+    let closed = gated("lb", "False");
+    assert_eq!(closed["status"], "False");
+    assert_eq!(closed["message"], "the status of pod readiness gate \"lb\" is not \"True\", but False");
+    assert_eq!(gated("other", "True")["reason"], "ReadinessGatesNotReady");
+}
