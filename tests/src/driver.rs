@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -32,6 +32,9 @@ pub struct Driver {
     /// Contains a directory, or a link to a device, for each volume.
     volumes: PathBuf,
     calls: Arc<Mutex<Vec<String>>>,
+    /// The last `NodePublishVolume` request, by the name of its pod.
+    published: Arc<Mutex<HashMap<String, api::NodePublishVolumeRequest>>>,
+    volume_limit: Arc<AtomicI64>,
     refuses: Arc<AtomicBool>,
     hangs: watch::Sender<bool>,
 }
@@ -49,6 +52,8 @@ impl Driver {
             data: data.to_owned(),
             volumes: volumes.to_owned(),
             calls: Arc::default(),
+            published: Arc::default(),
+            volume_limit: Arc::new(AtomicI64::new(3)),
             refuses: Arc::default(),
             hangs: watch::Sender::default(),
         };
@@ -69,6 +74,16 @@ impl Driver {
     /// Returns and clears the recorded calls, each as an operation and its volume or pod.
     pub fn calls(&self) -> Vec<String> {
         std::mem::take(&mut *self.calls.lock().expect("no panic"))
+    }
+
+    /// Returns and clears the last `NodePublishVolume` request for a pod.
+    pub fn published(&self, pod: &str) -> Option<api::NodePublishVolumeRequest> {
+        self.published.lock().expect("no panic").remove(pod)
+    }
+
+    /// Sets the volume limit that `NodeGetInfo` reports.
+    pub fn limit_volumes(&self, count: i64) {
+        self.volume_limit.store(count, Ordering::Relaxed);
     }
 
     /// Makes the next `NodeUnstageVolume` fail.
@@ -168,7 +183,7 @@ impl Node for Driver {
         let segments = HashMap::from([(format!("topology.{}/node", self.name), self.node.clone())]);
         Ok(Response::new(api::NodeGetInfoResponse {
             node_id: format!("id-{}", self.node),
-            max_volumes_per_node: 3,
+            max_volumes_per_node: self.volume_limit.load(Ordering::Relaxed),
             accessible_topology: Some(api::Topology { segments }),
         }))
     }
@@ -217,6 +232,7 @@ impl Node for Driver {
                 .map_err(internal)?;
         }
         self.record("publish", &pod);
+        self.published.lock().expect("no panic").insert(pod, request.clone());
         let from = if volume.is_dir() && !is_ephemeral { self.host_path(&request.staging_target_path) } else { volume };
         self.bind(&from, &request.target_path)?;
         Ok(Response::new(api::NodePublishVolumeResponse {}))
@@ -245,7 +261,8 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeExpandVolumeResponse>, Status> {
         let request = request.into_inner();
         let capacity_bytes = request.capacity_range.map_or(0, |range| range.required_bytes);
-        self.record("expand", &format!("{} {capacity_bytes}", request.volume_id));
+        let secret = request.secrets.get("key").map_or("", String::as_str);
+        self.record("expand", &format!("{} {capacity_bytes}{secret}", request.volume_id));
         Ok(Response::new(api::NodeExpandVolumeResponse { capacity_bytes }))
     }
 }

@@ -4,13 +4,19 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pintle_base::testing::skip;
+use pintle_proto::csi_v1::NodePublishVolumeRequest;
+use pintle_proto::csi_v1::volume_capability::{AccessType, MountVolume};
 use pintle_tests::driver::Driver;
 use pintle_tests::{Cluster, can_run_containers};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const DRIVER: &str = "disks.example";
+/// A second driver, on one node, with the options of a CSIDriver that the first does not use.
+const FILES: &str = "files.example";
+const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// A cluster with the driver on both nodes. The test stands in for the driver's controllers.
 struct World {
@@ -38,6 +44,10 @@ fn a_storage_drivers_volumes_follow_their_pods() {
     world.a_volume_that_is_used_later();
     world.a_driver_hangs();
     world.a_block_device();
+    let files = world.a_volume_limit_changes();
+    world.a_driver_gets_the_parameters_of_a_pv(&files);
+    world.a_driver_gets_the_parameters_of_an_inline_volume(&files);
+    world.an_attachment_fails();
 }
 
 fn step(name: &str) {
@@ -58,8 +68,13 @@ impl World {
     fn claim(&self, name: &str, mode: &str) {
         let csi = json!({"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {"a": "b"},
             "nodeStageSecretRef": {"namespace": "kube-public", "name": "disks"}});
+        self.claim_with(name, mode, &csi, &[]);
+    }
+
+    fn claim_with(&self, name: &str, mode: &str, csi: &Value, options: &[&str]) {
         let modes = json!(["ReadWriteOnce"]);
         self.apply(&json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
+            "mountOptions": options,
             "capacity": {"storage": "1Gi"}, "accessModes": modes, "volumeMode": mode, "storageClassName": "", "csi": csi}}));
         let request = json!({"requests": {"storage": "1Gi"}});
         self.apply(&json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": {
@@ -105,6 +120,21 @@ impl World {
         self.cluster.kubectl(&[&patch[..], &[&status]].concat()).ok();
     }
 
+    fn patch_status(&self, object: &str, status: &Value) {
+        let patch = json!({"status": status}).to_string();
+        self.cluster.kubectl(&["patch", object, "--subresource=status", "--type=merge", "-p", &patch]).ok();
+    }
+
+    /// Adds an ephemeral container to a pod.
+    fn debug(&self, pod: &str, container: &Value) {
+        let patch = json!({"spec": {"ephemeralContainers": [container]}}).to_string();
+        let path = format!("/api/v1/namespaces/default/pods/{pod}/ephemeralcontainers");
+        let (code, body) = self
+            .cluster
+            .curl(&path, &["-X", "PATCH", "-H", "Content-Type: application/merge-patch+json", "-d", &patch]);
+        assert_eq!(code, 200, "{body}");
+    }
+
     fn drivers_are_known(&self) {
         step("drivers announce themselves, and are told to the API");
         for node in ["w1", "w2"] {
@@ -120,7 +150,8 @@ impl World {
             assert_eq!(self.get(&["node", node])["metadata"]["labels"]["topology.disks.example/node"], node);
         }
         self.apply(&json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": DRIVER},
-            "spec": {"podInfoOnMount": true, "volumeLifecycleModes": ["Persistent", "Ephemeral"]}}));
+            "spec": {"podInfoOnMount": true, "volumeLifecycleModes": ["Persistent", "Ephemeral"],
+                "nodeAllocatableUpdatePeriodSeconds": 10}}));
         self.cluster
             .kubectl(&["create", "secret", "generic", "disks", "-n", "kube-public", "--from-literal=key=open"])
             .ok();
@@ -201,11 +232,7 @@ impl World {
         assert_eq!(self.drivers[0].calls(), [""; 0]);
         let mut debugger = container("debug", "cat /data/told");
         debugger["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-        let patch = json!({"spec": {"ephemeralContainers": [debugger]}}).to_string();
-        let path = "/api/v1/namespaces/default/pods/idle/ephemeralcontainers";
-        let (code, body) =
-            self.cluster.curl(path, &["-X", "PATCH", "-H", "Content-Type: application/merge-patch+json", "-d", &patch]);
-        assert_eq!(code, 200, "{body}");
+        self.debug("idle", &debugger);
         self.cluster.until("it has read the volume", 40, || {
             self.cluster.kubectl(&["logs", "idle", "-c", "debug"]).stdout.contains("later").then_some(())
         });
@@ -252,6 +279,120 @@ impl World {
         self.runs("raw");
         self.cluster.until("it is written", 20, || read(&file).starts_with(b"written\n").then_some(()));
         self.cluster.kubectl(&["delete", "pod/raw", "pvc/raw", "--timeout=60s"]).ok();
+    }
+
+    /// Starts the driver [`FILES`], and returns it.
+    fn a_volume_limit_changes(&self) -> Driver {
+        step("a driver's volume limit is read again if its CSIDriver has a period for that");
+        let driver = Driver::start(FILES, "w1", &self.cluster.path("w1/data"), self.volumes.path());
+        let has_limit = |count: i64| {
+            let node = self.get(&["csinode", "w1"]);
+            let mut drivers = node["spec"]["drivers"].as_array()?.iter();
+            drivers.any(|one| one["name"] == FILES && one["allocatable"]["count"] == count).then_some(())
+        };
+        self.cluster.until("the driver is registered", 30, || has_limit(3));
+        driver.limit_volumes(5);
+        let spec = json!({"attachRequired": false, "podInfoOnMount": true, "requiresRepublish": true,
+            "volumeLifecycleModes": ["Persistent", "Ephemeral"], "nodeAllocatableUpdatePeriodSeconds": 10,
+            "tokenRequests": [{"audience": "vault", "expirationSeconds": 1200}], "serviceAccountTokenInSecrets": true});
+        self.apply(
+            &json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": FILES}, "spec": spec}),
+        );
+        self.cluster.until("the limit has changed", 40, || has_limit(5));
+        driver
+    }
+
+    fn a_driver_gets_the_parameters_of_a_pv(&self, driver: &Driver) {
+        step("a resizer's allocation counts for quotas");
+        std::fs::create_dir(self.volumes.path().join("share")).expect("made");
+        let secret = json!({"namespace": "kube-public", "name": "disks"});
+        let csi = json!({"driver": FILES, "volumeHandle": "share", "readOnly": true, "fsType": "ext4",
+            "volumeAttributes": {"a": "b"}, "nodePublishSecretRef": secret, "nodeExpandSecretRef": secret});
+        self.claim_with("share", "Filesystem", &csi, &["noatime"]);
+        self.cluster.until("the PVC is bound", 30, || {
+            (self.get(&["pvc", "share"])["status"]["phase"] == "Bound").then_some(())
+        });
+        let resized = json!({"allocatedResources": {"storage": "2Gi"}, "allocatedResourceStatuses": {"storage": "NodeResizePending"}});
+        self.patch_status("pvc/share", &resized);
+        self.cluster.kubectl(&["create", "quota", "storage", "--hard=requests.storage=100Gi"]).ok();
+        self.cluster.until("the quota counts it", 30, || {
+            (self.get(&["quota", "storage"])["status"]["used"]["requests.storage"] == "2Gi").then_some(())
+        });
+        self.cluster.kubectl(&["delete", "quota", "storage"]).ok();
+
+        step("a volume that needs no attachment is published with its parameters, secrets and tokens, and expanded");
+        let container = |name: &str, volume: &str| {
+            json!({"name": name, "image": "pintle.local/busybox:1", "command": ["sh", "-c", "exec sleep 100000"],
+                "volumeMounts": [{"name": volume, "mountPath": "/data"}]})
+        };
+        let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "share"}},
+            {"name": "later", "csi": {"driver": DRIVER}}]);
+        let spec = json!({"nodeName": "w1", "terminationGracePeriodSeconds": 1,
+            "containers": [container("c", "data")], "volumes": volumes});
+        self.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "reader"}, "spec": spec}));
+        self.runs("reader");
+        assert_eq!(self.attached("share"), [""; 0]);
+        let calls = driver.calls();
+        assert!(calls.contains(&"expand share 1073741824open".to_owned()), "{calls:?}");
+        let request = driver.published("reader").expect("published");
+        assert!(request.readonly);
+        assert_eq!((request.volume_context["a"].as_str(), request.secrets["key"].as_str()), ("b", "open"));
+        assert_eq!(mount_of(&request).fs_type, "ext4");
+        assert_eq!(mount_of(&request).mount_flags, ["noatime"]);
+        assert!(!request.volume_context.contains_key(TOKENS));
+        let tokens: Value = serde_json::from_str(&request.secrets[TOKENS]).expect("JSON");
+        let second = |time: &Value| serde_json::from_value::<Time>(time.clone()).expect("a time").0.as_second();
+        let created = second(&self.get(&["pod", "reader"])["metadata"]["creationTimestamp"]);
+        let lifetime = second(&tokens["vault"]["expirationTimestamp"]) - created;
+        assert!((1100..1300).contains(&lifetime), "{lifetime}");
+
+        step("it is published again when the pod's volumes are refreshed, as for the first user of another volume");
+        self.debug("reader", &container("debug", "later"));
+        self.cluster.until("it is published again", 90, || driver.published("reader"));
+        self.cluster.kubectl(&["delete", "pod/reader", "pvc/share", "--timeout=60s"]).ok();
+    }
+
+    fn a_driver_gets_the_parameters_of_an_inline_volume(&self, driver: &Driver) {
+        step("an inline volume is published with its parameters, and with a Secret of the pod's namespace");
+        self.cluster.kubectl(&["create", "secret", "generic", "files", "--from-literal=key=own"]).ok();
+        let csi =
+            json!({"driver": FILES, "readOnly": true, "fsType": "xfs", "nodePublishSecretRef": {"name": "files"}});
+        self.pod("inline", "w1", &json!({"csi": csi}), "exec sleep 100000");
+        self.runs("inline");
+        let request = driver.published("inline").expect("published");
+        assert!(request.readonly);
+        assert_eq!((mount_of(&request).fs_type.as_str(), request.secrets["key"].as_str()), ("xfs", "own"));
+        self.cluster.kubectl(&["delete", "pod", "inline", "--timeout=60s"]).ok();
+    }
+
+    fn an_attachment_fails(&self) {
+        step("an attacher's error reaches the pod");
+        self.claim("full", "Filesystem");
+        self.pod("full", "w2", &json!({"persistentVolumeClaim": {"claimName": "full"}}), "exec sleep 100000");
+        let attachment = self.cluster.until("the volume is to be attached", 30, || {
+            let all = self.get(&["volumeattachments"]);
+            let own =
+                all["items"].as_array()?.iter().find(|one| one["spec"]["source"]["persistentVolumeName"] == "full")?;
+            Some(format!("volumeattachment/{}", own["metadata"]["name"].as_str()?))
+        });
+        self.patch_status(&attachment, &json!({"attachError": {"message": "no free slot"}}));
+        self.cluster.until("the pod has an event", 30, || {
+            let events = self.cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=full"]).stdout;
+            events.contains("no free slot").then_some(())
+        });
+
+        step("the pod fails if the error is that the node has no room for the volume");
+        self.patch_status(&attachment, &json!({"attachError": {"errorCode": tonic::Code::ResourceExhausted as i32}}));
+        self.cluster.until("the pod has failed", 90, || {
+            (self.get(&["pod", "full"])["status"]["reason"] == "VolumeAttachmentLimitExceeded").then_some(())
+        });
+    }
+}
+
+fn mount_of(request: &NodePublishVolumeRequest) -> &MountVolume {
+    match request.volume_capability.as_ref().and_then(|capability| capability.access_type.as_ref()) {
+        Some(AccessType::Mount(mount)) => mount,
+        _ => panic!("volume {} has no file system", request.volume_id),
     }
 }
 
