@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
+use super::autoscaler::{self, SPEC, STATUS};
 use crate::kinds::{self, Kind};
 
 type Object = Map<String, Value>;
@@ -26,6 +27,9 @@ const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
+
+const TARGET_CPU: &str = "/resource/target/averageUtilization";
+const CURRENT_CPU: &str = "/resource/current/averageUtilization";
 
 /// The kind as which objects of `kind` are stored; usually itself.
 pub fn storage_kind(kind: &Arc<Kind>) -> &Arc<Kind> {
@@ -109,25 +113,30 @@ fn hpa_to_v2(map: &mut Object) {
             let target = json!({"type": "Utilization", "averageUtilization": percent});
             list.push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
         }
-        list.extend(metrics.and_then(as_list).unwrap_or_default());
+        list.extend(metrics.and_then(|metrics| autoscaler::read_metrics(metrics, SPEC)).unwrap_or_default());
         if !list.is_empty() {
             spec.insert("metrics".into(), Value::Array(list));
         }
-        if let Some(behavior) = behavior {
+        if let Some(behavior) = behavior.and_then(autoscaler::read_behavior) {
             spec.insert("behavior".into(), behavior);
         }
     }
     if let Some(status) = child(map, "status") {
         status.retain(|key, value| key != "currentReplicas" || *value != 0);
-        let mut list = Vec::new();
+        let mut list = current.and_then(|current| autoscaler::read_metrics(current, STATUS)).unwrap_or_default();
         if let Some(percent) = status.shift_remove("currentCPUUtilizationPercentage") {
-            let now = json!({"averageUtilization": percent, "averageValue": "0"});
-            list.push(json!({"type": "Resource", "resource": {"name": "cpu", "current": now}}));
+            match find_cpu(&list, CURRENT_CPU) {
+                Some(at) => list[at]["resource"]["current"]["averageUtilization"] = percent,
+                None => {
+                    let now = json!({"averageUtilization": percent, "averageValue": "0"});
+                    list.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "current": now}}));
+                }
+            }
         }
-        list.extend(current.and_then(as_list).unwrap_or_default());
-        for (key, value) in [("currentMetrics", Some(Value::Array(list))), ("conditions", conditions)] {
-            if let Some(value) = value.filter(|v| v.as_array().is_some_and(|l| !l.is_empty())) {
-                status.insert(key.into(), value);
+        let conditions = conditions.and_then(autoscaler::read_conditions).unwrap_or_default();
+        for (key, items) in [("currentMetrics", list), ("conditions", conditions)] {
+            if !items.is_empty() {
+                status.insert(key.into(), Value::Array(items));
             }
         }
     }
@@ -141,35 +150,39 @@ fn as_list(value: Value) -> Option<Vec<Value>> {
 }
 
 fn hpa_to_v1(map: &mut Object) {
+    // These have no effect on a v2 object, and must not get one when a v1 client writes it back.
+    for key in [METRICS, BEHAVIOR, CURRENT_METRICS, CONDITIONS] {
+        take_annotation(map, key);
+    }
     let mut notes: Vec<(&str, Value)> = Vec::new();
     if let Some(spec) = child(map, "spec") {
-        let (cpu, rest) = split_cpu(spec.shift_remove("metrics"), "/resource/target/averageUtilization");
-        if let Some(percent) = cpu {
+        let mut metrics = spec.shift_remove("metrics").and_then(as_list).unwrap_or_default();
+        let cpu = find_cpu(&metrics, TARGET_CPU).map(|at| metrics.remove(at));
+        if let Some(percent) = cpu.and_then(|cpu| cpu.pointer(TARGET_CPU).cloned()) {
             spec.insert("targetCPUUtilizationPercentage".into(), percent);
         }
-        notes.extend(rest.map(|r| (METRICS, r)));
-        notes.extend(spec.shift_remove("behavior").map(|b| (BEHAVIOR, b)));
+        if !metrics.is_empty() {
+            notes.push((METRICS, autoscaler::write_metrics(metrics, SPEC)));
+        }
+        notes.extend(spec.shift_remove("behavior").map(|behavior| (BEHAVIOR, autoscaler::write_behavior(behavior))));
     }
     if let Some(status) = child(map, "status") {
-        let (cpu, rest) = split_cpu(status.shift_remove("currentMetrics"), "/resource/current/averageUtilization");
-        if let Some(percent) = cpu {
-            status.insert("currentCPUUtilizationPercentage".into(), percent);
+        // The annotation lists the CPU metric too, because the v1 field lacks its average value.
+        let metrics = status.shift_remove("currentMetrics").and_then(as_list).unwrap_or_default();
+        if let Some(percent) = find_cpu(&metrics, CURRENT_CPU).and_then(|at| metrics[at].pointer(CURRENT_CPU)) {
+            status.insert("currentCPUUtilizationPercentage".into(), percent.clone());
         }
-        notes.extend(rest.map(|r| (CURRENT_METRICS, r)));
+        if !metrics.is_empty() {
+            notes.push((CURRENT_METRICS, autoscaler::write_metrics(metrics, STATUS)));
+        }
         notes.extend(status.shift_remove("conditions").map(|c| (CONDITIONS, c)));
     }
     notes.into_iter().for_each(|(key, value)| put_annotation(map, key, value));
 }
 
-/// The first CPU utilisation among the metrics, and the others.
-fn split_cpu(metrics: Option<Value>, utilization: &str) -> (Option<Value>, Option<Value>) {
-    let mut rest = metrics.and_then(as_list).unwrap_or_default();
-    let is_cpu = |m: &Value| {
-        m.pointer("/resource/name").and_then(Value::as_str) == Some("cpu") && m.pointer(utilization).is_some()
-    };
-    let cpu = rest.iter().position(is_cpu).map(|at| rest.remove(at));
-    let percent = cpu.and_then(|m| m.pointer(utilization).cloned());
-    (percent, (!rest.is_empty()).then_some(Value::Array(rest)))
+/// The position of the first CPU metric that has a value at `utilization`.
+fn find_cpu(metrics: &[Value], utilization: &str) -> Option<usize> {
+    metrics.iter().position(|metric| metric["resource"]["name"] == "cpu" && metric.pointer(utilization).is_some())
 }
 
 #[cfg(test)]
@@ -205,5 +218,60 @@ mod tests {
         let mut back = to_storage(v1, seen);
         back["metadata"].as_object_mut().unwrap().shift_remove("annotations");
         assert_eq!(back, more);
+    }
+
+    fn stored_with(key: &str, annotation: &Value) -> Value {
+        let v1 = kinds::by_gvk("autoscaling", "v1", "HorizontalPodAutoscaler").unwrap();
+        to_storage(v1, json!({"metadata": {"annotations": {key: annotation.to_string()}}, "spec": {}, "status": {}}))
+    }
+
+    /// Checks that the annotation `key` becomes `want` at `pointer` in v2, and that v1 shows it again.
+    #[track_caller]
+    fn check_annotation(key: &str, annotation: &Value, pointer: &str, want: &Value) {
+        let stored = stored_with(key, annotation);
+        assert_eq!(stored.pointer(pointer), Some(want));
+        let seen = from_storage(kinds::by_gvk("autoscaling", "v1", "HorizontalPodAutoscaler").unwrap(), stored);
+        let text = seen["metadata"]["annotations"][key].as_str().unwrap();
+        assert_eq!(&serde_json::from_str::<Value>(text).unwrap(), annotation);
+    }
+
+    #[test]
+    fn the_annotations_of_a_v1_autoscaler_have_upstreams_format() {
+        let service = json!({"kind": "Service", "name": "web"});
+        let flat = json!([
+            {"type": "Resource", "resource": {"name": "memory", "targetAverageUtilization": 70}},
+            {"type": "Pods", "pods": {"metricName": "qps", "targetAverageValue": "10"}},
+            {"type": "Object", "object": {"target": service, "metricName": "hits", "targetValue": "5"}}]);
+        let nested = json!([
+            {"type": "Resource", "resource": {"name": "memory", "target": {"type": "Utilization", "averageUtilization": 70}}},
+            {"type": "Pods", "pods": {"metric": {"name": "qps"}, "target": {"type": "AverageValue", "averageValue": "10"}}},
+            {"type": "Object", "object": {"describedObject": service, "metric": {"name": "hits"},
+                "target": {"type": "Value", "value": "5"}}}]);
+        check_annotation(METRICS, &flat, "/spec/metrics", &nested);
+        assert_eq!(stored_with(METRICS, &nested)["spec"]["metrics"], nested);
+
+        let flat = json!([{"type": "Resource",
+            "resource": {"name": "cpu", "currentAverageUtilization": 40, "currentAverageValue": "400m"}}]);
+        let nested = json!([{"type": "Resource",
+            "resource": {"name": "cpu", "current": {"averageUtilization": 40, "averageValue": "400m"}}}]);
+        check_annotation(CURRENT_METRICS, &flat, "/status/currentMetrics", &nested);
+
+        let written = json!({"ScaleUp": {"Policies": [{"Type": "Pods", "Value": 4, "PeriodSeconds": 15}]}});
+        let behavior = json!({"scaleUp": {"policies": [{"type": "Pods", "value": 4, "periodSeconds": 15}]}});
+        check_annotation(BEHAVIOR, &written, "/spec/behavior", &behavior);
+    }
+
+    #[test]
+    fn an_annotation_of_the_wrong_type_never_reaches_the_stored_fields() {
+        for (key, annotation) in [
+            (METRICS, json!([5])),
+            (CURRENT_METRICS, json!([{"type": "Pods", "pods": "x"}])),
+            (BEHAVIOR, json!({"ScaleUp": {"Policies": "x"}})),
+            (CONDITIONS, json!([{"type": 5}])),
+        ] {
+            let stored = stored_with(key, &annotation);
+            assert_eq!(stored["spec"], json!({}), "{key}");
+            assert_eq!(stored["status"], json!({"desiredReplicas": 0}), "{key}");
+        }
     }
 }

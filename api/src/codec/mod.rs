@@ -6,6 +6,7 @@
 //!
 //! Invariants: no input panics; depth, size and number of values are bounded by `limits`.
 
+mod autoscaler;
 mod conform;
 mod convert;
 mod envelope;

@@ -2,13 +2,14 @@
 //!
 //! Metrics and behaviour are checked only when they change, so that objects that predate a rule can still be updated.
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
 use super::{Errors, checks, resources, spec};
-use crate::names;
 use crate::quantity::Quantity;
 use crate::status::{FieldError, Path};
-use crate::tree;
+use crate::{codec, kinds, names, tree};
 
 /// Longest period of a policy and longest window of a recommendation, in seconds.
 const PERIOD_MAX: i64 = 1800;
@@ -43,7 +44,8 @@ pub(super) fn object(object: &Value, errors: &mut Errors) {
 }
 
 pub(super) fn create(object: &Value, errors: &mut Errors) {
-    let spec_value = spec_of(object);
+    let object = as_v2(object);
+    let spec_value = spec_of(&object);
     let target = tree::at(spec_value, "/scaleTargetRef").unwrap_or(&Value::Null);
     group(errors, target, is_replication_controller(target), &spec().child("scaleTargetRef"));
     metrics(errors, spec_value, true);
@@ -51,7 +53,8 @@ pub(super) fn create(object: &Value, errors: &mut Errors) {
 }
 
 pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
-    let (new, old) = (spec_of(new), spec_of(old));
+    let (new, old) = (as_v2(new), as_v2(old));
+    let (new, old) = (spec_of(&new), spec_of(&old));
     let changed = |pointer: &str| !tree::same(tree::at(new, pointer), tree::at(old, pointer));
     if changed("/scaleTargetRef/apiVersion") || changed("/scaleTargetRef/kind") {
         let target = tree::at(new, "/scaleTargetRef").unwrap_or(&Value::Null);
@@ -66,6 +69,14 @@ pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     }
     if changed("/behavior") {
         behavior(errors, new);
+    }
+}
+
+/// The object as it is stored. In v1, the behaviour and most metrics are in annotations.
+fn as_v2(object: &Value) -> Cow<'_, Value> {
+    match kinds::by_gvk("autoscaling", "v1", "HorizontalPodAutoscaler") {
+        Some(v1) if object["apiVersion"] == "autoscaling/v1" => Cow::Owned(codec::to_storage(v1, object.clone())),
+        _ => Cow::Borrowed(object),
     }
 }
 

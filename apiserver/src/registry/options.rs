@@ -206,6 +206,7 @@ mod tests {
     fn options_of_deletions_come_from_body_and_query() {
         let none = DeleteOptions::default;
         deleted("", None, Ok(none()));
+        deleted("", Some(json!({"ignoreStoreReadErrorWithClusterBreakingPotential": true})), Ok(none()));
         deleted("gracePeriodSeconds=-7", None, Ok(DeleteOptions { grace: Some(-7), ..none() }));
         let orphan = || DeleteOptions { propagation: Some(Propagation::Orphan), ..none() };
         deleted("orphanDependents=true", None, Ok(orphan()));

@@ -167,6 +167,7 @@ fn preconditions_and_versions_are_held_against_the_object() {
     let at = "/api/v1/namespaces/crud-pre/configmaps";
     ask(&format!("POST {at}"), &config_map("c"));
     check(&format!("DELETE {at}/c"), r#"{"preconditions":{"uid":"other"}}"#, &["/reason"], "409 Conflict");
+    check(&format!("DELETE {at}/c"), r#"{"preconditions":{"resourceVersion":"1"}}"#, &["/reason"], "409 Conflict");
     check(&format!("PUT {at}/c"), &config_map("d"), &["/reason"], "400 BadRequest");
     check(
         &format!("PATCH {at}/c type=application/merge-patch+json"),

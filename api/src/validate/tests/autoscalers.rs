@@ -117,3 +117,13 @@ fn what_is_stored_may_stay() {
     new["spec"]["metrics"] = json!([{"type": "Pods"}]);
     compare(update(kind(), &new, &old), &["metrics[0].pods: Required value"]);
 }
+
+#[test]
+fn metrics_in_the_annotation_of_v1_are_checked() {
+    let v1 = crate::kinds::by_gvk("autoscaling", "v1", "HorizontalPodAutoscaler").expect("served");
+    let metrics = json!([{"type": "Resource", "resource": {"name": "memory", "targetAverageUtilization": -1}}]);
+    let mut object = autoscaler(&json!({}));
+    object["apiVersion"] = json!("autoscaling/v1");
+    object["metadata"]["annotations"] = json!({"autoscaling.alpha.kubernetes.io/metrics": metrics.to_string()});
+    compare(create(v1, &object), &["must be greater than 0"]);
+}
