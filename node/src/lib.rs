@@ -17,6 +17,7 @@ pub mod cleanup;
 mod compat;
 pub mod container_logs;
 pub mod containerd;
+mod credential_providers;
 pub mod csi;
 pub mod devices;
 pub mod images;
@@ -61,6 +62,7 @@ use pintle_client::{Connection, remote as client_remote};
 use pintle_kinds as _;
 use tokio::sync::Semaphore;
 
+pub use credential_providers::CredentialProviders;
 pub use join::JoinError;
 pub use options::{AgentOptions, AgentSettings, NetworkOptions, RuntimeChoice, Trust};
 pub use pintle_dataplane::dns;

@@ -207,3 +207,12 @@ pub(crate) const REFERENCE_READ: Duration = Duration::from_secs(15);
 /// A container's environment, command and arguments together, after `$(VAR)` expansion. Linux gives a process at most
 /// this much, whatever its stack limit.
 pub(crate) const EXPANDED_BYTES: usize = 6 << 20;
+
+/// Longest wait for a credential provider plugin. The kubelet's value.
+pub(crate) const CREDENTIAL_PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes that such a plugin may print on each stream. A response with a cloud's token has a few thousand.
+pub(crate) const CREDENTIAL_PLUGIN_OUTPUT: u64 = 1 << 20;
+/// Characters of its last line on standard error that are logged when it fails.
+pub(crate) const CREDENTIAL_PLUGIN_REASON: usize = 512;
+/// Cached responses of one plugin: more than a node has repositories. Further ones are used once.
+pub(crate) const CREDENTIAL_CACHE_ENTRIES: usize = 1024;

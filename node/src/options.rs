@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
 
+use crate::credential_providers::CredentialProviders;
 use crate::pod_spec::sysctls::Allowed;
 use crate::shutdown::{Periods, Shutdown};
 use crate::{limits, pressure_signals, run_dir};
@@ -94,6 +95,10 @@ impl NetworkOptions {
 pub struct AgentSettings {
     /// The most processes and threads that one pod may have; `None` is unlimited.
     pub pod_pids_limit: Option<u64>,
+    /// The plugins that give the node registry credentials.
+    pub credential_providers: CredentialProviders,
+    /// Files in the format of Docker's `config.json`, or named `.dockercfg`. The first that has credentials is used.
+    pub docker_config_files: Vec<PathBuf>,
 }
 
 /// The configuration of an agent.

@@ -2,6 +2,7 @@
 
 mod cni_dir;
 mod registration;
+mod registries;
 mod resident;
 mod stop_timeout;
 
@@ -175,6 +176,7 @@ fn settings(config: &AgentConfig) -> Result<AgentSettings> {
         Some(limit @ 1..=4_194_304) => Some(limit.unsigned_abs()),
         Some(limit) => bail!("pod-pids-limit is {limit}; write a number from 1 to 4194304, or -1 for no limit"),
     };
+    registries::fill(config, &mut settings)?;
     Ok(settings)
 }
 
@@ -384,6 +386,12 @@ pub struct AgentConfig {
     pub image_gc_high_threshold_percent: u8,
     /// Usage down to which they are removed. Default: 80.
     pub image_gc_low_threshold_percent: u8,
+    /// A kubelet's `CredentialProviderConfig`, or a directory of them: the plugins that give registry credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// The directory with the executables of these plugins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Sysctls that pods may set besides the safe ones, such as `net.core.somaxconn` or `kernel.msg*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// The domain of the cluster DNS, the same on all machines. Default: `cluster.local`.
@@ -437,6 +445,8 @@ impl Default for AgentConfig {
             shutdown_grace_period_critical_pods: "0s".into(),
             image_gc_high_threshold_percent: 85,
             image_gc_low_threshold_percent: 80,
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
             allowed_unsafe_sysctls: Vec::new(),
             cluster_domain: "cluster.local".into(),
             cluster_dns: IpAddr::from([10, 96, 0, 10]),

@@ -6,6 +6,7 @@ use pintle_proto::cri_v1 as api;
 
 use super::Context;
 use super::keyring::Keyring;
+use super::pull_records::PullRecords;
 use super::references::Loaded;
 use super::security::ImageUser;
 use crate::pod_spec::env::Sources;
@@ -78,7 +79,17 @@ async fn pull(
 ) -> Result<PresentImage, WaitingReason> {
     let started = pintle_base::clock::now();
     context.recorder.normal(wish.about.clone(), "Pulling", format!("Pulling image \"{name}\""));
-    if let Err(error) = try_logins(context, namespace_of(pod), name, logins(pod, loaded).of(name)).await {
+    let runtime = &context.runtime;
+    let pulled = try_logins(
+        &context.pull_records,
+        namespace_of(pod),
+        name,
+        logins(pod, loaded).of(name),
+        context.node_logins.of(name),
+        async { runtime.images().await.map_err(|error| error.to_string()) },
+        |login| async move { runtime.pull(name, login).await.map(drop).map_err(|error| error.to_string()) },
+    );
+    if let Err(error) = pulled.await {
         let text = format!("failed to pull image \"{name}\": {error}");
         context.recorder.warning(wish.about.clone(), "Failed", format!("Failed to pull image \"{name}\": {error}"));
         return Err(("ErrImagePull", text));
@@ -92,24 +103,39 @@ async fn pull(
     }
 }
 
-/// Tries each credential in turn until a pull succeeds. Pulls anonymously if there is none.
-async fn try_logins(
-    context: &Context,
+/// Tries the credentials of the pod and then those of the node until a pull succeeds, and records who may use the image.
+/// A pod without credentials pulls anonymously last, so an expired login of the node does not block public images.
+async fn try_logins<F: Future<Output = Result<(), String>>>(
+    records: &PullRecords,
     namespace: &str,
     name: &str,
-    logins: Vec<api::AuthConfig>,
+    of_pod: Vec<api::AuthConfig>,
+    of_node: impl Future<Output = Vec<Result<api::AuthConfig, String>>>,
+    images: impl Future<Output = Result<Vec<api::Image>, String>>,
+    pull: impl Fn(Option<api::AuthConfig>) -> F,
 ) -> Result<(), String> {
-    if logins.is_empty() {
-        context.runtime.pull(name, None).await.map_err(|error| error.to_string())?;
-        return context.pull_records.make_public(name).await;
+    let (mut errors, is_anonymous) = (Vec::new(), of_pod.is_empty());
+    if !is_anonymous {
+        let _pull = records.begin_pull(name, images).await?;
+        for login in of_pod {
+            match pull(Some(login)).await {
+                Ok(()) => return records.grant(name, namespace).await,
+                Err(error) => errors.push(error),
+            }
+        }
     }
-    let images = async { context.runtime.images().await.map_err(|error| error.to_string()) };
-    let _pull = context.pull_records.begin_pull(name, images).await?;
-    let mut errors = Vec::new();
-    for login in logins {
-        match context.runtime.pull(name, Some(login)).await {
-            Ok(_) => return context.pull_records.grant(name, namespace).await,
-            Err(error) => errors.push(error.to_string()),
+    let mut shared: Vec<_> = of_node.await.into_iter().map(|login| login.map(Some)).collect();
+    if is_anonymous {
+        shared.push(Ok(None));
+    }
+    for login in shared {
+        let pulled = match login {
+            Ok(login) => pull(login).await,
+            Err(error) => Err(error),
+        };
+        match pulled {
+            Ok(()) => return records.make_public(name).await,
+            Err(error) => errors.push(error),
         }
     }
     errors.dedup();
@@ -152,7 +178,37 @@ fn default_policy(name: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+
     use super::*;
+
+    /// Pulls for namespace `a` from a registry that accepts only the user `accepted`, who is empty for anonymous pulls.
+    /// Returns whether namespace `b` may then use the image.
+    async fn is_shared(of_pod: &[&str], of_node: &[&str], accepted: &str) -> Result<bool, String> {
+        let dir = tempfile::tempdir().expect("directory");
+        let (records, name) = (PullRecords::new(dir.path()), "r.example/app:1");
+        let logins = |users: &[&str]| -> Vec<api::AuthConfig> {
+            users.iter().map(|user| api::AuthConfig { username: (*user).to_owned(), ..Default::default() }).collect()
+        };
+        let pull = |login: Option<api::AuthConfig>| {
+            let user = login.unwrap_or_default().username;
+            ready(if user == accepted { Ok(()) } else { Err(format!("denied <{user}>")) })
+        };
+        let of_node = ready(logins(of_node).into_iter().map(Ok).collect::<Vec<_>>());
+        try_logins(&records, "a", name, logins(of_pod), of_node, ready(Ok(Vec::new())), pull).await?;
+        let image = api::Image { id: "sha256:1".into(), repo_tags: vec![name.into()], ..Default::default() };
+        assert_eq!(records.allows("a", name, &image).await, Ok(true));
+        records.allows("b", name, &image).await
+    }
+
+    #[tokio::test]
+    async fn only_the_credentials_of_a_pod_make_an_image_private() {
+        assert_eq!(is_shared(&["pod"], &["node"], "pod").await, Ok(false));
+        assert_eq!(is_shared(&["pod"], &["node"], "node").await, Ok(true));
+        assert_eq!(is_shared(&[], &["node"], "node").await, Ok(true));
+        assert_eq!(is_shared(&[], &["node"], "").await, Ok(true));
+        assert_eq!(is_shared(&["pod"], &["node"], "").await, Err("[denied <pod>, denied <node>]".to_owned()));
+    }
 
     #[test]
     fn policies() {

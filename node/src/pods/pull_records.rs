@@ -101,7 +101,7 @@ impl PullRecords {
         .await
     }
 
-    /// Records that a pull without credentials has succeeded.
+    /// Records that a pull has succeeded with what every pod has: the node's credentials, or none.
     pub async fn make_public(&self, name: &str) -> Result<(), String> {
         let (mut records, repository) = (self.load().await?, repository(name));
         if !records.contains_key(&repository) {

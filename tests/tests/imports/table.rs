@@ -90,7 +90,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "readiness retained_logs run_dir
+        "credential_providers readiness retained_logs run_dir
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
          devices images manifests nft options
