@@ -67,6 +67,15 @@ pub const REPLICAS_PAUSE: Duration = Duration::from_micros(20);
 pub const REPLICAS_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Batching delay for pod changes before NetworkPolicies are reconciled: each reconcile may scan all pods.
 pub const POLICY_PAUSE: Duration = Duration::from_millis(100);
+/// Distinct peers with selectors in one NetworkPolicy. Real policies have a few dozen at most.
+pub(crate) const POLICY_PEERS: usize = 500;
+/// Distinct peers with selectors in the NetworkPolicies of a namespace. Each costs a scan of the pods.
+pub(crate) const NAMESPACE_POLICY_PEERS: usize = 2000;
+/// Addresses that are published for those peers, and that every agent caches: ten times all pods of a dual-stack
+/// cluster with 10,000.
+pub(crate) const NAMESPACE_POLICY_ADDRESSES: usize = 200_000;
+/// EndpointSlices that these addresses need. With named ports, each pod can need a slice of its own.
+pub(crate) const NAMESPACE_POLICY_SLICES: usize = 6000;
 
 /// How long a pod may stay after its eviction was granted before it counts as healthy again, and how long it may carry
 /// `DisruptionTarget` without terminating. Upstream's value.
@@ -175,6 +184,9 @@ pub const GATEWAY_CRD_POLL: Duration = Duration::from_secs(5);
 pub const GATEWAYS_SETTLE: Duration = Duration::from_millis(100);
 pub const GATEWAYS_RETRY: Duration = Duration::from_secs(1);
 pub const GATEWAYS_RESYNC: Duration = Duration::from_secs(600);
+/// Size of the record of a Gateway's host owners, about 1,000 hosts. It shares the 256 KiB of a Service's annotations
+/// with the routes.
+pub(crate) const GATEWAY_OWNERS_BYTES: usize = 40 << 10;
 
 /// Problems of one kind that an Ingress's Event names. An Event's message is cut at 1 KiB.
 pub(crate) const INGRESS_EVENT_ITEMS: usize = 5;

@@ -19,7 +19,7 @@ use crate::runtime::pods::is_finished;
 /// The `managed-by` label of these slices.
 pub const MANAGER: &str = "network-policy-controller.pintle.io";
 
-type Labels = BTreeMap<String, String>;
+pub(super) type Labels = BTreeMap<String, String>;
 
 /// A peer of a policy, with its selectors compiled.
 #[derive(Debug)]
@@ -43,6 +43,22 @@ impl Named {
             None => pod.metadata.namespace.as_deref() == Some(own),
         };
         here && self.pods.matches(pod.metadata.labels.as_ref())
+    }
+
+    /// The value of the label [`PEER`].
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The addresses of those of `pods` that this peer of a policy in namespace `own` selects.
+    pub(super) fn resolve<'p>(
+        &self,
+        own: &str,
+        pods: impl Iterator<Item = &'p Pod>,
+        around: &BTreeMap<&str, Option<Labels>>,
+    ) -> Groups {
+        let labels = |pod: &Pod| around.get(pod.metadata.namespace.as_deref()?)?.as_ref();
+        groups(&self.peer, pods.filter(|pod| self.selects(own, pod, labels(pod))))
     }
 }
 
@@ -76,8 +92,8 @@ fn addresses(pod: &Pod) -> Vec<&str> {
     pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten()).map(|ip| ip.ip.as_str()).collect()
 }
 
-/// Plans the writes that turn the slices `old` into those that `policy` needs. `around` has the labels of all
-/// namespaces of `pods`.
+/// Plans the writes that turn the slices `old` into those that `policy` needs by itself, without limits. `around` has
+/// the labels of all namespaces of `pods`.
 pub fn plan<'p>(
     policy: &NetworkPolicy,
     named: &[Named],
@@ -86,25 +102,28 @@ pub fn plan<'p>(
     old: &[EndpointSlice],
 ) -> Plan {
     let own = policy.metadata.namespace.as_deref().unwrap_or_default();
+    writes(policy, named.iter().map(|named| (named.id(), named.resolve(own, pods.clone(), around))).collect(), old)
+}
+
+/// Plans the writes that leave `policy` with the slices for `found`, the addresses by peer, and with no others.
+pub(super) fn writes(policy: &NetworkPolicy, found: Vec<(&str, Groups)>, old: &[EndpointSlice]) -> Plan {
+    let ids: BTreeSet<&str> = found.iter().map(|(id, _)| *id).collect();
     let mut whole = Plan::default();
-    for named in named {
-        let labels = |pod: &Pod| around.get(pod.metadata.namespace.as_deref()?)?.as_ref();
-        let found = groups(&named.peer, pods.clone().filter(|pod| named.selects(own, pod, labels(pod))));
-        let have: Vec<EndpointSlice> = old.iter().filter(|slice| peer_of(slice) == Some(&named.id)).cloned().collect();
-        let Plan { create, update, delete } = slices::plan(&parent(policy, &named.id), found, &have);
+    for (id, groups) in found {
+        let have: Vec<EndpointSlice> = old.iter().filter(|slice| peer_of(slice) == Some(id)).cloned().collect();
+        let Plan { create, update, delete } = slices::plan(&parent(policy, id), groups, &have);
         whole.create.extend(create);
         whole.update.extend(update);
         whole.delete.extend(delete);
     }
-    let ids: BTreeSet<&String> = named.iter().map(|named| &named.id).collect();
     let unnamed = old.iter().filter(|slice| peer_of(slice).is_none_or(|peer| !ids.contains(peer)));
     let unnamed = unnamed.filter(|slice| slice.metadata.deletion_timestamp.is_none());
     whole.delete.extend(unnamed.filter_map(|slice| slice.metadata.name.clone()));
     whole
 }
 
-fn peer_of(slice: &EndpointSlice) -> Option<&String> {
-    slice.metadata.labels.as_ref()?.get(PEER)
+fn peer_of(slice: &EndpointSlice) -> Option<&str> {
+    slice.metadata.labels.as_ref()?.get(PEER).map(String::as_str)
 }
 
 fn parent(policy: &NetworkPolicy, peer: &str) -> Parent {
