@@ -135,6 +135,17 @@ fn ingresses_and_gateways_get_certificates_that_clients_trust() {
         cluster.until(why, 30, || cluster.kubectl(&["get", "events"]).ok().contains(why).then_some(()));
     }
 
+    println!("step: a Gateway gets no certificate for a host that points at the address of another");
+    cluster.kubectl(&["create", "namespace", "other"]).ok();
+    let copy =
+        GATEWAY.replace("{name: door}\nspec", "{name: door, annotations: {kubernetes.io/tls-acme: 'true'}}\nspec");
+    cluster.kubectl_with(&["apply", "-n", "other", "-f", "-"], &copy).ok();
+    cluster.until("the validation fails", 120, || {
+        let events = cluster.kubectl(&["get", "events", "-n", "other"]).ok();
+        events.contains("port 80 of door.example.com has to lead").then_some(())
+    });
+    assert_ne!(cluster.kubectl(&["get", "secret", "door", "-n", "other"]).code, 0);
+
     println!("step: a certificate is replaced when it has to be for another host, too");
     pebble.resolve("www.example.com", &shared);
     ingress("www", "web");

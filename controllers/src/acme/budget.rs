@@ -1,7 +1,7 @@
 //! Limits the orders of each namespace and of the cluster. Pure.
 //!
-//! All namespaces share one ACME account, whose rate limit a single tenant could otherwise use up, for example by
-//! deleting its Secret again and again.
+//! The Ingresses of all namespaces share one ACME account, whose rate limit a single tenant could otherwise use up,
+//! for example by deleting its Secret again and again.
 
 use std::collections::VecDeque;
 

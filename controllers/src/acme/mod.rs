@@ -137,7 +137,8 @@ impl Orders {
                 &authority.directory.to_string(),
                 clock::unix_seconds(),
             );
-            let is_reached = self.services.get(&wanted.service).is_some_and(|service| !addresses(&service).is_empty());
+            let is_reached =
+                wanted.services.keys().filter_map(|key| self.services.get(key)).any(|one| !addresses(&one).is_empty());
             let starts = is_due.and_then(|is_due| match is_due && is_reached && due.len() < free_slots {
                 true => budget.spend(&wanted.secret.namespace, clock::now()).map(|()| true),
                 false => Ok(false),

@@ -22,7 +22,7 @@ use super::Authority;
 use super::https::{Https, RateLimited};
 use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
-use crate::runtime::{ReconcileError, api};
+use crate::runtime::{ReconcileError, api, is_not_found};
 
 /// The key of the credentials in the account's Secret.
 const ACCOUNT: &str = "account.json";
@@ -65,7 +65,7 @@ impl<'a> Orderer<'a> {
         // would reject the Secret.
         self.store(wanted, String::new(), String::new(), true).await?;
         let ordered = clock::timeout(limits::ACME_ORDER, self.order(wanted)).await;
-        if let Err(error) = self.publish(wanted, None).await {
+        if let Err(error) = self.publish(wanted, &[]).await {
             tracing::warn!(secret = %wanted.secret, error = %Chain(&error), "challenge responses stay published until the next order");
         }
         let late = |_| OrderError::Other(format!("the authority took more than {} s", limits::ACME_ORDER.as_secs()));
@@ -81,17 +81,17 @@ impl<'a> Orderer<'a> {
     /// Returns the chain of certificates and the key.
     async fn order(&self, wanted: &WantedCertificate) -> Result<(String, String), OrderError> {
         let hosts: Vec<Identifier> = wanted.hosts.iter().cloned().map(Identifier::Dns).collect();
-        let mut order = match self.account().await?.new_order(&NewOrder::new(&hosts)).await {
+        let mut order = match self.account(wanted).await?.new_order(&NewOrder::new(&hosts)).await {
             Err(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(NO_ACCOUNT) => {
-                let (secrets, name) = self.account_secret();
+                let (secrets, name) = self.account_secret(wanted);
                 secrets.delete(&name, &DeleteParams::default()).await.map_err(api("forget an account that is gone"))?;
-                self.account().await?.new_order(&NewOrder::new(&hosts)).await?
+                self.account(wanted).await?.new_order(&NewOrder::new(&hosts)).await?
             }
             made => made?,
         };
         let responses = challenges(&mut order, false).await?;
         if !responses.is_empty() {
-            self.publish(wanted, Some(responses.join(" "))).await?;
+            self.publish(wanted, &responses).await?;
             clock::sleep(limits::ACME_SPREAD).await;
             challenges(&mut order, true).await?;
         }
@@ -107,17 +107,18 @@ impl<'a> Orderer<'a> {
     }
 
     /// Returns the API and the name of the account's Secret. Each ACME server has its own.
-    fn account_secret(&self) -> (Api<Secret>, String) {
+    fn account_secret(&self, wanted: &WantedCertificate) -> (Api<Secret>, String) {
+        let suffix = wanted.account().map(|namespace| format!("-{namespace}")).unwrap_or_default();
         (
             Api::namespaced(self.client.clone(), "kube-system"),
-            format!("pintle-acme-{}", digest(&self.authority.directory)),
+            format!("pintle-acme-{}{suffix}", digest(&self.authority.directory)),
         )
     }
 
-    /// The cluster's account, which is made with its first order.
-    async fn account(&self) -> Result<Account, OrderError> {
+    /// The account that orders `wanted`, which is made with its first order.
+    async fn account(&self, wanted: &WantedCertificate) -> Result<Account, OrderError> {
         let _alone = self.opening.lock().await;
-        let (secrets, name) = self.account_secret();
+        let (secrets, name) = self.account_secret(wanted);
         let builder = Account::builder_with_http(Box::new(Https(self.authority.tls.clone().into())));
         if let Some(stored) = secrets.get_opt(&name).await.map_err(api("read the account"))? {
             let read = stored.data.and_then(|data| serde_json::from_slice(&data.get(ACCOUNT)?.0).ok());
@@ -142,13 +143,22 @@ impl<'a> Orderer<'a> {
         Ok(account)
     }
 
-    /// Publishes the challenge responses for the agents to serve; `None` withdraws them.
-    async fn publish(&self, wanted: &WantedCertificate, responses: Option<String>) -> Result<(), ReconcileError> {
-        let change =
-            json!({ "metadata": { "annotations": { format!("{CHALLENGES}{}", digest(&wanted.secret)): responses } } });
-        let services: Api<Service> = Api::namespaced(self.client.clone(), &wanted.service.namespace);
-        let patched = services.patch(&wanted.service.name, &PatchParams::default(), &Patch::Merge(change)).await;
-        patched.map(drop).map_err(api("tell the agents of challenges"))
+    /// Publishes the challenge responses for the agents to serve, each where its host may be proven. Withdraws all others.
+    async fn publish(&self, wanted: &WantedCertificate, responses: &[(String, String)]) -> Result<(), ReconcileError> {
+        for (service, hosts) in &wanted.services {
+            let own: Vec<&str> =
+                responses.iter().filter(|(host, _)| hosts.contains(host)).map(|(_, text)| text.as_str()).collect();
+            let text = (!own.is_empty()).then(|| own.join(" "));
+            let change =
+                json!({ "metadata": { "annotations": { format!("{CHALLENGES}{}", digest(&wanted.secret)): text } } });
+            let services: Api<Service> = Api::namespaced(self.client.clone(), &service.namespace);
+            match services.patch(&service.name, &PatchParams::default(), &Patch::Merge(change)).await {
+                Err(error) if !is_not_found(&error) => return Err(api("tell the agents of challenges")(error)),
+                // A Gateway without a usable listener has no Service; the authority then names the unproven host.
+                _ => (),
+            }
+        }
+        Ok(())
     }
 
     async fn store(
@@ -181,17 +191,18 @@ impl<'a> Orderer<'a> {
     }
 }
 
-/// Returns the challenge responses for all hosts that are not validated yet. If they `are_published`, also asks the CA
+/// Returns each host that is not validated yet, with its challenge response. If these `are_published`, also asks the CA
 /// to validate them.
-async fn challenges(order: &mut Order, are_published: bool) -> Result<Vec<String>, OrderError> {
+async fn challenges(order: &mut Order, are_published: bool) -> Result<Vec<(String, String)>, OrderError> {
     let (mut all, mut responses) = (order.authorizations(), Vec::new());
     while let Some(mut host) = all.next().await.transpose()? {
         if host.status != AuthorizationStatus::Pending {
             continue;
         }
+        let name = host.identifier().to_string();
         let none = || OrderError::Other("the authority offers no challenge over HTTP".into());
         let mut challenge = host.challenge(ChallengeType::Http01).ok_or_else(none)?;
-        responses.push(challenge.key_authorization().as_str().to_owned());
+        responses.push((name, challenge.key_authorization().as_str().to_owned()));
         if are_published {
             challenge.set_ready().await?;
         }
@@ -207,7 +218,8 @@ async fn unproven(order: &mut Order) -> Option<String> {
         let state = host.refresh().await.ok()?;
         if let Some(detail) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.as_ref()) {
             return Some(format!(
-                "port 80 of {} has to lead to this cluster; the authority says: {detail:.500}",
+                "port 80 of {} has to lead to this cluster, at the address of this Ingress or Gateway; the authority \
+                 says: {detail:.500}",
                 state.identifier()
             ));
         }

@@ -1,9 +1,10 @@
 //! Decides which certificates are wanted and which must be ordered now. Pure.
 //!
-//! Invariant: of the namespaces that name a host, only that of the oldest Ingress or Gateway gets a key for it, and
-//! those that it shares the host with. Admission keeps an older Ingress from adding the host of another one (ADR 45).
+//! Invariants (ADR 45): Ingresses share an address, so an Ingress gets a key for a host only if its namespace has the
+//! oldest Ingress or Gateway with that host, or that namespace shares it. A Gateway must prove its hosts at its own
+//! address, with an account that no other namespace uses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
@@ -76,10 +77,18 @@ pub struct WantedCertificate {
     pub hosts: Vec<String>,
     /// The oldest object that asks for it, which gets the events.
     pub owner: ObjectReference,
-    /// The Service by which the authority reaches the agents.
-    pub service: Key,
-    /// One of the hosts that belongs to another namespace.
+    /// The Services by which the authority reaches the agents, each with the hosts that may be proven there.
+    pub services: BTreeMap<Key, BTreeSet<String>>,
+    /// One of the hosts of its Ingresses that belongs to another namespace.
     foreign: Option<String>,
+}
+
+impl WantedCertificate {
+    /// The namespace whose account orders it; `None` for the account of all Ingresses. An authority does not validate a
+    /// host again that the account has proven lately, so a shared account would give a Gateway the hosts of others.
+    pub fn account(&self) -> Option<&str> {
+        self.services.keys().any(|service| *service != ingresses::service()).then_some(self.secret.namespace.as_str())
+    }
 }
 
 /// The namespace that a host belongs to.
@@ -122,14 +131,14 @@ pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, WantedCertificate> {
                     secret: secret.clone(),
                     hosts: Vec::new(),
                     owner: site.owner.clone(),
-                    service: site.service.clone(),
+                    services: BTreeMap::new(),
                     foreign: None,
                 });
             wish.hosts.extend_from_slice(hosts);
-            wish.foreign = wish
-                .foreign
-                .take()
-                .or_else(|| hosts.iter().find(|host| !owners[host.as_str()].allows(namespace)).cloned());
+            wish.services.entry(site.service.clone()).or_default().extend(hosts.iter().cloned());
+            if wish.foreign.is_none() && site.service == ingresses::service() {
+                wish.foreign = hosts.iter().find(|host| !owners[host.as_str()].allows(namespace)).cloned();
+            }
         }
     }
     for wish in wishes.values_mut() {
@@ -262,6 +271,28 @@ mod tests {
             wishes(all.iter().map(Site::of_ingress).collect())[&Key::new("b", "s")].foreign.is_some()
         };
         assert_eq!([is_foreign("b", ""), is_foreign("c", ""), is_foreign("", "*")], [false, true, true]);
+    }
+
+    #[test]
+    fn a_gateway_proves_its_hosts_at_its_own_address_with_the_account_of_its_namespace() {
+        let meta = |namespace: &str| json!({ "namespace": namespace, "name": "g", "annotations": { WANTED: "true" } });
+        let ingress = |namespace: &str, host: &str| -> Ingress {
+            let spec = json!({ "tls": [{ "secretName": "s", "hosts": [host] }] });
+            serde_json::from_value(json!({ "metadata": meta(namespace), "spec": spec })).expect("ingress")
+        };
+        let listener =
+            json!({ "protocol": "HTTPS", "hostname": "a.test", "tls": { "certificateRefs": [{ "name": "s" }] } });
+        let gateway = json!({ "metadata": meta("b"), "spec": { "listeners": [listener] } });
+        let gateway: Gateway = serde_json::from_value(gateway).expect("gateway");
+        // The Gateway names the host of `a`, and shares its Secret with an Ingress to get at that address.
+        let (of_a, of_b) = (ingress("a", "a.test"), ingress("b", "b.test"));
+        let found = wishes(vec![Site::of_ingress(&of_a), Site::of_ingress(&of_b), Site::of_gateway(&gateway)]);
+        let (a, b) = (&found[&Key::new("a", "s")], &found[&Key::new("b", "s")]);
+        assert_eq!((a.account(), b.account()), (None, Some("b")));
+        let only = |host: &str| BTreeSet::from([host.to_owned()]);
+        let own = gateways::service_of(&Key::new("b", "g"));
+        assert_eq!(b.services, BTreeMap::from([(ingresses::service(), only("b.test")), (own, only("a.test"))]));
+        assert_eq!(b.foreign, None, "an Ingress cannot hold up the orders of a Gateway");
     }
 
     #[test]

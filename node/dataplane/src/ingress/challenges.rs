@@ -1,10 +1,10 @@
 //! Serves ACME HTTP-01 challenges, by which a CA checks that a host points at this cluster (RFC 8555 §8.3). No I/O.
 //!
-//! Invariant: only tokens that the controller has published are served. Other requests go to pods, so cert-manager
-//! works alongside.
+//! Invariants: only tokens that the controller has published are served. Other requests go to pods, so cert-manager
+//! works alongside. A token is served only at the addresses of the Service that it is published on, so nobody can
+//! prove a host that points at the Gateway of somebody else.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use pintle_api::ingress::CHALLENGES;
@@ -16,9 +16,9 @@ const PATH: &str = "/.well-known/acme-challenge/";
 pub struct Challenges(BTreeMap<String, String>);
 
 impl Challenges {
-    /// Reads the challenges from the annotations of the Services in `kube-system`.
-    pub fn of(services: &[Arc<Service>]) -> Self {
-        let annotations = services.iter().flat_map(|service| service.metadata.annotations.iter().flatten());
+    /// Reads the challenges from the annotations of the Service of the Ingresses, or of a Gateway.
+    pub fn of(service: &Service) -> Self {
+        let annotations = service.metadata.annotations.iter().flatten();
         let key_authorizations =
             annotations.filter(|(name, _)| name.starts_with(CHALLENGES)).flat_map(|(_, text)| text.split(' '));
         Self(

@@ -21,6 +21,7 @@ use pintle_rules::gateways::{self, covers};
 use tokio_rustls::TlsAcceptor;
 
 use super::backends::{Backend, Backends};
+use super::challenges::Challenges;
 use super::filters::{Changes, Target};
 use super::head::RequestHead;
 use super::paths::{below, plain};
@@ -41,6 +42,8 @@ pub struct Gateways {
 pub struct Port {
     pub number: u16,
     listeners: Vec<Listener>,
+    /// The ACME challenges of this Gateway, which take precedence over its routes.
+    pub challenges: Challenges,
     /// Initialised by the first connection that needs it.
     pub tls: Tls,
 }
@@ -157,7 +160,7 @@ impl Gateways {
             // A port without a listener serves nothing; it must not fall through to the Ingresses.
             let mut listeners = ports.remove(&number).unwrap_or_default();
             listeners.sort_by_key(|listener| precision(&listener.host));
-            let made = Arc::new(Port { number, listeners, tls: Tls::default() });
+            let made = Arc::new(Port { number, listeners, challenges: Challenges::of(service), tls: Tls::default() });
             for address in &addresses {
                 self.by_address.insert((*address, number).into(), Arc::clone(&made));
             }
@@ -366,6 +369,22 @@ mod tests {
             }
             Ok(Verdict::Redirect(status, _)) | Err((status, _)) => Err(status.as_u16()),
         }
+    }
+
+    #[test]
+    fn a_gateway_answers_only_its_own_acme_challenges() {
+        let gate = gateways::GatewayConfig::default();
+        let (mut gates, slices) = (Gateways::default(), Slices::of(&[]));
+        for (address, token) in [("10.96.0.1", "one"), ("10.96.0.2", "two")] {
+            let annotation = format!("{}x", pintle_api::ingress::CHALLENGES);
+            let service = json!({ "metadata": { "annotations": { annotation: format!("{token}.key") } },
+                "spec": { "clusterIPs": [address], "ports": [{ "port": 80 }] } });
+            let service: Service = serde_json::from_value(service).expect("service");
+            gates.add(&service, &gate, &mut Backends::new(|_: &Key| None, &slices, ("w1", "")));
+        }
+        let port = gates.at("10.96.0.1:80".parse().expect("an address")).expect("a port");
+        let answer = |token: &str| port.challenges.answer(&format!("/.well-known/acme-challenge/{token}")).cloned();
+        assert_eq!((answer("one"), answer("two")), (Some("one.key".to_owned()), None));
     }
 
     #[test]

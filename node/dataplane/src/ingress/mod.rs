@@ -190,7 +190,7 @@ async fn follow(views: &Views, mut topology: BoxStream<'static, (String, String)
             table = Table::build(&served, ingresses::ownership(&views.classes), &mut backends);
             configs.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
         }
-        table.challenges = Challenges::of(&own);
+        table.challenges = views.services.get(&ingresses::service()).as_deref().map(Challenges::of).unwrap_or_default();
         (*shared.table.write(), *shared.gates.write()) = (Arc::new(table), Arc::new(gates));
         tokio::select! {
             () = changes.0.changed() => (),

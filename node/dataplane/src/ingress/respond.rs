@@ -59,7 +59,8 @@ pub async fn respond(shared: &Shared, mut request: Request<Incoming>, conn: &Cli
         return own(StatusCode::METHOD_NOT_ALLOWED, "this is not a forward proxy\n");
     }
     let table = Arc::clone(&shared.table.read());
-    if let Some(response) = table.challenges.answer(request.uri().path()) {
+    let challenges = conn.gate.as_ref().map_or(&table.challenges, |port| &port.challenges);
+    if let Some(response) = challenges.answer(request.uri().path()) {
         return own(StatusCode::OK, response.clone());
     }
     let upgrade = headers::upgrade_of(request.headers()).cloned().map(|protocol| Upgrade {

@@ -162,7 +162,7 @@ impl VirtualHost {
 
 #[derive(Debug, Default)]
 pub struct Table {
-    /// ACME challenges, which take precedence over all rules, also at Gateways.
+    /// ACME challenges, which take precedence over all rules.
     pub challenges: Challenges,
     /// By lower-case host. A leading dot is a wildcard for one label, and the empty host matches all.
     sites: BTreeMap<String, VirtualHost>,
