@@ -6,6 +6,7 @@
 //!
 //! Invariants: only Gateways whose class names this controller are touched. A status is written only if it changed.
 
+mod hosts;
 mod listeners;
 mod plan;
 mod references;

@@ -20,6 +20,7 @@ use pintle_rules::gateways::{Attached, CONTROLLER, GATE, GatewayConfig, OF};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::hosts::{CONFLICT, OWNERS, Owners};
 use super::listeners::{GatewayState, ListenerState};
 use super::references::{Named, Problem};
 use super::routes;
@@ -147,8 +148,13 @@ pub fn plan(world: &World<'_>) -> Plan {
     let mut states: Vec<GatewayState<'_>> =
         served.iter().map(|gateway| GatewayState::new(gateway, &world.named)).collect();
     let mut gates: Vec<GatewayConfig> = states.iter().map(|_| GatewayConfig::default()).collect();
-    plan.routes = attach_all(world, &mut states, &mut gates);
-    for ((gateway, state), mut gate) in served.into_iter().zip(&states).zip(gates) {
+    let mut all: Vec<_> = world.routes.iter().collect();
+    all.sort_by_cached_key(|route| {
+        (route.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::of(&route.metadata))
+    });
+    let owners: Vec<Option<Owners>> = states.iter().map(|state| host_owners(state, &all, &world.named)).collect();
+    plan.routes = attach_all(world, &all, &owners, &mut states, &mut gates);
+    for (((gateway, state), mut gate), owners) in served.into_iter().zip(&states).zip(gates).zip(owners) {
         gate.listeners = state
             .listener_states
             .iter()
@@ -157,7 +163,10 @@ pub fn plan(world: &World<'_>) -> Plan {
             .collect();
         let key = service_of(&state.key);
         let given = (world.named.service)(&key);
-        let wanted = service(&key, state, &gate, given.as_deref(), world);
+        let mut wanted = service(&key, state, &gate, given.as_deref(), world);
+        if let (Ok(service), Some(owners)) = (&mut wanted, owners) {
+            service.metadata.annotations.get_or_insert_default().insert(OWNERS.to_owned(), owners.record());
+        }
         let status = status(state, given.as_deref(), &gate, &wanted, &world.now);
         plan.services.insert(key, wanted.ok());
         plan.gateways.push((Arc::clone(gateway), status));
@@ -165,19 +174,23 @@ pub fn plan(world: &World<'_>) -> Plan {
     plan
 }
 
-/// Attaches routes, oldest first, and returns each route's status for the Gateways of this controller that it names.
+fn host_owners(state: &GatewayState<'_>, all: &[&Arc<HttpRoute>], named: &Named<'_>) -> Option<Owners> {
+    let given = (named.service)(&service_of(&state.key));
+    let recorded = given.as_ref().and_then(|given| given.metadata.annotations.as_ref()?.get(OWNERS));
+    Owners::of(state, all, recorded.map(String::as_str), named)
+}
+
+/// Attaches `all` routes in order, and returns each route's status for the Gateways of this controller that it names.
 fn attach_all(
     world: &World<'_>,
+    all: &[&Arc<HttpRoute>],
+    owners: &[Option<Owners>],
     states: &mut [GatewayState<'_>],
     gates: &mut [GatewayConfig],
 ) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
     let by_key: HashMap<Key, usize> = states.iter().enumerate().map(|(at, state)| (state.key.clone(), at)).collect();
-    let mut all: Vec<_> = world.routes.iter().collect();
-    all.sort_by_cached_key(|route| {
-        (route.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::of(&route.metadata))
-    });
     let mut statuses = Vec::new();
-    for route in all {
+    for &route in all {
         let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
         let parents = route.spec.parent_refs.iter().filter(|parent| routes::names_gateway(parent));
         let state = |parent: &ParentRef| {
@@ -196,11 +209,23 @@ fn attach_all(
         // The route's index in each Gateway's configuration.
         let mut at = HashMap::new();
         for (parent, number) in parents {
-            let attached = can.clone().and_then(|()| routes::attach(route, parent, &states[number], &world.named));
+            let mut attached = can.clone().and_then(|()| routes::attach(route, parent, &states[number], &world.named));
+            let conflict = match (&owners[number], &mut attached) {
+                (Some(owners), Ok(attached)) => owners.restrict(route, attached),
+                _ => None,
+            };
+            if let Some(conflict) = &conflict
+                && attached.as_ref().is_ok_and(Vec::is_empty)
+            {
+                attached = Err(conflict.clone());
+            }
             let before = old.iter().find(|one| one.parent_ref == *parent).map_or(&[][..], |one| &one.conditions);
             let mut conditions = Conditions::new(before, &route.metadata, &world.now);
             conditions.add_result("Accepted", "Accepted", attached.as_ref().map(drop).map_err(Clone::clone));
             conditions.add_result("ResolvedRefs", "ResolvedRefs", found.clone());
+            if let Some(conflict) = conflict {
+                conditions.add(CONFLICT, true, conflict);
+            }
             for (listener_state, hosts) in attached.unwrap_or_default() {
                 let gate = &mut gates[number];
                 let index = *at.entry(number).or_insert_with(|| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::ingress::SECRETS;
+use pintle_api::ingress::hosts::{OWNERSHIP, SHARED_WITH};
 use pintle_client::Key;
 use pintle_rules::gateways::api::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
 use pintle_rules::gateways::{CONTROLLER, GATE, GatewayConfig};
@@ -267,4 +268,66 @@ fn gateways_of_a_class_with_parameters_keep_their_services() {
     let objects = Objects { class_parameters: json!({ "name": "x" }), ..Objects::default() };
     let plan = objects.gateway("g", json!([{ "name": "http", "port": 80, "protocol": "HTTP" }])).plan();
     assert_eq!(plan.services, BTreeMap::from([(service_of(&Key::new("a", "g")), None)]));
+}
+
+/// The Gateway `a/g`, which takes routes of all namespaces, with the host ownership `policy`.
+fn shared_gateway(policy: Option<&str>) -> Objects {
+    let listener = http(json!({ "allowedRoutes": { "namespaces": { "from": "All" } } }));
+    let mut objects = Objects::default().gateway("g", json!([listener]));
+    Arc::make_mut(&mut objects.gateways[0]).metadata.annotations =
+        policy.map(|policy| [(OWNERSHIP.to_owned(), policy.to_owned())].into());
+    objects
+}
+
+fn for_hosts(hosts: &[&str]) -> Value {
+    json!({ "parentRefs": parent("g"), "hostnames": hosts })
+}
+
+/// The hosts that agents serve for each attached route.
+fn served_hosts(plan: &Plan) -> Vec<String> {
+    let service = plan.services[&service_of(&Key::new("a", "g"))].as_ref().expect("a Service");
+    let gate =
+        GatewayConfig::decode(&service.metadata.annotations.as_ref().expect("annotations")[GATE]).expect("a gate");
+    gate.listeners[0].attached.iter().map(|attached| attached.hosts.join(" ")).collect()
+}
+
+#[test]
+fn a_gateway_can_keep_routes_from_the_hosts_of_other_namespaces() {
+    let planned = |policy| {
+        let objects = shared_gateway(policy)
+            .route("b", for_hosts(&["x.b.org"]))
+            .route("c", for_hosts(&["x.b.org", "c.org"]))
+            .route("d", for_hosts(&["*.b.org"]))
+            .route("e", for_hosts(&[]))
+            .route("a", for_hosts(&[]));
+        objects.plan()
+    };
+    for policy in [None, Some("Off")] {
+        assert_eq!(served_hosts(&planned(policy)), ["", "x.b.org", "x.b.org c.org", "*.b.org", ""]);
+    }
+    let strict = planned(Some("Strict"));
+    assert_eq!(served_hosts(&strict), ["", "x.b.org", "c.org"]);
+    let found: Vec<_> = strict.routes.iter().map(|(_, status)| reasons(&status.parents[0].conditions)).collect();
+    let accepted: Vec<&str> = found.iter().map(|one| one["Accepted"].as_str()).collect();
+    assert_eq!(accepted, ["Accepted", "Accepted", "Accepted", "!HostConflict", "!HostConflict"]);
+    let conflicts: Vec<bool> = found.iter().map(|one| one.contains_key("HostConflict")).collect();
+    assert_eq!(conflicts, [false, false, true, true, true]);
+}
+
+#[test]
+fn a_host_stays_with_its_namespace_until_it_is_shared_or_given_up() {
+    let mut objects =
+        shared_gateway(Some("Strict")).route("b", for_hosts(&["b.org"])).route("c", for_hosts(&["c.org"]));
+    let key = service_of(&Key::new("a", "g"));
+    let service = objects.plan().services[&key].clone().expect("a Service");
+    objects.services.insert(key, Arc::new(service));
+    Arc::make_mut(&mut objects.routes[0]).spec.hostnames.push("c.org".to_owned());
+    assert_eq!(served_hosts(&objects.plan()), ["b.org", "c.org"], "the older route was edited");
+    let shares = |with: &str| Some([(SHARED_WITH.to_owned(), with.to_owned())].into());
+    Arc::make_mut(&mut objects.routes[0]).metadata.annotations = shares("*");
+    assert_eq!(served_hosts(&objects.plan()), ["b.org", "c.org"], "only the owner can share");
+    Arc::make_mut(&mut objects.routes[1]).metadata.annotations = shares("b");
+    assert_eq!(served_hosts(&objects.plan()), ["b.org c.org", "c.org"]);
+    objects.routes.truncate(1);
+    assert_eq!(served_hosts(&objects.plan()), ["b.org c.org"]);
 }
