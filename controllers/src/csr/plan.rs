@@ -72,7 +72,8 @@ pub fn next(request: &CertificateSigningRequest) -> Next {
     let status = request.status.as_ref();
     let has = |kind: &str| {
         let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        conditions.iter().any(|condition| condition.type_ == kind)
+        // An approval counts only if it is true. A denial counts whatever its status.
+        conditions.iter().any(|condition| condition.type_ == kind && (kind != "Approved" || condition.status == "True"))
     };
     if has("Denied") || has("Failed") {
         return Next::Wait;
@@ -403,6 +404,15 @@ mod tests {
             let got = next(&approved(usages(request(name, group, names), signer, wanted)));
             let want = if why.is_empty() { Next::Sign } else { Next::Fail(why.to_owned()) };
             assert_eq!(got, want, "{name} {signer} {wanted:?}");
+        }
+    }
+
+    #[test]
+    fn an_approval_that_is_not_true_signs_nothing() {
+        for (status, want) in [("True", Next::Sign), ("False", Next::Wait), ("Unknown", Next::Wait)] {
+            let mut request = approved(usages(request("ann", "dev", &[]), "kube-apiserver-client", &["client auth"]));
+            request.status.get_or_insert_default().conditions.get_or_insert_default()[0].status = status.to_owned();
+            assert_eq!(next(&request), want, "{status}");
         }
     }
 }

@@ -224,4 +224,15 @@ mod tests {
             format!("-----BEGIN CERTIFICATE REQUEST-----\n{text}\n-----END CERTIFICATE REQUEST-----\n").into_bytes();
         assert!(sign(&authority(), &request).is_err());
     }
+
+    #[test]
+    fn a_certificate_lives_as_long_as_was_asked_for() {
+        let mut request = request("ann", "dev", &[]);
+        request.spec.expiration_seconds = Some(3600);
+        let pem = sign(&authority(), &request).expect("signed");
+        let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("pem");
+        let certificate = block.parse_x509().expect("x509");
+        let seconds = certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp();
+        assert_eq!(seconds.unsigned_abs(), 3600 + BACKDATE.as_secs());
+    }
 }
