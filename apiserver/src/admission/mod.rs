@@ -98,6 +98,7 @@ static STEPS: &[Row] = &[
     row("LimitRanger", "", CLAIMS, WRITE, Step::Refuse(limit_range::check)),
     row("NodeRestriction", "", "", ALL, Step::WaitAndChange(|chain, review| Box::pin(node_restriction::admit(chain, review)))),
     row("ServiceAccount", "", "pods", CREATE, Step::WaitAndChange(|chain, review| Box::pin(service_account::admit(chain, review)))),
+    row("ServiceAccount", "", "pods", WRITE, Step::Validate(|chain, review| Box::pin(async move { service_account::check_secrets(chain, review).await.map(|()| Vec::new()) }))),
     row("TaintNodesByCondition", "", "nodes", CREATE, Step::Change(pod_defaults::taint_new_node)),
     row("PodSecurity", "", "", WRITE, Step::Validate(|chain, review| Box::pin(pod_security::check(chain, review)))),
     row("Priority", "", "pods", WRITE, Step::WaitAndChange(|chain, review| Box::pin(priority::admit_pod(chain, review)))),

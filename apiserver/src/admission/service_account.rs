@@ -1,9 +1,10 @@
 //! ServiceAccount: gives every pod a ServiceAccount of its namespace. By default it also mounts the token, the
-//! cluster's CA and the namespace name where clients expect them.
+//! cluster's CA and the namespace name where clients expect them. An account may restrict the Secrets of its pods.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use pintle_api::meta::Meta;
 use pintle_api::status::Status;
 use pintle_base::{clock, rng};
 use serde_json::{Value, json};
@@ -14,6 +15,8 @@ use crate::storage::lister::{SERVICE_ACCOUNTS, get_or_fresh, items, text};
 use crate::types::Review;
 
 const DEFAULT: &str = "default";
+/// Annotation of a ServiceAccount: its pods may use only the Secrets that it lists.
+const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// An hour and seven seconds, which makes this volume's tokens recognizable in logs. Upstream's value.
@@ -47,6 +50,48 @@ pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), 
         mount_token(spec);
     }
     Ok(())
+}
+
+/// Rejects a new pod or ephemeral container that uses a Secret which the pod's ServiceAccount does not allow.
+pub(super) async fn check_secrets(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
+    let added;
+    let pod = match (review.subresource, &review.old) {
+        ("", None) => &review.object,
+        ("ephemeralcontainers", _) => {
+            added = json!({"spec": {"ephemeralContainers": review.object["spec"]["ephemeralContainers"]}});
+            &added
+        }
+        _ => return Ok(()),
+    };
+    let name = text(&review.object, "/spec/serviceAccountName");
+    if name.is_empty() {
+        return Ok(());
+    }
+    let account = get_or_fresh(&*chain.lister, SERVICE_ACCOUNTS, review.namespace, name).await;
+    match account.and_then(|account| unlisted_secret(pod, &account)) {
+        Some(secret) => Err(forbidden(
+            review,
+            &format!("secret {secret:?} is not allowed because service account {name} does not reference that secret"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns a Secret that `pod` uses although `account` enforces its lists and does not have it in the right one.
+fn unlisted_secret(pod: &Value, account: &Value) -> Option<String> {
+    if !matches!(Meta::of(account).annotation(ENFORCE_SECRETS), Some("1" | "t" | "T" | "true" | "TRUE" | "True")) {
+        return None;
+    }
+    let lacks = |list: &str, name: &str| !items(account, list).any(|secret| text(secret, "/name") == name);
+    let mut pulled = items(pod, "/spec/imagePullSecrets").map(|secret| text(secret, "/name"));
+    if let Some(name) = pulled.find(|name| lacks("/imagePullSecrets", name)) {
+        return Some(name.to_owned());
+    }
+    let mut spec = pod["spec"].as_object()?.clone();
+    spec.remove("imagePullSecrets");
+    let rest = json!({ "spec": spec });
+    let found = references::of(&rest).find(|(what, name)| *what == Reference::Secret && lacks("/secrets", name));
+    found.map(|(_, name)| name.into_owned())
 }
 
 /// Rejects a mirror pod that references a ServiceAccount or a Secret, whoever creates it.
@@ -246,5 +291,26 @@ mod tests {
             refused.message,
             r#"pods "p" is forbidden: error looking up service account a/ghost: serviceaccount "ghost" not found"#
         );
+    }
+
+    #[tokio::test]
+    async fn an_account_may_restrict_the_secrets_of_its_pods() {
+        let allows = async |enforce: &str, list: &str, spec: &Value| {
+            let metadata = json!({"namespace": "a", "name": "bot", "annotations": {ENFORCE_SECRETS: enforce}});
+            let account = json!({"metadata": metadata, list: [{"name": "x"}]});
+            let mut pod = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec});
+            pod["spec"]["serviceAccountName"] = "bot".into();
+            let (chain, user) = (chain(FakeLister::default().with(SERVICE_ACCOUNTS, account)), UserInfo::internal());
+            let review = creation(kind("", "pods"), &pod, &user);
+            check_secrets(&chain, &review).await.is_ok()
+        };
+        for (_, spec) in references::tests::examples().into_iter().filter(|(what, _)| *what == Reference::Secret) {
+            let (right, wrong) = match spec.get("imagePullSecrets") {
+                Some(_) => ("imagePullSecrets", "secrets"),
+                None => ("secrets", "imagePullSecrets"),
+            };
+            assert!(allows("true", right, &spec).await && allows("false", wrong, &spec).await, "{spec}");
+            assert!(!allows("true", wrong, &spec).await, "{spec}");
+        }
     }
 }

@@ -274,4 +274,13 @@ mod tests {
         let missing = issue(&issuer, &cluster(), "a", "nobody", json!({}), stamp).await.expect_err("missing");
         assert_eq!(missing.message, r#"serviceaccounts "nobody" not found"#);
     }
+
+    #[tokio::test]
+    async fn a_token_is_valid_for_the_requested_audiences_only() {
+        let issuer = issuer();
+        let completed = ask(&issuer, json!({"audiences": ["vault"]})).await.expect("token");
+        let token = text(&completed, "/status/token");
+        assert!(issuer.check(token, &["vault".to_owned()], NOW).is_ok());
+        assert!(issuer.check(token, &issuer.audiences, NOW).is_err());
+    }
 }

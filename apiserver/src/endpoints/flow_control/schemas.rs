@@ -273,4 +273,52 @@ mod tests {
         assert_eq!(schemas.levels[0], ("small".into(), limits));
         assert_eq!(schemas.all[1].marks.0[1].as_ref().map(HeaderValue::as_bytes), Some(&b"u-1"[..]));
     }
+
+    #[test]
+    fn subjects_rules_and_the_distinguisher_select_schema_and_flow() {
+        let of = |method: &str| {
+            let subjects = json!([{"kind": "User", "user": {"name": "ann"}}, {"kind": "Group", "group": {"name": "dev"}},
+                {"kind": "ServiceAccount", "serviceAccount": {"namespace": "a", "name": "bot"}}]);
+            let resources =
+                json!([{"verbs": ["list"], "apiGroups": ["apps"], "resources": ["*"], "clusterScope": true}]);
+            let paths = json!([{"verbs": ["get"], "nonResourceURLs": ["/version"]}]);
+            let schema = json!({"metadata": {"name": "mine"}, "spec": {"matchingPrecedence": 5,
+                "priorityLevelConfiguration": {"name": CATCH_ALL}, "distinguisherMethod": {"type": method},
+                "rules": [{"subjects": subjects, "resourceRules": resources, "nonResourceRules": paths}]}});
+            Schemas::of(&[Arc::new(schema)], &[], 100)
+        };
+        let schemas = of("ByUser");
+        for (who, request, want) in [
+            ("ann", "GET /version", "mine"),
+            ("ben dev", "GET /version", "mine"),
+            ("system:serviceaccount:a:bot", "GET /version", "mine"),
+            ("ann", "GET /apis/apps/v1/deployments", "mine"),
+            ("ben", "GET /version", CATCH_ALL),
+            ("system:serviceaccount:a:other", "GET /version", CATCH_ALL),
+            ("system:serviceaccount:b:bot", "GET /version", CATCH_ALL),
+            ("ann", "POST /version", CATCH_ALL),
+            ("ann", "GET /healthz", CATCH_ALL),
+            ("ann", "GET /api/v1/pods", CATCH_ALL),
+            ("ann", "POST /apis/apps/v1/namespaces/a/deployments", CATCH_ALL),
+            ("ann", "GET /apis/apps/v1/namespaces/a/deployments", CATCH_ALL),
+        ] {
+            check(&schemas, who, request, want);
+        }
+        for (method, is_shared) in [("ByUser", false), ("ByNamespace", true)] {
+            let schemas = of(method);
+            let schema = schemas.all.iter().find(|schema| &*schema.name == "mine").expect("there");
+            let flow = |name: &str| {
+                schema.flow(&UserInfo { name: name.into(), ..UserInfo::default() }, &RequestInfo::default())
+            };
+            assert_eq!(flow("ann") == flow("ben"), is_shared, "{method}");
+        }
+    }
+
+    #[test]
+    fn an_exempt_level_lends_its_share() {
+        let level = json!({"metadata": {"name": "exempt"},
+            "spec": {"type": "Exempt", "exempt": {"nominalConcurrencyShares": 5, "lendablePercent": 50}}});
+        let schemas = Schemas::of(&[], &[Arc::new(level)], 100);
+        assert_eq!((schemas.levels[0].1.nominal, schemas.levels[0].1.lendable), (50, 25));
+    }
 }

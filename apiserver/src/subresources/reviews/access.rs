@@ -92,7 +92,7 @@ fn everything() -> [Rule; 2] {
 }
 
 fn decided(authorizer: &Authorizer, user: &UserInfo, mut review: Value) -> Value {
-    let verdict = authorizer.decide(user, &action(&review));
+    let verdict = authorizer.decide(user, &action(&review, &field_selector(&review)));
     let mut status = json!({ "allowed": verdict.allowed });
     if !verdict.reason.is_empty() {
         status["reason"] = verdict.reason.into();
@@ -101,7 +101,23 @@ fn decided(authorizer: &Authorizer, user: &UserInfo, mut review: Value) -> Value
     review
 }
 
-fn action(review: &Value) -> Action<'_> {
+/// Returns the review's field selector as text. Of its `requirements` only plain equalities count, because leaving one
+/// out asks for more access, never for less.
+fn field_selector(review: &Value) -> String {
+    let selector = &review["spec"]["resourceAttributes"]["fieldSelector"];
+    let equalities = items(selector, "/requirements").filter_map(|requirement| {
+        let [Value::String(value)] = requirement["values"].as_array()?.as_slice() else { return None };
+        let key = text(requirement, "/key");
+        let is_plain = [key, value.as_str()].iter().all(|part| !part.contains(['\\', ',', '=', '!']));
+        (is_plain && requirement["operator"] == "In").then(|| format!("{key}={value}"))
+    });
+    match text(selector, "/rawSelector") {
+        "" => equalities.collect::<Vec<_>>().join(","),
+        raw => raw.to_owned(),
+    }
+}
+
+fn action<'a>(review: &'a Value, field_selector: &'a str) -> Action<'a> {
     if present(review, "nonResourceAttributes") {
         let field = |name: &str| text(review, &format!("/spec/nonResourceAttributes/{name}"));
         return Action { verb: field("verb"), path: Some(field("path")), ..Action::default() };
@@ -116,7 +132,7 @@ fn action(review: &Value) -> Action<'_> {
         namespace: field("namespace"),
         name: field("name"),
         path: None,
-        field_selector: text(review, "/spec/resourceAttributes/fieldSelector/rawSelector"),
+        field_selector,
     }
 }
 
@@ -232,5 +248,37 @@ mod tests {
         let root = UserInfo { groups: vec![MASTERS.into()], ..UserInfo::default() };
         let response = rules(&authorizer(), &root, json!({"spec": {"namespace": "a"}})).expect("answer");
         assert_eq!(response["status"]["nonResourceRules"], json!([{"verbs": ["*"], "nonResourceURLs": ["*"]}]));
+    }
+
+    #[test]
+    fn each_attribute_of_a_review_counts() {
+        let allowed = |key: &str, attributes: Value, groups: &[&str]| {
+            let spec = json!({"user": "system:node:n1", "groups": groups, key: attributes});
+            of_subject(&authorizer(), json!({"spec": spec})).expect("answer")["status"]["allowed"] == true
+        };
+        let status = json!({"verb": "patch", "group": "", "resource": "nodes", "subresource": "status", "name": "n1"});
+        let of_node = |attributes: Value| allowed("resourceAttributes", attributes, &[node::NODES_GROUP]);
+        assert!(of_node(status.clone()) && !allowed("resourceAttributes", status.clone(), &[]));
+        for field in ["verb", "group", "resource", "subresource", "name"] {
+            let mut other = status.clone();
+            other[field] = "other".into();
+            assert!(!of_node(other), "{field}");
+        }
+        let required = |operator: &str, node: &str| json!({"requirements": [{"key": "spec.nodeName", "operator": operator, "values": [node]}]});
+        for (selector, want) in [
+            (json!({"rawSelector": "spec.nodeName=n1"}), true),
+            (required("In", "n1"), true),
+            (required("In", "n2"), false),
+            (required("NotIn", "n1"), false),
+            (Value::Null, false),
+        ] {
+            assert_eq!(
+                of_node(json!({"verb": "list", "resource": "pods", "fieldSelector": selector})),
+                want,
+                "{selector}"
+            );
+        }
+        let review = json!({"spec": {"nonResourceAttributes": {"verb": "get", "path": "/healthz"}}});
+        assert_eq!(action(&review, ""), Action { verb: "get", path: Some("/healthz"), ..Action::default() });
     }
 }

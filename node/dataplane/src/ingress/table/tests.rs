@@ -226,3 +226,23 @@ fn with_strict_ownership_broad_rules_of_other_namespaces_get_no_requests_for_an_
     }
     assert_eq!(namespace_at(Ownership::Strict, "", "a.x", "/app").as_deref(), Some("ns"));
 }
+
+#[test]
+fn a_backend_may_name_its_port() {
+    let slice = json!({ "addressType": "IPv4",
+        "metadata": { "namespace": "ns", "labels": { "kubernetes.io/service-name": "s" } },
+        "ports": [{ "name": "a", "port": 8001 }, { "name": "b", "port": 8002 }], "endpoints": [{ "addresses": ["10.0.0.1"] }] });
+    let slices: [Arc<EndpointSlice>; 1] = [Arc::new(serde_json::from_value(slice).expect("slice"))];
+    for (port, want) in [(json!({ "name": "b" }), 2), (json!({ "number": 80 }), 1)] {
+        let find = |_: &Key| {
+            let ports = json!([{ "name": "a", "port": 80 }, { "name": "b", "port": 81 }]);
+            let service = json!({ "metadata": { "namespace": "ns", "name": "s" }, "spec": { "ports": ports } });
+            Some(Arc::new(serde_json::from_value(service).expect("service")))
+        };
+        let spec = json!({ "defaultBackend": { "service": { "name": "s", "port": port } } });
+        let served = [Arc::new(CompiledIngress::new(ingress(spec)))];
+        let table =
+            Table::build(&served, Ownership::Admission, &mut Backends::new(find, &Slices::of(&slices), ("w1", "")));
+        assert_eq!(answers(&table, "a", "/"), Some(want), "{port}");
+    }
+}
