@@ -287,6 +287,7 @@ impl Agent {
         let guard = self.start_policies(views);
         let (services, setup) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
         let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), setup);
+        context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.settings);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
         context.references.restore(Kind::ConfigMap, config_maps);

@@ -104,6 +104,7 @@ pub struct Context {
     /// The resources and host ports allocated to each pod, by uid.
     pub claims: Mutex<BTreeMap<String, Allocation>>,
     pull_records: pull_records::PullRecords,
+    pub(crate) node_logins: node_logins::NodeLogins,
     client: kube::Client,
 }
 
@@ -122,6 +123,7 @@ impl Context {
             cgroups: Cgroups::new(&node.facts.cgroup_root, &node.allocatable, node.facts.memory_bound),
             retained_logs: OnceLock::new(),
             pull_records: pull_records::PullRecords::new(&node.data_dir),
+            node_logins: node_logins::NodeLogins::default(),
             node_name: node.name,
             data_dir: node.data_dir,
             host_ips: node.host_ips,
