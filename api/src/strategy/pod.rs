@@ -102,6 +102,10 @@ fn keep_observed(new: &mut Value, old: &Value) {
 pub(super) fn resized_only(new: &mut Value, old: &Value) {
     let updated = new.clone();
     super::take_from_old(new, old, &[]);
+    // Taken over so that validation rejects a change, which would otherwise be dropped in silence.
+    if let (Some(spec), Some(wanted)) = (new.get_mut("spec"), tree::at(&updated, "/spec/resources")) {
+        tree::set(spec, "resources", wanted.clone());
+    }
     for list in ["/spec/containers", "/spec/initContainers"] {
         let wanted: HashMap<&str, &Value> =
             tree::list(&updated, list).iter().map(|container| (tree::text(container, "/name"), container)).collect();

@@ -49,6 +49,18 @@ static ROWS: &[Row] = &[
         concerns: |volume| tree::entries(volume, "/spec").all(|(key, _)| !MOUNTED.contains(&key)),
         text: "volumes are not mounted yet but for csi, local, hostPath and nfs: a pod with this volume will not start",
     },
+    Row {
+        about: About::Some("storage.k8s.io", "StorageClass"),
+        concerns: |class| {
+            class["provisioner"] == "pintle.io/local" && tree::entries(class, "/parameters").next().is_some()
+        },
+        text: "parameters have no effect with the provisioner pintle.io/local",
+    },
+    Row {
+        about: About::Some("", "Service"),
+        concerns: |service| service["metadata"]["annotations"]["service.kubernetes.io/topology-mode"] == "Auto",
+        text: "the annotation service.kubernetes.io/topology-mode has no effect; use spec.trafficDistribution",
+    },
     kind(RESOURCE, "ResourceClaim", DEVICES),
     kind(RESOURCE, "ResourceClaimTemplate", DEVICES),
     Row {

@@ -142,7 +142,7 @@ fn delete_options(call: &VirtualCall) -> Result<DeleteOptions, Status> {
         "Foreground" => Some(Propagation::Foreground),
         "Background" => Some(Propagation::Background),
         "Orphan" => Some(Propagation::Orphan),
-        _ => None,
+        _ => (options["orphanDependents"] == true).then_some(Propagation::Orphan),
     };
     Ok(DeleteOptions {
         grace: options.get("gracePeriodSeconds").and_then(Value::as_i64),

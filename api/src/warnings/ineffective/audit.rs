@@ -52,8 +52,9 @@ fn entries() -> Entries {
 /// Returns the fields of all served kinds and their subresources, except those below a field that is `info`, `warns`
 /// or `rejected`.
 fn reachable(entries: &Entries) -> Vec<Reached> {
-    let bodies = KINDS.iter().flat_map(|kind| kind.subresources()).filter(|sub| !sub.kind.ends_with("Options"));
-    let bodies = bodies.filter_map(|sub| kinds::by_gvk(sub.group, sub.version, sub.kind));
+    let bodies = KINDS.iter().flat_map(|kind| kind.subresources().iter().map(|sub| kind.gvk_of(sub)));
+    let bodies = bodies.filter(|(.., kind)| !kind.ends_with("Options"));
+    let bodies = bodies.filter_map(|(group, version, kind)| kinds::by_gvk(group, version, kind));
     let mut todo: Vec<(&'static Kind, &'static Message, Vec<&'static Field>)> =
         KINDS.iter().chain(bodies).filter_map(|kind| Some((&**kind, kind.schema()?, Vec::new()))).collect();
     let (mut seen, mut reached) = (BTreeSet::new(), Vec::new());
