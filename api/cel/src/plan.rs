@@ -123,6 +123,8 @@ pub(crate) struct Plan {
     pub patterns: HashMap<String, Arc<Regex>>,
     /// The recursion depth of an evaluation.
     pub depth: usize,
+    /// An estimate of the memory of the nodes and patterns.
+    pub bytes: usize,
 }
 
 pub(crate) struct Planner<'e> {
@@ -132,6 +134,7 @@ pub(crate) struct Planner<'e> {
     pattern_weight: usize,
     depth: usize,
     deepest: usize,
+    bytes: usize,
 }
 
 type Planned = Result<Node, String>;
@@ -143,13 +146,27 @@ const CONVERSIONS: &[&str] =
 impl<'e> Planner<'e> {
     /// Plans a checked expression. Fails if a function rejects a literal.
     pub fn plan(expr: &Expr, checked: &'e Checked) -> Result<Plan, String> {
-        let mut planner =
-            Self { checked, variables: Vec::new(), patterns: HashMap::new(), pattern_weight: 0, depth: 0, deepest: 0 };
+        let mut planner = Self {
+            checked,
+            variables: Vec::new(),
+            patterns: HashMap::new(),
+            pattern_weight: 0,
+            depth: 0,
+            deepest: 0,
+            bytes: 0,
+        };
         let root = planner.node(expr)?;
-        Ok(Plan { root, variables: planner.variables, patterns: planner.patterns, depth: planner.deepest })
+        Ok(Plan {
+            root,
+            variables: planner.variables,
+            patterns: planner.patterns,
+            depth: planner.deepest,
+            bytes: planner.bytes,
+        })
     }
 
     fn node(&mut self, expr: &Expr) -> Planned {
+        self.bytes += 2 * size_of::<Node>();
         self.depth += 1;
         self.deepest = self.deepest.max(self.depth);
         if self.depth > PLAN_DEPTH_MAX {
@@ -298,7 +315,8 @@ impl<'e> Planner<'e> {
                     && let Some(Value::String(pattern)) = args[1].constant()
                     && !self.patterns.contains_key(&**pattern)
                 {
-                    let regex = regexes::literal(pattern, self.patterns.len(), &mut self.pattern_weight)?;
+                    let (regex, bytes) = regexes::literal(pattern, self.patterns.len(), &mut self.pattern_weight)?;
+                    self.bytes += bytes;
                     self.patterns.insert(pattern.to_string(), Arc::new(regex));
                 }
                 let literal = CONVERSIONS.contains(&name) && args.len() == 1 && args[0].constant().is_some();

@@ -176,6 +176,11 @@ impl Program {
         self.estimate
     }
 
+    /// An estimate of the program's memory, for caches. A short expression can take megabytes.
+    pub fn bytes(&self) -> usize {
+        self.plan.bytes
+    }
+
     /// Whether the expression names the variable.
     pub fn uses(&self, variable: &str) -> bool {
         self.variables.iter().any(|used| used.name == variable)

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pintle_api::limits::PATTERN_BYTES_MAX;
+use pintle_api::limits::{PATTERN_BYTES_MAX, PATTERN_CACHE_BYTES};
 use pintle_api::pattern::{self, PatternError};
 use regex::Regex;
 
@@ -31,11 +31,17 @@ impl Validator {
 }
 
 /// Compiles a literal pattern of an expression that already has `others` patterns. The more there are, the less memory
-/// each may use. `weight` is their running total, because all share one limit.
-pub(crate) fn literal(pattern: &str, others: usize, weight: &mut usize) -> Result<Regex, String> {
+/// each may use. `weight` is their running total, because all share one limit. Also returns an upper estimate of
+/// the pattern's memory; the `regex` crate only tells whether a pattern fits a size.
+pub(crate) fn literal(pattern: &str, others: usize, weight: &mut usize) -> Result<(Regex, usize), String> {
     *weight += pattern::weight(pattern);
-    let compiled =
-        pattern::check_weight(*weight).and_then(|()| pattern::compile(pattern, PATTERN_BYTES_MAX / (others + 1)));
+    pattern::check_weight(*weight).map_err(|error| error.to_string())?;
+    let within = |size: usize| pattern::compile(pattern, size).map(|regex| (regex, 2 * size + PATTERN_CACHE_BYTES));
+    let most = PATTERN_BYTES_MAX / (others + 1);
+    let compiled = match within(REGEX_SMALL_BYTES.min(most)) {
+        Err(PatternError::TooLarge(_)) if most > REGEX_SMALL_BYTES => within(most),
+        compiled => compiled,
+    };
     compiled.map_err(|error| error.to_string())
 }
 

@@ -26,6 +26,8 @@ pub const POD_SELECTOR_BYTES: usize = 1024 * 1024;
 /// Most selector lists that stay compiled, and their total text size. A cluster has a few for each kind of workload.
 pub const SELECTOR_LISTS: usize = 1024;
 pub const SELECTOR_CACHE_BYTES: usize = 4 * 1024 * 1024;
+/// Estimated memory of their compiled programs: some 250 ordinary regular expressions, or three of the largest.
+pub const SELECTOR_COMPILED_BYTES: usize = 64 * 1024 * 1024;
 
 /// Most selector lists whose results one device group caches, at 32 bytes each.
 pub const CACHED_RESULTS: usize = 64;

@@ -3,6 +3,7 @@
 //! Invariant: a [`SelectorList::id`] is never reused for another list of expressions, so results can be cached by it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
@@ -36,6 +37,8 @@ static SEMVER: LazyLock<Program> = LazyLock::new(|| {
 pub struct SelectorList {
     pub id: u64,
     selectors: Vec<(String, OnceLock<Result<Program, String>>)>,
+    /// The cache's total, to which each selector adds when it is compiled.
+    compiled_bytes: Arc<AtomicUsize>,
 }
 
 /// The error of the selector at `index` in its list.
@@ -50,24 +53,32 @@ pub struct Failure {
 pub struct SelectorCache {
     known: Map<Vec<String>, Arc<SelectorList>>,
     bytes: usize,
+    compiled_bytes: Arc<AtomicUsize>,
     made: u64,
 }
 
 impl SelectorCache {
     pub fn of(&mut self, expressions: Vec<String>) -> Arc<SelectorList> {
+        if self.compiled_bytes.load(Ordering::Relaxed) >= limits::SELECTOR_COMPILED_BYTES {
+            self.clear();
+        }
         if let Some(selector_list) = self.known.get(&expressions) {
             return Arc::clone(selector_list);
         }
         if self.known.len() >= limits::SELECTOR_LISTS || self.bytes >= limits::SELECTOR_CACHE_BYTES {
-            self.known.clear();
-            self.bytes = 0;
+            self.clear();
         }
         self.made += 1;
         self.bytes += expressions.iter().map(String::len).sum::<usize>();
         let selectors = expressions.iter().map(|text| (text.clone(), OnceLock::new())).collect();
-        let selector_list = Arc::new(SelectorList { id: self.made, selectors });
+        let selector_list =
+            Arc::new(SelectorList { id: self.made, selectors, compiled_bytes: Arc::clone(&self.compiled_bytes) });
         self.known.insert(expressions, Arc::clone(&selector_list));
         selector_list
+    }
+
+    fn clear(&mut self) {
+        *self = Self { made: self.made, ..Self::default() };
     }
 }
 
@@ -86,7 +97,7 @@ impl SelectorList {
             steps.take_for_selector(if is_new { text.len() as i64 * limits::COMPILE_STEPS } else { 1 })?;
             steps.has_learned |= is_new;
             let (began, mut budget) = (clock::now(), Budget::new(EXPRESSION_COST_MAX));
-            let result = match (program.get_or_init(|| compile(text)), &variables) {
+            let result = match (program.get_or_init(|| self.compile(text)), &variables) {
                 (Err(why), _) => Err(format!("CEL compile error: {why}")),
                 (_, Err(why)) => Err(format!("CEL runtime error: {why}")),
                 (Ok(program), Ok(variables)) => {
@@ -100,13 +111,14 @@ impl SelectorList {
         }
         Ok(Ok(true))
     }
-}
 
-fn compile(text: &str) -> Result<Program, String> {
-    let program = ENVIRONMENT.compile(text).map_err(|error| error.to_string())?;
-    match program.result_type() {
-        Type::Bool | Type::Any => Ok(program),
-        other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
+    fn compile(&self, text: &str) -> Result<Program, String> {
+        let program = ENVIRONMENT.compile(text).map_err(|error| error.to_string())?;
+        self.compiled_bytes.fetch_add(program.bytes(), Ordering::Relaxed);
+        match program.result_type() {
+            Type::Bool | Type::Any => Ok(program),
+            other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
+        }
     }
 }
 
@@ -163,4 +175,26 @@ fn attribute(attribute: &DeviceAttribute) -> Result<Value<'_>, String> {
 
 fn map(entries: Entries<'_>) -> Value<'_> {
     Value::Map(pintle_cel::Map::Values(Arc::new(entries)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_selectors_with_large_patterns_do_not_accumulate() {
+        let kept = |pattern: &str| {
+            let mut cache = SelectorCache::default();
+            let lists = (0..20).map(|number| {
+                let text = format!("device.driver.matches(r'{pattern}{number}')");
+                let list = cache.of(vec![text.clone()]);
+                list.compile(&text).expect("valid");
+                Arc::downgrade(&list)
+            });
+            let lists: Vec<_> = lists.collect();
+            lists.iter().filter(|list| list.strong_count() > 0).count()
+        };
+        assert_eq!(kept("^gpu[.]example"), 20);
+        assert!(kept(r"\pL{10}") <= 4);
+    }
 }
