@@ -12,6 +12,7 @@ use pintle_base::clock::{self, Instant};
 use pintle_base::current::Current;
 use serde::Serialize;
 use serde_json::Value;
+use url::Url;
 
 use super::server::{BufferedRequest, BufferedResponse, Server};
 use super::target::Target;
@@ -171,7 +172,7 @@ impl Client {
                 self.exchange(&target, &BufferedRequest::get(&path), left).await?;
             let location = headers.get(http::header::LOCATION).and_then(|location| location.to_str().ok());
             match location.filter(|_| code.is_redirection()) {
-                Some(location) => url = redirected(&target.authority, &path, location),
+                Some(location) => url = redirected(&url, location)?,
                 None => return refusal::read(code, &headers, &body).map_err(CallError::Refused),
             }
         }
@@ -215,16 +216,8 @@ impl Client {
     }
 }
 
-/// Resolves the `Location` of a response to `https://{authority}{path}`.
-pub(super) fn redirected(authority: &str, path: &str, location: &str) -> String {
-    let has_scheme = location.split(['/', '?']).next().is_some_and(|first| first.contains(':'));
-    match location {
-        _ if has_scheme => location.to_owned(),
-        _ if location.starts_with("//") => format!("https:{location}"),
-        _ if location.starts_with('/') => format!("https://{authority}{location}"),
-        _ => {
-            let directory = path.split('?').next().and_then(|path| path.rsplit_once('/')).unwrap_or_default().0;
-            format!("https://{authority}{directory}/{location}")
-        }
-    }
+/// Resolves the `Location` of a response to `url`.
+pub(super) fn redirected(url: &str, location: &str) -> Result<String, CallError> {
+    let resolved = Url::parse(url).and_then(|url| url.join(location));
+    resolved.map(String::from).map_err(|error| CallError::Refused(format!("redirect to {location:?}: {error}")))
 }

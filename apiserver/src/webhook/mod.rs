@@ -11,6 +11,7 @@
 mod client;
 pub(crate) mod kubeconfig;
 mod limits;
+mod proxy;
 mod receiver;
 mod refusal;
 mod server;
@@ -24,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use client::{CallError, Client};
 pub use receiver::Receiver;
-pub(crate) use server::{BufferedRequest, BufferedResponse};
+pub(crate) use server::{BufferedRequest, BufferedResponse, dial_tcp};
 pub(crate) use target::Target;
 
 /// A bidirectional byte stream.

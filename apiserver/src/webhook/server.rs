@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_rustls::TlsConnector;
 
+use super::proxy::Proxy;
 use super::target::Target;
 use super::{Connection, Services, limits, trust};
 
@@ -175,12 +176,13 @@ impl Server {
         let Target { host, port, service, .. } = &self.target;
         let stream: Box<dyn Connection> = match service {
             Some((namespace, name)) => services.connect(namespace, name, *port).await?,
-            None => {
-                let stream = TcpStream::connect((host.as_str(), *port)).await;
-                let stream = stream.map_err(|error| format!("dial tcp {host}:{port}: {}", dial_error(&error)))?;
-                let _ = stream.set_nodelay(true);
-                Box::new(stream)
-            }
+            None => match Proxy::for_host(host, *port).filter(|_| !self.target.plain) {
+                Some(proxy) => {
+                    let (proxy_host, proxy_port) = proxy.address()?;
+                    proxy.tunnel(dial_tcp(proxy_host, proxy_port).await?, host, *port).await?
+                }
+                None => dial_tcp(host, *port).await?,
+            },
         };
         if self.target.plain {
             return Ok(stream);
@@ -217,6 +219,15 @@ async fn drive(connection: impl Future<Output = hyper::Result<()>>, used: Arc<At
             return;
         }
     }
+}
+
+/// # Errors
+/// The host is unknown or unreachable.
+pub(crate) async fn dial_tcp(host: &str, port: u16) -> Result<Box<dyn Connection>, String> {
+    let failed = |error| format!("dial tcp {host}:{port}: {}", dial_error(&error));
+    let stream = TcpStream::connect((host, port)).await.map_err(failed)?;
+    stream.set_nodelay(true).map_err(failed)?;
+    Ok(Box::new(stream))
 }
 
 /// Formats a dial error as Go does, where users search for that text.

@@ -244,8 +244,9 @@ async fn a_document_is_fetched_through_redirects_but_not_through_a_loop() {
         ("http://b/x", "http://b/x"),
         ("//b/x", "https://b/x"),
         ("/x", "https://a/x"),
+        ("../x", "https://a/x"),
         ("x?u=b:1", "https://a/d/x?u=b:1"),
     ] {
-        assert_eq!(client::redirected("a", "/d/e?f=/g", location), want);
+        assert_eq!(client::redirected("https://a/d/e?f=/g", location).expect(location), want);
     }
 }

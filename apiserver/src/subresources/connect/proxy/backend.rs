@@ -1,7 +1,7 @@
 //! Resolves the `[SCHEME:]NAME[:PORT]` of a pod, Service or node to a backend address behind an agent.
 //!
-//! Invariant: only an address of a pod or of the node itself is used, never one that a Service or its endpoints merely
-//! list.
+//! Invariant: a user's request goes only to an address of a pod or of the node itself, never to one that a Service or
+//! its endpoints merely list.
 
 use pintle_api::status::Status;
 use pintle_base::rng;
@@ -104,15 +104,31 @@ pub(super) async fn find(
     }
 }
 
-/// Finds an endpoint behind a port of a Service, for a call of this server's own.
+/// Where this server's own calls to a Service go.
+pub(super) enum Destination {
+    Endpoint(Box<Backend>),
+    /// The host of a Service of type ExternalName. Only calls that an administrator configured go there, over TLS.
+    External(String),
+}
+
+/// Finds the destination behind a port of a Service, for a call of this server's own.
 ///
 /// # Errors
 /// As [`find`].
-pub(super) async fn of_port(lister: &dyn Lister, namespace: &str, name: &str, port: u16) -> Result<Backend, Status> {
+pub(super) async fn of_port(
+    lister: &dyn Lister,
+    namespace: &str,
+    name: &str,
+    port: u16,
+) -> Result<Destination, Status> {
     let service = get_or_fresh(lister, SERVICES, namespace, name).await;
     let service = service.ok_or_else(|| Status::not_found("", "services", name))?;
+    if text(&service, "/spec/type") == "ExternalName" {
+        return Ok(Destination::External(text(&service, "/spec/externalName").to_owned()));
+    }
     let port = port.to_string();
-    of_service(lister, &service, ProxyId { is_tls: true, name, port: &port }, name, |_| true)
+    let backend = of_service(lister, &service, ProxyId { is_tls: true, name, port: &port }, name, |_| true)?;
+    Ok(Destination::Endpoint(Box::new(backend)))
 }
 
 fn of_pod(pod: &Value, proxy_id: ProxyId<'_>) -> Result<Backend, Status> {
@@ -256,6 +272,16 @@ mod tests {
             let backend = find(&*lister, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
             assert_eq!(backend.node, here);
         }
+    }
+
+    #[tokio::test]
+    async fn an_external_name_is_followed_for_webhooks_but_not_for_users() {
+        let spec = json!({"type": "ExternalName", "externalName": "hook.example", "ports": [{"port": 443}]});
+        let lister =
+            FakeLister::default().with(SERVICES, json!({"metadata": {"name": "out", "namespace": "a"}, "spec": spec}));
+        let found = of_port(&lister, "a", "out", 443).await;
+        assert!(matches!(found, Ok(Destination::External(host)) if host == "hook.example"));
+        assert!(find(&lister, "services", "a", "out:443", |_| true).await.is_err());
     }
 
     #[tokio::test]

@@ -15,14 +15,14 @@ use pintle_api::status::Status;
 use pintle_proto::node_v1::Open;
 use prost::Message;
 
-use super::backend::{self, Backend};
+use super::backend::{self, Backend, Destination};
 use super::pipe::Pipe;
 use crate::auth::authn::x509;
 use crate::protocol::negotiate;
 use crate::protocol::request::Query;
 use crate::subresources::connect::{NodeStreams, forward};
 use crate::types::{Body, Request, Response};
-use crate::webhook::{Connection, Services};
+use crate::webhook::{Connection, Services, dial_tcp};
 
 /// The path at which servers request connections from each other.
 pub(in crate::subresources::connect) const PATH: &str = "/pintle.server/connection";
@@ -36,12 +36,10 @@ impl Services for NodeStreams {
         port: u16,
     ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
-            let backend = backend::of_port(&*self.lister, namespace, name, port).await;
-            let connected = match backend {
-                Ok(backend) => connect(self, backend).await,
-                Err(status) => Err(status),
-            };
-            connected.map_err(|status| status.message)
+            match backend::of_port(&*self.lister, namespace, name, port).await.map_err(|status| status.message)? {
+                Destination::Endpoint(backend) => connect(self, *backend).await.map_err(|status| status.message),
+                Destination::External(host) => dial_tcp(&host, port).await,
+            }
         })
     }
 }
