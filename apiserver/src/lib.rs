@@ -21,8 +21,9 @@
 //! | [`webhook`] | the HTTP client for webhooks and extension API servers |
 //! | [`protocol`] | request paths, content negotiation, compression |
 //! | `cpu_queue` | runs CEL, schema validation and large patches beside the request threads, tenants in turn |
+//! | [`fair_queue`] | turns for tenants |
 //! | [`types`] | users, request attributes, and the traits of the hooks |
-//! | `config_file`, [`skew`], [`limits`] | configuration files, version skew, bounds |
+//! | `config_file`, [`skew`], [`memory`], [`limits`] | configuration files, version skew, the memory limit, bounds |
 //!
 //! # The path of a create request
 //!
@@ -53,8 +54,10 @@ pub mod context;
 mod controllers;
 mod cpu_queue;
 pub mod endpoints;
+pub mod fair_queue;
 pub mod hooks;
 pub mod limits;
+pub mod memory;
 pub mod protocol;
 pub mod registry;
 mod server;

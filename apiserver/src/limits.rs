@@ -22,6 +22,14 @@ pub(crate) const RESPONSES_BYTES: std::ops::RangeInclusive<usize> = 128 << 20..=
 pub(crate) const RESPONSE_MAX_PART: usize = 8;
 /// Smaller responses are not charged: they take about as much memory as their stream.
 pub(crate) const RESPONSE_CHARGED_FROM: usize = 16 * 1024;
+/// Unsent data of watches, logs and proxied responses has a budget of one part in this many of that for responses.
+pub(crate) const STREAMS_PART: usize = 2;
+/// The interval at which a paused stream looks whether its user is below their share again: at first, and at most.
+pub(crate) const STREAM_PAUSE: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(1);
+/// Time in which a client must read each [`SEND_PIECE_BYTES`] of a charged response or a watch, or lose its connection.
+pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// Some three pieces are buffered at once, so a client must read about 13 KB/s.
+pub(crate) const SEND_PIECE_BYTES: usize = 256 * 1024;
 /// Largest stored object. etcd's default request limit, which clients know as the object limit.
 pub const OBJECT_BYTES: usize = 1536 * 1024;
 /// Longest path and query together; longer ones cannot name anything we serve.

@@ -38,9 +38,13 @@ impl<G: Unpin> http_body::Body for Guarded<G> {
     }
 }
 
-/// Response extension of a chunked body: the most bytes of it that are in memory at a time.
+/// Response extension of a chunked body: the most bytes that it keeps in memory.
 #[derive(Clone, Copy)]
 pub(crate) struct Buffered(pub usize);
+
+/// Response extension: the response holds memory of a budget, so its client must keep reading.
+#[derive(Clone, Copy)]
+pub(crate) struct MustBeRead;
 
 /// Returns the bytes that `response` keeps in memory while its client does not read, if they are known.
 pub(crate) fn buffered_bytes(response: &Response) -> Option<usize> {
@@ -59,9 +63,14 @@ struct Unsent<G> {
     guard: Arc<G>,
 }
 
+/// Returns `bytes` with a guard that is dropped with the last reference to them.
+pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(GuardedBytes { bytes, _guard: guard })
+}
+
 struct GuardedBytes<G> {
     bytes: Bytes,
-    _guard: Arc<G>,
+    _guard: G,
 }
 
 impl<G> AsRef<[u8]> for GuardedBytes<G> {
@@ -76,7 +85,7 @@ impl<G: Send + Sync + 'static> http_body::Body for Unsent<G> {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        let guard = |bytes| Bytes::from_owner(GuardedBytes { bytes, _guard: Arc::clone(&self.guard) });
+        let guard = |bytes| guarded(bytes, Arc::clone(&self.guard));
         polled.map_ok(|frame| frame.map_data(guard))
     }
 

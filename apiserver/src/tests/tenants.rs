@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use serde_json::json;
 use tower::ServiceExt;
 
 use super::crds::establish;
-use super::{ask, eventually, harness, request, send_to, server_with};
+use super::{ask, edge, eventually, harness, request, send_to, server_with};
 use crate::ApiServer;
+use crate::endpoints::edge::Deadlines;
 use crate::hooks::{self, Hooks};
-use crate::types::{Authorize, Decision, RequestInfo, Response, UserInfo};
+use crate::types::{Authorize, Body, Decision, RequestInfo, Response, UserInfo};
 
 struct AllowAll;
 
@@ -62,6 +64,39 @@ fn unread_responses_are_charged_to_their_user() {
     exhaust(&server, &format!("GET {at}"), 200);
     exhaust(&server, &format!("GET {at} accept=application/vnd.kubernetes.protobuf"), 100);
     exhaust(&server, &format!("GET {at}/c0"), 500);
+}
+
+#[test]
+fn the_initial_objects_of_an_unread_watch_are_charged_to_its_user() {
+    let at = "/api/v1/namespaces/unread-watch/configmaps";
+    for number in 0..5 {
+        let object = json!({ "metadata": { "name": format!("c{number}") }, "data": { "a": "x".repeat(1_000_000) } });
+        assert_eq!(ask(&format!("POST {at}"), &object.to_string()).code, 201);
+    }
+    exhaust(&open_server(), &format!("GET {at}?watch=1"), 200);
+}
+
+#[test]
+fn a_client_that_stops_reading_loses_its_connection() {
+    let at = "/api/v1/namespaces/stalled/configmaps";
+    for number in 0..8 {
+        let object = json!({ "metadata": { "name": format!("c{number}") }, "data": { "a": "x".repeat(1_000_000) } });
+        assert_eq!(ask(&format!("POST {at}"), &object.to_string()).code, 201);
+    }
+    // Without an authenticator, every client is the anonymous user.
+    let hooks = Hooks { authz: Arc::new(AllowAll), ..hooks::closed() };
+    let edge = edge::serve_with(hooks, Deadlines { send: Duration::from_millis(200), ..Deadlines::default() });
+    for query in ["", "?watch=1"] {
+        edge::run(async {
+            let (mut sender, connection) = edge.http2().await;
+            let request = edge.request("GET", &format!("{at}{query}"), Body::empty());
+            let response = sender.send_request(request).await.expect("a response");
+            assert_eq!(response.status(), 200);
+            // Only the close matters, clean or not.
+            drop(connection.await.expect("no panic"));
+            assert!(axum::body::to_bytes(Body::new(response.into_body()), usize::MAX).await.is_err());
+        });
+    }
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "apiserver",
-        "limits skew config_file types cpu_queue protocol webhook hooks
+        "limits memory skew config_file types fair_queue cpu_queue protocol webhook hooks
          storage::keys storage::encryption storage::transaction storage::watch_cache storage::lister storage
          auth::audit auth::tokens auth::authz auth::authn auth
          config registry admission

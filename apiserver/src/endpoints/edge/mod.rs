@@ -1,12 +1,13 @@
 //! The HTTPS listener: accepts connections, serves HTTP/1.1 and HTTP/2 over TLS, and passes requests to the handler.
 //!
 //! The handshake, the first request, request headers and idle connections all have timeouts, so a silent client cannot
-//! hold a connection slot. No single address can take all slots. A client that does not read blocks only its own
-//! stream, and a panic ends one connection, not the process. Streams are never closed for being quiet.
+//! hold a connection slot. No single address can take all slots. A client that stops reading a charged response
+//! loses its connection ([`progress`]), and a panic ends one connection, not the process. Streams are never closed for being quiet.
 
 mod activity;
 mod certificates;
 mod permits;
+mod progress;
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,10 +33,12 @@ pub use crate::auth::authn::certificate_policy::{CertificatePolicy, serial_numbe
 use crate::auth::authn::x509;
 use crate::endpoints::handlers::Handler;
 use crate::limits;
+use crate::protocol::response_body::MustBeRead;
 use crate::types::{Body, PeerAddr, PeerCerts, Request};
 use activity::Activity;
 pub use certificates::ClientCertificates;
 use permits::{Permit, Permits};
+use progress::Progress;
 
 /// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and the remaining connections are dropped
 /// after [`limits::DRAIN`].
@@ -60,6 +63,7 @@ pub(crate) struct Deadlines {
     pub handshake: Duration,
     pub first_request: Duration,
     pub idle: Duration,
+    pub send: Duration,
     pub drain: Duration,
 }
 
@@ -69,6 +73,7 @@ impl Default for Deadlines {
             handshake: limits::HANDSHAKE_DEADLINE,
             first_request: limits::FIRST_REQUEST_DEADLINE,
             idle: limits::IDLE_DEADLINE,
+            send: limits::SEND_TIMEOUT,
             drain: limits::DRAIN,
         }
     }
@@ -186,10 +191,12 @@ impl Connection {
         let known = x509::ConnectionIdentity::new(
             self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default(),
         );
-        let activity = Arc::new(Activity::new());
+        let (activity, progress) = (Arc::new(Activity::new()), Arc::new(Progress::default()));
+        let tracker = Arc::clone(&progress);
+        let mut stalled = pin!(progress.stalled_for(self.deadlines.send));
         let (handler, address, counted) = (Arc::clone(&self.handler), self.address, Arc::clone(&activity));
         let service = service_fn(move |request: http::Request<Incoming>| {
-            let (handler, in_flight) = (Arc::clone(&handler), counted.begin());
+            let (handler, in_flight, tracker) = (Arc::clone(&handler), counted.begin(), Arc::clone(&tracker));
             let certs = certs.clone().map(|certs| (certs, known.clone()));
             async move {
                 let mut request: Request = request.map(Body::new);
@@ -198,7 +205,10 @@ impl Connection {
                     request.extensions_mut().insert(certs);
                     request.extensions_mut().insert(known);
                 }
-                let response = handler.handle(request).await;
+                let mut response = handler.handle(request).await;
+                if response.extensions().get::<MustBeRead>().is_some() {
+                    response = tracker.track(response);
+                }
                 Ok::<_, std::convert::Infallible>(in_flight.until_end_of(response))
             }
         });
@@ -220,6 +230,7 @@ impl Connection {
                     }
                     return;
                 }
+                () = stalled.as_mut() => return tracing::info!(peer = %self.address, "closed a connection: its client has stopped reading"),
                 () = self.stop.cancelled(), if !ending => (),
                 () = activity.silent_for(first, idle) => if ending { return },
             }

@@ -1,7 +1,7 @@
 //! Overload protection: limits on in-flight requests, and API Priority and Fairness (APF).
 //!
-//! Reads, writes and long-running requests each have a pool of permits, and request bodies and unsent responses have byte
-//! budgets. A request that finds its pool exhausted gets 429. [`shares`] divides permits and bytes among users. Among
+//! Reads, writes and long-running requests each have a pool of permits, and request bodies, unsent responses and
+//! [`streams`] have byte budgets. A request that finds its pool exhausted gets 429. [`shares`] divides permits and bytes among users. Among
 //! the requests with a permit, [`fairness`] decides the order by the cluster's FlowSchemas and priority levels.
 //!
 //! A body is read before its request takes a permit ([`Throttle::bodies`]), so a slow sender holds none. Everything is
@@ -9,20 +9,21 @@
 
 pub(crate) mod fairness;
 mod levels;
-mod memory;
 mod metrics;
 mod schemas;
 mod shares;
+mod streams;
 
 use std::sync::Arc;
 
 use http::Method;
 use pintle_api::status::Status;
 
-use crate::limits;
+use crate::auth::authz::node::NODES_GROUP;
 use crate::protocol::request::Query;
-use crate::protocol::response_body;
+use crate::protocol::response_body::{self, MustBeRead};
 use crate::types::{RequestInfo, Response, UserInfo};
+use crate::{limits, memory};
 use fairness::Fairness;
 pub use metrics::{Flows, Running};
 pub(crate) use schemas::MatchedUids;
@@ -58,6 +59,7 @@ pub struct Throttle {
     bodies: Arc<Shares>,
     responses: Arc<Shares>,
     max_response_charge: usize,
+    streams: Arc<Shares>,
     pub(crate) fairness: Fairness,
 }
 
@@ -76,6 +78,7 @@ impl Throttle {
         Self {
             responses: shares(responses_bytes),
             max_response_charge: responses_bytes / limits::RESPONSE_MAX_PART,
+            streams: Arc::new(Shares::new(responses_bytes / limits::STREAMS_PART, 0)),
             reading: shares(limits::READING),
             mutating: shares(limits::MUTATING),
             long: shares(limits::LONG_RUNNING),
@@ -120,13 +123,40 @@ impl Throttle {
                 share.overdraw(bytes.min(limits::BODY_BYTES));
                 share
             }
-            None => self.responses.take(user, bytes.min(self.max_response_charge)).ok_or_else(|| {
-                let text = "the memory limit for unsent responses is reached; read earlier responses first, and paginate lists";
-                Status::too_many_requests(text, 1)
-            })?,
+            None => self.charge_read(user, bytes)?,
         };
-        response.extensions_mut().insert(Charge(Arc::new(share)));
+        if !share.is_exempt() {
+            response.extensions_mut().insert(Charge(Arc::new(share)));
+            response.extensions_mut().insert(MustBeRead);
+        }
         Ok(())
+    }
+
+    /// Charges memory that stays in use until the user has read it.
+    ///
+    /// # Errors
+    /// As [`Throttle::charge`].
+    pub(crate) fn charge_read(&self, user: &UserInfo, bytes: usize) -> Result<Share, Status> {
+        self.responses.take(user, bytes.min(self.max_response_charge)).ok_or_else(|| {
+            let text =
+                "the memory limit for unsent responses is reached; read earlier responses first, and paginate lists";
+            Status::too_many_requests(text, 1)
+        })
+    }
+
+    /// Whether the user's streams are charged. Those of nodes are not: after a failover, thousands start at once.
+    pub(crate) fn meters_streams(&self, user: &UserInfo) -> bool {
+        !user.in_group(NODES_GROUP) && self.streams.account(user).is_some()
+    }
+
+    /// Charges the unsent data of a long-running response. A followed log may stay unread, as under a pager, but a watch
+    /// may not, because it accumulates events.
+    pub(crate) fn meter(&self, user: &UserInfo, is_watch: bool, mut response: Response) -> Response {
+        let Some(account) = self.streams.account(user).filter(|_| self.meters_streams(user)) else { return response };
+        if is_watch {
+            response.extensions_mut().insert(MustBeRead);
+        }
+        streams::metered(response, account)
     }
 }
 

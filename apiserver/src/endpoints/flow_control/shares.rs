@@ -38,6 +38,13 @@ struct Holding {
     amount: usize,
 }
 
+/// One user's access to a budget, for many charges.
+pub(super) struct Account {
+    shares: Arc<Shares>,
+    holder: Holder,
+}
+
+#[derive(Clone)]
 struct Holder {
     user: Arc<str>,
     /// The namespace of a service account, with a suffix so that it cannot clash with a user name.
@@ -67,16 +74,25 @@ impl Shares {
         self.add(&holder, amount).then(|| Share(Some(Holding { shares: Arc::clone(self), holder, amount })))
     }
 
+    /// `None` for exempt users.
+    pub fn account(self: &Arc<Self>, user: &UserInfo) -> Option<Account> {
+        Some(Account { shares: Arc::clone(self), holder: Holder::of(user)? })
+    }
+
     fn add(&self, holder: &Holder, amount: usize) -> bool {
         let mut held = self.held.lock();
+        let fits = self.fits(&held, holder, amount);
+        if fits {
+            held.add(holder, amount);
+        }
+        fits
+    }
+
+    fn fits(&self, held: &Held, holder: &Holder, amount: usize) -> bool {
         let reserve = if holder.is_node { 0 } else { self.reserve };
         let free = self.total.saturating_sub(held.all + reserve);
         let with = |name: &Arc<str>| held.by.get(name).copied().unwrap_or_default() + amount;
-        if with(&holder.user) > free || holder.namespace.as_ref().is_some_and(|name| with(name) > free * 2) {
-            return false;
-        }
-        held.add(holder, amount);
-        true
+        with(&holder.user) <= free && holder.namespace.as_ref().is_none_or(|name| with(name) <= free * 2)
     }
 
     fn give_back(&self, holder: &Holder, amount: usize) {
@@ -108,7 +124,24 @@ impl Holder {
     }
 }
 
+impl Account {
+    /// Whether the user is below their share.
+    pub fn has_room(&self) -> bool {
+        self.shares.fits(&self.shares.held.lock(), &self.holder, 1)
+    }
+
+    /// Takes `amount`, even beyond the user's share.
+    pub fn overdraw(&self, amount: usize) -> Share {
+        self.shares.held.lock().add(&self.holder, amount);
+        Share(Some(Holding { shares: Arc::clone(&self.shares), holder: self.holder.clone(), amount }))
+    }
+}
+
 impl Share {
+    pub fn is_exempt(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Raises the held amount to at least `amount`. Returns false if that exceeds the user's share.
     pub fn raise(&mut self, amount: usize) -> bool {
         let Some(holding) = &mut self.0 else { return true };

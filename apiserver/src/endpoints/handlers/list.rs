@@ -47,8 +47,8 @@ pub(super) async fn serve(form: Form, page: Page) -> Result<Response, Status> {
     });
     let mut response = respond(Bytes::new()).map(|_| Body::from_stream(Box::pin(pieces)));
     response.extensions_mut().insert(InPieces { bytes });
-    // The connection buffers one more chunk.
-    response.extensions_mut().insert(Buffered(largest * (limits::LIST_PIECES_AHEAD + 1)));
+    // The connection buffers one more chunk. The objects count too, because they stay in memory if they are replaced.
+    response.extensions_mut().insert(Buffered(stored_bytes.max(largest * (limits::LIST_PIECES_AHEAD + 1))));
     Ok(response)
 }
 

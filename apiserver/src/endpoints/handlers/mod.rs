@@ -205,6 +205,7 @@ impl Handler {
         };
         parts.extensions.insert(user.clone());
         parts.extensions.insert(info.clone());
+        let is_watch = info.verb == "watch";
         let call = Call::new(user.clone(), info, query, parts, body);
         let is_aggregated = route.is_some();
         let mut response = match (route, mount) {
@@ -216,7 +217,9 @@ impl Handler {
             _ if call.info.is_resource => resource::serve(&self, call).await?,
             _ => Box::pin(self.non_resource(call)).await?,
         };
-        if class != Class::LongRunning && !is_aggregated {
+        if class == Class::LongRunning {
+            response = self.throttle.meter(&user, is_watch, response);
+        } else if !is_aggregated {
             self.throttle.charge(&user, body_share, &mut response)?;
         }
         // Long-running and aggregated requests hold their permit until the response body ends.

@@ -18,6 +18,7 @@ use crate::endpoints::call::Call;
 use crate::endpoints::encode::Form;
 use crate::endpoints::health::components;
 use crate::endpoints::watch;
+use crate::limits;
 use crate::protocol::negotiate::{self, Accepted, Format};
 use crate::protocol::request::Query;
 use crate::registry::{self, ListOptions, Patch, PatchKind, Target, WriteOptions, Written};
@@ -215,6 +216,10 @@ async fn list(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath)
     if let Some(window) = window {
         window.cut(&mut page);
     }
+    // Refuse a large list before it is encoded, not after. The response itself is charged once its size is known.
+    let bytes: usize = page.objects.iter().map(|object| object.size()).sum();
+    let _encoding =
+        (bytes >= limits::LONG_LIST_BYTES).then(|| handler.throttle.charge_read(&call.user, bytes)).transpose()?;
     let mut response = super::list::serve(form, page).await?;
     if let Some(changed) = handler.ctx.cache.changed_at(&resource_path.kind) {
         response.headers_mut().insert(CHANGED_HEADER, changed.into());
@@ -232,8 +237,12 @@ async fn watch(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath
     let ctx = &handler.ctx;
     let stop = handler.stop.clone();
     let media_type = http::HeaderValue::from_static(form.stream_media_type());
-    let stream = watch::open(&ctx.registry, &ctx.cache, &resource_path.kind, list, options, form, stop).await?;
-    let mut response = Response::new(Body::from_stream(stream));
+    let mut session =
+        watch::Session::open(&ctx.registry, &ctx.cache, &resource_path.kind, list, options, form, stop).await?;
+    if handler.throttle.meters_streams(&call.user) {
+        session.charge_snapshot(|bytes| handler.throttle.charge_read(&call.user, bytes))?;
+    }
+    let mut response = Response::new(Body::from_stream(session.into_stream()));
     response.headers_mut().insert(http::header::CONTENT_TYPE, media_type);
     response.headers_mut().insert(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-cache, private"));
     Ok(response)

@@ -19,6 +19,7 @@ use pintle_base::rng;
 use tokio_util::sync::CancellationToken;
 
 use crate::endpoints::encode::Form;
+use crate::endpoints::flow_control::Share;
 use crate::limits;
 use crate::protocol::request::Query;
 use crate::registry::{ListOptions, Registry, VersionMatch};
@@ -82,11 +83,13 @@ enum Start {
     Done,
 }
 
-struct Session {
+pub(crate) struct Session {
     registry: Registry,
     form: Form,
     list: ListOptions,
     start: Start,
+    /// The charge for the objects of `start`, until they are sent.
+    snapshot_share: Option<Share>,
     /// Replays events from the store's history, if the cache no longer has them all.
     history: Option<History>,
     watcher: Option<Watcher>,
@@ -114,51 +117,7 @@ pub async fn open(
     form: Form,
     stop: CancellationToken,
 ) -> Result<impl Stream<Item = Result<Bytes, std::convert::Infallible>> + Send + 'static, Status> {
-    let slot = keys::slot(kind).ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "watch"))?;
-    let version = list.version()?;
-    registry.reach(&list).await?;
-    let interest = list.interest(kind);
-    let from_now = version == 0 || options.send_initial == Some(true);
-    let mut last_sent = version;
-    let mut history = None;
-    let (start, watcher) = if from_now {
-        let (Snapshot { revision, objects }, watcher) = cache.watch_from_now(slot, interest.clone());
-        let wanted = options.send_initial != Some(false);
-        let objects = if wanted { registry.present_all(kind, objects).await? } else { Vec::new() };
-        let mark_end = options.send_initial == Some(true) && options.bookmarks;
-        last_sent = 0;
-        (Start::Objects { objects: objects.into_iter(), revision, mark_end }, Some(watcher))
-    } else {
-        match cache.watch_after(slot, interest.clone(), version) {
-            Ok(watcher) => (Start::Done, Some(watcher)),
-            Err(TooOld { oldest }) => {
-                history = History::after(version, kind, interest.clone(), registry.store(), cache);
-                let start = if history.is_some() { Start::Done } else { Start::Failed(too_old(version, oldest)) };
-                (start, None)
-            }
-        }
-    };
-    registry.check_readable(kind, &interest)?;
-    let now = clock::now();
-    let session = Session {
-        registry: registry.clone(),
-        form,
-        list,
-        start,
-        history,
-        watcher,
-        bookmarks: options.bookmarks,
-        next_bookmark: now + rng::jitter(limits::BOOKMARK, 0.25),
-        ends: now + options.timeout,
-        stop,
-        last_sent,
-        first: true,
-        over: false,
-    };
-    Ok(futures::stream::unfold(session, |mut session| async move {
-        let chunk = session.next_chunk().await?;
-        Some((Ok(chunk), session))
-    }))
+    Ok(Session::open(registry, cache, kind, list, options, form, stop).await?.into_stream())
 }
 
 fn too_old(requested: i64, oldest: i64) -> Box<Status> {
@@ -167,6 +126,88 @@ fn too_old(requested: i64, oldest: i64) -> Box<Status> {
 }
 
 impl Session {
+    /// # Errors
+    /// As [`open`].
+    pub(crate) async fn open(
+        registry: &Registry,
+        cache: &Arc<Cache>,
+        kind: &Arc<Kind>,
+        list: ListOptions,
+        options: WatchOptions,
+        form: Form,
+        stop: CancellationToken,
+    ) -> Result<Self, Status> {
+        let slot =
+            keys::slot(kind).ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "watch"))?;
+        let version = list.version()?;
+        registry.reach(&list).await?;
+        let interest = list.interest(kind);
+        let from_now = version == 0 || options.send_initial == Some(true);
+        let mut last_sent = version;
+        let mut history = None;
+        let (start, watcher) = if from_now {
+            let (Snapshot { revision, objects }, watcher) = cache.watch_from_now(slot, interest.clone());
+            let wanted = options.send_initial != Some(false);
+            let objects = if wanted { registry.present_all(kind, objects).await? } else { Vec::new() };
+            let mark_end = options.send_initial == Some(true) && options.bookmarks;
+            last_sent = 0;
+            (Start::Objects { objects: objects.into_iter(), revision, mark_end }, Some(watcher))
+        } else {
+            match cache.watch_after(slot, interest.clone(), version) {
+                Ok(watcher) => (Start::Done, Some(watcher)),
+                Err(TooOld { oldest }) => {
+                    history = History::after(version, kind, interest.clone(), registry.store(), cache);
+                    let start = if history.is_some() { Start::Done } else { Start::Failed(too_old(version, oldest)) };
+                    (start, None)
+                }
+            }
+        };
+        registry.check_readable(kind, &interest)?;
+        let now = clock::now();
+        Ok(Self {
+            registry: registry.clone(),
+            form,
+            list,
+            start,
+            snapshot_share: None,
+            history,
+            watcher,
+            bookmarks: options.bookmarks,
+            next_bookmark: now + rng::jitter(limits::BOOKMARK, 0.25),
+            ends: now + options.timeout,
+            stop,
+            last_sent,
+            first: true,
+            over: false,
+        })
+    }
+
+    /// Charges the initial objects like a list: they stay in memory until they are sent, even if they are replaced.
+    ///
+    /// # Errors
+    /// Those of `charge`.
+    pub(crate) fn charge_snapshot(
+        &mut self,
+        charge: impl FnOnce(usize) -> Result<Share, Status>,
+    ) -> Result<(), Status> {
+        let Start::Objects { objects, .. } = &mut self.start else { return Ok(()) };
+        let matching: Vec<_> = objects.filter(|object| self.list.matches(object)).collect();
+        let bytes: usize = matching.iter().map(|object| object.size()).sum();
+        *objects = matching.into_iter();
+        // Less than that is encoded at once.
+        if bytes >= limits::WATCH_CHUNK {
+            self.snapshot_share = Some(charge(bytes)?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn into_stream(self) -> impl Stream<Item = Result<Bytes, std::convert::Infallible>> + Send + 'static {
+        futures::stream::unfold(self, |mut session| async move {
+            let chunk = session.next_chunk().await?;
+            Some((Ok(chunk), session))
+        })
+    }
+
     /// The next bytes; `None` ends the stream. Waits only while there is nothing to send.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         if self.over {
@@ -340,6 +381,7 @@ impl Session {
                         return;
                     }
                 }
+                self.snapshot_share = None;
                 self.last_sent = revision;
                 if mark_end {
                     self.form.bookmark(revision, true, out);
@@ -400,6 +442,7 @@ mod tests {
             form: Form { kind: Arc::clone(kind), accepted, include: Include::default(), now: crate::registry::now() },
             list: ListOptions::default(),
             start: Start::Done,
+            snapshot_share: None,
             history: None,
             watcher: Some(watcher),
             bookmarks: true,

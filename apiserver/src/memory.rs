@@ -3,7 +3,7 @@
 use std::path::Path;
 
 /// Returns the limit in bytes; `None` if the system does not tell.
-pub(super) fn limit() -> Option<usize> {
+pub fn limit() -> Option<usize> {
     limit_from(|path| std::fs::read_to_string(path).ok())
 }
 
