@@ -4,6 +4,7 @@
 
 use std::io::Write;
 
+use super::limits;
 use crate::promql::Number;
 use crate::series::{Labels, Millis};
 
@@ -45,11 +46,19 @@ impl Json {
         self.raw("}")
     }
 
+    /// Whether the response is too large. Lists stop growing then.
+    pub fn is_full(&self) -> bool {
+        self.0.len() > limits::RESPONSE_BYTES
+    }
+
     /// Writes at most `limit` items, and returns whether there were more.
     pub fn list<T>(&mut self, items: impl IntoIterator<Item = T>, limit: usize, write: impl Fn(&mut Self, T)) -> bool {
         let mut items = items.into_iter();
         self.raw("[");
         for (index, item) in items.by_ref().take(limit).enumerate() {
+            if self.is_full() {
+                break;
+            }
             write(self.raw(if index == 0 { "" } else { "," }), item);
         }
         self.raw("]");

@@ -5,3 +5,6 @@ pub const SELECTORS: usize = 64;
 
 /// Bytes of the names, values or series in a response: some 100,000 series.
 pub const LISTED_BYTES: usize = 48 << 20;
+
+/// Bytes of a response as JSON: a million points, such as 1,000 series of 1,000 steps.
+pub(crate) const RESPONSE_BYTES: usize = 32 << 20;

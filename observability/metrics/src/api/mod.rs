@@ -65,7 +65,13 @@ type IsCut = bool;
 pub fn respond(source: &dyn Source, request: &Request<'_>) -> Response {
     let mut out = Json::default();
     out.raw(r#"{"status":"success","data":"#);
-    match route(Engine::new(source, request.is_given_up), request, &mut out) {
+    let mut outcome = route(Engine::new(source, request.is_given_up), request, &mut out);
+    if out.is_full() {
+        let text =
+            format!("the result has more than {} MiB; select fewer series or steps", limits::RESPONSE_BYTES >> 20);
+        outcome = Err(Failure { code: 422, kind: "execution", text });
+    }
+    match outcome {
         Ok(is_cut) => {
             out.raw(if is_cut { r#","warnings":["results truncated due to limit"]}"# } else { "}" });
             Response { code: 200, json: out.0 }

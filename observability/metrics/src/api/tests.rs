@@ -134,3 +134,10 @@ impl Source for Broken {
         Err(io::Error::other("bad disk"))
     }
 }
+
+#[test]
+fn a_result_that_is_too_large_is_refused() {
+    let copies: Vec<_> = (0..100).map(|n| format!("label_replace(vector(time()/7),'n','{n}','','')")).collect();
+    let target = format!("query_range?query={}&start=1700000000&end=1700011000&step=1", copies.join(" or "));
+    fails(ask(&Memory::new(SERIES), &target, false), 422, "execution", "more than 32 MiB");
+}
