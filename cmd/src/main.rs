@@ -39,7 +39,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use pintle_base::telemetry;
 use pintle_bench::BenchCommand;
 use pintle_common::{exit, look_alikes, output, signals};
@@ -88,7 +88,7 @@ struct Cli {
     log_format: LogFormat,
 }
 
-#[derive(Clone, Copy, clap::ValueEnum)]
+#[derive(Clone, Copy, ValueEnum)]
 enum LogFormat {
     Auto,
     Text,
@@ -167,6 +167,9 @@ enum Command {
     /// Write the manual pages into a directory
     #[command(hide = true)]
     ManPages { directory: std::path::PathBuf },
+    /// Store and query metrics and logs for the server that has started this process
+    #[command(hide = true)]
+    Collector,
     /// Print the version
     Version {
         /// Output format
@@ -293,7 +296,7 @@ fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option
 }
 
 fn run(cli: Cli) -> Result<()> {
-    let daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_));
+    let daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_) | Command::Collector);
     let balancer = matches!(cli.command, Command::Cluster(ClusterCommand::Balance(_)));
     // A benchmark must stop its processes and remove its data even if its output pipe closes.
     let bench = matches!(cli.command, Command::Bench(_));
@@ -328,6 +331,11 @@ fn run(cli: Cli) -> Result<()> {
         }
         Command::ManPages { directory } => man_pages::write(Cli::command(), &directory),
         Command::Init(args) => init::run(args),
+        Command::Server(args) => {
+            let format = cli.log_format.to_possible_value().map(|format| format!("--log-format={}", format.get_name()));
+            block_on(server::run(*args, format.into_iter().chain([format!("--log-level={filter}")]).collect()))
+        }
+        Command::Collector => pintle_records::run_child().context("the process for metrics and logs"),
         Command::Version { output } => version(output),
         Command::HelpExitCodes => {
             println!("{}", exit::TABLE);
@@ -379,7 +387,6 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Install(args) => install::run(*args).await,
         Command::Check(args) => install::check::run(*args).await,
         Command::Uninstall(args) => install::uninstall::run(args).await,
-        Command::Server(args) => server::run(*args).await,
         Command::Join(args) => join::run(args).await,
         Command::Member(command) => admin::member::run(command).await,
         Command::Backup(command) => backup::command::run(command).await,
@@ -402,6 +409,8 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Images(command) => images::run(command).await,
         Command::Bench(command) => pintle_bench::run(command, templates::TEMPLATES).await,
         Command::Store(_)
+        | Command::Server(_)
+        | Command::Collector
         | Command::Init(_)
         | Command::Completion { .. }
         | Command::ManPages { .. }

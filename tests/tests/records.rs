@@ -58,6 +58,7 @@ fn a_cluster_remembers_and_raises_alerts() {
     metrics_have_the_usual_names(&cluster);
     rights_decide_what_is_seen(&cluster);
     audit_log_and_events_are_kept(&cluster);
+    a_dying_collector_takes_nothing_with_it(&cluster);
     faults_raise_alerts_and_lose_no_line(&cluster, &heard);
     assert!(["s1", "s2", "s3"].iter().all(|server| !cluster.log(server).contains("password")));
 }
@@ -154,6 +155,27 @@ fn audit_log_and_events_are_kept(cluster: &Cluster) {
     cluster.kubectl(&["delete", "events", "-n", "shop", "--all"]).ok();
     let started = ["--events", "-n", "shop", "-g", r#""reason":"Started""#, "-g", "brief"];
     assert_eq!(cluster.until("the Event", 30, || some(kept(cluster, &started))).len(), 1);
+}
+
+/// The next step checks that no line was lost or repeated.
+fn a_dying_collector_takes_nothing_with_it(cluster: &Cluster) {
+    let (pids, leader) = (cluster.pids(), cluster.leader());
+    let collector = || {
+        let log = cluster.log(&leader);
+        let start = log.lines().rfind(|line| line.contains("the process for metrics and logs runs"))?;
+        let start: Value = serde_json::from_str(start).ok()?;
+        start["pid"].as_i64().or(start["fields"]["pid"].as_i64())
+    };
+    let mut killed = None;
+    for _ in 0..2 {
+        let pid = cluster.until("a new collector", 30, || collector().filter(|pid| Some(*pid) != killed));
+        assert_eq!(std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).expect("it runs").trim(), "1000");
+        ran(cluster.command("sh".as_ref()).args(["-c", &format!("kill -KILL {pid}")])).ok();
+        killed = Some(pid);
+        cluster.kubectl(&["annotate", "namespace/shop", &format!("killed-{pid}=yes")]).ok();
+    }
+    cluster.kubectl(&["wait", "namespace/kube-system", "--for=condition=CollectorDown", "--timeout=60s"]).ok();
+    assert_eq!(cluster.pids(), pids);
 }
 
 fn faults_raise_alerts_and_lose_no_line(cluster: &Cluster, heard: &Mutex<Vec<Value>>) {

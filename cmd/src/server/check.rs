@@ -90,6 +90,7 @@ fn check_runnable(config: &ServerConfig) -> Result<()> {
     super::balancers(config)?;
     super::api_address::check(config)?;
     config.records()?;
+    super::observability::memory_bytes(config.records.as_ref())?;
     crate::backup::Plan::of(config)?;
     config.webhook()?;
     config.confirm_upgrade_after()?;

@@ -112,7 +112,7 @@ impl ServerArgs {
     }
 }
 
-pub async fn run(args: ServerArgs) -> Result<()> {
+pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let config = Arc::new(args.config()?);
     let me = config.myself()?.clone();
     config.check()?;
@@ -128,7 +128,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let server = Group::new("server");
     pintle_common::signals::stop_on_signal(&server)?;
     let retention = config.records()?;
-    let records = Records::new(config.data_dir.join("records"), retention.clone());
+    let records = observability::collector(&config, log_flags)?;
     let audit_sink = Arc::clone(&records);
     let keep_audit: Sink = Arc::new(move |events| audit_sink.keep_audit(events));
     let guards =

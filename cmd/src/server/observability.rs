@@ -1,6 +1,7 @@
 //! The `records` and `alerts` sections of a server's configuration, and the adapter that connects the collector
 //! (`pintle-records`) to the API server, the store and Raft, none of which it may import.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,19 +14,21 @@ use http::{Method, StatusCode};
 use pintle_api::status::Status;
 use pintle_apiserver::Collector;
 use pintle_apiserver::endpoints::mounts::{Access, Mount};
+use pintle_apiserver::fair_queue::{FairQueue, Turn};
 use pintle_apiserver::protocol::negotiate;
 use pintle_apiserver::protocol::request::Query;
-use pintle_apiserver::types::{Request, Response};
+use pintle_apiserver::types::{MASTERS, Request, Response};
 use pintle_apiserver::webhook::Receiver;
-use pintle_apiserver::{ApiServer, UserInfo};
+use pintle_apiserver::{ApiServer, UserInfo, memory};
 use pintle_base::clock;
 use pintle_common::pki;
 use pintle_proto::etcdserverpb::AlarmType;
 use pintle_records::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
+use pintle_records::{LEAST_MEMORY_BYTES, QUERY_PATHS, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
 use serde::{Deserialize, Serialize};
 
-use super::Parts;
 use super::dashboard::Visitor;
+use super::{Parts, ServerConfig};
 use crate::units::{self, Amount};
 
 /// Seconds before expiry at which an alert fires for the cluster's CA, and for a certificate that the server should
@@ -52,6 +55,9 @@ pub struct Retention {
     age: Option<Amount>,
     /// Time between metric samples, from `1s` to `60s`. Default: `30s`.
     interval: Option<Amount>,
+    /// The memory limit of the process that stores and queries all of these, at least `64Mi`. Default: a quarter of the
+    /// memory of the machine or the server's cgroup, and at least `256Mi`.
+    memory_limit: Option<Amount>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -94,6 +100,25 @@ pub fn options(retention: Option<&Retention>, alerts: Option<&Alerts>) -> Result
     ensure!(options.age.as_secs() >= 3600, "records: age is less than an hour; a size of 0 retains nothing");
     ensure!((1..=60).contains(&options.interval.as_secs()), "records: interval must be from 1s to 60s");
     Ok(options)
+}
+
+/// Returns the memory limit of the collector's child process.
+pub fn memory_bytes(retention: Option<&Retention>) -> Result<u64> {
+    let Some(given) = retention.and_then(|retention| retention.memory_limit.as_ref()) else {
+        return Ok(default_memory_bytes(memory::limit().map(|bytes| bytes as u64)));
+    };
+    let bytes = units::size("", given, LEAST_MEMORY_BYTES).ok().filter(|bytes| *bytes > 0);
+    let least = LEAST_MEMORY_BYTES >> 20;
+    bytes.with_context(|| {
+        format!("records: memory-limit is \"{given}\"; write a size of {least}Mi or more, such as 2Gi")
+    })
+}
+
+/// Returns the server's collector. `log_flags` make its child process log as the server does.
+pub(super) fn collector(config: &ServerConfig, log_flags: Vec<String>) -> Result<Arc<Records>> {
+    let arguments = std::iter::once("collector".to_owned()).chain(log_flags).map(OsString::from).collect();
+    let memory_bytes = memory_bytes(config.records.as_ref())?;
+    Ok(Records::isolated(config.data_dir.join("records"), config.records()?, memory_bytes, arguments))
 }
 
 impl Alerts {
@@ -211,38 +236,62 @@ impl pintle_records::Server for Server {
 /// Mounts the metrics, logs and alerts routes on `api`. The dashboard must be mounted later, because it takes
 /// everything else below its path.
 pub fn mount(api: &ApiServer, records: &Arc<Records>, cluster: &Cluster) {
+    let queries = FairQueue::new(TENANT_QUERIES);
+    let routes = Arc::new(Routes { api: api.clone(), records: Arc::clone(records), cluster: cluster.clone(), queries });
     for path in PATHS {
-        let (server, records, cluster) = (api.clone(), Arc::clone(records), cluster.clone());
+        let routes = Arc::clone(&routes);
         let serve = move |request: Request| -> BoxFuture<'static, Response> {
-            let (server, records, cluster) = (server.clone(), Arc::clone(&records), cluster.clone());
+            let routes = Arc::clone(&routes);
             Box::pin(async move {
-                let result = handle(server, &records, &cluster, request).await;
-                result.unwrap_or_else(|status| negotiate::status_response(&status))
+                routes.handle(request).await.unwrap_or_else(|status| negotiate::status_response(&status))
             })
         };
         api.mount(Mount { path, access: Access::Authenticated, serve: Arc::new(serve) });
     }
 }
 
-async fn handle(api: ApiServer, records: &Records, cluster: &Cluster, request: Request) -> Result<Response, Status> {
-    let (head, body): (_, Body) = request.into_parts();
-    let mut parameters = match head.method {
-        Method::GET => Vec::new(),
-        Method::POST => {
-            let form = axum::body::to_bytes(body, FORM_BYTES).await;
-            let form = form.map_err(|_| Status::bad_request(format!("a form has at most {FORM_BYTES} bytes")))?;
-            Query::parse(Some(&String::from_utf8_lossy(&form))).into_pairs()
+struct Routes {
+    api: ApiServer,
+    records: Arc<Records>,
+    cluster: Cluster,
+    queries: FairQueue,
+}
+
+impl Routes {
+    /// Waits for the user's turn to run a query. Administrators need none, so that they can look into an overload.
+    async fn turn(&self, user: &UserInfo, path: &str) -> Result<Option<Turn<'_>>, Status> {
+        if user.in_group(MASTERS) || !QUERY_PATHS.iter().any(|prefix| path.starts_with(prefix)) {
+            return Ok(None);
         }
-        _ => return Err(Status::method_not_allowed()),
-    };
-    parameters.extend(Query::parse(head.uri.query()).into_pairs());
-    let visitor = Visitor { api, user: head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous) };
-    let served = records.serve(cluster, Arc::new(visitor), head.uri.path(), parameters).await?;
-    let code = StatusCode::from_u16(served.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = negotiate::bytes_response(code, served.media_type, served.body);
-    // Errors quote their query, and a browser must not sniff that as HTML.
-    response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
-    Ok(response)
+        if self.queries.requests_of(user) >= TENANT_QUERIES_QUEUED {
+            let text = format!("the limit of {TENANT_QUERIES_QUEUED} queued queries for one user is reached");
+            return Err(Status::too_many_requests(text, 1));
+        }
+        Ok(Some(self.queries.turn(user).await))
+    }
+
+    async fn handle(&self, request: Request) -> Result<Response, Status> {
+        let (head, body): (_, Body) = request.into_parts();
+        let user = head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous);
+        let _turn = self.turn(&user, head.uri.path()).await?;
+        let mut parameters = match head.method {
+            Method::GET => Vec::new(),
+            Method::POST => {
+                let form = axum::body::to_bytes(body, FORM_BYTES).await;
+                let form = form.map_err(|_| Status::bad_request(format!("a form has at most {FORM_BYTES} bytes")))?;
+                Query::parse(Some(&String::from_utf8_lossy(&form))).into_pairs()
+            }
+            _ => return Err(Status::method_not_allowed()),
+        };
+        parameters.extend(Query::parse(head.uri.query()).into_pairs());
+        let visitor = Visitor { api: self.api.clone(), user };
+        let served = self.records.serve(&self.cluster, Arc::new(visitor), head.uri.path(), parameters).await?;
+        let code = StatusCode::from_u16(served.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut response = negotiate::bytes_response(code, served.media_type, served.body);
+        // Errors quote their query, and a browser must not sniff that as HTML.
+        response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
+        Ok(response)
+    }
 }
 
 impl pintle_records::Visitor for Visitor {
@@ -271,6 +320,15 @@ mod tests {
         ] {
             assert_eq!(read(retention).expect_err(retention).to_string(), want);
         }
+    }
+
+    #[test]
+    fn the_memory_limit_cannot_be_switched_off() {
+        let limit =
+            |text| memory_bytes(Some(&serde_saphyr::from_str(text).expect(text))).map_err(|error| error.to_string());
+        assert_eq!(limit("memory-limit: 1Gi"), Ok(1 << 30));
+        assert!(limit("age: 1d").is_ok_and(|bytes| bytes >= 256 << 20));
+        assert!(limit("memory-limit: 0").is_err_and(|why| why.contains("64Mi or more")));
     }
 
     #[test]

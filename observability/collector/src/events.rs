@@ -3,7 +3,6 @@
 //! The cursor is the resourceVersion of the last stored Event, so a server that was down for less than that hour misses
 //! only repetitions.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 
@@ -13,28 +12,23 @@ use kube::Api;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use pintle_base::clock;
 use pintle_client::object::resource_version;
-use pintle_logs::archive::Archive;
-use pintle_logs::batch::{Batch, Labels, Lines, Stream};
 use serde_json::json;
 
-use crate::storage::{self, blocking, now_nanos};
+use crate::link::Payload;
+use crate::names::EVENTS;
+use crate::protocol::{Call, EventLine, Kind};
+use crate::storage::now_nanos;
 use crate::{Context, Records, limits};
 
-/// The value of the label `job`, and the name of the cursor.
-pub(crate) const EVENTS: &str = "events";
-
-type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
+type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 struct EventCollector {
     records: Arc<Records>,
-    archive: Arc<Archive>,
     events: Api<Event>,
 }
 
 pub(crate) async fn run((records, cluster): Context) {
-    let Some(archive) = records.storage.events.open().await else { return };
-    let maintained = storage::maintain(EVENTS, Arc::clone(&archive));
-    let collector = EventCollector { records, archive, events: Api::all(cluster.clients.unfenced()) };
+    let collector = EventCollector { records, events: Api::all(cluster.clients.unfenced()) };
     let follow = async {
         loop {
             if let Err(error) = collector.follow().await {
@@ -43,7 +37,7 @@ pub(crate) async fn run((records, cluster): Context) {
             clock::sleep(limits::PULL_BUSY).await;
         }
     };
-    tokio::join!(maintained, follow);
+    tokio::join!(collector.records.maintain(Kind::Events), follow);
 }
 
 impl EventCollector {
@@ -77,8 +71,8 @@ impl EventCollector {
     }
 
     /// Stores the Events that have changed since the cursor, and returns the list's resourceVersion.
-    async fn list(&self) -> Result<String, Box<dyn Error + Send + Sync>> {
-        let (cursor, mut params) = (self.archive.cursor(EVENTS), ListParams::default().limit(limits::EVENTS as u32));
+    async fn list(&self) -> Outcome<String> {
+        let (cursor, mut params) = (self.cursor().await?, ListParams::default().limit(limits::EVENTS as u32));
         loop {
             let mut page = self.events.list(&params).await?;
             let version = page.metadata.resource_version.unwrap_or_default();
@@ -96,45 +90,45 @@ impl EventCollector {
     }
 
     async fn store(&self, cursor: String, events: &[Event]) -> Outcome {
-        if events.is_empty() && self.archive.cursor(EVENTS).is_empty() {
+        if events.is_empty() && self.cursor().await?.is_empty() {
             return Ok(());
         }
         if !self.records.storage.has_free_space() {
             return Err("the disk is nearly full".into());
         }
-        let (archive, batch) = (Arc::clone(&self.archive), batch(events, now_nanos()));
-        Ok(blocking(move || archive.append(EVENTS, &cursor, &mut std::iter::once(batch))).await?)
+        let now = now_nanos();
+        let call = Call::AppendEvents { cursor, lines: events.iter().map(|event| line(event, now)).collect() };
+        Ok(self.records.link.write::<()>(call, Payload::None, &|_| None).await.map_err(|status| status.message)?)
+    }
+
+    async fn cursor(&self) -> Outcome<String> {
+        let call = Call::Cursor { kind: Kind::Events, source: EVENTS.to_owned() };
+        Ok(self.records.link.get::<String>(call).await.map_err(|status| status.message)?)
     }
 }
 
-fn batch(events: &[Event], now: i64) -> Batch {
-    let mut namespaces: BTreeMap<&str, Lines> = BTreeMap::new();
-    for event in events {
-        let (about, series) = (&event.involved_object, event.series.as_ref());
-        let times = [
-            series.and_then(|series| series.last_observed_time.as_ref()).map(|time| time.0),
-            event.last_timestamp.as_ref().map(|time| time.0),
-            event.event_time.as_ref().map(|time| time.0),
-        ];
-        // The time comes from the Event's author, so it is not trusted.
-        let at = times.into_iter().flatten().next().and_then(|time| i64::try_from(time.as_nanosecond()).ok());
-        let cut = |text: &Option<String>| text.as_deref().unwrap_or_default().chars().take(2048).collect::<String>();
-        let source =
-            event.source.as_ref().and_then(|source| source.component.clone()).or(event.reporting_component.clone());
-        let line = json!({
-            "type": cut(&event.type_), "reason": cut(&event.reason),
-            "apiVersion": cut(&about.api_version), "kind": cut(&about.kind), "namespace": cut(&about.namespace), "name": cut(&about.name),
-            "message": cut(&event.message), "count": series.and_then(|series| series.count).or(event.count).unwrap_or(1), "source": cut(&source),
-        });
-        let lines = namespaces.entry(event.metadata.namespace.as_deref().unwrap_or_default()).or_default();
-        lines.push(at.filter(|at| (1..=now).contains(at)).unwrap_or(now), line.to_string().as_bytes());
+fn line(event: &Event, now: i64) -> EventLine {
+    let (about, series) = (&event.involved_object, event.series.as_ref());
+    let times = [
+        series.and_then(|series| series.last_observed_time.as_ref()).map(|time| time.0),
+        event.last_timestamp.as_ref().map(|time| time.0),
+        event.event_time.as_ref().map(|time| time.0),
+    ];
+    // The time comes from the Event's author, so it is not trusted.
+    let at = times.into_iter().flatten().next().and_then(|time| i64::try_from(time.as_nanosecond()).ok());
+    let cut = |text: &Option<String>| text.as_deref().unwrap_or_default().chars().take(2048).collect::<String>();
+    let source =
+        event.source.as_ref().and_then(|source| source.component.clone()).or(event.reporting_component.clone());
+    let line = json!({
+        "type": cut(&event.type_), "reason": cut(&event.reason),
+        "apiVersion": cut(&about.api_version), "kind": cut(&about.kind), "namespace": cut(&about.namespace), "name": cut(&about.name),
+        "message": cut(&event.message), "count": series.and_then(|series| series.count).or(event.count).unwrap_or(1), "source": cut(&source),
+    });
+    EventLine {
+        namespace: event.metadata.namespace.clone().unwrap_or_default(),
+        at: at.filter(|at| (1..=now).contains(at)).unwrap_or(now),
+        text: line.to_string(),
     }
-    let stream = |(namespace, lines): (&str, Lines)| {
-        let labels =
-            [("job", EVENTS), ("namespace", namespace)].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Stream { labels: Arc::new(Labels::from(labels)), lines }
-    };
-    Batch { streams: namespaces.into_iter().map(stream).collect() }
 }
 
 #[cfg(test)]
@@ -147,9 +141,9 @@ mod tests {
             let event = json!({"metadata": {"namespace": "a"}, "involvedObject": {"kind": "Pod", "name": "p"}, "message": "one\ntwo", "lastTimestamp": time});
             serde_json::from_value(event).expect("an event")
         };
-        let stored = batch(&[event("1970-01-01T00:00:01Z"), event("9999-01-01T00:00:00Z")], 5_000_000_000);
-        assert_eq!(stored.streams[0].lines.times(), [1_000_000_000, 5_000_000_000]);
-        let (_, line) = stored.streams[0].lines.iter().next().expect("a line");
-        assert_eq!(serde_json::from_slice::<serde_json::Value>(line).expect("JSON")["message"], "one\ntwo");
+        let lines = ["1970-01-01T00:00:01Z", "9999-01-01T00:00:00Z"].map(|time| line(&event(time), 5_000_000_000));
+        assert_eq!([lines[0].at, lines[1].at], [1_000_000_000, 5_000_000_000]);
+        assert!(!lines[0].text.contains('\n'));
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&lines[0].text).expect("JSON")["message"], "one\ntwo");
     }
 }

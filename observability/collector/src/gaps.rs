@@ -1,33 +1,30 @@
 //! Backfills metrics from other servers, for the periods in which this one was down or did not exist.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use pintle_base::clock;
 use pintle_metrics::series::Millis;
-use pintle_metrics::tsdb::Tsdb;
 
+use crate::link::Payload;
 use crate::names::RECORDS;
-use crate::storage::{blocking, now_millis};
+use crate::protocol::Call;
 use crate::{Cluster, Context, Records, Target, limits};
 
 pub(crate) async fn run((records, cluster): Context) {
     // Wait for the first scrape, which ends the gap and so determines its length.
     clock::sleep(2 * records.options.interval).await;
     loop {
-        if let Ok(Some(tsdb)) = records.storage.metrics.get() {
-            for other in cluster.servers().iter().filter(|other| other.name() != cluster.server.name()) {
-                if let Err(error) = fill(&records, &cluster, &tsdb, other).await {
-                    tracing::debug!(%other, error, "metrics not copied, will retry");
-                }
+        for other in cluster.servers().iter().filter(|other| other.name() != cluster.server.name()) {
+            if let Err(error) = fill(&records, &cluster, other).await {
+                tracing::debug!(%other, error, "metrics not copied, will retry");
             }
         }
         clock::sleep(limits::BACKFILL_INTERVAL).await;
     }
 }
 
-async fn fill(records: &Records, cluster: &Cluster, tsdb: &Arc<Tsdb>, other: &Target) -> Result<(), String> {
-    let own = tsdb.gaps(now_millis());
+async fn fill(records: &Records, cluster: &Cluster, other: &Target) -> Result<(), String> {
+    let own: Vec<Range<Millis>> = records.link.get(Call::Gaps).await.map_err(|status| status.message)?;
     if own.is_empty() {
         return Ok(());
     }
@@ -43,8 +40,8 @@ async fn fill(records: &Records, cluster: &Cluster, tsdb: &Arc<Tsdb>, other: &Ta
             let until = until
                 .filter(|until| (start + 1..=end).contains(until))
                 .ok_or("the response is for another time range")?;
-            let (tsdb, block) = (Arc::clone(tsdb), response.slice(size_of::<Millis>()..));
-            blocking(move || tsdb.import(start..until, &block)).await.map_err(|error| error.to_string())?;
+            let (call, block) = (Call::Import(start..until), Payload::One(&response[size_of::<Millis>()..]));
+            records.link.write::<()>(call, block, &|_| None).await.map_err(|status| status.message)?;
             tracing::info!(from = other.name(), start, until, "backfilled a gap in the metrics");
             start = until;
         }

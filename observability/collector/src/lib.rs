@@ -2,19 +2,24 @@
 //! alerts.
 //!
 //! Flow: [`scrape`] and [`state`] → time series; [`pull`] and [`events`] → log archives; both → [`routes`]. [`alerts`]
-//! checks the servers themselves.
+//! checks the servers themselves. The server only finds targets and moves bytes. Parsing, storing and querying happen
+//! in [`databases`], behind a [`link`], in a supervised child [`process`] with a memory limit (ADR 46).
 //!
 //! Invariants: each server collects independently, and none of this goes through Raft, so it neither slows the store
-//! nor needs it for queries (ADR 31). Nothing is written while the disk is nearly full, and no failure here stops the
-//! server.
+//! nor needs it for queries (ADR 31). Nothing is written while the disk is nearly full, and no failure here, not even a
+//! panic, stops the server.
 
 mod alerts;
 mod compat;
+mod databases;
 mod events;
 mod gaps;
 mod limits;
+mod link;
 mod names;
 mod permissions;
+mod process;
+mod protocol;
 mod pull;
 mod routes;
 mod scrape;
@@ -22,31 +27,41 @@ mod state;
 mod storage;
 mod targets;
 
+use std::ffi::OsString;
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pintle_api::status::Status;
+use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Reflectors};
 use pintle_kinds as _;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 pub use alerts::{Certificate, Health};
 #[doc(hidden)]
 pub use compat::*;
-pub use limits::LEAST_BYTES;
+use databases::Databases;
+pub use limits::{LEAST_BYTES, LEAST_MEMORY_BYTES, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
+use link::{Link, Place};
 pub use permissions::Visitor;
-pub use routes::{PATHS, Response};
-use storage::Storage;
+pub use process::run_child;
+use process::{Settings, Supervisor};
+use protocol::{Call, Kind};
+pub use routes::{PATHS, QUERY_PATHS, Response};
+use storage::{FailureLog, Storage};
 pub use targets::Target;
 
 /// Retention limits and alert thresholds. A size of 0 disables that kind of data.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     pub metrics_bytes: u64,
     pub logs_bytes: u64,
@@ -125,27 +140,68 @@ pub struct Cluster {
 pub struct Records {
     options: Options,
     storage: Storage,
+    link: Link,
     alerts: Mutex<alerts::Report>,
     /// Permits for concurrent queries.
     queries: Arc<Semaphore>,
 }
 
 impl Records {
-    /// Nothing is read or written before [`Records::start`] or [`Records::keep_audit`].
+    /// Returns a collector whose databases are in this process, without a memory limit. Nothing is read or written
+    /// before [`Records::start`] or [`Records::keep_audit`].
     pub fn new(directory: PathBuf, options: Options) -> Arc<Self> {
-        let (storage, queries) = (Storage::new(directory, &options), Arc::new(Semaphore::new(limits::QUERIES)));
-        Arc::new(Self { options, storage, alerts: Mutex::default(), queries })
+        let place = Place::InProcess(Arc::new(Databases::new(&directory, &options)));
+        Self::with(directory, options, place)
+    }
+
+    /// As [`Records::new`], but the databases are in a child process that may use `memory_bytes`. With `arguments`, this
+    /// process's own executable must call [`run_child`].
+    pub fn isolated(directory: PathBuf, options: Options, memory_bytes: u64, arguments: Vec<OsString>) -> Arc<Self> {
+        let settings = Settings { directory: directory.clone().into(), options: options.clone(), memory_bytes };
+        Self::with(directory, options, Place::Child(Arc::new(Supervisor::new(settings, arguments))))
+    }
+
+    fn with(directory: PathBuf, options: Options, place: Place) -> Arc<Self> {
+        let (storage, queries) = (Storage::new(directory), Arc::new(Semaphore::new(limits::QUERIES)));
+        Arc::new(Self { options, storage, link: Link::new(place), alerts: Mutex::default(), queries })
     }
 
     /// Opens the retained data and starts collecting in the background, until `group` stops.
     pub fn start(self: &Arc<Self>, cluster: &Cluster, group: &Group) {
-        let context = || (Arc::clone(self), cluster.clone());
-        group.spawn_until_stopped("kept-metrics", scrape::run(context()));
-        group.spawn_until_stopped("kept-metrics-gaps", gaps::run(context()));
-        group.spawn_until_stopped("kept-logs", pull::of_nodes(context()));
-        group.spawn_until_stopped("kept-audit", pull::of_servers(context()));
-        group.spawn_until_stopped("kept-events", events::run(context()));
-        group.spawn_until_stopped("alerts", alerts::run(context(), group.clone()));
+        if let (Place::Child(supervisor), true) = (&self.link.place, self.retains_anything()) {
+            group.spawn("collector-process", Arc::clone(supervisor).run(group.clone()));
+        }
+        let tasks: [(_, _, fn(Context) -> BoxFuture<'static, ()>); 5] = [
+            ("kept-metrics", Kind::Metrics, |context| scrape::run(context).boxed()),
+            ("kept-metrics-gaps", Kind::Metrics, |context| gaps::run(context).boxed()),
+            ("kept-logs", Kind::Logs, |context| pull::of_nodes(context).boxed()),
+            ("kept-audit", Kind::Audit, |context| pull::of_servers(context).boxed()),
+            ("kept-events", Kind::Events, |context| events::run(context).boxed()),
+        ];
+        for (name, _, run) in tasks.into_iter().filter(|(_, kind, _)| self.retains(*kind)) {
+            let context = (Arc::clone(self), cluster.clone());
+            group.spawn_until_stopped(name, restart_after_panic(name, move || run(context.clone())));
+        }
+        let (context, parent) = ((Arc::clone(self), cluster.clone()), group.clone());
+        let alerts = move || alerts::run(context.clone(), parent.clone()).boxed();
+        group.spawn_until_stopped("alerts", restart_after_panic("alerts", alerts));
+    }
+
+    fn retains(&self, kind: Kind) -> bool {
+        kind.bytes(&self.options) > 0
+    }
+
+    fn retains_anything(&self) -> bool {
+        Kind::ALL.into_iter().any(|kind| self.retains(kind))
+    }
+
+    /// Syncs an archive and deletes expired lines periodically, until dropped.
+    async fn maintain(&self, kind: Kind) {
+        let (mut ticker, mut failures) = (clock::ticker(limits::ARCHIVE_SYNC), FailureLog::default());
+        loop {
+            ticker.tick().await;
+            failures.record(kind.name(), self.link.get::<()>(Call::Maintain(kind)).await);
+        }
     }
 
     /// Appends this server's audit events, each with its time in nanoseconds, to the spool from which all servers pull
@@ -160,3 +216,26 @@ impl Records {
 
 /// The state that each task gets.
 type Context = (Arc<Records>, Cluster);
+
+/// Keeps a panic from reaching the task group, which would stop the server.
+async fn restart_after_panic(task: &'static str, start: impl Fn() -> BoxFuture<'static, ()> + Send) {
+    while AssertUnwindSafe(start()).catch_unwind().await.is_err() {
+        tracing::error!(task, "a task of the collector has panicked, will restart it");
+        clock::sleep(limits::RESTART_MOST).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_panics_is_started_again() {
+        let starts = Arc::new(AtomicUsize::new(0));
+        let task = |starts: Arc<AtomicUsize>| async move { assert!(starts.fetch_add(1, Ordering::Relaxed) == 2) };
+        restart_after_panic("test", || task(Arc::clone(&starts)).boxed()).await;
+        assert_eq!(starts.load(Ordering::Relaxed), 3);
+    }
+}

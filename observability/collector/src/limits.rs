@@ -48,8 +48,40 @@ pub const EVENTS: usize = 500;
 /// The pause after a small batch of Events, so that a flood is stored in few appends.
 pub const EVENTS_GATHER: Duration = Duration::from_millis(100);
 
-/// The number of concurrent queries, each in a low-priority thread. Others wait.
-pub const QUERIES: usize = 2;
+/// Calls that store data at once, each with a thread in the databases.
+pub const WRITES: usize = 8;
+/// Bytes of object metrics that are sent to the databases at once.
+pub const SAMPLES_CHUNK_BYTES: usize = 64 << 10;
+/// The largest message between the server and the databases. Results of queries and exports are limited below it.
+pub const FRAME_BYTES: usize = 256 << 20;
+
+/// The lowest memory limit of the child process. It fits the data of a small cluster and small queries.
+pub const LEAST_MEMORY_BYTES: u64 = 64 << 20;
+/// The lowest default of that limit, which is otherwise a quarter of the server's memory.
+const DEFAULT_MEMORY_BYTES: u64 = 256 << 20;
+/// Queries are cancelled at this percentage of the limit, so that they rarely take the process to the limit itself.
+pub const CANCEL_AT_PERCENT: u64 = 75;
+/// The interval of memory checks during calls. A process allocates some tens of megabytes in that time.
+pub const MEMORY_POLL: Duration = Duration::from_millis(20);
+/// The pause before the child process is started again: at first, and after many exits in a row.
+pub const RESTART_LEAST: Duration = Duration::from_millis(100);
+pub const RESTART_MOST: Duration = Duration::from_secs(10);
+/// A second exit within this time raises an alert, which ends when the first is older than that.
+pub const CRASH_WINDOW: Duration = Duration::from_secs(600);
+/// How long a call waits for a child process that is starting, and a query for a database that is being opened.
+pub const START_WAIT: Duration = Duration::from_secs(2);
+
+/// Returns the default memory limit of the child process, for a server that has `memory` bytes.
+pub fn default_memory_bytes(memory: Option<u64>) -> u64 {
+    (memory.unwrap_or_default() / 4).max(DEFAULT_MEMORY_BYTES)
+}
+
+/// Concurrent queries of metrics and logs, each in a low-priority thread. Others wait.
+pub const QUERIES: usize = 3;
+/// Of those, the queries of users outside `system:masters`. One tenant runs one at a time.
+pub const TENANT_QUERIES: usize = 2;
+/// Queries of one tenant that run or wait; further ones get 429. A large Grafana dashboard sends some 50 at once.
+pub const TENANT_QUERIES_QUEUED: usize = 100;
 pub const QUERY_NICENESS: i32 = 10;
 /// The query timeout, which matches Grafana's.
 pub const QUERY_TIME: Duration = Duration::from_secs(30);

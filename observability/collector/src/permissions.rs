@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 use pintle_api::names;
 use pintle_metrics::series::{Labels, Matcher, Millis, Sample, Source};
 
-use crate::events::EVENTS;
-use crate::names::{AUDIT, PODS, SERVER_JOB};
+use crate::names::{AUDIT, EVENTS, PODS, SERVER_JOB};
 
 /// The authenticated user of a request.
 pub trait Visitor: Send + Sync + 'static {

@@ -1,22 +1,22 @@
 //! The collector's routes on the API port: the Prometheus and Loki APIs, alerts, and the internal routes between
 //! servers.
-//!
-//! Invariant: a query runs in its own low-priority thread, and ends when its client disconnects or it times out.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use pintle_api::status::Status;
-use pintle_base::{clock, priority};
-use pintle_logs::search::Several;
+use pintle_base::priority;
 use pintle_metrics::exposition::{CONTENT_TYPE, Kind, Writer};
+use pintle_metrics::series::Millis;
 use tokio::sync::oneshot;
 
-use crate::names::RECORDS;
-use crate::permissions::{Filtered, Permissions};
+use crate::link::Payload;
+use crate::names::{JSON, RECORDS};
+use crate::protocol::{self, Call, Parameters, Question};
 use crate::state::Objects;
-use crate::storage::{blocking, now_millis, now_nanos};
+use crate::storage::{blocking, not_retained};
 use crate::{Cluster, Records, Visitor, limits};
 
 const PROMETHEUS: &str = "/pintle/v1/prometheus";
@@ -25,8 +25,9 @@ const ALERTS: &str = "/pintle/v1/alerts";
 const STATE: &str = "/metrics/state";
 /// The path prefixes that [`Records::serve`] serves.
 pub const PATHS: [&str; 5] = [PROMETHEUS, LOKI, ALERTS, STATE, RECORDS];
+/// The prefixes under which any user may run queries.
+pub const QUERY_PATHS: [&str; 2] = [PROMETHEUS, LOKI];
 
-const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 
 pub struct Response {
@@ -35,13 +36,11 @@ pub struct Response {
     pub body: Vec<u8>,
 }
 
-type Parameters = Vec<(String, String)>;
-
 impl Records {
     /// Serves a read-only request for `path`, with its query and form parameters.
     ///
     /// # Errors
-    /// 403 without permission, 404 for data that is not retained, 503 while it is being opened. Query errors are
+    /// 403 without permission, 404 for data that is not retained, 503 while it is unavailable. Query errors are
     /// ordinary responses, in the format of Prometheus or Loki.
     pub async fn serve(
         &self,
@@ -52,10 +51,12 @@ impl Records {
     ) -> Result<Response, Status> {
         let below = |root| path.strip_prefix(root)?.strip_prefix("/api/v1/").map(str::to_owned);
         if let Some(path) = below(PROMETHEUS) {
-            return self.of_metrics(visitor, path, parameters).await;
+            self.require(&[protocol::Kind::Metrics], "metrics")?;
+            return self.query(&*visitor, Call::PromQl { path, parameters }).await;
         }
         if let Some(path) = below(LOKI) {
-            return self.of_logs(visitor, path, parameters).await;
+            self.require(&[protocol::Kind::Logs, protocol::Kind::Audit, protocol::Kind::Events], "logs")?;
+            return self.query(&*visitor, Call::LogQl { path, parameters }).await;
         }
         let (needed, permission) = match path {
             ALERTS => ("/api/v1/namespaces/kube-system", "get the namespace kube-system".to_owned()),
@@ -76,55 +77,22 @@ impl Records {
         }
     }
 
-    async fn of_metrics(
-        &self,
-        visitor: Arc<dyn Visitor>,
-        path: String,
-        parameters: Parameters,
-    ) -> Result<Response, Status> {
-        let tsdb = self.storage.metrics.get()?.ok_or_else(|| not_retained("metrics"))?;
-        self.query(move |is_given_up| {
-            let request =
-                pintle_metrics::api::Request { path: &path, parameters: &parameters, now: now_millis(), is_given_up };
-            let response = pintle_metrics::api::respond(&Filtered(&*tsdb, &Permissions::new(visitor)), &request);
-            Response { code: response.code, media_type: JSON, body: response.json }
-        })
-        .await
+    /// Fails unless one of `kinds` is retained. If none at all is, there is no process to ask.
+    fn require(&self, kinds: &[protocol::Kind], what: &str) -> Result<(), Status> {
+        if kinds.iter().any(|kind| self.retains(*kind)) { Ok(()) } else { Err(not_retained(what)) }
     }
 
-    async fn of_logs(
-        &self,
-        visitor: Arc<dyn Visitor>,
-        path: String,
-        parameters: Parameters,
-    ) -> Result<Response, Status> {
-        let archives = self.storage.archives().into_iter().filter_map(|dir| dir.get().transpose());
-        let archives = archives.collect::<Result<Vec<_>, _>>()?;
-        if archives.is_empty() {
-            return Err(not_retained("logs"));
-        }
-        self.query(move |is_given_up| {
-            let permissions = Permissions::new(visitor);
-            let may_see = &|labels: &_| permissions.stream(labels);
-            let request = pintle_logs::api::Request {
-                path: &path,
-                parameters: &parameters,
-                now: now_nanos(),
-                may_see,
-                is_given_up,
-            };
-            let all = Several(archives.iter().map(|archive| &**archive as _).collect());
-            let response = pintle_logs::api::respond(&all, &request);
-            Response { code: response.code, media_type: response.media_type, body: response.body }
-        })
-        .await
+    async fn query(&self, visitor: &dyn Visitor, call: Call) -> Result<Response, Status> {
+        let _permit = self.queries.acquire().await;
+        let answers = |question| matches!(&question, Question::MayGet(path) if visitor.may_get(path));
+        self.link.call(call, Payload::None, &|question| answers(question).then(|| "yes".to_owned())).await
     }
 
     async fn of_state(&self, objects: Objects) -> Result<Response, Status> {
         if !objects.are_ready() {
             return Err(Status::too_many_requests("this server is still reading the cluster", 1));
         }
-        self.query(move |_| {
+        self.in_thread(move || {
             // The text format requires the samples of a metric to be adjacent.
             let mut families: BTreeMap<String, Writer> = BTreeMap::new();
             objects.each(&mut |name, labels, value| {
@@ -151,20 +119,21 @@ impl Records {
         let time = |name| {
             parameter(name).parse::<i64>().map_err(|_| Status::bad_request(format!("{name} is not a timestamp")))
         };
-        let tsdb = || self.storage.metrics.get()?.ok_or_else(|| not_retained("metrics"));
+        let metrics = || self.require(&[protocol::Kind::Metrics], "metrics");
         let read = match path {
             "/standing" => return Ok(json(&self.standing(&*cluster.server).await)),
             "/store" => {
                 let server = Arc::clone(&cluster.server);
                 blocking(move || Ok(server.store_metrics().into_bytes())).await
             }
-            "/gaps" => return Ok(json(&tsdb()?.gaps(now_millis()))),
+            "/gaps" => {
+                metrics()?;
+                return Ok(json(&self.link.get::<Vec<Range<Millis>>>(Call::Gaps).await?));
+            }
             "/metrics" => {
-                let (tsdb, time) = (tsdb()?, time("start")?..time("end")?);
-                blocking(move || {
-                    tsdb.export(time).map(|export| [&export.until.to_be_bytes()[..], &export.block].concat())
-                })
-                .await
+                metrics()?;
+                let call = Call::Export(time("start")?..time("end")?);
+                Ok(self.link.call(call, Payload::None, &|_| None).await?.body)
             }
             "/audit" => {
                 let (spool, cursor) = (
@@ -178,18 +147,13 @@ impl Records {
         read.map(|body| Response { code: 200, media_type: BYTES, body }).map_err(failed)
     }
 
-    /// Runs `work` in a query thread. It must poll its argument to learn whether it is cancelled.
-    async fn query(
-        &self,
-        work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Response + Send + 'static,
-    ) -> Result<Response, Status> {
-        let permit = Arc::clone(&self.queries).acquire_owned().await;
-        let ((reply, receiver), deadline) = (oneshot::channel(), clock::now() + limits::QUERY_TIME);
+    /// Runs `work` in a low-priority thread, and counts it as a query.
+    async fn in_thread(&self, work: impl FnOnce() -> Response + Send + 'static) -> Result<Response, Status> {
+        let (permit, (reply, receiver)) = (Arc::clone(&self.queries).acquire_owned().await, oneshot::channel());
         let run = move || {
             let _permit = permit;
             priority::set_niceness(limits::QUERY_NICENESS);
-            let response = work(&|| reply.is_closed() || clock::now() > deadline);
-            let _ = reply.send(response);
+            let _ = reply.send(work()); // fails if the client has left
         };
         std::thread::Builder::new().name("query".to_owned()).spawn(run).map_err(failed)?;
         receiver.await.map_err(|_| Status::internal("the query has failed; the server's log says why"))
@@ -198,13 +162,6 @@ impl Records {
 
 fn json(value: &impl serde::Serialize) -> Response {
     Response { code: 200, media_type: JSON, body: serde_json::to_vec(value).unwrap_or_default() }
-}
-
-fn not_retained(what: &str) -> Status {
-    Status {
-        message: format!("this server keeps no {what}; see `records` in its configuration"),
-        ..Status::no_such_path()
-    }
 }
 
 fn failed(error: io::Error) -> Status {

@@ -9,11 +9,12 @@ use k8s_openapi::api::core::v1::Node;
 use pintle_api::status::Status;
 use pintle_base::clock;
 use pintle_client::Key;
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::{Cluster, limits};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Target {
     Node(String),
     Server(String),

@@ -27,7 +27,24 @@ pub fn read(target: &Target) -> Vec<Usage> {
 }
 
 fn of(process: &Process) -> Option<Usage> {
-    Some(Usage { name: process.name.clone(), memory_bytes: process.memory()?, ticks: ticks(process.pid()?)? })
+    let pid = process.pid()?;
+    let mut usage = Usage { name: process.name.clone(), memory_bytes: process.memory()?, ticks: ticks(pid)? };
+    if let Some(child) = collector_of(pid) {
+        // Its other pages are those of the server's executable.
+        usage.memory_bytes += share_of_memory(child).unwrap_or_default().1;
+        usage.ticks += ticks(child).unwrap_or_default();
+    }
+    Some(usage)
+}
+
+/// Returns a server's child process for metrics and logs, which counts as part of the server.
+pub(crate) fn collector_of(server: i32) -> Option<i32> {
+    let processes = std::fs::read_dir("/proc").ok()?.flatten();
+    processes.filter_map(|process| process.file_name().to_str()?.parse().ok()).find(|pid| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let parent = stat.split_once("(pintle-records) ").and_then(|(_, rest)| rest.split(' ').nth(1));
+        parent.is_some_and(|parent| parent.parse() == Ok(server))
+    })
 }
 
 /// User and system time of a process since its start, in clock ticks.

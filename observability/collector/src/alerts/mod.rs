@@ -19,10 +19,12 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::link::Place;
 use crate::names::{RECORDS, SERVER_JOB};
+use crate::protocol::Call;
 use crate::state::Add;
 use crate::storage::Disk;
 use crate::{Cluster, Context, Member, Records, Server, Target, limits};
@@ -76,14 +78,38 @@ impl Report {
     }
 }
 
+/// What a server tells the others. [`Health`] is public, so later additions stand beside it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Standing {
+    #[serde(flatten)]
+    health: Health,
+    is_collector_down: bool,
+}
+
 impl Records {
-    pub(crate) async fn standing(&self, server: &dyn Server) -> Health {
-        let is_leaderless = !clock::timeout(limits::LEADER_TIMEOUT, server.reaches_leader()).await.unwrap_or(false);
-        let storage = &self.storage;
-        let metrics = storage.metrics.get().ok().flatten().map(|tsdb| (storage.metrics.name, tsdb.usage().bytes));
-        let lines = storage.archives().map(|dir| Some((dir.name, dir.get().ok()??.usage().bytes)));
-        let records = lines.into_iter().chain([metrics]).flatten().map(|(kind, bytes)| (kind.to_owned(), bytes));
-        Health { is_leaderless, disk: storage.disk(), records: records.collect(), ..server.standing() }
+    pub(crate) async fn standing(&self, server: &dyn Server) -> Standing {
+        let usage = async {
+            match self.retains_anything() {
+                true => self.link.get(Call::Usage).await.ok(),
+                false => Some(Vec::new()),
+            }
+        };
+        let (reaches_leader, usage) = tokio::join!(
+            clock::timeout(limits::LEADER_TIMEOUT, server.reaches_leader()),
+            clock::timeout(limits::LEADER_TIMEOUT, usage)
+        );
+        let (is_leaderless, usage) = (!reaches_leader.unwrap_or(false), usage.ok().flatten());
+        let is_crashing = matches!(&self.link.place, Place::Child(supervisor) if supervisor.is_crashing());
+        Standing {
+            is_collector_down: usage.is_none() || is_crashing,
+            health: Health {
+                is_leaderless,
+                disk: self.storage.disk(),
+                records: usage.unwrap_or_default(),
+                ..server.standing()
+            },
+        }
     }
 }
 
@@ -168,14 +194,20 @@ impl Evaluator {
             {
                 Ok(response) => serde_json::from_slice(&response).ok(),
                 // The server runs an earlier version, during an upgrade.
-                Err(status) if status.code == 404 => Some(Health::default()),
+                Err(status) if status.code == 404 => Some(Standing::default()),
                 // A starting server responds, but does not take part yet.
-                Err(status) if status.code == 429 => Some(Health { is_leaderless: true, ..Health::default() }),
+                Err(status) if status.code == 429 => Some(Standing {
+                    health: Health { is_leaderless: true, ..Health::default() },
+                    is_collector_down: false,
+                }),
                 Err(_) => None,
             };
             (member, standing)
         };
         let servers = join_all(self.cluster.server.members().into_iter().map(ask)).await;
+        let down = servers.iter().filter(|(_, standing)| standing.as_ref().is_some_and(|one| one.is_collector_down));
+        let collectors_down = down.map(|(member, _)| member.name.clone()).collect();
+        let servers = servers.into_iter().map(|(member, standing)| (member, standing.map(|one| one.health))).collect();
         let nodes = self.cluster.reflectors.of::<Node>().list();
         let named = |kind: &str, is_true: bool| {
             let has = |node: &Node| {
@@ -189,6 +221,7 @@ impl Evaluator {
         Facts {
             now: clock::unix_seconds(),
             servers,
+            collectors_down,
             key_conflicts: self.cluster.server.key_conflicts(),
             unreadable_keys: self.cluster.server.unreadable_keys(),
             unready_nodes: named("Ready", false),

@@ -40,6 +40,8 @@ pub(super) struct Facts {
     pub now: i64,
     /// Each server with its report; `None` if it does not respond.
     pub servers: Vec<(Member, Option<Health>)>,
+    /// The servers whose metrics and logs are unavailable.
+    pub collectors_down: Vec<String>,
     pub key_conflicts: Vec<String>,
     pub unreadable_keys: Vec<String>,
     pub unready_nodes: Vec<String>,
@@ -57,7 +59,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 9] = [
+pub(super) static RULES: [Rule; 10] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -107,6 +109,12 @@ pub(super) static RULES: [Rule; 9] = [
         next: "Run `pintle backup save`; `pintle status` says why scheduled backups fail.",
     },
     Rule { name: "NodeNotReady", severity: "warning", check: nodes, next: "Run `pintle why node/NAME`." },
+    Rule {
+        name: "CollectorDown",
+        severity: "warning",
+        check: collectors,
+        next: "That server's log has the cause. If it is the memory limit, raise `records: memory-limit`.",
+    },
 ];
 
 impl Facts {
@@ -174,6 +182,10 @@ fn backup(facts: &Facts) -> Option<String> {
 
 fn nodes(facts: &Facts) -> Option<String> {
     listed("Not ready", facts.unready_nodes.iter().cloned())
+}
+
+fn collectors(facts: &Facts) -> Option<String> {
+    listed("Metrics and logs are unavailable, or their process keeps exiting", facts.collectors_down.iter().cloned())
 }
 
 fn day(seconds: i64) -> String {

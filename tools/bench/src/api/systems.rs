@@ -309,8 +309,8 @@ impl ControlPlane {
 
     pub fn usage(&self) -> Usage {
         let mut sum = Usage::default();
-        for child in self.programs.iter().filter_map(|program| program.child.as_ref()) {
-            let Ok(pid) = i32::try_from(child.id()) else { continue };
+        let pids = self.programs.iter().filter_map(|program| i32::try_from(program.child.as_ref()?.id()).ok());
+        for pid in pids.flat_map(|pid| [Some(pid), usage::collector_of(pid)]).flatten() {
             sum.cpu_seconds += usage::seconds(pid);
             #[allow(clippy::cast_precision_loss)] // far below 2^52
             let bytes = usage::share_of_memory(pid).unwrap_or_default().0 as f64;

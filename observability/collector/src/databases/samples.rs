@@ -1,0 +1,133 @@
+//! Turns scrapes into time series.
+//!
+//! Series get the labels that kube-prometheus would give them, which the usual dashboards select by. Invariant: a node
+//! can add series only under its own name, and only with the prefixes of node metrics.
+
+use std::io;
+
+use pintle_metrics::exposition;
+use pintle_metrics::series::{Millis, NAME};
+use pintle_metrics::tsdb::Tsdb;
+
+use super::caller::Caller;
+use crate::names::{SERVER_JOB, STATE_JOB};
+use crate::protocol::Sample;
+use crate::{Target, limits};
+
+/// A scrape job: the prefix of its metric names, and its labels.
+type Job = (&'static str, &'static [(&'static str, &'static str)]);
+
+const NODE_JOBS: &[Job] = &[
+    ("container_", &[("job", "kubelet"), ("metrics_path", "/metrics/cadvisor")]),
+    ("kubelet_", &[("job", "kubelet"), ("metrics_path", "/metrics")]),
+    ("node_", &[("job", "node-exporter")]),
+];
+const SERVER_JOBS: &[Job] = &[("", &[("job", SERVER_JOB)])];
+/// The cAdvisor labels that change with each start of a container. They are dropped, so that a crash loop is one
+/// series.
+const DROPPED: [&str; 2] = ["id", "name"];
+
+/// Receives a sample: its labels including the name, its own timestamp if any, and its value.
+type Add<'a> = &'a mut dyn FnMut(&[(&str, &str)], Option<Millis>, f64);
+
+/// Stores a target's response. All series of a target that no longer `exists` end. Returns the number of refused
+/// samples.
+pub(super) fn store_scrape(
+    tsdb: &Tsdb,
+    target: &Target,
+    at: Millis,
+    exists: bool,
+    text: Option<&[u8]>,
+) -> io::Result<usize> {
+    let counts = tsdb.scrape(&target.to_string(), at, |scrape| {
+        if exists {
+            let text = text.and_then(|text| std::str::from_utf8(text).ok());
+            samples(target, text, at, &mut |labels, at, value| scrape.add(labels, at, value));
+        }
+    });
+    Ok(counts?.refused)
+}
+
+/// Stores the object metrics as they arrive. Returns the number of refused samples.
+pub(super) fn store_objects(tsdb: &Tsdb, at: Millis, caller: &Caller) -> io::Result<usize> {
+    let mut received = Ok(());
+    let counts = tsdb.scrape(STATE_JOB, at, |scrape| {
+        let mut frames = std::iter::from_fn(|| caller.payload().transpose());
+        received = frames.try_for_each(|frame| {
+            let frame = frame?;
+            let Sample { name, labels, value } = Sample::decode(&frame).ok_or(io::ErrorKind::InvalidData)?;
+            scrape.add(&[&[(NAME, name)], &labels[..], &[("job", STATE_JOB)]].concat(), None, value);
+            io::Result::Ok(())
+        });
+    });
+    received.and(counts).map(|counts| counts.refused)
+}
+
+/// Adds the samples of a target's response, if there is one, and the `up` series.
+fn samples(target: &Target, text: Option<&str>, scraped: Millis, add: Add<'_>) {
+    let (jobs, own, most): (_, &[_], _) = match target {
+        Target::Node(name) => (NODE_JOBS, &[("instance", name.as_str()), ("node", name)], limits::NODE_SERIES),
+        Target::Server(name) => (SERVER_JOBS, &[("instance", name.as_str())], usize::MAX),
+    };
+    let mut count = 0;
+    let each = |labels: &[(&str, &str)], at: Option<Millis>, value| {
+        let name = labels.iter().find(|(label, _)| *label == NAME).map_or("", |(_, name)| name);
+        let Some((prefix, job)) = jobs.iter().find(|(prefix, _)| name.starts_with(prefix)) else { return };
+        count += 1;
+        if count <= most {
+            let kept = labels.iter().filter(|(label, _)| *prefix != "container_" || !DROPPED.contains(label));
+            // Of two labels with the same name, the first wins.
+            let labels: Vec<_> = job.iter().chain(own).chain(kept).copied().collect();
+            // Only counters need their exact timestamp, for rates.
+            let is_apart =
+                |at: &Millis| name.ends_with("_total") && at.abs_diff(scraped) > limits::SAME_TIME_MILLIS as u64;
+            add(&labels, at.filter(is_apart), value);
+        }
+    };
+    let is_up = text.is_some_and(|text| exposition::parse(text, each).is_ok());
+    for (_, job) in jobs {
+        add(&[&[(NAME, "up")], *job, own].concat(), None, f64::from(is_up));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pintle_metrics::series::Labels;
+
+    use super::*;
+
+    fn kept(text: Option<&str>) -> Vec<String> {
+        let mut found = Vec::new();
+        samples(&Target::Node("w1".into()), text, 10_000, &mut |labels, at, value| {
+            found.push(format!("{} {at:?} {value}", labels.iter().copied().collect::<Labels>()).replace('"', ""));
+        });
+        found
+    }
+
+    #[test]
+    fn a_node_speaks_only_for_itself() {
+        let found = kept(Some(
+            "kube_pod_info{pod=\"forged\"} 1\nup 7\nnode_load1{node=\"other\",job=\"apiserver\"} 2\n\
+             container_cpu_usage_seconds_total{id=\"x\",pod=\"p\"} 3 4000\n",
+        ));
+        assert_eq!(found[0], "{__name__=node_load1, instance=w1, job=node-exporter, node=w1} None 2");
+        assert!(
+            found[1].ends_with("metrics_path=/metrics/cadvisor, node=w1, pod=p} Some(4000) 3")
+                && !found[1].contains("id=")
+        );
+        assert!(found.len() == 5 && found[2..].iter().all(|up| up.ends_with(" 1")), "{found:?}");
+    }
+
+    #[test]
+    fn a_target_without_a_readable_answer_is_down() {
+        for text in [None, Some("<html>")] {
+            assert!(kept(text).iter().all(|up| up.starts_with("{__name__=up") && up.ends_with(" 0")));
+        }
+    }
+
+    #[test]
+    fn a_node_has_a_bounded_number_of_series() {
+        let text: String = (0..limits::NODE_SERIES + 9).map(|number| format!("node_{number} 1\n")).collect();
+        assert_eq!(kept(Some(&text)).len(), limits::NODE_SERIES + NODE_JOBS.len());
+    }
+}
