@@ -146,7 +146,19 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pintle-base",
         ],
     ),
-    ("pintle-fuzz", &["pintle-jepsen", "pintle-store", "pintle-raft", "pintle-cel", "pintle-custom"]),
+    (
+        "pintle-fuzz",
+        &[
+            "pintle-jepsen",
+            "pintle-store",
+            "pintle-raft",
+            "pintle-cel",
+            "pintle-custom",
+            "pintle-api",
+            "pintle-metrics",
+            "pintle-logs",
+        ],
+    ),
 ];
 
 /// Libraries that one crate alone may see.

@@ -1,5 +1,5 @@
-//! The fuzzer: feeds coverage-guided input to one of the targets in the crates' `fuzzing` modules. `scripts/fuzz`
-//! builds it with coverage instrumentation and runs it.
+//! The fuzzer: feeds coverage-guided input to one of the targets in this library or a crate's `fuzzing` module.
+//! `scripts/fuzz` builds it with coverage instrumentation and runs it.
 //!
 //! - `PINTLE_FUZZ`: the target; `list` prints all names. `planted` is not a target: it checks that the simulation of
 //!   whole members finds the bugs that this build can plant into itself. `planted=NAME` checks one bug.
@@ -10,14 +10,13 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-
-type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
+use pintle_fuzz::Target;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let name = std::env::var("PINTLE_FUZZ").unwrap_or_default();
     let all = || {
         let targets = pintle_raft::fuzzing::TARGETS.into_iter().chain(pintle_store::fuzzing::TARGETS);
-        targets.chain(pintle_cel::fuzzing::TARGETS).chain(pintle_custom::fuzzing::TARGETS)
+        targets.chain(pintle_cel::fuzzing::TARGETS).chain(pintle_custom::fuzzing::TARGETS).chain(pintle_fuzz::TARGETS)
     };
     if name == "list" {
         all().for_each(|(name, ..)| println!("{name}"));
