@@ -16,7 +16,8 @@ DEB = $(shell scripts/package --deb-path)
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential foreign-clients \
-	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus
+	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus \
+	tenants ingress bench-ingress
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -73,7 +74,7 @@ previous: # Fails before an hour of building, not after it
 rust-api: setup-build ## Fail if a public Rust item of a release is gone or has another type
 	scripts/rust-api check
 
-reference: setup-build link ## Write the command and configuration references, after a change to either
+reference: setup-build link ## Write the references of commands, configuration and limits, after a change to one of them
 	@scripts/compile > /dev/null
 	scripts/gen-reference.py target/test/release/pintle
 
@@ -99,6 +100,9 @@ failover: setup-run build ## Kill the leader twenty times under load; print writ
 	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up
 	$(BENCH_SCRIPTS)/save-results failover target/release/pintle-jepsen failover
 
+tenants: setup-run build ## Two users abuse three servers of 1 GiB for ten minutes, while another tenant works; needs root
+	$(BENCH_SCRIPTS)/save-results tenants tests/tenants/run
+
 operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
 	$(if $(PREVIOUS),PINTLE_PREVIOUS="$(abspath $(PREVIOUS))") PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
 
@@ -114,6 +118,9 @@ cel-conformance: setup-build ## Run the conformance cases of the CEL specificati
 gateways: setup-run setup-tools build ## Run the Gateway API conformance suite (TEST=HTTPRouteWeight)
 	scripts/gateways $(TEST)
 
+ingress: setup-run setup-ingress build ## Test the Ingress with Django in Chromium, and with gRPC; needs root
+	tests/ingress/run
+
 operators: setup-run setup-tools build ## Test a controller-runtime operator, a kube-rs operator and Helm against a cluster
 	scripts/operators
 
@@ -128,6 +135,9 @@ bench-api: setup-run setup-tools build ## Benchmark the API against kube-apiserv
 
 bench-services: setup-run setup-tools build ## Benchmark the service proxy against kube-proxy, which is built the first time; needs root
 	$(BENCH_SCRIPTS)/save-results services $(BENCH_SCRIPTS)/bench-services
+
+bench-ingress: setup-run setup-proxies build ## Benchmark the Ingress proxy against Traefik; needs root
+	$(BENCH_SCRIPTS)/save-results ingress $(BENCH_SCRIPTS)/bench-ingress
 
 bench-page: setup-run setup-test build ## Benchmark the dashboard in a browser, with 500 simulated nodes and 10,000 pods
 	$(BENCH_SCRIPTS)/save-results page $(BENCH_SCRIPTS)/bench-page

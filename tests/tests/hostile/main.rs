@@ -6,6 +6,7 @@
 
 mod attack;
 mod http2;
+mod tenants;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard};

@@ -1,0 +1,186 @@
+"""What an account without roles and a tenant with the role `edit` do to a cluster.
+
+Each abuse is a generator of status codes, and names the codes that it may get. Code 0 is a closed connection.
+"""
+
+import contextlib
+import itertools
+import socket
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+from api_client import Api
+
+NAMESPACE = "greedy"
+CORE = f"/api/v1/namespaces/{NAMESPACE}"
+NETWORKING = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}"
+PROMETHEUS = "POST /pintle/v1/prometheus/api/v1"
+FORM = "application/x-www-form-urlencoded"
+MIB = 1 << 20
+
+
+@dataclass
+class Scene:
+    tenant: Api
+    nobody: Api
+    node: str
+    # Seconds for which responses stay unread.
+    hold: float
+    stop: threading.Event
+
+    def times(self, count: int) -> Iterator[int]:
+        """Counts up to `count`, unless the run ends first."""
+        return itertools.takewhile(lambda _: not self.stop.is_set(), range(count))
+
+
+Abuse = Callable[[Scene], Iterator[int]]
+ABUSES: list[tuple[Abuse, set[int]]] = []
+
+
+def may_get(*codes: int) -> Callable[[Abuse], Abuse]:
+    def register(abuse: Abuse) -> Abuse:
+        ABUSES.append((abuse, {*codes, 429}))
+        return abuse
+    return register
+
+
+def at_once(count: int, request: Callable[[], int]) -> list[int]:
+    with ThreadPoolExecutor(count) as threads:
+        return list(threads.map(lambda _: request(), range(count)))
+
+
+def form(**fields: str) -> bytes:
+    return urlencode(fields, safe="\\{}()?").encode()
+
+
+def unread(scene: Scene, api: Api, count: int, line: str, body: Any = None, **headers: str) -> Iterator[int]:
+    with contextlib.ExitStack() as held:
+        for _ in scene.times(count):
+            yield api.leave_unread(held, line, body, **headers)
+        scene.stop.wait(scene.hold)
+
+
+def pod(name: str, container: dict[str, Any], **spec: Any) -> dict[str, Any]:
+    containers = [{"name": "c", "image": "pintle.local/busybox:1", "command": ["sleep", "3600"], **container}]
+    return {"metadata": {"name": name}, "spec": {"containers": containers, "terminationGracePeriodSeconds": 0, **spec}}
+
+
+@may_get(400)
+def patterns_with_many_classes(scene: Scene) -> Iterator[int]:
+    for pattern in [r"\w" * 250_000, "(?i)" + r"\p{Any}" * 70_000]:
+        yield scene.nobody.call(f"{PROMETHEUS}/query", form(query=f"up{{a=~`{pattern}`}}"), content_type=FORM)
+
+
+@may_get(200, 422, 503, 504)
+def slow_queries(scene: Scene) -> Iterator[int]:
+    query = form(query="quantile_over_time(0.5, vector(time())[30d:30s])", start="0", end="10000", step="1")
+    yield from at_once(120, lambda: scene.nobody.call(f"{PROMETHEUS}/query_range?timeout=5s", query, content_type=FORM))
+
+
+@may_get(200, 422, 504)
+def unread_query_results(scene: Scene) -> Iterator[int]:
+    for series in [400, 80]:
+        copies = [f"label_replace(vector(time()/7),'n','{n}','','')" for n in range(series)]
+        groups = " or ".join(f"({' or '.join(copies[at:at + 20])})" for at in range(0, series, 20))
+        query = form(query=groups, start="1700000000", end="1700011000", step="1")
+        yield from unread(scene, scene.tenant, 6, f"{PROMETHEUS}/query_range", query, content_type=FORM)
+
+
+@may_get(201, 504)
+def costly_validations(scene: Scene) -> Iterator[int]:
+    items = [{"a": n, "b": n, "c": n} for n in range(400)]
+    body = {"apiVersion": "example.com/v1", "kind": "Set", "metadata": {"name": "s"}, "spec": items}
+    yield from at_once(150, lambda: scene.tenant.call(f"POST /apis/example.com/v1/namespaces/{NAMESPACE}/sets?dryRun=All&timeout=5s", body))
+
+
+@may_get(200)
+def unread_lists(scene: Scene) -> Iterator[int]:
+    for accept in ["application/json", "application/vnd.kubernetes.protobuf", "application/yaml"]:
+        yield from unread(scene, scene.tenant, 20, f"GET {CORE}/configmaps", accept=accept)
+
+
+@may_get(200, 504)
+def unread_responses_to_writes(scene: Scene) -> Iterator[int]:
+    with contextlib.ExitStack() as held:
+        patch = f"PATCH {CORE}/configmaps/c9?dryRun=All&timeout=10s"
+        yield from at_once(100, lambda: scene.tenant.leave_unread(held, patch, {}, content_type="application/merge-patch+json"))
+        scene.stop.wait(scene.hold)
+
+
+@may_get(200)
+def unread_watches(scene: Scene) -> Iterator[int]:
+    with contextlib.ExitStack() as held:
+        for _ in scene.times(200):
+            yield scene.tenant.leave_unread(held, f"GET {CORE}/configmaps?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")
+        for number in scene.times(8):
+            yield scene.tenant.call(f"PUT {CORE}/configmaps/c{number}", config_map(number))
+        yield from unread(scene, scene.tenant, 20, f"GET {CORE}/configmaps?watch=1")
+
+
+def config_map(number: int) -> dict[str, Any]:
+    return {"metadata": {"name": f"c{number}"}, "data": {"a": uuid.uuid4().hex * 31_000}}
+
+
+@may_get(422)
+def secret_name_with_a_query(scene: Scene) -> Iterator[int]:
+    spec = {"defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}, "tls": [{"secretName": "?watch=true"}]}
+    yield scene.tenant.call(f"POST {NETWORKING}/ingresses", {"metadata": {"name": "query"}, "spec": spec})
+
+
+@may_get(200, 201)
+def device_selectors(scene: Scene) -> Iterator[int]:
+    claims = f"/apis/resource.k8s.io/v1/namespaces/{NAMESPACE}/resourceclaims"
+    for pattern in ["(?i)" + r"\p{Any}" * 1400, r"\pL{150}"]:
+        name = f"claim-{uuid.uuid4().hex[:8]}"
+        selectors = [{"cel": {"expression": f'device.driver.matches(r"{pattern}{name}")'}}]
+        requests = [{"name": "r", "exactly": {"deviceClassName": "any", "selectors": selectors}}]
+        yield scene.tenant.call(f"POST {claims}", {"metadata": {"name": name}, "spec": {"devices": {"requests": requests}}})
+        yield scene.tenant.call(f"POST {CORE}/pods", pod(name, {}, resourceClaims=[{"name": "r", "resourceClaimName": name}]))
+        scene.stop.wait(2)
+        yield scene.tenant.call(f"DELETE {CORE}/pods/{name}")
+        yield scene.tenant.call(f"DELETE {claims}/{name}")
+
+
+@may_get(200, 201)
+def doubling_variables(scene: Scene) -> Iterator[int]:
+    name = f"env-{uuid.uuid4().hex[:8]}"
+    env = [{"name": "V0", "value": "x" * 32}, *({"name": f"V{n + 1}", "value": f"$(V{n})$(V{n})"} for n in range(40))]
+    yield scene.tenant.call(f"POST {CORE}/pods", pod(name, {"env": env}))
+    scene.stop.wait(scene.hold)
+    yield scene.tenant.call(f"DELETE {CORE}/pods/{name}")
+
+
+@may_get(200, 201)
+def policy_with_many_peers(scene: Scene) -> Iterator[int]:
+    name = f"peers-{uuid.uuid4().hex[:8]}"
+    peers = [{"namespaceSelector": {}, "podSelector": {"matchExpressions": [{"key": f"k{n}", "operator": "DoesNotExist"}]}} for n in range(5000)]
+    yield scene.tenant.call(f"POST {NETWORKING}/networkpolicies", {"metadata": {"name": name}, "spec": {"podSelector": {}, "ingress": [{"from": peers}]}})
+    scene.stop.wait(scene.hold)
+    yield scene.tenant.call(f"DELETE {NETWORKING}/networkpolicies/{name}")
+
+
+@may_get(0)
+def silent_connections_to_the_ingress(scene: Scene) -> Iterator[int]:
+    with contextlib.ExitStack() as held:
+        for _ in scene.times(1000):
+            with contextlib.suppress(ConnectionError):
+                held.enter_context(socket.create_connection((scene.node, 80), timeout=30)).sendall(b"P")
+        scene.stop.wait(scene.hold)
+    yield 0
+
+
+@may_get(0, 400, 413, 414, 422, 431)
+def ten_times_the_limits(scene: Scene) -> Iterator[int]:
+    patch = f"PATCH {CORE}/configmaps/c0?dryRun=All"
+    yield scene.tenant.call(f"POST {CORE}/configmaps", b" " * (30 * MIB))
+    yield scene.tenant.call(f"POST {CORE}/configmaps", b"[" * 100_000)
+    yield scene.tenant.call(f"GET {CORE}/pods?labelSelector=" + "a," * 80_000)
+    yield scene.tenant.call(f"GET {CORE}/pods", x_large="a" * 640_000)
+    yield scene.tenant.call(patch, [{"op": "remove", "path": ""}] * 100_000, content_type="application/json-patch+json")
+    yield scene.nobody.call(f"{PROMETHEUS}/query", form(query="1" * (10 * MIB)), content_type=FORM)
+    yield scene.nobody.call("POST /pintle/v1/loki/api/v1/query_range", form(query="(" * 320_000), content_type=FORM)
