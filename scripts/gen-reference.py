@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Writes docs/reference/cli.md from `pintle --help`, and configuration.md from the configuration structs.
+"""Writes docs/reference/cli.md from `pintle --help`, configuration.md from the configuration structs, and limits.md
+from the limits.rs files.
 
-  scripts/gen-reference.py PINTLE            writes both pages
+  scripts/gen-reference.py PINTLE            writes the pages
   scripts/gen-reference.py PINTLE --check    fails if a page is outdated
 """
 
@@ -14,6 +15,9 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
+from limits_page import limits_page
 
 ROOT = Path(__file__).resolve().parent.parent
 GENERATED = "<!-- Written by `make reference`; edit the doc comments in cmd/src instead. -->\n"
@@ -118,7 +122,8 @@ def main() -> int:
     parser.add_argument("--check", action="store_true")
     arguments = parser.parse_args()
     code = 0
-    for name, text in (("cli.md", cli_page(arguments.pintle)), ("configuration.md", configuration_page())):
+    pages = {"cli.md": cli_page(arguments.pintle), "configuration.md": configuration_page(), "limits.md": limits_page(ROOT)}
+    for name, text in pages.items():
         page = ROOT / "docs/reference" / name
         if not arguments.check:
             page.write_text(text)
