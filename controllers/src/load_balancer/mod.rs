@@ -77,7 +77,7 @@ impl LoadBalancers {
         announced: bool,
         lead: &Lead,
     ) -> Result<(), ReconcileError> {
-        let ingress: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+        let ingress = plan::entries(service, addresses, !announced);
         let conditions = plan::conditions(service, announced, time_now());
         let change = json!({"metadata": {"uid": service.metadata.uid, "resourceVersion": service.metadata.resource_version},
             "status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
@@ -192,7 +192,7 @@ impl Controller for LoadBalancers {
         } else if wanted.is_empty() && !is_local {
             warn("there is no worker whose address can be used: none is ready, or all are servers, too".to_owned());
         }
-        if plan::has(service) != wanted || is_announced(service) {
+        if plan::ingress(service) != plan::entries(service, &wanted, true) || is_announced(service) {
             self.write(key, service, &wanted, false, lead).await?;
         }
         Ok(Outcome::Done)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::family::Family;
@@ -81,16 +81,39 @@ fn ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {
     ports.map(|port| (port.port, port.protocol.as_deref().unwrap_or("TCP")))
 }
 
-/// The Service that had one of these ports first, and the port.
+/// The ports of the nodes that the Service has been given. They are in its status, which tenants cannot write.
+fn granted(service: &Service) -> BTreeSet<(i32, &str)> {
+    let ports = ingress(service).iter().flat_map(|ingress| ingress.ports.iter().flatten());
+    ports.map(|port| (port.port, port.protocol.as_str())).collect()
+}
+
+/// The status entries for a Service's addresses. Those of nodes are shared, so they list the Service's ports.
+pub(super) fn entries(service: &Service, addresses: &[String], are_of_nodes: bool) -> Vec<LoadBalancerIngress> {
+    let status = |(port, protocol): (i32, &str)| PortStatus { port, protocol: protocol.to_owned(), error: None };
+    let entry = |ip: &String| LoadBalancerIngress {
+        ip: Some(ip.clone()),
+        ip_mode: Some("VIP".to_owned()),
+        ports: are_of_nodes.then(|| ports(service).map(status).collect()),
+        ..LoadBalancerIngress::default()
+    };
+    addresses.iter().map(entry).collect()
+}
+
+/// The Service that had one of these ports first, and the port. Age decides only while neither has been given the port,
+/// because an old Service can be edited.
 pub fn rival<'s>(service: &Service, others: impl IntoIterator<Item = &'s Service>) -> Option<(Key, String)> {
     let age = |service: &Service| {
         let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (created, service.metadata.namespace.clone(), service.metadata.name.clone())
     };
-    let own: BTreeSet<(i32, &str)> = ports(service).collect();
-    let older = others.into_iter().filter(|other| is_ours(other) && age(other) < age(service));
-    older.into_iter().find_map(|other| {
-        let (port, protocol) = ports(other).find(|port| own.contains(port))?;
+    let (own, own_granted): (BTreeSet<_>, _) = (ports(service).collect(), granted(service));
+    others.into_iter().filter(|other| is_ours(other)).find_map(|other| {
+        let (granted, is_older) = (granted(other), age(other) < age(service));
+        let loses = |port: &(i32, &str)| match (granted.contains(port), own_granted.contains(port)) {
+            (theirs, ours) if theirs == ours => is_older,
+            (theirs, _) => theirs,
+        };
+        let (port, protocol) = ports(other).find(|port| own.contains(port) && loses(port))?;
         Some((Key::of(&other.metadata), format!("{port}/{protocol}")))
     })
 }
@@ -233,6 +256,18 @@ mod tests {
         assert_eq!(rival(&second, [&first, &second]), Some((Key::new("a", "a"), "80/TCP".to_owned())));
         assert_eq!(rival(&first, [&first, &second]), None);
         assert_eq!(rival(&service("c", 81, json!([])), [&first, &second]), None);
+    }
+
+    #[test]
+    fn editing_an_older_service_takes_no_port() {
+        let served = |name, port| {
+            let entries = entries(&service(name, port, json!([])), &["10.0.0.1".to_owned()], true);
+            service(name, port, json!(entries))
+        };
+        let (mut older, holder) = (served("a", 81), served("b", 80));
+        older.spec.clone_from(&holder.spec);
+        assert_eq!(rival(&holder, [&older, &holder]), None);
+        assert_eq!(rival(&older, [&older, &holder]), Some((Key::new("a", "b"), "80/TCP".to_owned())));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
 
@@ -157,14 +157,17 @@ impl<'a> ReservedAddresses<'a> {
         self.cluster_ips.contains(address) || self.ranges.iter().any(|range| range.contains(address))
     }
 
+    fn by_node(&self, address: &IpAddr) -> bool {
+        self.settings.node_ip.as_ref() == Some(address) || self.settings.nodes.contains(address)
+    }
+
     fn by_server(&self, address: &IpAddr) -> bool {
         self.api.contains(address) || self.settings.servers.contains(address)
     }
 
     /// Anyone who can write Services chooses `externalIPs`, so node addresses are barred too.
     fn bars_external_ip(&self, address: &IpAddr) -> bool {
-        let own = self.settings.node_ip.as_ref() == Some(address) || self.settings.nodes.contains(address);
-        own || self.by_cluster(address) || self.by_server(address)
+        self.by_node(address) || self.by_cluster(address) || self.by_server(address)
     }
 
     /// A load balancer controller chooses these, and some use node addresses, so those are allowed.
@@ -213,7 +216,7 @@ fn add(
         for address in &external {
             serve(Front::Address(*address, protocol, number), outside.clone());
         }
-        for address in &balancers {
+        for address in balancers.iter().filter(|address| !taken.by_node(address) || is_granted(service, port)) {
             let sources = with_own(&allowed, settings.node_ip, *address);
             serve(Front::Address(*address, protocol, number), PortRoute { sources, ..outside.clone() });
         }
@@ -232,6 +235,16 @@ fn affinity(spec: &ServiceSpec) -> Option<u32> {
             .unwrap_or(10_800)
             .clamp(1, 86_400)
     })
+}
+
+/// Whether the status lists `port`, or lists no ports at all. Services share the nodes' addresses, so a port that was
+/// just added may belong to another one.
+fn is_granted(service: &Service, port: &ServicePort) -> bool {
+    let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    let ingress = status.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
+    let mut granted = ingress.flat_map(|ingress| ingress.ports.iter().flatten()).peekable();
+    let protocol = port.protocol.as_deref().unwrap_or("TCP");
+    granted.peek().is_none() || granted.any(|one| one.port == port.port && one.protocol == protocol)
 }
 
 /// Returns the load balancer IPs with `ipMode: VIP`. Traffic for a `Proxy` one must reach the load balancer itself.
@@ -372,6 +385,17 @@ mod tests {
             let service = named("web", json!({ label: "" }), http("Cluster"), Value::Null);
             assert!(build(&[service], &[], &on("n1")).is_empty(), "{label}");
         }
+    }
+
+    #[test]
+    fn a_port_of_a_node_is_served_only_once_it_is_granted() {
+        let is_served = |address: &str, port: u16, protocol: &str| {
+            let ingress = json!([{ "ip": address, "ports": [{ "port": port, "protocol": protocol }] }]);
+            let model = build(&[named("web", json!({}), http("Cluster"), ingress)], &[], &on("n1"));
+            model.contains_key(&Front::Address(address.parse().expect("address"), Protocol::Tcp, 80))
+        };
+        assert!(is_served("192.168.0.1", 80, "TCP") && is_served("192.0.2.1", 81, "TCP"));
+        assert!(!is_served("192.168.0.1", 81, "TCP") && !is_served("192.168.0.1", 80, "UDP"));
     }
 
     #[test]
