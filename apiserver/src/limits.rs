@@ -17,9 +17,12 @@ pub const BODIES_BYTES: usize = 128 * 1024 * 1024;
 pub const BODY_COST: usize = 8 * 1024;
 /// Bytes of responses to reads that are encoded but not yet sent: an eighth of the memory, within this range.
 pub(crate) const RESPONSES_BYTES: std::ops::RangeInclusive<usize> = 128 << 20..=1 << 30;
-/// A response is charged at most one part in this many of that budget, so that a list of any size can be served, and
-/// its user's other requests beside it.
+/// A streamed list, or the initial objects of a watch, are charged at most one part in this many of that budget, so that
+/// they can have any size.
 pub(crate) const RESPONSE_MAX_PART: usize = 8;
+/// The same, in percent, for a response that is encoded whole, such as a list in protobuf. A user may hold 37 %, so they
+/// get one such response at a time, and small ones beside it.
+pub(crate) const ENCODED_MAX_PERCENT: usize = 30;
 /// Smaller responses are not charged: they take about as much memory as their stream.
 pub(crate) const RESPONSE_CHARGED_FROM: usize = 16 * 1024;
 /// Unsent data of watches, logs and proxied responses has a budget of one part in this many of that for responses.
@@ -30,6 +33,8 @@ pub(crate) const STREAM_PAUSE: std::ops::RangeInclusive<Duration> = Duration::fr
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Some three pieces are buffered at once, so a client must read about 13 KB/s.
 pub(crate) const SEND_PIECE_BYTES: usize = 256 * 1024;
+/// Bytes that wait in the kernel for one connection. Its default is megabytes, which no budget would see.
+pub(crate) const SOCKET_UNSENT_BYTES: u32 = 128 * 1024;
 /// Largest stored object. etcd's default request limit, which clients know as the object limit.
 pub const OBJECT_BYTES: usize = 1536 * 1024;
 /// Longest path and query together; longer ones cannot name anything we serve.

@@ -162,6 +162,9 @@ struct Connection {
 impl Connection {
     async fn run(self, stream: TcpStream, acceptor: TlsAcceptor, permit: Permit) {
         let _ = stream.set_nodelay(true);
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(limits::SOCKET_UNSENT_BYTES) {
+            tracing::debug!(peer = %self.address, %error, "cannot limit the socket's buffer");
+        }
         let handshake = clock::timeout(self.deadlines.handshake, acceptor.accept(stream));
         let shaken = tokio::select! {
             biased;

@@ -21,7 +21,7 @@ use pintle_api::status::Status;
 
 use crate::auth::authz::node::NODES_GROUP;
 use crate::protocol::request::Query;
-use crate::protocol::response_body::{self, MustBeRead};
+use crate::protocol::response_body::{self, Buffered, MustBeRead};
 use crate::types::{RequestInfo, Response, UserInfo};
 use crate::{limits, memory};
 use fairness::Fairness;
@@ -58,7 +58,7 @@ pub struct Throttle {
     long: Arc<Shares>,
     bodies: Arc<Shares>,
     responses: Arc<Shares>,
-    max_response_charge: usize,
+    responses_bytes: usize,
     streams: Arc<Shares>,
     pub(crate) fairness: Fairness,
 }
@@ -70,6 +70,15 @@ pub struct Permit(#[expect(dead_code, reason = "held for its drop")] Share);
 #[derive(Clone)]
 pub(crate) struct Charge(pub Arc<Share>);
 
+/// The bytes that a response to a read keeps in memory.
+#[derive(Clone, Copy)]
+pub(crate) enum Held {
+    /// Objects of the cache, which take additional memory only if they are replaced meanwhile.
+    Objects(usize),
+    /// A body that is encoded whole.
+    Encoded(usize),
+}
+
 impl Throttle {
     pub fn new(flows: Flows) -> Self {
         let shares = |count| Arc::new(Shares::new(count, count / limits::NODES_PART));
@@ -77,7 +86,7 @@ impl Throttle {
         let responses_bytes = memory::limit().map_or(least, |memory| (memory / 8).clamp(least, most));
         Self {
             responses: shares(responses_bytes),
-            max_response_charge: responses_bytes / limits::RESPONSE_MAX_PART,
+            responses_bytes,
             streams: Arc::new(Shares::new(responses_bytes / limits::STREAMS_PART, 0)),
             reading: shares(limits::READING),
             mutating: shares(limits::MUTATING),
@@ -108,11 +117,12 @@ impl Throttle {
         self.bodies.take(user, limits::BODY_COST).ok_or_else(too_many)
     }
 
-    /// Charges a large response to its user. A write has already taken effect and cannot be refused, so its response is
-    /// added to the share of its `body`, which holds up the user's next writes.
+    /// Charges a large response to its user. A write has already taken effect, so its response is added to the share of
+    /// its `body`, which holds up the user's next writes.
     ///
     /// # Errors
-    /// 429 with Retry-After if the response to a read exceeds the user's share.
+    /// 429 with Retry-After if the response to a read exceeds the user's share. 504 if concurrent writes have already
+    /// exceeded it, because clients must not repeat such a write as they would after a 429.
     pub(crate) fn charge(&self, user: &UserInfo, body: Option<Share>, response: &mut Response) -> Result<(), Status> {
         let bytes = response_body::buffered_bytes(response).unwrap_or_default();
         if bytes < limits::RESPONSE_CHARGED_FROM {
@@ -120,10 +130,16 @@ impl Throttle {
         }
         let share = match body {
             Some(mut share) => {
-                share.overdraw(bytes.min(limits::BODY_BYTES));
+                if !share.overdraw(bytes.min(limits::BODIES_BYTES / 4)) {
+                    let text = "the write has succeeded, but its response is dropped: the memory limit for unsent responses is reached";
+                    return Err(Status::timeout(text, 0));
+                }
                 share
             }
-            None => self.charge_read(user, bytes)?,
+            None if response.extensions().get::<Buffered>().is_some() => {
+                self.charge_read(user, Held::Objects(bytes))?
+            }
+            None => self.charge_read(user, Held::Encoded(bytes))?,
         };
         if !share.is_exempt() {
             response.extensions_mut().insert(Charge(Arc::new(share)));
@@ -136,8 +152,12 @@ impl Throttle {
     ///
     /// # Errors
     /// As [`Throttle::charge`].
-    pub(crate) fn charge_read(&self, user: &UserInfo, bytes: usize) -> Result<Share, Status> {
-        self.responses.take(user, bytes.min(self.max_response_charge)).ok_or_else(|| {
+    pub(crate) fn charge_read(&self, user: &UserInfo, held: Held) -> Result<Share, Status> {
+        let bytes = match held {
+            Held::Objects(bytes) => bytes.min(self.responses_bytes / limits::RESPONSE_MAX_PART),
+            Held::Encoded(bytes) => bytes.min(self.responses_bytes / 100 * limits::ENCODED_MAX_PERCENT),
+        };
+        self.responses.take(user, bytes).ok_or_else(|| {
             let text =
                 "the memory limit for unsent responses is reached; read earlier responses first, and paginate lists";
             Status::too_many_requests(text, 1)

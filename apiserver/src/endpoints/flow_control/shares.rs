@@ -152,11 +152,16 @@ impl Share {
     }
 
     /// Raises the held amount to at least `amount`, even beyond the user's share. Their next requests are refused then.
-    pub fn overdraw(&mut self, amount: usize) {
-        if let Some(holding) = self.0.as_mut().filter(|holding| amount > holding.amount) {
-            holding.shares.held.lock().add(&holding.holder, amount - holding.amount);
-            holding.amount = amount;
+    /// Returns false if they are already beyond it, and this would more than double the amount.
+    pub fn overdraw(&mut self, amount: usize) -> bool {
+        let Some(holding) = self.0.as_mut().filter(|holding| amount > holding.amount) else { return true };
+        let mut held = holding.shares.held.lock();
+        if amount > 2 * holding.amount && !holding.shares.fits(&held, &holding.holder, 0) {
+            return false;
         }
+        held.add(&holding.holder, amount - holding.amount);
+        holding.amount = amount;
+        true
     }
 }
 
@@ -212,6 +217,15 @@ mod tests {
         let more: Vec<Share> = (0..300).flat_map(|n| greedy(&shares, &account("a", &format!("x{n}")))).collect();
         assert_eq!(one.len() + more.len(), 200);
         assert_eq!(greedy(&shares, &account("b", "x")).len(), 50);
+    }
+
+    #[test]
+    fn of_many_concurrent_requests_only_one_overdraws_far() {
+        let shares = Arc::new(Shares::new(1000, 0));
+        let mut admitted: Vec<Share> = (0..50).filter_map(|_| shares.take(&user("ann", "dev"), 2)).collect();
+        assert_eq!(admitted.iter_mut().map(|share| share.overdraw(152)).filter(|fits| *fits).count(), 3);
+        assert!(admitted[49].overdraw(4), "a response of about the size of its request is never dropped");
+        assert!(shares.take(&user("ben", "dev"), 100).is_some());
     }
 
     #[test]

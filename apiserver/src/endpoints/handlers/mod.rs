@@ -207,7 +207,7 @@ impl Handler {
         parts.extensions.insert(info.clone());
         let is_watch = info.verb == "watch";
         let call = Call::new(user.clone(), info, query, parts, body);
-        let is_aggregated = route.is_some();
+        let (is_aggregated, is_mounted) = (route.is_some(), mount.is_some());
         let mut response = match (route, mount) {
             (Some(route), _) => Box::pin(self.proxy_aggregated(&route, call)).await,
             (_, Some(mount)) => (mount.serve)(call.into_request()).await,
@@ -220,7 +220,8 @@ impl Handler {
         if class == Class::LongRunning {
             response = self.throttle.meter(&user, is_watch, response);
         } else if !is_aggregated {
-            self.throttle.charge(&user, body_share, &mut response)?;
+            // The only large responses of mounts are those to queries, which are reads even with POST.
+            self.throttle.charge(&user, body_share.filter(|_| !is_mounted), &mut response)?;
         }
         // Long-running and aggregated requests hold their permit until the response body ends.
         Ok(match permit {

@@ -16,6 +16,7 @@ use super::{Handler, body, connection, delete, scale};
 use crate::auth::audit;
 use crate::endpoints::call::Call;
 use crate::endpoints::encode::Form;
+use crate::endpoints::flow_control::Held;
 use crate::endpoints::health::components;
 use crate::endpoints::watch;
 use crate::limits;
@@ -218,8 +219,9 @@ async fn list(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath)
     }
     // Refuse a large list before it is encoded, not after. The response itself is charged once its size is known.
     let bytes: usize = page.objects.iter().map(|object| object.size()).sum();
+    let held = if form.lists_in_pieces() { Held::Objects(bytes) } else { Held::Encoded(bytes) };
     let _encoding =
-        (bytes >= limits::LONG_LIST_BYTES).then(|| handler.throttle.charge_read(&call.user, bytes)).transpose()?;
+        (bytes >= limits::LONG_LIST_BYTES).then(|| handler.throttle.charge_read(&call.user, held)).transpose()?;
     let mut response = super::list::serve(form, page).await?;
     if let Some(changed) = handler.ctx.cache.changed_at(&resource_path.kind) {
         response.headers_mut().insert(CHANGED_HEADER, changed.into());
@@ -240,7 +242,7 @@ async fn watch(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath
     let mut session =
         watch::Session::open(&ctx.registry, &ctx.cache, &resource_path.kind, list, options, form, stop).await?;
     if handler.throttle.meters_streams(&call.user) {
-        session.charge_snapshot(|bytes| handler.throttle.charge_read(&call.user, bytes))?;
+        session.charge_snapshot(|bytes| handler.throttle.charge_read(&call.user, Held::Objects(bytes)))?;
     }
     let mut response = Response::new(Body::from_stream(session.into_stream()));
     response.headers_mut().insert(http::header::CONTENT_TYPE, media_type);
