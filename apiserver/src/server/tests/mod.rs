@@ -165,6 +165,8 @@ fn a_pods_token_works_until_the_pod_is_gone() {
         assert_eq!(cluster.over_tls(0, "GET", "/api/v1", None).await.0, 403);
         let path = "/api/v1/namespaces/default/pods/speaker?gracePeriodSeconds=0";
         assert_eq!(cluster.admin("DELETE", path, Value::Null).await.0, 200);
+        // Tokens are checked against the watch cache. A consistent read waits until that has seen the deletion.
+        assert_eq!(cluster.admin("GET", "/api/v1/namespaces/default/pods", Value::Null).await.0, 200);
         assert_eq!(cluster.over_tls(0, "GET", "/api/v1", Some(&token)).await.0, 401);
     });
 }
