@@ -141,9 +141,10 @@ fn annotations(text: &str) -> bool {
         pairs.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value)).collect();
     let paths = text.lines().filter(|line| line.starts_with('/'));
     let read = Annotations::read("own", pairs.iter().map(|(key, value)| (key.as_str(), *value)), paths);
-    let has =
-        |name| pairs.get(&format!("nginx.ingress.kubernetes.io/{name}")).is_some_and(|value| !value.trim().is_empty());
-    if has("auth-url") || has("auth-type") {
+    let is_on = |value: &str| !["", "false", "none", "off"].contains(&value.trim().to_ascii_lowercase().as_str());
+    let has = |name| pairs.get(&format!("nginx.ingress.kubernetes.io/{name}")).is_some_and(|value| is_on(value));
+    // A canary has the restrictions of its main Ingress.
+    if (has("auth-url") || has("auth-type")) && read.settings.canary.is_none() {
         assert!(read.restrictions.is_some() || read.settings.restricts_access(), "{read:?}");
     }
     read.restrictions.is_some()
