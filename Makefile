@@ -101,7 +101,7 @@ failover: setup-run build ## Kill the leader twenty times under load; print writ
 	$(BENCH_SCRIPTS)/save-results failover target/release/pintle-jepsen failover
 
 tenants: setup-run build ## Two users abuse three servers of 1 GiB for ten minutes, while another tenant works; needs root
-	$(BENCH_SCRIPTS)/save-results tenants tests/tenants/run
+	tests/tenants/run
 
 operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
 	$(if $(PREVIOUS),PINTLE_PREVIOUS="$(abspath $(PREVIOUS))") PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
