@@ -22,6 +22,8 @@ NETWORKING = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}"
 PROMETHEUS = "POST /pintle/v1/prometheus/api/v1"
 FORM = "application/x-www-form-urlencoded"
 MIB = 1 << 20
+# A delete finds nothing if its create got 429.
+CREATED_AND_DELETED = (200, 201, 404)
 
 
 @dataclass
@@ -132,7 +134,7 @@ def secret_name_with_a_query(scene: Scene) -> Iterator[int]:
     yield scene.tenant.call(f"POST {NETWORKING}/ingresses", {"metadata": {"name": "query"}, "spec": spec})
 
 
-@may_get(200, 201)
+@may_get(*CREATED_AND_DELETED)
 def device_selectors(scene: Scene) -> Iterator[int]:
     claims = f"/apis/resource.k8s.io/v1/namespaces/{NAMESPACE}/resourceclaims"
     for pattern in ["(?i)" + r"\p{Any}" * 1400, r"\pL{150}"]:
@@ -146,7 +148,7 @@ def device_selectors(scene: Scene) -> Iterator[int]:
         yield scene.tenant.call(f"DELETE {claims}/{name}")
 
 
-@may_get(200, 201)
+@may_get(*CREATED_AND_DELETED)
 def doubling_variables(scene: Scene) -> Iterator[int]:
     name = f"env-{uuid.uuid4().hex[:8]}"
     env = [{"name": "V0", "value": "x" * 32}, *({"name": f"V{n + 1}", "value": f"$(V{n})$(V{n})"} for n in range(40))]
@@ -155,7 +157,7 @@ def doubling_variables(scene: Scene) -> Iterator[int]:
     yield scene.tenant.call(f"DELETE {CORE}/pods/{name}")
 
 
-@may_get(200, 201)
+@may_get(*CREATED_AND_DELETED)
 def policy_with_many_peers(scene: Scene) -> Iterator[int]:
     name = f"peers-{uuid.uuid4().hex[:8]}"
     peers = [{"namespaceSelector": {}, "podSelector": {"matchExpressions": [{"key": f"k{n}", "operator": "DoesNotExist"}]}} for n in range(5000)]
