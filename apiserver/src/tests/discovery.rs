@@ -52,6 +52,13 @@ fn openapi_is_found_by_its_hash() {
 
 #[test]
 fn health_and_version_answer() {
+    // This server runs no controllers, so its cluster is not bootstrapped.
+    let early = ask("GET /readyz", "");
+    assert!(String::from_utf8_lossy(&early.body).contains("[-]poststarthook/rbac/bootstrap-roles failed"));
+    assert_eq!([early.code, ask("GET /livez", "").code], [500, 200]);
+    let last_bootstrap_object = r#"{"metadata":{"name":"kubernetes"},"spec":{"cidrs":["10.96.0.0/16"]}}"#;
+    assert_eq!(ask("POST /apis/networking.k8s.io/v1/servicecidrs", last_bootstrap_object).code, 201);
+    super::eventually("the server is ready", || ask("GET /readyz", "").code == 200);
     for path in ["/healthz", "/livez", "/readyz", "/readyz/etcd"] {
         assert_eq!(&ask(&format!("GET {path}"), "").body[..], b"ok", "{path}");
     }

@@ -60,6 +60,7 @@ pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     let is_first = ctx.cache.list(kind_of(INGRESS_CLASSES)?, "").is_empty();
     ensure(ctx, INGRESS_CLASSES, objects::ingress_class(is_first), &options).await?;
     flow_control::objects(ctx, &options).await?;
+    // `/readyz` takes either of the next two as proof that everything above exists.
     ensure(ctx, SERVICES, objects::kubernetes_service(&ctx.config), &options).await?;
     service_range(ctx, &options).await?;
     ctx.registry.catch_up().await?;
@@ -67,7 +68,6 @@ pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     repair::run(&ctx.store, &ctx.cache, term).await.map_err(|error| status_of(&error))
 }
 
-/// Waits until the cache holds everything written so far.
 /// Reconciles the endpoints of `default/kubernetes` with the live servers, and the published ConfigMaps with the member
 /// list.
 pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {

@@ -1,7 +1,8 @@
 //! `/healthz`, `/livez`, `/readyz` (summary, verbose and per check), `/version` and `/metrics`.
 //!
-//! Live means that a restart is not needed. Ready means that the cache is filled, the store has a leader and the server
-//! is not draining. The checks have upstream's names, because users exclude them and tools look for them by name.
+//! Live means that a restart is not needed. Ready means that the cache is filled, the bootstrap objects exist, the
+//! store has a leader and the server is not draining. The checks have upstream's names, because users exclude them and
+//! tools look for them by name.
 
 pub(crate) mod components;
 
@@ -19,6 +20,7 @@ use crate::endpoints::metrics::Metrics;
 use crate::protocol::negotiate;
 use crate::skew;
 use crate::storage::keys;
+use crate::storage::lister::{GroupResource, SERVICE_RANGES, SERVICES};
 use crate::types::Response;
 
 /// The parts of a server that these endpoints report on.
@@ -43,6 +45,8 @@ enum Component {
     /// The KMS plugins. Without any, the check is omitted.
     Keys,
     Cache,
+    /// The namespaces, roles and classes that the leader of a new cluster creates.
+    Bootstrap,
     Draining,
 }
 
@@ -76,14 +80,14 @@ static CHECKS: &[Check] = &[
     check("poststarthook/start-apiextensions-informers", Component::Cache),
     check("poststarthook/start-apiextensions-controllers", Component::Cache),
     check("poststarthook/crd-informer-synced", Component::Cache),
-    check("poststarthook/start-system-namespaces-controller", Component::Cache),
+    check("poststarthook/start-system-namespaces-controller", Component::Bootstrap),
     check("poststarthook/start-cluster-authentication-info-controller", Component::Cache),
     check("poststarthook/start-kube-apiserver-identity-lease-controller", Component::Cache),
     check("poststarthook/start-legacy-token-tracking-controller", Component::Cache),
     check("poststarthook/start-service-ip-repair-controllers", Component::Cache),
-    check("poststarthook/rbac/bootstrap-roles", Component::Cache),
-    check("poststarthook/scheduling/bootstrap-system-priority-classes", Component::Cache),
-    check("poststarthook/bootstrap-controller", Component::Cache),
+    check("poststarthook/rbac/bootstrap-roles", Component::Bootstrap),
+    check("poststarthook/scheduling/bootstrap-system-priority-classes", Component::Bootstrap),
+    check("poststarthook/bootstrap-controller", Component::Bootstrap),
     check("poststarthook/start-kubernetes-service-cidr-controller", Component::Cache),
     check("poststarthook/storage-readiness", Component::Cache),
     check("poststarthook/start-kube-aggregator-informers", Component::Cache),
@@ -211,6 +215,8 @@ impl Verdicts<'_> {
             Component::Process => Ok(()),
             Component::Cache if self.server.ctx.cache.is_ready() => Ok(()),
             Component::Cache => Err("the watch cache is being filled".to_owned()),
+            Component::Bootstrap if is_bootstrapped(self.server.ctx) => Ok(()),
+            Component::Bootstrap => Err("the leader is creating the bootstrap objects".to_owned()),
             Component::Keys => self.server.ctx.config.encryption.plugins().unwrap_or(Ok(())),
             Component::Draining if self.server.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
             Component::Draining => Ok(()),
@@ -220,6 +226,15 @@ impl Verdicts<'_> {
             },
         }
     }
+}
+
+/// The leader creates these two after the namespaces, roles and classes. Either is proof, so that deleting one by
+/// mistake does not take all servers out of their load balancer.
+fn is_bootstrapped(ctx: &Ctx) -> bool {
+    let exists = |(resource, namespace): (GroupResource, &str)| {
+        resource.kind().is_some_and(|kind| ctx.cache.get(kind, namespace, "kubernetes").is_some())
+    };
+    [(SERVICES, "default"), (SERVICE_RANGES, "")].into_iter().any(exists)
 }
 
 /// Succeeds if a linearizable read is possible.
