@@ -15,6 +15,9 @@ pub(crate) mod source;
 pub(crate) use config::{BackupConfig, Plan};
 pub(crate) use service::{Backups, before_upgrade};
 
+/// The key by which the data of a Kubernetes cluster is told from that of a store alone.
+pub(crate) const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
+
 /// Runs file work off the runtime's threads.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use jiff::Timestamp;
 use pintle_backup::name::{BackupName, CHANGES_DIR, Kind, Origin, SegmentName};
 use pintle_backup::{Bucket, Target, retention};
@@ -18,12 +19,13 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::admin_api::{BackupEntry, BackupState};
-use pintle_store::Store;
+use pintle_proto::etcdserverpb::RangeRequest;
+use pintle_store::{Store, WatchOptions};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::file::{self, Saved};
-use super::{Plan, blocking, history, shipper};
+use super::{Plan, SYSTEM_NAMESPACE, blocking, history, shipper};
 use crate::server::ServerConfig;
 
 /// The schedule follows the wall clock, which may jump, so it is rechecked this often.
@@ -161,12 +163,27 @@ impl Backups {
     async fn save(&self, kind: Kind) -> Result<Saved> {
         let _writing = self.writing.lock().await;
         self.store.read_barrier().await.context("no backup is taken without a quorum")?;
+        self.wait_until_restorable().await?;
         let saved = write(&self.config, &self.store, &self.plan, (kind, self.origin()), self.group.token()).await?;
         self.state.send_modify(|state| state.last = Some(saved.name.time));
         if self.plan.bucket.is_none() {
             self.saved.fetch_add(1, Ordering::Relaxed);
         }
         Ok(saved)
+    }
+
+    /// A new cluster's first backup races the bootstrap, and `pintle restore` refuses a store without
+    /// [`SYSTEM_NAMESPACE`].
+    async fn wait_until_restorable(&self) -> Result<()> {
+        let key = Bytes::from_static(SYSTEM_NAMESPACE);
+        let request = RangeRequest { key: key.clone(), count_only: true, ..RangeRequest::default() };
+        // The watch starts before the first read, so that the creation cannot fall between them.
+        let mut watcher = self.store.watch(WatchOptions { key, ..WatchOptions::default() })?;
+        while self.store.range(request.clone()).await?.count == 0 {
+            let created = clock::timeout(START_TIMEOUT, watcher.next()).await;
+            created.context("no backup is taken before the namespace kube-system exists")??;
+        }
+        Ok(())
     }
 
     /// Publishes the outcome of a job, and logs when it changes.

@@ -11,7 +11,8 @@ use pintle_raft::{LogId, Peer};
 use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
 
-const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
+use crate::backup::SYSTEM_NAMESPACE;
+
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
 /// The magic prefix of kube-apiserver's protobuf encoding.
 const PROTOBUF: &[u8] = b"k8s\0";
