@@ -94,6 +94,9 @@ pub const NODES_PART: usize = 4;
 /// Minimum response size for gzip, in bytes. Upstream's value.
 pub const GZIP_FROM: usize = 128 * 1024;
 
+/// Largest response that an audit event of the level `RequestResponse` includes. Only lists are larger.
+pub(crate) const AUDITED_RESPONSE_BYTES: usize = 8 << 20;
+
 /// Lists with at least this many objects are not encoded inline by the request's task. Shorter ones take a few
 /// milliseconds.
 pub const LONG_LIST: usize = 2_000;
@@ -134,6 +137,9 @@ pub const WATCHER_EVENTS: usize = 4096;
 /// Bytes of object JSON queued in one watcher before it is closed, counting old and new versions. This fits several of
 /// the largest objects. Watchers share the bytes, but one that does not read would keep them all alive.
 pub const WATCHER_BYTES: usize = 16 * 1024 * 1024;
+/// A watcher is closed if one of its events stays pending while once to twice this many bytes of objects are written.
+/// This bounds the memory of all watchers together.
+pub(crate) const WATCHER_SWEEP_BYTES: usize = 32 << 20;
 /// Retry interval and time budget for objects that cannot be decrypted. The cache does not advance during a retry.
 pub const DECRYPT_RETRY: Duration = Duration::from_secs(10);
 pub const SEALED_TIME: Duration = Duration::from_millis(500);

@@ -14,7 +14,7 @@ use super::policy::{Level, Stage};
 use crate::types::{RequestInfo, UserInfo};
 
 /// The annotation on events whose objects were dropped to meet the size limit.
-const TRUNCATED: &str = "audit.k8s.io/truncated";
+pub(super) const TRUNCATED: &str = "audit.k8s.io/truncated";
 
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -30,6 +30,7 @@ use pintle_base::{clock, rng};
 use serde_json::Value;
 
 use crate::config_file::{FileError, Text};
+use crate::limits;
 use crate::protocol::response_body;
 use crate::types::{Body, PeerAddr, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::webhook::{Client, Target};
@@ -343,8 +344,12 @@ impl Record {
     }
 
     async fn read(&self, response: Response) -> Response {
+        // The parsed copy is several times larger than the body, and is not charged to the user.
+        if response_body::buffered_bytes(&response).is_none_or(|bytes| bytes > limits::AUDITED_RESPONSE_BYTES) {
+            self.state.lock().event.annotations.insert(event::TRUNCATED.into(), "true".into());
+            return response;
+        }
         let (parts, body) = response.into_parts();
-        // The body is produced locally, so its size is bounded by the objects that it holds.
         let Ok(body) = to_bytes(body, usize::MAX).await else { return Response::from_parts(parts, Body::empty()) };
         let media_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
         let object = match Encoding::of_media_type(media_type) {

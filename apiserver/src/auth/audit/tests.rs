@@ -66,6 +66,19 @@ async fn the_answer_of_another_server_is_passed_on_unread() {
     assert!(recorded.await.is_ok());
 }
 
+#[tokio::test]
+async fn a_long_list_is_not_copied_into_its_event() {
+    let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
+    let audit = audit(directory.path(), json!({"audit-log-path": directory.path().join("audit.log")}), &group);
+    let record = audit.begin(&http::Request::new(Body::empty())).expect("recorded");
+    record.received(&UserInfo::internal(), &info("get", "things")).await.expect("received");
+    let mut list = Response::new(Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, io::Error>>()));
+    list.extensions_mut().insert(response_body::Buffered(limits::AUDITED_RESPONSE_BYTES + 1));
+    let recorded = clock::timeout(Duration::from_secs(10), Arc::clone(&record).observe_response(list, false, true));
+    assert!(recorded.await.is_ok());
+    assert_eq!(record.state.lock().event.annotations[event::TRUNCATED], "true");
+}
+
 fn events(log: &std::path::Path) -> Vec<Value> {
     let text = std::fs::read_to_string(log).expect("log");
     text.lines().map(|line| serde_json::from_str(line).expect("an event")).collect()

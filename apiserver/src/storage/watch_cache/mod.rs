@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use pintle_api::kinds::Kind;
 
 use crate::limits;
@@ -30,7 +30,7 @@ pub use object::{DecodeError, Object};
 pub use state::{Change, Event, Input, Interest, Part, TooOld};
 use state::{KindState, State};
 pub use text::Text;
-use watcher::Queue;
+use watcher::{Backlogs, Queue};
 pub use watcher::{Next, Watcher};
 
 #[derive(Default)]
@@ -38,6 +38,7 @@ pub struct Cache {
     /// Decrypts stored values before they enter the cache.
     pub(crate) encryption: Encryption,
     state: RwLock<State>,
+    backlogs: Mutex<Backlogs>,
     /// True if some objects cannot be decrypted on this server.
     hides: AtomicBool,
     unreadable: unreadable::Unreadable,
@@ -178,7 +179,7 @@ impl Cache {
         let Some(kind) = state.kind_mut(slot) else { return Err(TooOld { oldest: current }) };
         let queue = Queue::starting_with(kind.since(revision, &interest)?);
         kind.register(interest.clone(), Arc::clone(&queue));
-        Ok(Watcher { queue, cache: Arc::downgrade(self), slot, interest })
+        Ok(self.watcher(queue, slot, interest))
     }
 
     /// Returns the current objects and a watcher of all later events, under one lock so that no event falls between
@@ -195,7 +196,12 @@ impl Cache {
             }
             None => queue.end(),
         }
-        (Snapshot { revision, objects }, Watcher { queue, cache: Arc::downgrade(self), slot, interest })
+        (Snapshot { revision, objects }, self.watcher(queue, slot, interest))
+    }
+
+    fn watcher(self: &Arc<Self>, queue: Arc<Queue>, slot: Slot, interest: Interest) -> Watcher {
+        self.backlogs.lock().add(&queue);
+        Watcher { queue, cache: Arc::downgrade(self), slot, interest }
     }
 
     /// Creates a cache that holds `objects` and has no feed.
@@ -217,6 +223,7 @@ impl Cache {
     }
 
     fn unregister(&self, slot: Slot, interest: &Interest, queue: &Arc<Queue>) {
+        self.backlogs.lock().remove(queue);
         if let Some(kind) = self.state.write().kind_mut(slot) {
             kind.unregister(interest, queue);
         }
@@ -230,6 +237,8 @@ impl Cache {
     }
 
     fn apply(&self, revision: i64, inputs: Vec<Input>) {
+        let objects = inputs.iter().filter_map(|input| input.object.as_ref().ok()?.as_ref());
+        self.backlogs.lock().count(objects.map(|object| object.size()).sum());
         let mut state = self.state.write();
         if inputs.iter().any(|input| input.object.is_err()) {
             self.hides.store(true, Ordering::Release);

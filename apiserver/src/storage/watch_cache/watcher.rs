@@ -2,9 +2,9 @@
 //!
 //! Invariant: every matching event after the start is delivered in order and exactly once, or the queue reports that it
 //! has ended (I8). As in upstream's cacher, a slow watcher must not stall the others: one that falls
-//! [`limits::WATCHER_EVENTS`] or [`limits::WATCHER_BYTES`] behind is closed.
+//! [`limits::WATCHER_EVENTS`] or [`limits::WATCHER_BYTES`] behind is closed. [`Backlogs`] bounds all queues together.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -28,6 +28,8 @@ struct Inner {
     initial: usize,
     /// Bytes of object JSON held by the other events.
     bytes: usize,
+    /// Events at the front that were already pending at the last sweep.
+    swept: usize,
     ended: bool,
 }
 
@@ -40,6 +42,7 @@ impl Inner {
 
     fn pop(&mut self) -> Option<Arc<Event>> {
         let event = self.events.pop_front()?;
+        self.swept = self.swept.saturating_sub(1);
         if self.initial > 0 {
             self.initial -= 1;
         } else {
@@ -77,6 +80,48 @@ impl Queue {
     pub fn end(&self) {
         self.inner.lock().ended = true;
         self.wake.notify_one();
+    }
+
+    /// Ends the queue and drops its events, if one has been pending since the last sweep.
+    fn sweep(&self) {
+        let mut inner = self.inner.lock();
+        if inner.swept == 0 {
+            inner.swept = inner.events.len();
+            return;
+        }
+        *inner = Inner { ended: true, ..Inner::default() };
+        drop(inner);
+        self.wake.notify_one();
+    }
+}
+
+/// Bounds the old object versions that all watchers together keep in memory.
+///
+/// Queues share their events, so the sum of their sizes says little. Instead they are swept whenever
+/// [`limits::WATCHER_SWEEP_BYTES`] have been written, and an event survives at most one sweep.
+#[derive(Default)]
+pub(super) struct Backlogs {
+    /// By address. Includes queues that have ended but are not drained yet.
+    queues: HashMap<usize, Arc<Queue>>,
+    written_bytes: usize,
+}
+
+impl Backlogs {
+    pub(super) fn add(&mut self, queue: &Arc<Queue>) {
+        self.queues.insert(Arc::as_ptr(queue).addr(), Arc::clone(queue));
+    }
+
+    pub(super) fn remove(&mut self, queue: &Arc<Queue>) {
+        self.queues.remove(&Arc::as_ptr(queue).addr());
+    }
+
+    /// Counts objects that are about to enter the cache, and sweeps if that is due.
+    pub(super) fn count(&mut self, bytes: usize) {
+        self.written_bytes += bytes;
+        if self.written_bytes >= limits::WATCHER_SWEEP_BYTES {
+            self.written_bytes = 0;
+            self.queues.values().for_each(|queue| queue.sweep());
+        }
     }
 }
 
@@ -168,6 +213,31 @@ mod tests {
         let count = capacity(&Queue::default(), large);
         assert!(count > 1 && count * large <= limits::WATCHER_BYTES, "{count}");
         assert_eq!(capacity(&Queue::default(), limits::WATCHER_BYTES), 1, "one is always taken");
+    }
+
+    #[test]
+    fn unread_watchers_of_different_objects_together_keep_a_bounded_number_of_versions() {
+        let kind = kinds::by_gvk("", "v1", "ConfigMap").expect("served");
+        let (slot, cache) = (keys::slot(kind).expect("stored"), Cache::stuck(1, Vec::new()));
+        let watch = |interest| cache.watch_from_now(slot, interest).1;
+        let (reader, mut unread, mut versions) = (watch(Interest::All), Vec::new(), Vec::new());
+        let per_sweep = limits::WATCHER_SWEEP_BYTES >> 20;
+        for (revision, write) in (2..).zip(0..per_sweep * 5) {
+            // Each watcher stays below its own limit.
+            let namespace = format!("n{}", write / 6);
+            if write % 6 == 0 {
+                unread.push(watch(Interest::Namespace(namespace.as_str().into())));
+            }
+            let tree = json!({"metadata": {"namespace": namespace, "name": "m"}, "data": {"a": "x".repeat(1 << 20)}});
+            cache.hear(kind, &format!("{namespace}/m"), revision, tree);
+            let Next::Event(event) = reader.take() else { panic!("a watcher that reads gets every event") };
+            versions.push(Arc::downgrade(&event));
+        }
+        let kept = versions.iter().filter(|event| event.strong_count() > 0).count();
+        assert!(kept <= per_sweep * 2, "{kept}");
+        assert!(matches!(unread[0].take(), Next::Ended) && matches!(unread[unread.len() - 1].take(), Next::Event(_)));
+        drop((reader, unread));
+        assert!(cache.backlogs.lock().queues.is_empty());
     }
 
     #[test]
