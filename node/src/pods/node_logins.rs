@@ -59,6 +59,9 @@ async fn read(path: &Path) -> io::Result<Map<String, Value>> {
     let text =
         tokio::task::spawn_blocking(move || pintle_base::text::read(&owned)).await.map_err(io::Error::other)??;
     let config: Value = serde_json::from_str(&text)?;
+    if config.get("credsStore").or(config.get("credHelpers")).is_some() {
+        tracing::warn!(file = %path.display(), "Docker's credential helpers are not used; configure a credential provider");
+    }
     let entries = if path.ends_with(".dockercfg") { &config } else { &config["auths"] };
     Ok(entries.as_object().cloned().unwrap_or_default())
 }
