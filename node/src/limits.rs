@@ -99,6 +99,8 @@ pub const PROXY_VERIFY_SHARE: u32 = 20;
 pub const PROXY_VERIFY_MAX: Duration = Duration::from_secs(60);
 /// Bytes of a table listing that are compared: about 50,000 chains. A larger table is only checked for existence.
 pub const PROXY_LISTING: u64 = 16 << 20;
+/// nftables sets for Services. Further Service ports get a rule for each endpoint, and session affinity by a hash.
+pub(crate) const PROXY_SETS: usize = 1000;
 /// Bytes of the UDP conntrack listing that are examined after a start: about 100,000 entries. The rest time out.
 pub const PROXY_CONNECTIONS: u64 = 16 << 20;
 /// Candidate nodes for a load balancer address, in failover order. Each pings those before it.
@@ -110,6 +112,10 @@ pub const PING: Duration = Duration::from_millis(200);
 pub const PING_SILENCE: Duration = Duration::from_secs(1);
 /// Longest wait of a new pod for its NetworkPolicy rules; then its start fails and is retried.
 pub const POLICY_WAIT: Duration = Duration::from_secs(10);
+/// nftables rules for the NetworkPolicies of one namespace on one node. Further rules allow no traffic.
+pub(crate) const NAMESPACE_POLICY_RULES: usize = 10_000;
+/// nftables sets for those rules: one for each peer with selectors, and each list of IP blocks or ports.
+pub(crate) const NAMESPACE_POLICY_SETS: usize = 600;
 /// Interval at which the kernel's routes to other nodes' pods are compared with the desired ones.
 pub const ROUTES_VERIFY: Duration = Duration::from_secs(5);
 /// How often sysctls and the machine's firewall are checked: the longest outage of pods after `ufw enable`.

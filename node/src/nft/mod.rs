@@ -4,7 +4,12 @@
 //! [`crate::proxy`] and [`crate::policies`] each have one table per IP family.
 //!
 //! Invariant: transactions are atomic.
+//!
+//! The kernel finds a set by a linear search, and a kernel without preemption keeps its CPU for a whole transaction.
+//! Ten thousand sets take half a minute, during which disk writes can hang. So both tables bound their sets, and every
+//! `{ … }` in a rule is a set too.
 
+pub(crate) mod ranges;
 mod shape;
 #[cfg(test)]
 pub mod testing;
@@ -194,7 +199,7 @@ pub(crate) fn problem(rules: &str, error: &ProgramError) -> String {
     }
     format!(
         "cannot load {rules}: {}; if the kernel lacks modules, run `modprobe -a nf_tables nft_chain_nat nft_nat \
-         nft_masq nft_ct nft_fib_ipv4 nft_numgen`, or reboot after a kernel upgrade",
+         nft_masq nft_ct nft_fib_ipv4 nft_numgen nft_hash`, or reboot after a kernel upgrade",
         error.summary()
     )
 }

@@ -29,6 +29,7 @@ use crate::limits;
 use crate::network::{Alarm, HostPorts, kernel};
 use crate::nft::{self, Content, Table};
 use crate::readiness::Readiness;
+use model::OverLimits;
 pub(crate) use model::TABLE;
 
 /// The caches that the rules are built from.
@@ -157,6 +158,7 @@ pub async fn run(views: Views, guard: Guard) {
     let mut alarm = Alarm::new(&inner.readiness, "network policies");
     // A point in time, so that frequent changes cannot postpone it.
     let mut verify_at = clock::now() + limits::PROXY_VERIFY;
+    let mut reported = OverLimits::new();
     loop {
         if verify_at <= clock::now() {
             if let Some(tables) = &loaded
@@ -168,7 +170,17 @@ pub async fn run(views: Views, guard: Guard) {
             verify_at = clock::now() + limits::PROXY_VERIFY;
         }
         let turn = *requests.borrow_and_update();
-        let wanted = inner.wanted(&views);
+        let (wanted, over_limit) = inner.wanted(&views);
+        for (namespace, policy) in over_limit.iter().filter(|(namespace, _)| !reported.contains_key(*namespace)) {
+            tracing::warn!(
+                namespace,
+                policy,
+                rules = limits::NAMESPACE_POLICY_RULES,
+                sets = limits::NAMESPACE_POLICY_SETS,
+                "NetworkPolicies exceed this node's limit of nftables rules or sets; the rest allows no traffic"
+            );
+        }
+        reported = over_limit;
         let text = transaction(loaded.as_ref(), &wanted);
         if !text.is_empty()
             && let Err(error) = nft::load(text).await
@@ -206,13 +218,18 @@ pub async fn run(views: Views, guard: Guard) {
 type Tables = BTreeMap<Family, Content>;
 
 impl Inner {
-    fn wanted(&self, views: &Views) -> Tables {
+    fn wanted(&self, views: &Views) -> (Tables, OverLimits) {
         let (policies, slices) = (views.policies.list(), views.slices.list());
-        let build = |family: &Family| {
-            (*family, model::build(*family, &policies, &slices, &self.addressed(*family, &views.pods)))
-        };
-        let tables: Tables = nft::families().iter().map(build).collect();
-        if tables.values().all(|content| *content == Content::default()) { Tables::new() } else { tables }
+        let (mut tables, mut over_limit) = (Tables::new(), OverLimits::new());
+        for family in nft::families() {
+            let built = model::build(*family, &policies, &slices, &self.addressed(*family, &views.pods));
+            tables.insert(*family, built.content);
+            over_limit.extend(built.over_limit);
+        }
+        if tables.values().all(|content| *content == Content::default()) {
+            tables.clear();
+        }
+        (tables, over_limit)
     }
 
     /// Returns this node's pods with their addresses in `family`.

@@ -3,8 +3,10 @@
 //! The chain `forward` sends packets from and to isolated pods to the chain for their set of policies (maps `egress`
 //! and `ingress`). There each allowed connection has a rule that returns, and everything else is dropped. Packets
 //! between a pod and its own node pass other hooks and are always allowed, as Kubernetes specifies.
+//!
+//! Invariant: the rules and sets of a namespace are bounded. What does not fit is left out, and so allows no traffic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -16,6 +18,8 @@ use pintle_api::family::Family;
 use pintle_client::LabelQuery;
 use pintle_rules::policies::{self, Direction, NamedPort, PEER, Party, PortRange, Ports, Rule};
 
+use crate::limits;
+use crate::nft::ranges::{self, Range};
 use crate::nft::{self, Content, Shape, Table, digest};
 use crate::options::BRIDGE;
 use crate::pod_spec::{is_over, members};
@@ -64,21 +68,32 @@ pub fn shape(family: Family, content: &Content) -> Shape {
     shape
 }
 
-/// Builds the desired content of the table. `slices` have the addresses of the policies' peers; `pods` have only their
-/// addresses in `family`.
-pub fn build(
+/// The namespaces whose rules are incomplete, each with the first policy that did not fit.
+pub(super) type OverLimits = BTreeMap<String, String>;
+
+/// The desired content of a table.
+#[derive(Debug, Default)]
+pub(super) struct Built {
+    pub(super) content: Content,
+    pub(super) over_limit: OverLimits,
+}
+
+/// Builds the table. `slices` have the addresses of the policies' peers; `pods` have only their addresses in `family`.
+pub(super) fn build(
     family: Family,
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
     pods: &[LocalPod],
-) -> Content {
-    let mut content = Content::default();
+) -> Built {
     if policies.is_empty() {
-        return content;
+        return Built::default();
     }
-    let mut builder = Builder { family, peers: peers(family, slices), content: &mut content };
-    let selectors: Vec<(&NetworkPolicy, LabelQuery)> =
+    let mut builder = Builder { family, peers: peers(family, slices), built: Built::default(), spent: BTreeMap::new() };
+    let mut selectors: Vec<(&NetworkPolicy, LabelQuery)> =
         policies.iter().map(|policy| (&**policy, selector(policy))).collect();
+    selectors.sort_by_key(|(policy, _)| {
+        (policy.metadata.creation_timestamp.as_ref().map(|time| time.0), policy.metadata.name.as_deref())
+    });
     for direction in [Direction::Ingress, Direction::Egress] {
         // Pods with the same policies share a chain.
         let mut groups: BTreeMap<Vec<&str>, (Vec<&NetworkPolicy>, Vec<&LocalPod>)> = BTreeMap::new();
@@ -101,7 +116,7 @@ pub fn build(
             builder.isolate(direction, &names, &over, &pods);
         }
     }
-    content
+    builder.built
 }
 
 /// Whether the pod has its own addresses: it is not on the host network and has not terminated.
@@ -119,14 +134,14 @@ fn selector(policy: &NetworkPolicy) -> LabelQuery {
 }
 
 /// EndpointSlices by the namespace of their policy and the digest of the peer selector.
-type Peers<'a> = BTreeMap<(&'a str, &'a str), Vec<&'a EndpointSlice>>;
+type Peers<'a> = BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a EndpointSlice>>>;
 
 fn peers(family: Family, slices: &[Arc<EndpointSlice>]) -> Peers<'_> {
     let mut peers = Peers::new();
     for slice in slices.iter().filter(|slice| slice.address_type == family.name()) {
         let peer = slice.metadata.labels.as_ref().and_then(|labels| labels.get(PEER));
         if let (Some(namespace), Some(peer)) = (slice.metadata.namespace.as_deref(), peer) {
-            peers.entry((namespace, peer)).or_default().push(slice);
+            peers.entry(namespace).or_default().entry(peer).or_default().push(slice);
         }
     }
     peers
@@ -135,117 +150,222 @@ fn peers(family: Family, slices: &[Arc<EndpointSlice>]) -> Peers<'_> {
 struct Builder<'a> {
     family: Family,
     peers: Peers<'a>,
-    content: &'a mut Content,
+    built: Built,
+    /// By namespace.
+    spent: BTreeMap<&'a str, Spent>,
 }
 
-impl Builder<'_> {
+#[derive(Default)]
+struct Spent {
+    rules: usize,
+    sets: usize,
+}
+
+/// The chain whose rules are being built.
+struct Chain<'a, 'p> {
+    name: String,
+    direction: Direction,
+    namespace: &'a str,
+    pods: &'p [&'p LocalPod],
+}
+
+struct OverLimit;
+
+impl<'a> Builder<'a> {
     /// Restricts `pods` to the connections that one of the policies in `over` allows. `names` are the policies' names.
-    fn isolate(&mut self, direction: Direction, names: &[&str], over: &[&NetworkPolicy], pods: &[&LocalPod]) {
+    fn isolate(&mut self, direction: Direction, names: &[&str], over: &[&'a NetworkPolicy], pods: &[&LocalPod]) {
         let (map, prefix) = match direction {
             Direction::Ingress => ("ingress", "to"),
             Direction::Egress => ("egress", "from"),
         };
-        let chain = format!("{prefix}-{}", digest(names));
+        let namespace = over.first().and_then(|policy| policy.metadata.namespace.as_deref()).unwrap_or_default();
+        let chain = Chain { name: format!("{prefix}-{}", digest(names)), direction, namespace, pods };
+        let elements = &mut self.built.content.elements;
         for address in pods.iter().flat_map(|(_, addresses)| addresses) {
-            self.content.elements.insert((map.to_owned(), address.to_string()), format!("jump {chain}"));
-            self.content.elements.insert(("selves".to_owned(), format!("{address} . {address}")), String::new());
+            elements.insert((map.to_owned(), address.to_string()), format!("jump {}", chain.name));
+            elements.insert(("selves".to_owned(), format!("{address} . {address}")), String::new());
         }
         let mut rules = Vec::new();
         for policy in over {
-            let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-            for rule in policies::rules(policy, direction) {
-                rules.extend(self.allow(direction, namespace, &chain, &rule, pods));
+            // Stopping at the first excess also bounds the time of a build.
+            if self.built.over_limit.contains_key(namespace) {
+                break;
+            }
+            let allow = |rule| self.allow(&chain, rule).map(|allowing| rules.extend(allowing));
+            if let Err(OverLimit) = policies::rules(policy, direction).iter().try_for_each(allow) {
+                self.built.over_limit.insert(namespace.to_owned(), policy.metadata.name.clone().unwrap_or_default());
             }
         }
         rules.push("drop".to_owned());
-        self.content.chains.insert(chain, rules);
+        self.built.content.chains.insert(chain.name, rules);
     }
 
     /// Returns the nftables rules that admit what `rule` allows.
-    fn allow(
-        &mut self,
-        direction: Direction,
-        namespace: &str,
-        chain: &str,
-        rule: &Rule,
-        pods: &[&LocalPod],
-    ) -> Vec<String> {
-        let other =
-            format!("{} {}", nft::header(self.family), if direction == Direction::Ingress { "saddr" } else { "daddr" });
+    fn allow(&mut self, chain: &Chain<'a, '_>, rule: &Rule) -> Result<Vec<String>, OverLimit> {
         let ports = match &rule.ports {
             Ports::Every => vec![String::new()],
-            Ports::Numbers(ranges) => numbers(ranges),
-            Ports::Named(names) if direction == Direction::Ingress => vec![self.own_ports(chain, names, pods)],
+            Ports::Numbers(ranges) => self.numbers(chain, ranges)?,
+            Ports::Named(names) if chain.direction == Direction::Ingress => vec![self.own_ports(chain, names)?],
             // For egress, each peer's set includes the ports.
             Ports::Named(_) => vec![String::new()],
         };
-        let by_name = matches!(rule.ports, Ports::Named(_)) && direction == Direction::Egress;
-        let parties = match &rule.parties {
-            None => vec![String::new()],
-            Some(parties) => {
-                let matched = parties.iter().filter_map(|party| match party {
-                    Party::Pods(peer) if by_name => Some(self.served(namespace, &peer.id())),
-                    Party::Pods(peer) => Some(format!("{other} @{} ", self.addresses(namespace, &peer.id()))),
-                    Party::Addresses(block) => block_of(self.family, &other, block),
-                });
-                matched.collect()
-            }
-        };
-        parties.iter().flat_map(|party| ports.iter().map(move |ports| format!("{party}{ports}return"))).collect()
-    }
-
-    /// The set with the addresses of these pods.
-    fn addresses(&mut self, namespace: &str, peer: &str) -> String {
-        let name = format!("pods-{}", digest(&[namespace, peer]));
-        if self.content.sets.insert(name.clone(), self.family.choose("type ipv4_addr ;", "type ipv6_addr ;")).is_none()
-        {
-            let slices = self.peers.get(&(namespace, peer)).into_iter().flatten();
-            for address in slices.flat_map(|slice| addresses_of(slice)) {
-                self.content.elements.insert((name.clone(), address.to_string()), String::new());
+        let (mut peers, mut blocks) = (Vec::new(), Vec::new());
+        for party in rule.parties.iter().flatten() {
+            match party {
+                Party::Pods(peer) => peers.push(peer),
+                Party::Addresses(block) => blocks.extend(addresses_in(self.family, block)),
             }
         }
-        name
+        // Peers without pods count too, so that the same policies always fit.
+        let spent = self.spent.entry(chain.namespace).or_default();
+        spent.rules += (peers.len() + usize::from(peers.is_empty() || !blocks.is_empty())) * ports.len();
+        if spent.rules > limits::NAMESPACE_POLICY_RULES {
+            return Err(OverLimit);
+        }
+        let by_name = matches!(rule.ports, Ports::Named(_)) && chain.direction == Direction::Egress;
+        let mut parties: Vec<String> = rule.parties.is_none().then(String::new).into_iter().collect();
+        for id in peers.into_iter().map(policies::Peer::id) {
+            if !self.slices(chain.namespace, &id).is_empty() {
+                parties.push(if by_name { self.served(chain, &id)? } else { self.addresses(chain, &id)? });
+            }
+        }
+        parties.extend(self.blocks(chain, blocks)?);
+        Ok(parties.iter().flat_map(|party| ports.iter().map(move |ports| format!("{party}{ports}return"))).collect())
+    }
+
+    /// Declares the set `name` with `elements`, unless it exists.
+    fn declare(
+        &mut self,
+        chain: &Chain<'a, '_>,
+        name: &str,
+        declaration: &'static str,
+        elements: impl FnOnce(&Self) -> Vec<String>,
+    ) -> Result<(), OverLimit> {
+        if self.built.content.sets.contains_key(name) {
+            return Ok(());
+        }
+        let spent = self.spent.entry(chain.namespace).or_default();
+        spent.sets += 1;
+        if spent.sets > limits::NAMESPACE_POLICY_SETS {
+            return Err(OverLimit);
+        }
+        let elements = elements(self).into_iter().map(|key| ((name.to_owned(), key), String::new()));
+        self.built.content.elements.extend(elements);
+        self.built.content.sets.insert(name.to_owned(), declaration);
+        Ok(())
+    }
+
+    /// Returns the operand that matches any of `ranges`. Several are put in a set, which equal lists share.
+    fn any_of(
+        &mut self,
+        chain: &Chain<'a, '_>,
+        (prefix, declaration): (&str, &'static str),
+        ranges: Vec<String>,
+    ) -> Result<String, OverLimit> {
+        if let [range] = &ranges[..] {
+            return Ok(range.clone());
+        }
+        let name = format!("{prefix}-{}", digest(&[chain.namespace, &ranges.join(",")]));
+        self.declare(chain, &name, declaration, |_| ranges)?;
+        Ok(format!("@{name}"))
+    }
+
+    /// The address of the other end of a connection.
+    fn remote(&self, chain: &Chain<'_, '_>) -> String {
+        let field = if chain.direction == Direction::Ingress { "saddr" } else { "daddr" };
+        format!("{} {field}", nft::header(self.family))
+    }
+
+    fn slices(&self, namespace: &str, peer: &str) -> Vec<&'a EndpointSlice> {
+        self.peers.get(namespace).and_then(|peers| peers.get(peer)).cloned().unwrap_or_default()
+    }
+
+    /// Matches the addresses of peer pods.
+    fn addresses(&mut self, chain: &Chain<'a, '_>, peer: &str) -> Result<String, OverLimit> {
+        let name = format!("pods-{}", digest(&[chain.namespace, peer]));
+        self.declare(chain, &name, self.family.choose("type ipv4_addr ;", "type ipv6_addr ;"), |this| {
+            let addresses = this.slices(chain.namespace, peer).into_iter().flat_map(addresses_of);
+            addresses.map(|address| address.to_string()).collect()
+        })?;
+        Ok(format!("{} @{name} ", self.remote(chain)))
+    }
+
+    /// Matches the addresses of IP blocks; `None` if there are none.
+    fn blocks(&mut self, chain: &Chain<'a, '_>, blocks: Vec<Range>) -> Result<Option<String>, OverLimit> {
+        let (family, blocks) = (self.family, ranges::merged(blocks));
+        if blocks.is_empty() || blocks == [ranges::all_addresses(family)] {
+            return Ok(blocks.first().map(|_| String::new()));
+        }
+        let declaration = family.choose("type ipv4_addr ; flags interval ;", "type ipv6_addr ; flags interval ;");
+        let blocks = blocks.into_iter().map(|range| ranges::addresses(family, range)).collect();
+        let operand = self.any_of(chain, ("blocks", declaration), blocks)?;
+        Ok(Some(format!("{} {operand} ", self.remote(chain))))
+    }
+
+    /// Returns one match per protocol.
+    fn numbers(&mut self, chain: &Chain<'a, '_>, ports: &[PortRange]) -> Result<Vec<String>, OverLimit> {
+        let mut by_protocol: BTreeMap<String, Vec<Range>> = BTreeMap::new();
+        for range in ports {
+            by_protocol.entry(range.protocol.to_lowercase()).or_default().push((range.from.into(), range.to.into()));
+        }
+        let matches = by_protocol.into_iter().map(|(protocol, ports)| {
+            let ports = ranges::merged(ports);
+            if ports == [(0, u16::MAX.into())] {
+                return Ok(format!("meta l4proto {protocol} "));
+            }
+            let ports = ports.into_iter().map(ranges::ports).collect();
+            let operand = self.any_of(chain, ("ports", "type inet_service ; flags interval ;"), ports)?;
+            Ok(format!("meta l4proto {protocol} th dport {operand} "))
+        });
+        matches.collect()
     }
 
     /// Declares a set of addresses with protocol and port, and matches packets to them.
-    fn places(&mut self, name: &str) -> String {
+    fn destinations(
+        &mut self,
+        chain: &Chain<'a, '_>,
+        name: &str,
+        elements: impl FnOnce(&Self) -> Vec<String>,
+    ) -> Result<String, OverLimit> {
         let declaration = self
             .family
             .choose("type ipv4_addr . inet_proto . inet_service ;", "type ipv6_addr . inet_proto . inet_service ;");
-        self.content.sets.insert(name.to_owned(), declaration);
-        format!("{} daddr . meta l4proto . th dport @{name} ", nft::header(self.family))
+        self.declare(chain, name, declaration, elements)?;
+        Ok(format!("{} daddr . meta l4proto . th dport @{name} ", nft::header(self.family)))
     }
 
     /// Matches the named ports of peer pods.
-    fn served(&mut self, namespace: &str, peer: &str) -> String {
-        let name = format!("served-{}", digest(&[namespace, peer]));
-        for slice in self.peers.get(&(namespace, peer)).into_iter().flatten() {
-            let ports = slice.ports.iter().flatten().filter_map(|port| Some((port.protocol.as_deref()?, port.port?)));
-            for (protocol, port) in ports {
-                for address in addresses_of(slice) {
-                    let key = format!("{address} . {} . {port}", protocol.to_lowercase());
-                    self.content.elements.insert((name.clone(), key), String::new());
+    fn served(&mut self, chain: &Chain<'a, '_>, peer: &str) -> Result<String, OverLimit> {
+        self.destinations(chain, &format!("served-{}", digest(&[chain.namespace, peer])), |this| {
+            let mut elements = Vec::new();
+            for slice in this.slices(chain.namespace, peer) {
+                let ports = slice.ports.iter().flatten();
+                for (protocol, port) in ports.filter_map(|port| Some((port.protocol.as_deref()?, port.port?))) {
+                    elements.extend(addresses_of(slice).map(|address| destination(address, protocol, port)));
                 }
             }
-        }
-        self.places(&name)
+            elements
+        })
     }
 
     /// Matches the named ports of this node's pods.
-    fn own_ports(&mut self, chain: &str, names: &[NamedPort], pods: &[&LocalPod]) -> String {
-        let mut parts = vec![chain];
+    fn own_ports(&mut self, chain: &Chain<'a, '_>, names: &[NamedPort]) -> Result<String, OverLimit> {
+        let mut parts = vec![chain.name.as_str()];
         parts.extend(names.iter().flat_map(|port| [port.protocol.as_str(), port.name.as_str()]));
-        let name = format!("own-{}", digest(&parts));
-        for (pod, addresses) in pods {
-            for port in names.iter().filter_map(|port| Some((port.protocol.to_lowercase(), number(pod, port)?))) {
-                for address in addresses {
-                    let key = format!("{address} . {} . {}", port.0, port.1);
-                    self.content.elements.insert((name.clone(), key), String::new());
+        self.destinations(chain, &format!("own-{}", digest(&parts)), |_| {
+            let mut elements = Vec::new();
+            for (pod, addresses) in chain.pods {
+                for (protocol, port) in names.iter().filter_map(|port| Some((&port.protocol, number(pod, port)?))) {
+                    elements.extend(addresses.iter().map(|address| destination(*address, protocol, port)));
                 }
             }
-        }
-        self.places(&name)
+            elements
+        })
     }
+}
+
+fn destination(address: IpAddr, protocol: &str, port: i32) -> String {
+    format!("{address} . {} . {port}", protocol.to_lowercase())
 }
 
 fn addresses_of(slice: &EndpointSlice) -> impl Iterator<Item = IpAddr> {
@@ -264,40 +384,11 @@ fn number(pod: &Pod, wanted: &NamedPort) -> Option<i32> {
     })
 }
 
-/// Returns one match per protocol. Overlapping ranges are merged, because nft rejects them.
-fn numbers(ranges: &[PortRange]) -> Vec<String> {
-    let mut by_protocol: BTreeMap<String, Vec<(u16, u16)>> = BTreeMap::new();
-    for range in ranges.iter().collect::<BTreeSet<_>>() {
-        let ranges = by_protocol.entry(range.protocol.to_lowercase()).or_default();
-        match ranges.last_mut() {
-            Some((_, to)) if range.from <= *to => *to = range.to.max(*to),
-            _ => ranges.push((range.from, range.to)),
-        }
-    }
-    let written = by_protocol.into_iter().map(|(protocol, ranges)| {
-        if ranges == [(0, u16::MAX)] {
-            return format!("meta l4proto {protocol} ");
-        }
-        let ranges: Vec<String> = ranges
-            .into_iter()
-            .map(|(from, to)| if from == to { from.to_string() } else { format!("{from}-{to}") })
-            .collect();
-        format!("meta l4proto {protocol} th dport {{ {} }} ", ranges.join(", "))
-    });
-    written.collect()
-}
-
-/// Matches a network but for its exceptions; `None` if it is of another family.
-fn block_of(family: Family, other: &str, block: &IPBlock) -> Option<String> {
-    let network: IpNet = family.part(&block.cidr)?.parse().ok()?;
-    let mut text = if network.prefix_len() == 0 { String::new() } else { format!("{other} {} ", network.trunc()) };
-    let except: Vec<IpNet> =
-        block.except.iter().flatten().filter_map(|network| family.part(network)?.parse().ok()).collect();
-    let except: Vec<String> = IpNet::aggregate(&except).iter().map(ToString::to_string).collect();
-    if !except.is_empty() {
-        text += &format!("{other} != {{ {} }} ", except.join(", "));
-    }
-    Some(text)
+/// The addresses of a block without its exceptions; none if it is of another family.
+fn addresses_in(family: Family, block: &IPBlock) -> Vec<Range> {
+    let parse = |network: &String| family.part(network)?.parse::<IpNet>().ok();
+    let except: Vec<IpNet> = block.except.iter().flatten().filter_map(parse).collect();
+    parse(&block.cidr).map(|network| ranges::without(ranges::of_network(&network), &except)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -338,15 +429,19 @@ mod tests {
     #[track_caller]
     fn check(spec: Value, want: &[&str]) {
         let policies = [policy("p", spec)];
-        let content = build(Family::V4, &policies, &slices(&policies, "10.244.9.9"), &[pod("x", 5)]);
+        let content = build(Family::V4, &policies, &slices(&policies, "10.244.9.9"), &[pod("x", 5)]).content;
         let rules: Vec<String> = content.chains.values().flatten().cloned().collect();
-        // Names of sets are digests.
+        // Names of sets are digests. Interval sets are shown with their elements.
         let plain = |rule: &String| {
-            let words: Vec<&str> = rule
-                .split(' ')
-                .map(|word| word.split_once('-').filter(|_| word.starts_with('@')).map_or(word, |(name, _)| name))
-                .collect();
-            words.join(" ")
+            let word = |word: &str| match word.strip_prefix('@') {
+                Some(set) if content.sets[set].contains("interval") => {
+                    let elements = content.elements.keys().filter(|(name, _)| name == set);
+                    format!("{{ {} }}", elements.map(|(_, key)| key.as_str()).collect::<Vec<_>>().join(", "))
+                }
+                Some(_) => word.split('-').next().unwrap_or(word).to_owned(),
+                None => word.to_owned(),
+            };
+            rule.split(' ').map(word).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(rules.iter().map(plain).collect::<Vec<_>>(), want);
         if let Some(table) = loaded(TABLE, &[complete(Family::V4, &content)]) {
@@ -368,11 +463,19 @@ mod tests {
                 "drop",
             ],
         );
-        let blocks = json!([{ "ipBlock": { "cidr": "10.0.0.0/8", "except": ["10.1.0.0/16", "10.1.2.0/24"] } },
-            { "ipBlock": { "cidr": "fd00::/8" } }, { "ipBlock": { "cidr": "0.0.0.0/0" } }]);
+        let to = |blocks: Value| json!({ "policyTypes": ["Egress"], "egress": [{ "to": blocks }] });
+        let most = json!({ "ipBlock": { "cidr": "10.0.0.0/8", "except": ["10.1.0.0/16", "10.1.2.0/24"] } });
+        let (v6, all) = (json!({ "ipBlock": { "cidr": "fd00::/8" } }), json!({ "ipBlock": { "cidr": "0.0.0.0/0" } }));
+        check(to(json!([most, v6])), &["ip daddr { 10.0.0.0-10.0.255.255, 10.2.0.0-10.255.255.255 } return", "drop"]);
+        check(to(json!([most, v6, all])), &["return", "drop"]);
+        check(to(json!([v6])), &["drop"]);
         check(
-            json!({ "policyTypes": ["Egress"], "egress": [{ "to": blocks }] }),
-            &["ip daddr 10.0.0.0/8 ip daddr != { 10.1.0.0/16 } return", "return", "drop"],
+            to(json!([{ "ipBlock": { "cidr": "0.0.0.0/0", "except": ["169.254.0.0/16"] } }])),
+            &["ip daddr { 0.0.0.0-169.253.255.255, 169.255.0.0-255.255.255.255 } return", "drop"],
+        );
+        check(
+            to(json!([{ "ipBlock": { "cidr": "192.0.2.0/24" } }])),
+            &["ip daddr 192.0.2.0-192.0.2.255 return", "drop"],
         );
         let named = json!([{ "port": "web" }]);
         check(
@@ -386,17 +489,47 @@ mod tests {
     }
 
     #[test]
+    fn peers_without_addresses_and_long_lists_of_blocks_cost_next_to_nothing() {
+        let peer = |n: u32| json!({ "podSelector": { "matchLabels": { "app": n.to_string() } } });
+        let block = |n: u32| json!({ "ipBlock": { "cidr": format!("{}/32", std::net::Ipv4Addr::from(n * 2)) } });
+        let from: Vec<Value> = (0..5000).map(peer).chain((0..20_000).map(block)).collect();
+        let ingress = json!([{ "from": from, "ports": [{ "port": 80 }, { "port": 443 }] }]);
+        let built = build(Family::V4, &[policy("p", json!({ "ingress": ingress }))], &[], &[pod("x", 5)]);
+        let rules = built.content.chains.values().flatten().count();
+        assert_eq!((built.content.sets.len(), rules, built.over_limit.len()), (2, 2, 0));
+    }
+
+    #[test]
+    fn what_exceeds_the_limits_of_a_namespace_allows_nothing_and_leaves_other_namespaces_alone() {
+        let with_set: fn(usize) -> Value = |n| json!({ "ports": [{ "port": 1 }, { "port": n + 3 }] });
+        let without_set: fn(usize) -> Value = |n| json!({ "ports": [{ "port": n + 1 }] });
+        for (rule, limit) in [(with_set, limits::NAMESPACE_POLICY_SETS), (without_set, limits::NAMESPACE_POLICY_RULES)]
+        {
+            let greedy = policy("greedy", json!({ "ingress": (0..=limit).map(rule).collect::<Vec<_>>() }));
+            let (mut modest, mut neighbour) = (policy("modest", json!({ "ingress": [rule(0)] })), pod("y", 6));
+            Arc::make_mut(&mut modest).metadata.namespace = Some("b".to_owned());
+            Arc::make_mut(&mut neighbour.0).metadata.namespace = Some("b".to_owned());
+            let built = build(Family::V4, &[greedy, modest], &[], &[pod("x", 5), neighbour]);
+            let mut lengths: Vec<usize> = built.content.chains.values().map(Vec::len).collect();
+            lengths.sort_unstable();
+            assert_eq!(lengths, [2, limit + 1]);
+            assert!(built.content.chains.values().all(|rules| rules.last().is_some_and(|last| last == "drop")));
+            assert_eq!(built.over_limit, [("a".to_owned(), "greedy".to_owned())].into());
+        }
+    }
+
+    #[test]
     fn only_pods_that_a_policy_selects_are_isolated() {
         let some = policy("p", json!({ "podSelector": { "matchLabels": { "app": "x" } } }));
         let mut done = pod("x", 7);
         Arc::make_mut(&mut done.0).status.get_or_insert_default().phase = Some("Succeeded".to_owned());
         let mut elsewhere = pod("x", 8);
         Arc::make_mut(&mut elsewhere.0).metadata.namespace = Some("b".to_owned());
-        let content = build(Family::V4, &[some], &[], &[pod("x", 5), pod("y", 6), done, elsewhere]);
+        let content = build(Family::V4, &[some], &[], &[pod("x", 5), pod("y", 6), done, elsewhere]).content;
         let isolated: Vec<&String> =
             content.elements.keys().filter(|(map, _)| map == "ingress").map(|(_, key)| key).collect();
         assert_eq!(isolated, ["10.244.0.5"]);
-        assert_eq!(build(Family::V4, &[], &[], &[pod("x", 5)]), Content::default());
+        assert_eq!(build(Family::V4, &[], &[], &[pod("x", 5)]).content, Content::default());
     }
 
     #[test]
@@ -409,11 +542,13 @@ mod tests {
                 policy("p", json!({ "ingress": from("x") })),
                 policy("q", json!({ "ingress": from("y"), "egress": [{}] })),
             ],
+            vec![policy("q", json!({ "ingress": [{ "ports": [{ "port": 80 }, { "port": 443 }] }] }))],
             vec![policy("q", json!({ "policyTypes": ["Egress"], "egress": [{ "ports": [{ "port": "web" }] }] }))],
         ];
         let contents: Vec<Content> = steps
             .iter()
             .map(|policies| build(Family::V4, policies, &slices(policies, "10.244.9.9"), &[pod("x", 5), pod("y", 6)]))
+            .map(|built| built.content)
             .collect();
         let mut texts = vec![complete(Family::V4, &contents[0])];
         texts.extend(contents.windows(2).map(|pair| pair[0].difference(TABLE, &pair[1])));
@@ -424,6 +559,6 @@ mod tests {
                 lines
             })
         };
-        assert_eq!(sorted(loaded(TABLE, &texts)), sorted(loaded(TABLE, &[complete(Family::V4, &contents[3])])));
+        assert_eq!(sorted(loaded(TABLE, &texts)), sorted(loaded(TABLE, &[complete(Family::V4, &contents[4])])));
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn run_reporting(
         let health = watch::Sender::new(Health::default());
         let server = health::serve(family, health.subscribe());
         let alarm = Alarm::new(&readiness, family.choose("service proxy", "service proxy for IPv6"));
-        let proxy = Proxy { family, services, slices, settings, health, table: Table::Unknown };
+        let proxy = Proxy { family, services, slices, settings, health, table: Table::Unknown, hashed_affinities: 0 };
         futures::future::join(proxy.run(alarm), server)
     };
     let second = Family::V6.part(&settings.borrow().cluster_cidr).map(|_| Family::V6);
@@ -81,6 +81,8 @@ struct Proxy {
     settings: watch::Receiver<Settings>,
     health: watch::Sender<Health>,
     table: Table,
+    /// See [`ruleset::hashed_affinities`].
+    hashed_affinities: usize,
 }
 
 impl Proxy {
@@ -141,6 +143,7 @@ impl Proxy {
         };
         if !text.is_empty() {
             nft::load(text).await?;
+            self.warn_of_hashed_affinities(&wanted);
         }
         let stale = match &self.table {
             Table::Loaded(_, loaded) => connections::stale(loaded, &wanted),
@@ -150,6 +153,18 @@ impl Proxy {
         self.table = Table::Loaded(Box::new(settings), wanted);
         self.publish_health(checks);
         Ok(())
+    }
+
+    fn warn_of_hashed_affinities(&mut self, model: &Model) {
+        let ports = ruleset::hashed_affinities(model);
+        if std::mem::replace(&mut self.hashed_affinities, ports) == 0 && ports > 0 {
+            tracing::warn!(
+                ports,
+                limit = limits::PROXY_SETS,
+                "session affinity needs more nftables sets than the limit; clients of some Service ports may move \
+                 when endpoints change"
+            );
+        }
     }
 
     /// Reports the proxy as healthy, so that load balancers may send traffic.

@@ -8,15 +8,19 @@
 //! Frontends without endpoints are in the `empty-…` maps of filter chains instead, where packets can be rejected.
 //! Frontends with endpoints for only some clients are in both; after DNAT a packet no longer matches the frontend.
 //!
-//! A packet costs two lookups, whatever the number of Services; a change costs only the chains that change.
+//! A packet costs two lookups, whatever the number of Services; a change costs only the chains that change. Frontends
+//! beyond [`limits::PROXY_SETS`] use no sets, but a rule for each endpoint.
 
-use std::net::SocketAddr;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 
 use super::model::{Back, Front, Model, PortRoute};
 pub use super::settings::Settings;
-use crate::nft::{self, Content, Shape, Table, digest};
+use crate::limits;
+use crate::nft::{self, Content, Shape, Table, digest, ranges};
 
 /// The name of the table.
 pub const TABLE: &str = "pintle";
@@ -55,9 +59,41 @@ fn key(front: &Front) -> (&'static str, String) {
     }
 }
 
+/// Returns the most sets that the rules of a frontend need.
+fn sets_of(route: &PortRoute) -> usize {
+    let lists = [&route.backs].into_iter().chain(&route.inside).filter(|backs| !backs.is_empty());
+    let for_endpoints: usize = lists.map(|backs| 1 + route.affinity.map_or(0, |_| backs.len())).sum();
+    for_endpoints + usize::from(!route.sources.is_empty())
+}
+
+/// Returns the frontends that get no sets. Session affinity has priority, because only there clients can tell. Then
+/// come the addresses that need few sets, so that a Service with thousands of ports takes nothing from the others.
+fn without_sets(model: &Model) -> BTreeSet<Front> {
+    let address = |front: &Front| match front {
+        Front::Address(address, ..) => Some(*address),
+        Front::Node(..) => None,
+    };
+    let mut demand: BTreeMap<Option<IpAddr>, usize> = BTreeMap::new();
+    for (front, route) in model {
+        *demand.entry(address(front)).or_default() += sets_of(route);
+    }
+    let mut fronts: Vec<_> = model.iter().filter(|(_, route)| sets_of(route) > 0).collect();
+    fronts.sort_by_cached_key(|(front, route)| {
+        (route.affinity.is_none(), demand.get(&address(front)), Reverse(route.backs.len()))
+    });
+    let mut left = limits::PROXY_SETS;
+    fronts.retain(|(_, route)| left.checked_sub(sets_of(route)).inspect(|rest| left = *rest).is_none());
+    fronts.into_iter().map(|(front, _)| *front).collect()
+}
+
+/// Returns the number of frontends whose session affinity is a hash of the client's address.
+pub(super) fn hashed_affinities(model: &Model) -> usize {
+    without_sets(model).iter().filter(|front| model.get(front).is_some_and(|route| route.affinity.is_some())).count()
+}
+
 /// Returns the part of the table that depends on Services.
 fn content(settings: &Settings, model: &Model) -> Content {
-    let mut content = Content::default();
+    let (mut content, without_sets) = (Content::default(), without_sets(model));
     for (front, route) in model {
         let (map, key) = key(front);
         if route.backs.is_empty() {
@@ -67,17 +103,21 @@ fn content(settings: &Settings, model: &Model) -> Content {
         }
         if !route.backs.is_empty() || route.inside.as_ref().is_some_and(|inside| !inside.is_empty()) {
             content.elements.insert((map.to_owned(), key), format!("goto {}", front_name(front)));
-            add_chains(&mut content, settings, front, route);
+            add_chains(&mut content, settings, front, route, !without_sets.contains(front));
         }
     }
     content
 }
 
-fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: &PortRoute) {
+fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: &PortRoute, has_sets: bool) {
     let (ip, mut rules) = (nft::header(settings.family), Vec::new());
-    if !route.sources.is_empty() {
+    let spread = |backs| if has_sets { spread(ip, front, route, backs) } else { spread_by_rules(ip, route, backs) };
+    if !route.sources.is_empty() && has_sets {
         let sources: Vec<String> = route.sources.iter().map(ToString::to_string).collect();
         rules.push(format!("{ip} saddr != {{ {} }} drop", sources.join(", ")));
+    } else if !route.sources.is_empty() {
+        let others = ranges::without(ranges::all_addresses(settings.family), &route.sources).into_iter();
+        rules.extend(others.map(|range| format!("{ip} saddr {} drop", ranges::addresses(settings.family, range))));
     }
     if let Some(inside) = route.inside.as_ref().filter(|inside| !inside.is_empty()) {
         let name = inside_name(front);
@@ -87,12 +127,12 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: 
         // If the frontend's address is local, it is also the source of this node's own traffic to it.
         rules.push(format!("fib saddr type local meta mark set meta mark or {MASQUERADE}"));
         rules.push(format!("fib saddr type local goto {name}"));
-        content.chains.insert(name, spread(ip, front, route, inside));
+        content.chains.insert(name, spread(inside));
     }
     if route.masquerade {
         rules.push(format!("meta mark set meta mark or {MASQUERADE}"));
     }
-    rules.extend(spread(ip, front, route, &route.backs));
+    rules.extend(spread(&route.backs));
     content.chains.insert(front_name(front), rules);
     let pods = settings.pod_cidr.parse::<IpNet>().ok();
     for back in route.backs.iter().chain(route.inside.iter().flatten()) {
@@ -100,7 +140,7 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: 
         if pods.is_none_or(|pods| pods.contains(&address)) {
             content.elements.insert((HAIRPINS.to_owned(), format!("{address} . {address}")), String::new());
         }
-        let Some(seconds) = route.affinity else { continue };
+        let Some(seconds) = route.affinity.filter(|_| has_sets) else { continue };
         let name = back_name(front, back);
         let set = clients_name(&name, seconds);
         let rules = vec![
@@ -130,6 +170,22 @@ fn spread(ip: &str, front: &Front, route: &PortRoute, backs: &[Back]) -> Vec<Str
     let next =
         format!("numgen inc mod {count} vmap {}", turn(names.iter().map(|name| format!("goto {name}")).collect()));
     known.chain((count > 0).then_some(next)).collect()
+}
+
+/// As [`spread`], with a rule for each endpoint. Affinity has no memory, so a client may move when endpoints change.
+fn spread_by_rules(ip: &str, route: &PortRoute, backs: &[Back]) -> Vec<String> {
+    let rule = |(index, back): (usize, &Back)| {
+        let condition = match (backs.len() - index, route.affinity) {
+            (1, _) => String::new(),
+            // Without a seed, each rule would get a random one.
+            (_, Some(_)) => format!("jhash {ip} saddr mod {} seed 0x1 == {index} ", backs.len()),
+            // Each rule takes its share of what the earlier ones left.
+            (left, None) => format!("numgen inc mod {left} == 0 "),
+        };
+        let target = SocketAddr::new(back.address, back.port);
+        format!("meta l4proto {} {condition}dnat to {target}", route.protocol.name())
+    };
+    backs.iter().enumerate().map(rule).collect()
 }
 
 /// Returns a transaction that replaces the whole table atomically.
@@ -218,8 +274,6 @@ pub fn difference(settings: &Settings, before: &Model, after: &Model) -> String 
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use pintle_api::family::Family;
 
     use super::super::model::Protocol;
@@ -272,6 +326,44 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("meta l4proto tcp dnat to 10.244.0.3:8080"), "{text}");
+    }
+
+    #[test]
+    fn a_service_with_thousands_of_ports_gets_rules_instead_of_sets() {
+        let sources = vec!["192.0.2.0/24".parse().expect("range")];
+        let greedy = |port| Front::Address(IpAddr::from([10, 96, 0, 1]), Protocol::Tcp, port);
+        let mut model: Model = (1..=1500).map(|port| (greedy(port), route(&[2, 3], Some(60)))).collect();
+        model.insert(greedy(1501), PortRoute { sources, ..route(&[2, 3, 4], None) });
+        model.insert(front(), route(&[2, 3], Some(60)));
+        let text = complete(&settings(), &model);
+        let sets = text.lines().filter(|line| line.contains("-clients-60 { type") || line.contains("vmap {")).count();
+        assert_eq!((sets, hashed_affinities(&model)), (999, 1500 - 332));
+
+        let content = content(&settings(), &model);
+        let rules = |front| &content.chains[&front_name(&front)];
+        assert!(rules(front())[0].contains("-clients-60 goto"), "the other Service keeps its sets");
+        assert_eq!(
+            *rules(greedy(1500)),
+            [
+                "meta l4proto tcp jhash ip saddr mod 2 seed 0x1 == 0 dnat to 10.244.0.2:8080",
+                "meta l4proto tcp dnat to 10.244.0.3:8080"
+            ]
+        );
+        assert_eq!(
+            *rules(greedy(1501)),
+            [
+                "ip saddr 0.0.0.0-192.0.1.255 drop",
+                "ip saddr 192.0.3.0-255.255.255.255 drop",
+                "meta l4proto tcp numgen inc mod 3 == 0 dnat to 10.244.0.2:8080",
+                "meta l4proto tcp numgen inc mod 2 == 0 dnat to 10.244.0.3:8080",
+                "meta l4proto tcp dnat to 10.244.0.4:8080"
+            ]
+        );
+        // The frontends that remain get sets again.
+        let mut few = model.clone();
+        few.retain(|front, _| *front >= greedy(1500));
+        let Some(table) = loaded(TABLE, &[text, difference(&settings(), &model, &few)]) else { return };
+        assert!(!table.contains("jhash") && table.contains("numgen inc mod 3 map"), "{table}");
     }
 
     #[test]

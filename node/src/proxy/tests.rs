@@ -5,7 +5,7 @@ use pintle_base::task::Group;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::nft::testing::{DEADLINE, alone, eventually, occupy};
+use crate::nft::testing::{DEADLINE, alone, eventually, occupy, sh};
 use crate::program;
 
 fn service(timeout: u32) -> Service {
@@ -258,6 +258,25 @@ async fn connect(from: &str) -> String {
 
 #[test]
 fn a_local_policy_keeps_clients_from_outside_on_the_node_and_lets_pods_go_anywhere() {
+    check_local_policy(0);
+}
+
+#[test]
+fn a_service_without_nftables_sets_behaves_the_same() {
+    // A port with session affinity and one endpoint takes two sets.
+    check_local_policy(limits::PROXY_SETS / 2);
+}
+
+/// Sends traffic to a LoadBalancer Service, beside another Service with `other_ports`.
+fn check_local_policy(other_ports: usize) {
+    let ports: Vec<Value> = (1..=other_ports).map(|port| json!({ "name": format!("p{port}"), "port": port })).collect();
+    let other: Service = serde_json::from_value(json!({ "metadata": { "name": "other", "namespace": "ns" },
+        "spec": { "clusterIP": "10.96.0.6", "sessionAffinity": "ClientIP", "ports": ports } }))
+    .expect("service");
+    let other_slice: EndpointSlice = serde_json::from_value(json!({
+        "metadata": { "name": "other-1", "namespace": "ns", "labels": { "kubernetes.io/service-name": "other" } },
+        "addressType": "IPv4", "ports": ports, "endpoints": [{ "addresses": ["10.244.8.3"] }] }))
+    .expect("slice");
     const OUTSIDE: &str = "192.0.2.9";
     const POD: &str = "10.244.7.9";
     let balanced = |ranges: Value| -> Service {
@@ -288,8 +307,8 @@ fn a_local_policy_keeps_clients_from_outside_on_the_node_and_lets_pods_go_anywhe
                 }
             });
         }
-        world.services.replace(vec![balanced(json!([]))]);
-        world.slices.replace(vec![slice(&["here", "far"])]);
+        world.services.replace(vec![other.clone(), balanced(json!([]))]);
+        world.slices.replace(vec![other_slice.clone(), slice(&["here", "far"])]);
         world.start();
         let until = async |what: &str, from, wanted: &str| {
             while clients.ask(from).await != wanted {
@@ -298,19 +317,20 @@ fn a_local_policy_keeps_clients_from_outside_on_the_node_and_lets_pods_go_anywhe
             eprintln!("{what}");
         };
         until("loaded", OUTSIDE, "here").await;
+        assert_eq!(sh("nft list ruleset").await.contains("dnat ip to numgen"), other_ports == 0);
         assert_eq!([clients.ask(OUTSIDE).await, clients.ask(OUTSIDE).await], ["here", "here"]);
         let mut both = [clients.ask(POD).await, clients.ask(POD).await];
         both.sort();
         assert_eq!(both, ["far", "here"]);
-        world.slices.replace(vec![slice(&["far"])]);
+        world.slices.replace(vec![other_slice.clone(), slice(&["far"])]);
         until("no endpoint here: dropped", OUTSIDE, "nothing").await;
         assert_eq!(clients.ask(POD).await, "far");
-        world.slices.replace(vec![slice(&[])]);
+        world.slices.replace(vec![other_slice.clone(), slice(&[])]);
         until("no endpoint anywhere: refused", OUTSIDE, "connection refused").await;
         assert_eq!(clients.ask(POD).await, "connection refused");
-        world.slices.replace(vec![slice(&["here"])]);
+        world.slices.replace(vec![other_slice.clone(), slice(&["here"])]);
         until("back", OUTSIDE, "here").await;
-        world.services.replace(vec![balanced(json!(["203.0.113.0/24", "10.244.0.0/16"]))]);
+        world.services.replace(vec![other.clone(), balanced(json!(["203.0.113.0/24", "10.244.0.0/16"]))]);
         until("not from there", OUTSIDE, "nothing").await;
         assert_eq!(clients.ask(POD).await, "here");
         world.stop().await;
