@@ -51,7 +51,7 @@ pub use alerts::{Certificate, Health};
 pub use compat::*;
 use databases::Databases;
 pub use limits::{LEAST_BYTES, LEAST_MEMORY_BYTES, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
-use link::{Link, Place};
+use link::{Link, Location};
 pub use permissions::Visitor;
 pub use process::run_child;
 use process::{Settings, Supervisor};
@@ -150,25 +150,25 @@ impl Records {
     /// Returns a collector whose databases are in this process, without a memory limit. Nothing is read or written
     /// before [`Records::start`] or [`Records::keep_audit`].
     pub fn new(directory: PathBuf, options: Options) -> Arc<Self> {
-        let place = Place::InProcess(Arc::new(Databases::new(&directory, &options)));
-        Self::with(directory, options, place)
+        let location = Location::InProcess(Arc::new(Databases::new(&directory, &options)));
+        Self::with(directory, options, location)
     }
 
     /// As [`Records::new`], but the databases are in a child process that may use `memory_bytes`. With `arguments`, this
     /// process's own executable must call [`run_child`].
     pub fn isolated(directory: PathBuf, options: Options, memory_bytes: u64, arguments: Vec<OsString>) -> Arc<Self> {
         let settings = Settings { directory: directory.clone().into(), options: options.clone(), memory_bytes };
-        Self::with(directory, options, Place::Child(Arc::new(Supervisor::new(settings, arguments))))
+        Self::with(directory, options, Location::Child(Arc::new(Supervisor::new(settings, arguments))))
     }
 
-    fn with(directory: PathBuf, options: Options, place: Place) -> Arc<Self> {
+    fn with(directory: PathBuf, options: Options, location: Location) -> Arc<Self> {
         let (storage, queries) = (Storage::new(directory), Arc::new(Semaphore::new(limits::QUERIES)));
-        Arc::new(Self { options, storage, link: Link::new(place), alerts: Mutex::default(), queries })
+        Arc::new(Self { options, storage, link: Link::new(location), alerts: Mutex::default(), queries })
     }
 
     /// Opens the retained data and starts collecting in the background, until `group` stops.
     pub fn start(self: &Arc<Self>, cluster: &Cluster, group: &Group) {
-        if let (Place::Child(supervisor), true) = (&self.link.place, self.retains_anything()) {
+        if let (Location::Child(supervisor), true) = (&self.link.location, self.retains_anything()) {
             group.spawn("collector-process", Arc::clone(supervisor).run(group.clone()));
         }
         let tasks: [(_, _, fn(Context) -> BoxFuture<'static, ()>); 5] = [

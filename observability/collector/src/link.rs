@@ -12,16 +12,16 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::databases::Databases;
 use crate::names::{JSON, TEXT};
 use crate::process::Supervisor;
-use crate::protocol::{self, Call, Message, Question};
+use crate::protocol::{self, Call, Callback, Message};
 use crate::{Response, limits};
 
 pub(crate) struct Link {
-    pub place: Place,
+    pub location: Location,
     /// Bounds the threads and the memory that collecting takes in the databases.
     writes: Semaphore,
 }
 
-pub(crate) enum Place {
+pub(crate) enum Location {
     InProcess(Arc<Databases>),
     Child(Arc<Supervisor>),
 }
@@ -33,14 +33,14 @@ pub(crate) enum Payload<'a> {
     Frames(mpsc::Receiver<Vec<u8>>),
 }
 
-pub(crate) type Answers<'a> = &'a (dyn Fn(Question) -> Option<String> + Sync);
+pub(crate) type Answers<'a> = &'a (dyn Fn(Callback) -> Option<String> + Sync);
 
 impl Link {
-    pub fn new(place: Place) -> Self {
-        Self { place, writes: Semaphore::new(limits::WRITES) }
+    pub fn new(location: Location) -> Self {
+        Self { location, writes: Semaphore::new(limits::WRITES) }
     }
 
-    /// Makes a call without a payload or questions, and decodes its result.
+    /// Makes a call without a payload or callbacks, and decodes its result.
     pub async fn get<T: DeserializeOwned>(&self, call: Call) -> Result<T, Status> {
         decoded(&self.call(call, Payload::None, &|_| None).await?)
     }
@@ -69,9 +69,9 @@ impl Link {
     }
 
     async fn connect(&self) -> io::Result<UnixStream> {
-        match &self.place {
-            Place::Child(supervisor) => supervisor.connect().await,
-            Place::InProcess(databases) => {
+        match &self.location {
+            Location::Child(supervisor) => supervisor.connect().await,
+            Location::InProcess(databases) => {
                 let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
                 Arc::clone(databases).serve_in_thread(theirs, ())?;
                 ours.set_nonblocking(true)?;
@@ -101,8 +101,8 @@ async fn exchange(
     loop {
         stream.flush().await?;
         match protocol::decode(&read_frame(&mut stream).await?)? {
-            Message::Question(question) => {
-                write_frame(&mut stream, answers(question).unwrap_or_default().as_bytes()).await?;
+            Message::Callback(callback) => {
+                write_frame(&mut stream, answers(callback).unwrap_or_default().as_bytes()).await?;
             }
             Message::Done { code, is_json } => {
                 let (media_type, body) = (if is_json { JSON } else { TEXT }, read_frame(&mut stream).await?);

@@ -5,7 +5,7 @@
 //! Calls, messages and results are JSON.
 //!
 //! 1. The server sends a [`Call`], any number of payload frames, and an empty frame.
-//! 2. The databases send [`Message`]s. The server answers each [`Question`] with one frame.
+//! 2. The databases send [`Message`]s. The server answers each [`Callback`] with one frame.
 //! 3. [`Message::Done`] is followed by a frame with the body.
 
 use std::io::{self, Read, Write};
@@ -138,14 +138,14 @@ pub(crate) struct EventLine {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
-    Question(Question),
+    Callback(Callback),
     Done { code: u16, is_json: bool },
     Failed(Status),
 }
 
 /// What only the server knows. The answer is a text, and empty means no.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum Callback {
     /// May the query's user `GET` this path of the Kubernetes API?
     MayGet(String),
     /// Which CronJob owns this Job?

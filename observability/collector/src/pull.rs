@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::link::Payload;
 use crate::names::RECORDS;
-use crate::protocol::{Call, Kind, Question};
+use crate::protocol::{Call, Callback, Kind};
 use crate::storage::FailureLog;
 use crate::targets::{self, Target};
 use crate::{Cluster, Context, limits};
@@ -98,13 +98,13 @@ impl Puller {
         let outcome = if page.has_more { Pulled::Part } else { Pulled::Lines };
         let jobs = cluster.reflectors.of::<Job>();
         let _append_permit = self.appends.acquire().await;
-        let (call, answers) = (Call::AppendPage(target.clone()), |question| cron_job_of(&jobs, question));
+        let (call, answers) = (Call::AppendPage(target.clone()), |callback| cron_job_of(&jobs, callback));
         records.link.write::<()>(call, Payload::One(&response), &answers).await.map(|()| outcome)
     }
 }
 
-pub(crate) fn cron_job_of(jobs: &SharedReflector<Job>, question: Question) -> Option<String> {
-    let Question::CronJobOf { namespace, job } = question else { return None };
+pub(crate) fn cron_job_of(jobs: &SharedReflector<Job>, callback: Callback) -> Option<String> {
+    let Callback::CronJobOf { namespace, job } = callback else { return None };
     let job = jobs.get(&Key::new(&namespace, &job))?;
     controller_of(&job.metadata).filter(|owner| owner.kind == "CronJob").map(|owner| owner.name.clone())
 }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::link::Payload;
 use crate::names::{JSON, RECORDS};
-use crate::protocol::{self, Call, Parameters, Question};
+use crate::protocol::{self, Call, Callback, Parameters};
 use crate::state::Objects;
 use crate::storage::{blocking, not_retained};
 use crate::{Cluster, Records, Visitor, limits};
@@ -84,8 +84,8 @@ impl Records {
 
     async fn query(&self, visitor: &dyn Visitor, call: Call) -> Result<Response, Status> {
         let _permit = self.queries.acquire().await;
-        let answers = |question| matches!(&question, Question::MayGet(path) if visitor.may_get(path));
-        self.link.call(call, Payload::None, &|question| answers(question).then(|| "yes".to_owned())).await
+        let answers = |callback| matches!(&callback, Callback::MayGet(path) if visitor.may_get(path));
+        self.link.call(call, Payload::None, &|callback| answers(callback).then(|| "yes".to_owned())).await
     }
 
     async fn of_state(&self, objects: Objects) -> Result<Response, Status> {

@@ -22,7 +22,7 @@ use pintle_client::{Key, Recorder};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::link::Place;
+use crate::link::Location;
 use crate::names::{RECORDS, SERVER_JOB};
 use crate::protocol::Call;
 use crate::state::Add;
@@ -100,7 +100,7 @@ impl Records {
             clock::timeout(limits::LEADER_TIMEOUT, usage)
         );
         let (is_leaderless, usage) = (!reaches_leader.unwrap_or(false), usage.ok().flatten());
-        let is_crashing = matches!(&self.link.place, Place::Child(supervisor) if supervisor.is_crashing());
+        let is_crashing = matches!(&self.link.location, Location::Child(supervisor) if supervisor.is_crashing());
         Standing {
             is_collector_down: usage.is_none() || is_crashing,
             health: Health {

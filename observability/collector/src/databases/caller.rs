@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use pintle_api::status::Status;
 
 use crate::names::JSON;
-use crate::protocol::{self, Call, Message, Question};
+use crate::protocol::{self, Call, Callback, Message};
 use crate::{Response, Visitor};
 
 pub(super) struct Caller {
@@ -51,10 +51,10 @@ impl Caller {
     }
 
     /// Returns `None` if the answer is no, or the server has gone.
-    pub fn ask(&self, question: Question) -> Option<String> {
+    pub fn ask(&self, callback: Callback) -> Option<String> {
         self.only_payload().ok()?;
         let stream = &mut self.connection.lock().stream;
-        protocol::write_frame(stream.get_mut(), &protocol::encode(&Message::Question(question)).ok()?).ok()?;
+        protocol::write_frame(stream.get_mut(), &protocol::encode(&Message::Callback(callback)).ok()?).ok()?;
         String::from_utf8(protocol::read_frame(stream).ok()?).ok().filter(|answer| !answer.is_empty())
     }
 
@@ -81,6 +81,6 @@ impl Caller {
 
 impl Visitor for Caller {
     fn may_get(&self, path: &str) -> bool {
-        self.ask(Question::MayGet(path.to_owned())).is_some()
+        self.ask(Callback::MayGet(path.to_owned())).is_some()
     }
 }

@@ -14,7 +14,7 @@ use pintle_logs::spool::Page;
 use super::caller::Caller;
 use crate::Target;
 use crate::names::{AUDIT, EVENTS, PODS};
-use crate::protocol::{EventLine, Question};
+use crate::protocol::{Callback, EventLine};
 
 /// The labels that a node may set.
 const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
@@ -23,7 +23,7 @@ pub(super) fn append_page(archive: &Archive, target: &Target, page: &[u8], calle
     let page = Page::decode(page).map_err(io::Error::other)?;
     let warn_lost = |error: &_| tracing::warn!(%target, %error, "lines are lost");
     let batches = page.batches().filter_map(|batch| batch.inspect_err(warn_lost).ok());
-    let mut batches = batches.map(|batch| labelled(batch, target, &|question| caller.ask(question)));
+    let mut batches = batches.map(|batch| labelled(batch, target, &|callback| caller.ask(callback)));
     append(archive, &target.to_string(), &page.cursor, &mut batches)
 }
 
@@ -52,12 +52,12 @@ fn append(archive: &Archive, source: &str, cursor: &str, batches: &mut dyn Itera
     }
 }
 
-fn labelled(mut batch: Batch, target: &Target, ask: &dyn Fn(Question) -> Option<String>) -> Batch {
+fn labelled(mut batch: Batch, target: &Target, ask: &dyn Fn(Callback) -> Option<String>) -> Batch {
     let (job, origin) = if matches!(target, Target::Node(_)) { (PODS, "node") } else { (AUDIT, "server") };
     for stream in &mut batch.streams {
         let labels = Arc::make_mut(&mut stream.labels);
         labels.retain(|name, _| OF_NODES.contains(&name.as_str()));
-        let cron_job = cron_job_question(labels).and_then(ask);
+        let cron_job = cron_job_callback(labels).and_then(ask);
         let of_cron_job = cron_job.iter().flat_map(|name| [("workload", name.as_str()), ("workload_kind", "CronJob")]);
         let own = [("job", job), (origin, target.name())].into_iter().chain(of_cron_job);
         labels.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -65,10 +65,10 @@ fn labelled(mut batch: Batch, target: &Target, ask: &dyn Fn(Question) -> Option<
     batch
 }
 
-/// Returns the question for the owner of a stream's Job, if it is a Job's.
-fn cron_job_question(labels: &Labels) -> Option<Question> {
+/// Returns the callback for the owner of a stream's Job, if it is a Job's.
+fn cron_job_callback(labels: &Labels) -> Option<Callback> {
     labels.get("workload_kind").filter(|kind| *kind == "Job")?;
-    Some(Question::CronJobOf { namespace: labels.get("namespace")?.clone(), job: labels.get("workload")?.clone() })
+    Some(Callback::CronJobOf { namespace: labels.get("namespace")?.clone(), job: labels.get("workload")?.clone() })
 }
 
 #[cfg(test)]
@@ -88,8 +88,8 @@ mod tests {
         jobs.replace(vec![serde_json::from_value(job).expect("a job")]);
         let sent = json!({"job": "audit", "server": "s1", "node": "w2", "namespace": "a", "workload": "nightly-1", "workload_kind": "Job"});
         let stream = Stream { labels: serde_json::from_value(sent).expect("labels"), lines: Lines::default() };
-        let kept = labelled(Batch { streams: vec![stream] }, &Target::Node("w1".into()), &|question| {
-            cron_job_of(&jobs, question)
+        let kept = labelled(Batch { streams: vec![stream] }, &Target::Node("w1".into()), &|callback| {
+            cron_job_of(&jobs, callback)
         });
         assert_eq!(
             json!(kept.streams[0].labels),

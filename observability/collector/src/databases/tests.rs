@@ -7,8 +7,8 @@ use pintle_logs::spool::{Page, Spool};
 use pintle_metrics::series::{Matcher, Source as _};
 
 use super::*;
-use crate::link::{Link, Payload, Place};
-use crate::protocol::Question;
+use crate::link::{Link, Location, Payload};
+use crate::protocol::Callback;
 
 /// `data/version-1` has a sealed and an open part of each kind, as the first version of their formats wrote them.
 #[test]
@@ -45,7 +45,7 @@ fn records_of_version_1_are_read_whole() {
 
 fn linked(directory: &Path, options: &Options) -> (Arc<Databases>, Link) {
     let databases = Arc::new(Databases::new(directory, options));
-    (Arc::clone(&databases), Link::new(Place::InProcess(databases)))
+    (Arc::clone(&databases), Link::new(Location::InProcess(databases)))
 }
 
 fn promql(path: &str, parameters: &[(&str, &str)]) -> Call {
@@ -66,8 +66,8 @@ async fn a_query_sees_what_the_server_permits() {
     let call = Call::Scrape { target: Target::Node("w1".into()), at: now_millis(), exists: true };
     let text = b"container_a{namespace=\"own\"} 1\ncontainer_a{namespace=\"other\"} 2\n";
     assert_eq!(link.write::<usize>(call, Payload::One(text), &|_| None).await, Ok(0));
-    let answers = |question| {
-        matches!(question, Question::MayGet(path) if path == "/api/v1/namespaces/own/pods").then(|| "yes".to_owned())
+    let answers = |callback| {
+        matches!(callback, Callback::MayGet(path) if path == "/api/v1/namespaces/own/pods").then(|| "yes".to_owned())
     };
     let response = link.call(promql("label/namespace/values", &[]), Payload::None, &answers).await.expect("response");
     assert_eq!(String::from_utf8_lossy(&response.body), r#"{"status":"success","data":["own"]}"#);
