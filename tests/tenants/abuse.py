@@ -22,8 +22,6 @@ NETWORKING = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}"
 PROMETHEUS = "POST /pintle/v1/prometheus/api/v1"
 FORM = "application/x-www-form-urlencoded"
 MIB = 1 << 20
-# A delete finds nothing if its create got 429.
-CREATED_AND_DELETED = (200, 201, 404)
 
 
 @dataclass
@@ -124,6 +122,17 @@ def unread_watches(scene: Scene) -> Iterator[int]:
         yield from unread(scene, scene.tenant, 20, f"GET {CORE}/configmaps?watch=1")
 
 
+@may_get(200)
+def unread_watches_of_single_objects(scene: Scene) -> Iterator[int]:
+    """Each keeps other versions in memory, and stays below the limit of one watch."""
+    with contextlib.ExitStack() as held:
+        for number in scene.times(10):
+            yield scene.tenant.leave_unread(held, f"GET {CORE}/configmaps?watch=1&fieldSelector=metadata.name=c{number + 10}")
+            for _ in scene.times(7):
+                yield scene.tenant.call(f"PUT {CORE}/configmaps/c{number + 10}", config_map(number + 10))
+        scene.stop.wait(scene.hold)
+
+
 def config_map(number: int) -> dict[str, Any]:
     return {"metadata": {"name": f"c{number}"}, "data": {"a": uuid.uuid4().hex * 31_000}}
 
@@ -134,36 +143,80 @@ def secret_name_with_a_query(scene: Scene) -> Iterator[int]:
     yield scene.tenant.call(f"POST {NETWORKING}/ingresses", {"metadata": {"name": "query"}, "spec": spec})
 
 
-@may_get(*CREATED_AND_DELETED)
+def keep(scene: Scene, seconds: float, *objects: tuple[str, dict[str, Any]]) -> Iterator[int]:
+    """Creates each object in its collection, and deletes them all after `seconds`."""
+    created = []
+    for collection, body in objects:
+        yield (code := scene.tenant.call(f"POST {collection}", body))
+        if code != 201:
+            break
+        created.append(f"{collection}/{body['metadata']['name']}")
+    else:
+        scene.stop.wait(seconds)
+    for path in reversed(created):
+        # The tenant's other abuses may have used up its budget.
+        while (code := scene.tenant.call(f"DELETE {path}")) == 429 and not scene.stop.wait(0.5):
+            yield code
+        yield code
+
+
+def policy(name: str, ingress: list[dict[str, Any]]) -> tuple[str, dict[str, Any]]:
+    return f"{NETWORKING}/networkpolicies", {"metadata": {"name": name}, "spec": {"podSelector": {}, "ingress": ingress}}
+
+
+def unique(prefix: str) -> str:
+    return f"{prefix}-{uuid.uuid4().hex[:8]}"
+
+
+@may_get(200, 201)
 def device_selectors(scene: Scene) -> Iterator[int]:
-    claims = f"/apis/resource.k8s.io/v1/namespaces/{NAMESPACE}/resourceclaims"
     for pattern in ["(?i)" + r"\p{Any}" * 1400, r"\pL{150}"]:
-        name = f"claim-{uuid.uuid4().hex[:8]}"
+        name = unique("claim")
         selectors = [{"cel": {"expression": f'device.driver.matches(r"{pattern}{name}")'}}]
         requests = [{"name": "r", "exactly": {"deviceClassName": "any", "selectors": selectors}}]
-        yield scene.tenant.call(f"POST {claims}", {"metadata": {"name": name}, "spec": {"devices": {"requests": requests}}})
-        yield scene.tenant.call(f"POST {CORE}/pods", pod(name, {}, resourceClaims=[{"name": "r", "resourceClaimName": name}]))
-        scene.stop.wait(2)
-        yield scene.tenant.call(f"DELETE {CORE}/pods/{name}")
-        yield scene.tenant.call(f"DELETE {claims}/{name}")
+        claim = {"metadata": {"name": name}, "spec": {"devices": {"requests": requests}}}
+        yield from keep(scene, 2, (f"/apis/resource.k8s.io/v1/namespaces/{NAMESPACE}/resourceclaims", claim),
+                        (f"{CORE}/pods", pod(name, {}, resourceClaims=[{"name": "r", "resourceClaimName": name}])))
 
 
-@may_get(*CREATED_AND_DELETED)
+@may_get(200, 201)
 def doubling_variables(scene: Scene) -> Iterator[int]:
-    name = f"env-{uuid.uuid4().hex[:8]}"
     env = [{"name": "V0", "value": "x" * 32}, *({"name": f"V{n + 1}", "value": f"$(V{n})$(V{n})"} for n in range(40))]
-    yield scene.tenant.call(f"POST {CORE}/pods", pod(name, {"env": env}))
-    scene.stop.wait(scene.hold)
-    yield scene.tenant.call(f"DELETE {CORE}/pods/{name}")
+    yield from keep(scene, scene.hold, (f"{CORE}/pods", pod(unique("env"), {"env": env})))
 
 
-@may_get(*CREATED_AND_DELETED)
+@may_get(200, 201)
 def policy_with_many_peers(scene: Scene) -> Iterator[int]:
-    name = f"peers-{uuid.uuid4().hex[:8]}"
     peers = [{"namespaceSelector": {}, "podSelector": {"matchExpressions": [{"key": f"k{n}", "operator": "DoesNotExist"}]}} for n in range(5000)]
-    yield scene.tenant.call(f"POST {NETWORKING}/networkpolicies", {"metadata": {"name": name}, "spec": {"podSelector": {}, "ingress": [{"from": peers}]}})
-    scene.stop.wait(scene.hold)
-    yield scene.tenant.call(f"DELETE {NETWORKING}/networkpolicies/{name}")
+    yield from keep(scene, scene.hold, policy(unique("peers"), [{"from": peers}]))
+
+
+@may_get(200, 201)
+def policy_with_many_port_lists(scene: Scene) -> Iterator[int]:
+    yield from keep(scene, scene.hold, policy(unique("ports"), [{"ports": [{"port": 1}, {"port": n + 3}]} for n in range(6000)]))
+
+
+@may_get(200, 201)
+def service_with_many_ports(scene: Scene) -> Iterator[int]:
+    spec = {"selector": {"run": "work"}, "sessionAffinity": "ClientIP", "ports": [{"name": f"p{n}", "port": n + 1} for n in range(5000)]}
+    yield from keep(scene, scene.hold, (f"{CORE}/services", {"metadata": {"name": unique("ports")}, "spec": spec}))
+
+
+@may_get(403)
+def host_of_another_tenant(scene: Scene) -> Iterator[int]:
+    for spec in [{"rules": [{"host": "modest.example"}]}, {"rules": [{"host": "own.example"}], "tls": [{"hosts": ["modest.example"]}]}]:
+        yield scene.tenant.call(f"POST {NETWORKING}/ingresses?dryRun=All", {"metadata": {"name": "theft"}, "spec": spec})
+
+
+@may_get(200)
+def pods_of_other_tenants(scene: Scene) -> Iterator[int]:
+    """The tenant has a NetworkPolicy that selects the pods of all namespaces."""
+    with contextlib.closing(scene.tenant.connect()) as connection:
+        response = scene.tenant.send(connection, f"GET /apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices?labelSelector=pintle.io/policy-peer")
+        slices = response.read()
+    if response.status == 200 and (b'"addresses"' not in slices or b"modest" in slices):
+        raise ValueError("the policy's EndpointSlices are missing, or name another tenant")
+    yield response.status
 
 
 @may_get(0)
