@@ -99,7 +99,8 @@ impl Content {
             text += &format!("add set {table} {name} {{ {declaration} }}\n");
         }
         for (name, seconds) in after.clients.iter().filter(|(name, _)| !self.clients.contains_key(*name)) {
-            let declaration = format!("type {address} ; flags dynamic,timeout ; timeout {seconds}s ; size 65535 ;");
+            // The kernel limits it to 65,535 clients. With an explicit size it would allocate a megabyte at once.
+            let declaration = format!("type {address} ; flags dynamic,timeout ; timeout {seconds}s ;");
             text += &format!("add set {table} {name} {{ {declaration} }}\n");
         }
         for name in after.chains.keys().filter(|name| !self.chains.contains_key(*name)) {

@@ -391,9 +391,10 @@ mod tests {
         let model = |seconds| Model::from([(front(), route(&[2], Some(seconds)))]);
         let (before, after) = (model(10_800), model(60));
         let text = difference(&settings(), &before, &after);
-        assert!(text.contains("timeout 60s"), "{text}");
+        assert!(text.contains("timeout 60s") && !text.contains("size"), "{text}");
         let Some(table) = loaded(TABLE, &[complete(&settings(), &before), text]) else { return };
         assert!(table.contains("timeout 1m") && !table.contains("timeout 3h"), "{table}");
+        assert!(table.contains("size 65535"), "the kernel bounds the set: {table}");
         assert_eq!(Some(table), loaded(TABLE, &[complete(&settings(), &after)]));
     }
 
