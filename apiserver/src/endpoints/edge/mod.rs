@@ -6,6 +6,7 @@
 
 mod activity;
 mod certificates;
+mod handshakes;
 mod permits;
 mod progress;
 
@@ -165,7 +166,7 @@ impl Connection {
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(limits::SOCKET_UNSENT_BYTES) {
             tracing::debug!(peer = %self.address, %error, "cannot limit the socket's buffer");
         }
-        let handshake = clock::timeout(self.deadlines.handshake, acceptor.accept(stream));
+        let handshake = clock::timeout(self.deadlines.handshake, handshakes::run(acceptor.accept(stream)));
         let shaken = tokio::select! {
             biased;
             () = self.stop.cancelled() => return,
