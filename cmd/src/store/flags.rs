@@ -160,6 +160,17 @@ const CLUSTER: &[Flag] = &[
     refused("discovery", Kind::Text),
     refused("discovery-token", Kind::Text),
     refused("discovery-endpoints", Kind::Text),
+    no_effect("discovery-cacert", Kind::Text, DISCOVERY),
+    no_effect("discovery-cert", Kind::Text, DISCOVERY),
+    no_effect("discovery-key", Kind::Text, DISCOVERY),
+    no_effect("discovery-user", Kind::Text, DISCOVERY),
+    no_effect("discovery-password", Kind::Text, DISCOVERY),
+    no_effect("discovery-insecure-transport", Kind::Switch, DISCOVERY),
+    no_effect("discovery-insecure-skip-tls-verify", Kind::Switch, DISCOVERY),
+    no_effect("discovery-dial-timeout", Kind::Time, DISCOVERY),
+    no_effect("discovery-request-timeout", Kind::Time, DISCOVERY),
+    no_effect("discovery-keepalive-time", Kind::Time, DISCOVERY),
+    no_effect("discovery-keepalive-timeout", Kind::Time, DISCOVERY),
     no_effect("discovery-fallback", Kind::Text, DISCOVERY),
     no_effect("discovery-proxy", Kind::Text, DISCOVERY),
     refused("discovery-srv", Kind::Text),
@@ -379,6 +390,8 @@ impl FlagValues {
             let Some(name) = variable.strip_prefix("ETCD_") else { continue };
             let name = name.to_lowercase().replace('_', "-");
             match find(&name) {
+                // As in etcd, an empty variable is not set. Templates leave many of them.
+                Some(_) if value.is_empty() => (),
                 Some(flag) => drop(given.flags.insert(flag.name, value)),
                 None => given.unknown.push(variable),
             }
@@ -602,6 +615,22 @@ mod tests {
         ] {
             assert_eq!(FlagValues::from_args(&args(list)).unwrap_err().to_string(), text);
         }
+    }
+
+    #[test]
+    fn an_empty_variable_is_not_set() {
+        let variables = ["ETCD_HEARTBEAT_INTERVAL", "ETCD_INITIAL_CLUSTER_STATE", "ETCD_NAME"];
+        let mut given = FlagValues::from_variables(variables.map(|name| (name.to_owned(), String::new()))).unwrap();
+        given.add(from_file("name: file").unwrap());
+        assert_eq!(given.number("heartbeat-interval").unwrap(), 100);
+        assert_eq!((given.text("initial-cluster-state"), given.text("name")), ("new", "file"));
+    }
+
+    #[test]
+    fn the_settings_of_a_discovery_that_is_not_used_only_warn() {
+        let given = FlagValues::from_args(&args(&["--discovery-insecure-transport", "--discovery-user=u"])).unwrap();
+        assert!(given.check_supported().is_ok());
+        assert_eq!(given.no_effect().map(|(_, why)| why).collect::<Vec<_>>(), [DISCOVERY; 2]);
     }
 
     #[test]
