@@ -308,6 +308,13 @@ fn a_member_without_space_says_so_until_there_is_some() {
 }
 
 #[test]
+fn a_member_that_finds_no_cluster_to_join_names_the_causes() {
+    let mut store = Store::growing(2);
+    store.start(1, &[]);
+    store.until("it gives advice", || store.log(1).contains("If they run etcd, this member cannot join them"));
+}
+
+#[test]
 fn the_program_answers_as_etcd_does() {
     let store = Store::new(1);
     let program = store.program.clone();

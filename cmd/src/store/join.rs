@@ -22,6 +22,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between queries during that wait.
 const RETRY: Duration = Duration::from_millis(200);
 
+/// How long a new member asks in vain before it logs what may be wrong.
+const HINT_AFTER: Duration = Duration::from_secs(2);
+
 /// The identity and peers with which a member starts.
 pub struct MemberPlan {
     pub cluster_id: u64,
@@ -89,6 +92,7 @@ async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
 async fn discover(config: &Config, peering: &raft::Peering) -> raft::Description {
     let others: Vec<&InitialMember> = config.initial_members.iter().filter(|one| one.name != config.name).collect();
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    let mut hint_at = Some(clock::now() + HINT_AFTER);
     loop {
         let responses = others.iter().map(|other| async move { raft::describe(peering, &other.address()).await });
         let mut newest: Option<raft::Description> = None;
@@ -104,6 +108,12 @@ async fn discover(config: &Config, peering: &raft::Peering) -> raft::Description
         }
         if let Some(newest) = newest {
             return newest;
+        }
+        if hint_at.take_if(|at| *at <= clock::now()).is_some() {
+            tracing::warn!(
+                "no member in --initial-cluster has responded; check their peer URLs and certificates. If they run \
+                 etcd, this member cannot join them: move the data as docs/store/from-etcd.md describes"
+            );
         }
         clock::sleep(backoff.next_delay()).await;
     }
