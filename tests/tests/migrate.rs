@@ -98,6 +98,7 @@ fn a_running_etcd_is_copied_with_its_leases() {
     ] {
         assert!(output.contains(text), "{text}: {output}");
     }
+    assert!(!output.contains("WARNING"), "{output}");
     same(&source, &target);
     let there = granted(&target, &lease);
     assert!(there["keys"].as_array().is_some_and(|keys| keys.len() == 5), "{there}");
@@ -126,6 +127,26 @@ fn a_running_etcd_is_copied_with_its_leases() {
 
     let itself = migrate(&from, &source, &["--overwrite"]);
     assert!(itself.code == 1 && itself.stderr.contains("the same cluster"), "{itself:?}");
+}
+
+#[test]
+fn writes_to_the_source_during_the_copy_are_reported() {
+    let programs = match etcd::real() {
+        Ok(programs) => programs,
+        Err(why) => return skip(why),
+    };
+    let home = pintle_tests::home();
+    let (source, target) = (filled(home.path(), &programs).etcd, Etcd::pintle(&home.path().join("target")));
+    let from = format!("http://{}", source.address);
+    let is_reported = || migrate(&from, &target, &["--overwrite"]).ok().contains("WARNING: the source has moved on");
+    std::thread::scope(|scope| {
+        // A write must fall into a copy, which takes a fraction of a second.
+        let copies = scope.spawn(|| (0..30).any(|_| is_reported()));
+        while !copies.is_finished() {
+            source.ctl(&["put", "late", "1"]).ok();
+        }
+        assert!(copies.join().expect("the copies end"));
+    });
 }
 
 #[test]

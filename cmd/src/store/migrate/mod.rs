@@ -144,6 +144,7 @@ async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<
     let leases = target.grant(&outline.leases).await?;
     let done = Arc::new(Progress::default());
     let (pages, arriving) = mpsc::channel(PAGES_AHEAD);
+    let running = source.running();
     let reading = tokio::spawn(source.read(pages));
     let writing = target.write(arriving, &leases, &done);
     let written = tokio::select! {
@@ -155,8 +156,12 @@ async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<
         eprintln!("{} keys are written; comparing", written.keys);
     }
     let there = target.sum().await?;
+    let warning = match running {
+        Some(source) => source.later_writes().await,
+        None => None,
+    };
     let to = settings.endpoints.join(",");
-    Ok(Report { to, outline, before, leases, written, there, took: clock::now() - began })
+    Ok(Report { to, outline, before, leases, written, there, warning, took: clock::now() - began })
 }
 
 /// The keys and bytes written so far.

@@ -17,6 +17,8 @@ pub struct Report {
     pub written: Written,
     /// The target's contents afterwards: the digest of the keys without a lease, and the number of those with one.
     pub there: (Sum, u64),
+    /// Set if the source may have changed after the copied revision.
+    pub warning: Option<String>,
     pub took: Duration,
 }
 
@@ -40,6 +42,9 @@ impl Report {
         let mut text = String::new();
         let _ = self.copied(&mut text);
         let _ = writeln!(text, "{}", self.comparison());
+        if let Some(warning) = &self.warning {
+            text += &format!("WARNING: {warning}.\n");
+        }
         let _ = writeln!(text, "\nNot kept, since a client cannot write it:");
         for (what, why) in self.not_kept() {
             let _ = writeln!(text, "  {what:<10} {why}");
@@ -127,6 +132,7 @@ impl Report {
             "leasesFound": leases.found,
             "seconds": self.took.as_secs_f64(),
             "verified": there.0 == written.lasting,
+            "warning": self.warning,
             "otherKeys": self.others(),
             "ended": { "leases": leases.ended, "keys": written.ended },
             "notKept": {

@@ -54,6 +54,7 @@ pub enum Source {
     File(File),
 }
 
+#[derive(Clone)]
 pub struct Etcd {
     name: String,
     client: Arc<Client>,
@@ -95,6 +96,14 @@ impl Source {
         }
     }
 
+    /// Returns the source if it can still change.
+    pub fn running(&self) -> Option<Etcd> {
+        match self {
+            Self::Etcd(etcd) => Some(etcd.clone()),
+            Self::File(_) => None,
+        }
+    }
+
     /// Sends all keys to `out`. An error is the last item sent.
     pub async fn read(self, out: mpsc::Sender<Page>) {
         let done = match self {
@@ -112,6 +121,20 @@ impl Source {
 }
 
 impl Etcd {
+    /// Returns a warning unless the source is still at the revision that was copied.
+    pub async fn later_writes(&self) -> Option<String> {
+        let any = e::RangeRequest { key: Bytes::from_static(b"\0"), count_only: true, ..Default::default() };
+        match self.client.send(any).await.map(|response| response.header.unwrap_or_default().revision) {
+            Ok(revision) if revision == self.revision => None,
+            Ok(revision) => Some(format!(
+                "the source has moved on to revision {revision}, and what changed after {} was not copied; stop its \
+                 writers, and migrate again into an empty store",
+                self.revision
+            )),
+            Err(error) => Some(format!("cannot tell whether the source has changed during the copy: {error}")),
+        }
+    }
+
     async fn outline(&self) -> Result<Outline, Failure> {
         let leases = self.client.send(e::LeaseLeasesRequest {}).await.map_err(|error| failed("list leases", &error))?;
         let read_lease = |id: i64| async move {
