@@ -98,9 +98,12 @@ pub fn prepare_request(headers: &mut HeaderMap, arrival: &Arrival<'_>) {
     headers.insert(header::HOST, arrival.host.clone());
 }
 
-/// Sets a header, unless `value` cannot stand in one.
+/// Replaces all values of a header. If `value` is not valid in a header, the header is only removed.
 pub fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    headers.extend(HeaderValue::from_str(value).ok().map(|value| (HeaderName::from_static(name), value)));
+    match HeaderValue::from_str(value) {
+        Ok(value) => headers.insert(HeaderName::from_static(name), value),
+        Err(_) => headers.remove(name),
+    };
 }
 
 /// HTTP/2 clients may send each cookie as a field of its own; HTTP/1.1 allows only one (RFC 9113, section 8.2.3).

@@ -87,7 +87,9 @@ impl Exchange<'_> {
         let changes = [&selection.rule.changes, &selection.leg().changes];
         self.prepare_headers();
         changes.iter().for_each(|changes| changes.change_request(&mut self.parts.headers));
-        self.parts.headers.extend(selection.target.host.clone().map(|host| (header::HOST, host)));
+        if let Some(host) = &selection.target.host {
+            self.parts.headers.insert(header::HOST, host.clone());
+        }
         let forwarding = Forwarding::new(&selection.backend, self.conn.client.ip());
         let proxied = self.proxy(&forwarding, selection.target.path.clone());
         let result = match selection.rule.timeout.and_then(|timeout| clock::now().checked_add(timeout)) {

@@ -46,6 +46,8 @@ async fn application(
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let (mut response, mut rest) = (Response::builder(), futures::stream::empty().boxed());
     match (request.uri().path().to_owned().as_str(), header("cookie").as_str()) {
+        // As Go's server does (RFC 9112, 3.2).
+        _ if headers.get_all("host").iter().count() > 1 => response = response.status(400),
         ("/check", "session=good") => {
             response = response
                 .header("x-user", "alice")
@@ -480,10 +482,10 @@ async fn a_connection_without_a_request_is_closed() {
     }
 }
 
-#[tokio::test]
-async fn the_timeout_of_an_http_route_covers_the_response_body() {
+/// The port of a Gateway with one rule, which leads to the Service `two`.
+async fn gateway_port(mut rule: Value) -> Option<Arc<gateway::Port>> {
     let views = Proxy::start([]).await.views;
-    let rule = json!({ "backendRefs": [{ "namespace": "ns", "name": "two", "port": 80 }], "timeouts": { "backendRequest": "1s" } });
+    rule["backendRefs"] = json!([{ "namespace": "ns", "name": "two", "port": 80 }]);
     let config = json!({ "listeners": [{ "port": 80, "attached": [{ "route": 0, "hosts": [""] }] }], "routes": [{ "rules": [rule] }] });
     let service = json!({ "metadata": {}, "spec": { "clusterIPs": ["10.96.0.9"], "ports": [{ "port": 80 }] } });
     let (mut gates, slices) = (Gateways::default(), views.slices.list());
@@ -492,7 +494,19 @@ async fn the_timeout_of_an_http_route_covers_the_response_body() {
         &serde_json::from_value(config).expect("a Gateway"),
         &mut Backends::new(|key: &Key| views.services.get(key), &Slices::of(&slices), ("", "")),
     );
-    let port = gates.at(SocketAddr::from(([10, 96, 0, 9], 80))).cloned();
+    gates.at(SocketAddr::from(([10, 96, 0, 9], 80))).cloned()
+}
+
+#[tokio::test]
+async fn a_rewritten_host_replaces_that_of_the_client() {
+    let port =
+        gateway_port(json!({ "filters": [{ "type": "URLRewrite", "urlRewrite": { "hostname": "b.org" } }] })).await;
+    check(&exchange(serve_in_memory(port), "GET /", &[], "").await, 200, &["\nhost: b.org\n", "!\nhost: a\n"]);
+}
+
+#[tokio::test]
+async fn the_timeout_of_an_http_route_covers_the_response_body() {
+    let port = gateway_port(json!({ "timeouts": { "backendRequest": "1s" } })).await;
     let get = |line| exchange(serve_in_memory(port.clone()), line, &[], "");
     let (silent, endless) = tokio::join!(get("GET /silent"), get("GET /endless"));
     check(&silent, 504, &[]);
