@@ -22,6 +22,8 @@ NETWORKING = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}"
 PROMETHEUS = "POST /pintle/v1/prometheus/api/v1"
 FORM = "application/x-www-form-urlencoded"
 MIB = 1 << 20
+# A write with a large response gets this, although it has succeeded, while the tenant's other abuses hold its budget.
+NO_ROOM_FOR_RESPONSE = 504
 
 
 @dataclass
@@ -112,7 +114,7 @@ def unread_responses_to_writes(scene: Scene) -> Iterator[int]:
         scene.stop.wait(scene.hold)
 
 
-@may_get(200)
+@may_get(200, NO_ROOM_FOR_RESPONSE)
 def unread_watches(scene: Scene) -> Iterator[int]:
     with contextlib.ExitStack() as held:
         for _ in scene.times(200):
@@ -122,7 +124,7 @@ def unread_watches(scene: Scene) -> Iterator[int]:
         yield from unread(scene, scene.tenant, 20, f"GET {CORE}/configmaps?watch=1")
 
 
-@may_get(200)
+@may_get(200, NO_ROOM_FOR_RESPONSE)
 def unread_watches_of_single_objects(scene: Scene) -> Iterator[int]:
     """Each keeps other versions in memory, and stays below the limit of one watch."""
     with contextlib.ExitStack() as held:
@@ -148,7 +150,7 @@ def keep(scene: Scene, seconds: float, *objects: tuple[str, dict[str, Any]]) -> 
     created = []
     for collection, body in objects:
         yield (code := scene.tenant.call(f"POST {collection}", body))
-        if code != 201:
+        if code not in (201, NO_ROOM_FOR_RESPONSE):
             break
         created.append(f"{collection}/{body['metadata']['name']}")
     else:
@@ -168,7 +170,7 @@ def unique(prefix: str) -> str:
     return f"{prefix}-{uuid.uuid4().hex[:8]}"
 
 
-@may_get(200, 201)
+@may_get(200, 201, NO_ROOM_FOR_RESPONSE)
 def device_selectors(scene: Scene) -> Iterator[int]:
     for pattern in ["(?i)" + r"\p{Any}" * 1400, r"\pL{150}"]:
         name = unique("claim")
@@ -185,18 +187,18 @@ def doubling_variables(scene: Scene) -> Iterator[int]:
     yield from keep(scene, scene.hold, (f"{CORE}/pods", pod(unique("env"), {"env": env})))
 
 
-@may_get(200, 201)
+@may_get(200, 201, NO_ROOM_FOR_RESPONSE)
 def policy_with_many_peers(scene: Scene) -> Iterator[int]:
     peers = [{"namespaceSelector": {}, "podSelector": {"matchExpressions": [{"key": f"k{n}", "operator": "DoesNotExist"}]}} for n in range(5000)]
     yield from keep(scene, scene.hold, policy(unique("peers"), [{"from": peers}]))
 
 
-@may_get(200, 201)
+@may_get(200, 201, NO_ROOM_FOR_RESPONSE)
 def policy_with_many_port_lists(scene: Scene) -> Iterator[int]:
     yield from keep(scene, scene.hold, policy(unique("ports"), [{"ports": [{"port": 1}, {"port": n + 3}]} for n in range(6000)]))
 
 
-@may_get(200, 201)
+@may_get(200, 201, NO_ROOM_FOR_RESPONSE)
 def service_with_many_ports(scene: Scene) -> Iterator[int]:
     spec = {"selector": {"run": "work"}, "sessionAffinity": "ClientIP", "ports": [{"name": f"p{n}", "port": n + 1} for n in range(5000)]}
     yield from keep(scene, scene.hold, (f"{CORE}/services", {"metadata": {"name": unique("ports")}, "spec": spec}))
