@@ -4,7 +4,7 @@
 
 mod apiservice_availability;
 mod apiservice_registration;
-mod bootstrap;
+pub(crate) mod bootstrap;
 pub(crate) mod crd;
 mod node_lease;
 pub(crate) mod policy_status;

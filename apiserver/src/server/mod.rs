@@ -99,6 +99,15 @@ impl ApiServer {
         controllers::start(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
     }
 
+    /// Lists `servers`, given by member id, in the endpoints of the Service `kubernetes` now, instead of at the next
+    /// reconciliation. It waits for a server that has not registered yet, so the caller sets a timeout.
+    ///
+    /// # Errors
+    /// The store has no quorum, or rejects the write.
+    pub async fn publish_servers(&self, servers: &[u64]) -> Result<(), pintle_api::status::Status> {
+        controllers::bootstrap::publish_servers(&self.handler.ctx, servers).await
+    }
+
     /// Replaces the published CA bundle and the service account keys, from the next request on.
     ///
     /// # Errors

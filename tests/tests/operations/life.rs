@@ -144,7 +144,10 @@ impl Life {
         };
         "de".chars().for_each(|name| join(name, 'a'));
         assert_eq!(servers.voters('e'), "abcde");
-        "abcd".chars().for_each(|name| remove(name, 'e'));
+        remove('a', 'e');
+        // Otherwise an agent of `a` would know only servers that are about to be removed.
+        contains(&servers.kubectl('e', "get endpointslice kubernetes -o jsonpath={..addresses}").ok(), &servers.address('e'));
+        "bcd".chars().for_each(|name| remove(name, 'e'));
         "abcd".chars().for_each(|name| contains(&servers.exits(name), "server stopped"));
         assert_eq!(servers.voters('e'), "e");
         "fg".chars().for_each(|name| join(name, 'e'));

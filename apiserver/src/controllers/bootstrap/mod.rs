@@ -14,12 +14,16 @@ mod roles;
 
 use std::time::Duration;
 
+use pintle_api::status::Status;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::current::Current;
 use pintle_base::error::Chain;
 
 use crate::context::Ctx;
+use crate::registry::WriteOptions;
+use crate::storage::transaction::status_of;
+use crate::subresources::node_session::directory;
 
 /// Interval of the endpoint reconciliation: well below the TTL of a dead server's directory entry.
 const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,4 +62,17 @@ pub(crate) async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
             }
         }
     }
+}
+
+/// Waits until `servers` are in the directory, and updates the endpoints at once. Any server may do this: the leader
+/// computes the same objects from the same directory.
+pub(crate) async fn publish_servers(ctx: &Ctx, servers: &[u64]) -> Result<(), Status> {
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+    for server in servers {
+        while !directory::has_server(&ctx.store, *server).await.map_err(|error| status_of(&error))? {
+            clock::sleep(backoff.next_delay()).await;
+        }
+    }
+    ctx.registry.catch_up().await?;
+    reconcile::server_endpoints(ctx, &WriteOptions::internal()).await
 }

@@ -75,21 +75,25 @@ pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     for config in objects::config_maps(&ctx.config, ca_pem) {
         ensure_fields(ctx, CONFIG_MAPS, config, &["data"], &options).await?;
     }
+    server_endpoints(ctx, &options).await
+}
+
+pub(super) async fn server_endpoints(ctx: &Ctx, options: &WriteOptions) -> Done {
     let servers = live_servers(ctx).await?;
     if servers.is_empty() {
         return Ok(()); // this server lives, so the directory is not filled yet
     }
-    ensure_fields(ctx, ENDPOINTS, plan::endpoints(&servers), &["subsets"], &options).await?;
+    ensure_fields(ctx, ENDPOINTS, plan::endpoints(&servers), &["subsets"], options).await?;
     let slices = plan::slices(&servers);
     let names: BTreeSet<String> = slices.iter().map(|slice| name_of(slice).to_owned()).collect();
     for slice in slices {
-        ensure_fields(ctx, SLICES, slice, &["endpoints", "ports"], &options).await?;
+        ensure_fields(ctx, SLICES, slice, &["endpoints", "ports"], options).await?;
     }
     let kind = kind_of(SLICES)?;
     for slice in ctx.cache.list(kind, "default") {
         let ours = slice.label("kubernetes.io/service-name") == Some("kubernetes");
         if ours && !names.contains(slice.name()) {
-            let gone = ctx.registry.delete(kind, "default", slice.name(), &DeleteOptions::default(), &options).await;
+            let gone = ctx.registry.delete(kind, "default", slice.name(), &DeleteOptions::default(), options).await;
             ignore(gone.map(|_| ()), Reason::NotFound)?;
         }
     }

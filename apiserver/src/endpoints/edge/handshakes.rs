@@ -24,7 +24,10 @@ pub(super) async fn run<T: Send + 'static>(
     // A single-threaded runtime, as in simulation, must not depend on other threads.
     let is_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
     match is_threaded.then(|| RUNTIME.as_ref()).flatten() {
-        Some(runtime) => AbortOnDropHandle::new(runtime.spawn(handshake)).await?,
+        Some(runtime) => {
+            let joined = AbortOnDropHandle::new(runtime.spawn(handshake)).await;
+            joined.inspect_err(|error| tracing::error!(%error, "the task of a TLS handshake failed"))?
+        }
         None => handshake.await,
     }
 }

@@ -42,6 +42,12 @@ pub(crate) enum Read {
     Local,
 }
 
+/// Whether the server is registered as live.
+pub(crate) async fn has_server(store: &Store, server: u64) -> Result<bool, StoreError> {
+    let request = RangeRequest { key: format!("{SERVERS}{server}").into(), count_only: true, ..RangeRequest::default() };
+    Ok(store.range(request).await?.count > 0)
+}
+
 /// This server's part of the directory. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Directory {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
@@ -9,7 +10,7 @@ use pintle_api::status::Status;
 use pintle_api::{kinds, names};
 use pintle_apiserver::storage::watch_cache::Object;
 use pintle_apiserver::{UserInfo, skew};
-use pintle_base::rng;
+use pintle_base::{clock, rng};
 use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki;
@@ -28,6 +29,7 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 /// Each one costs the leader a stream of the log, or a snapshot.
 const MAX_LEARNERS: usize = 4;
 const SKEWED_NODES_SHOWN: usize = 10;
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Routes {
     /// Returns the cluster's status. Needs no quorum.
@@ -128,11 +130,25 @@ impl Routes {
             return Err(conflict(format!("{name} is the last server with an API; add another one first")));
         }
         let mut status = self.status().await;
-        self.parts.raft.remove(member.peer.id).await.map_err(|error| refused(&error, name))?;
-        tracing::info!(name, "removed a server");
         // This may be the removed server, which receives no further changes.
         status.members.retain(|status| status.member.name != name);
+        self.publish_remaining(&status.members).await;
+        self.parts.raft.remove(member.peer.id).await.map_err(|error| refused(&error, name))?;
+        tracing::info!(name, "removed a server");
         Ok(status)
+    }
+
+    /// The agents of a removed server see no later change, so they must learn the remaining servers before. A failure
+    /// does not stop the removal, which may be what repairs the cluster.
+    async fn publish_remaining(&self, remaining: &[MemberStatus]) {
+        let serves = |status: &&MemberStatus| status.voter && !status.member.witness && status.revision.is_some();
+        let ids: Vec<u64> = remaining.iter().filter(serves).map(|status| status.member.id).collect();
+        let error = match clock::timeout(PUBLISH_TIMEOUT, self.api.publish_servers(&ids)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(status)) => status.message,
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(error, "the Service kubernetes may lack new servers; agents cannot fail over to those");
     }
 
     pub(super) async fn change_settings(
