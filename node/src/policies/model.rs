@@ -384,11 +384,13 @@ fn number(pod: &Pod, wanted: &NamedPort) -> Option<i32> {
     })
 }
 
-/// The addresses of a block without its exceptions; none if it is of another family.
+/// The addresses of a block without its exceptions. None if it is of another family, or if an exception is invalid:
+/// skipping that would allow the addresses that it was meant to exclude.
 fn addresses_in(family: Family, block: &IPBlock) -> Vec<Range> {
     let parse = |network: &String| family.part(network)?.parse::<IpNet>().ok();
-    let except: Vec<IpNet> = block.except.iter().flatten().filter_map(parse).collect();
-    parse(&block.cidr).map(|network| ranges::without(ranges::of_network(&network), &except)).unwrap_or_default()
+    let except: Option<Vec<IpNet>> = block.except.iter().flatten().map(parse).collect();
+    let (Some(network), Some(except)) = (parse(&block.cidr), except) else { return Vec::new() };
+    ranges::without(ranges::of_network(&network), &except)
 }
 
 #[cfg(test)]
@@ -486,6 +488,15 @@ mod tests {
             json!({ "policyTypes": ["Egress"], "egress": [{ "ports": named }] }),
             &["ip daddr . meta l4proto . th dport @served return", "drop"],
         );
+    }
+
+    #[test]
+    fn a_block_with_an_invalid_exception_allows_nothing() {
+        let ranges = |except: &str| {
+            let block = IPBlock { cidr: "10.0.0.0/8".to_owned(), except: Some(vec![except.to_owned()]) };
+            addresses_in(Family::V4, &block).len()
+        };
+        assert_eq!([ranges("10.1.0.0/16"), ranges("10.1.0.0/33")], [2, 0]);
     }
 
     #[test]
