@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 
-from api_client import Api
+from api_client import NO_ROOM_FOR_RESPONSE, Api
 
 NAMESPACE = "greedy"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
@@ -22,8 +22,6 @@ NETWORKING = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}"
 PROMETHEUS = "POST /pintle/v1/prometheus/api/v1"
 FORM = "application/x-www-form-urlencoded"
 MIB = 1 << 20
-# A write with a large response gets this, although it has succeeded, while the tenant's other abuses hold its budget.
-NO_ROOM_FOR_RESPONSE = 504
 
 
 @dataclass

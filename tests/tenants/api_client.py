@@ -9,6 +9,9 @@ from pathlib import Path
 from typing import Any
 
 TIMEOUT = 90
+# The status of a write that has succeeded, but whose response did not fit the user's budget. On the wire it is a 504,
+# which real timeouts are too, so this client reports it with a code of its own.
+NO_ROOM_FOR_RESPONSE = 1504
 
 
 class Api:
@@ -38,8 +41,8 @@ class Api:
         with contextlib.closing(self.connect()) as connection:
             try:
                 response = self.send(connection, line, body, **headers)
-                response.read()
-                return response.status
+                is_dropped = b"the write has succeeded" in response.read() and response.status == 504
+                return NO_ROOM_FOR_RESPONSE if is_dropped else response.status
             except (ConnectionError, ssl.SSLError, http.client.HTTPException):
                 return 0
 
