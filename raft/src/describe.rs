@@ -83,3 +83,9 @@ pub fn claimed(dir: &Path) -> Result<Option<(u64, u64)>, StartError> {
     let found = identity::read(dir)?;
     Ok(found.map(|identity| (identity.cluster_id, identity.node_id)))
 }
+
+/// Whether the Raft data directory `dir` belongs to a member that has founded or joined its cluster. Its log then names
+/// the other members.
+pub fn is_admitted(dir: &Path) -> Result<bool, StartError> {
+    Ok(identity::read(dir)?.is_some_and(|identity| !identity.joining))
+}

@@ -1,6 +1,7 @@
 //! [`Handle`], through which the rest of the process uses the running member.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -8,9 +9,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::describe::Description;
 use crate::fatal::Fatal;
+use crate::leader_call::LeaderCallError;
 #[cfg(doc)]
 use crate::limits;
-use crate::machine::Peer;
+use crate::machine::{LeaderHandler, Peer};
 use crate::members::{Change, ChangeError, change};
 use crate::node::Node;
 use crate::propose::Proposals;
@@ -65,6 +67,26 @@ impl Handle {
         self.reads.read_index().await
     }
 
+    /// Calls the leader's handler once, without a log entry. The handler sees the state as a linearizable read would.
+    ///
+    /// # Errors
+    /// No leader is known, it fails, or the cluster admits legacy releases.
+    pub async fn call_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
+        let leader = self.node.leader().ok_or(LeaderCallError::Unavailable)?;
+        if leader == self.node.me().id {
+            return self.node.call_leader(leader, request).await;
+        }
+        let node = Arc::clone(&self.node);
+        // In Raft's runtime, which drives the connections.
+        let call = self.runtime.spawn(async move { node.call_leader(leader, request).await });
+        call.await.unwrap_or(Err(LeaderCallError::Unavailable))
+    }
+
+    /// Sets the handler of [`Handle::call_leader`] for the times when this member leads. Only the first one counts.
+    pub fn serve_leader_calls(&self, handler: LeaderHandler) {
+        self.node.leader_handler.get_or_init(|| handler);
+    }
+
     /// Borrows the last published status. Role, term and leader are current; the indexes may be older.
     pub fn with_status<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
         look(&self.node.status.borrow())
@@ -98,7 +120,20 @@ impl Handle {
         if self.status().joining {
             return Err(std::io::Error::other("this member is still joining"));
         }
-        crate::identity::mark_upgraded(&self.node.data_dir)
+        crate::identity::mark_upgraded(&self.node.data_dir)?;
+        self.node.is_upgraded.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Whether releases up to `db24b0b` can still be members, so that nothing may be used that they do not know.
+    pub fn admits_legacy_releases(&self) -> bool {
+        self.node.admits_legacy_releases()
+    }
+
+    /// The id of the cluster's history, which every restore changes; 0 for a legacy history. It is final after the first
+    /// linearizable read.
+    pub fn history_id(&self) -> u64 {
+        self.node.history().id
     }
 
     /// The newest view of the cluster among this member and the others that respond. It may be uncommitted.

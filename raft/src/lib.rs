@@ -35,6 +35,7 @@ mod history;
 mod history_guard;
 mod identity;
 pub mod inspect;
+mod leader_call;
 mod leading;
 pub mod limits;
 mod liveness;
@@ -66,10 +67,13 @@ mod transport;
 mod waiting;
 mod wire;
 
-pub use describe::{DescribeError, Description, claimed, describe, describe_member};
+pub use describe::{DescribeError, Description, claimed, describe, describe_member, is_admitted};
 pub use fatal::Fatal;
 pub use handle::Handle;
-pub use machine::{Applied, Committed, Flusher, LogId, Payload, Peer, StateMachine, Watched, share_address};
+pub use leader_call::LeaderCallError;
+pub use machine::{
+    Applied, Committed, Flusher, LeaderHandler, LogId, Payload, Peer, StateMachine, Watched, share_address,
+};
 pub use members::ChangeError;
 pub use options::{Options, Peering, StartError, Tls};
 pub use read::ReadError;

@@ -5,9 +5,9 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use crate::compat::limits::*;
 
-/// Bytes of a single command. Above what etcd (1.5 MiB) and Kubernetes (about 3 MiB) accept, so that the store's own
+/// Bytes of a single command. Above etcd's recommended maximum for `--max-request-bytes`, 10 MiB, so that the store's own
 /// limit is hit first.
-pub const COMMAND_BYTES: usize = 4 << 20;
+pub const COMMAND_BYTES: usize = 12 << 20;
 
 /// Commands in one batch and in one log entry: one write batch of the state machine, some milliseconds of apply time.
 pub const BATCH_COMMANDS: usize = 1024;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 /// Position of a log entry. Ordered by term, then index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,6 +50,9 @@ pub struct Applied {
 
 /// See [`StateMachine::flusher`]. Blocks.
 pub type Flusher = Arc<dyn Fn() + Send + Sync>;
+
+/// Serves a [call to the leader](crate::Handle::call_leader), given the leader's term. `None` fails the call.
+pub type LeaderHandler = Arc<dyn Fn(u64, Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
 
 /// See [`StateMachine::watched`]. Must not block: Raft's thread calls it for every response to a leader.
 pub type Watched = Arc<dyn Fn() -> bool + Send + Sync>;

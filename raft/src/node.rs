@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft::Instant;
@@ -22,6 +22,7 @@ use crate::leading::Leading;
 use crate::limits;
 use crate::liveness::Liveness;
 use crate::log::Shared;
+use crate::machine::LeaderHandler;
 use crate::snapshot::Snapshots;
 use crate::status::{Status, status};
 use crate::transport::client::Link;
@@ -75,6 +76,9 @@ pub(crate) struct Node {
     /// Detects that the leader's process has ended.
     pub liveness: Liveness,
     pub leading: Leading,
+    pub leader_handler: OnceLock<LeaderHandler>,
+    /// The directory is marked, so that releases up to `db24b0b` refuse it.
+    pub is_upgraded: AtomicBool,
     /// Runtime of the callers. Replies are delivered there, to keep Raft's thread free.
     pub callers: tokio::runtime::Handle,
     pub status: watch::Sender<Status>,
@@ -115,6 +119,8 @@ impl Node {
             lease,
             liveness: Liveness::new(heartbeat, lease),
             leading,
+            leader_handler: OnceLock::new(),
+            is_upgraded: AtomicBool::new(false),
             callers,
             status: watch::Sender::new(first),
         }

@@ -13,10 +13,12 @@ use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::answer::Outcome;
 use pintle_proto::raft_v1::ask::Question;
 use pintle_proto::raft_v1::consensus_server::{Consensus, ConsensusServer};
+use pintle_proto::raft_v1::leader_server::{Leader, LeaderServer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::TypeConfig;
@@ -48,7 +50,7 @@ pub(crate) async fn serve(
         .http2_keepalive_timeout(Some(limits::PING_TIMEOUT))
         .initial_stream_window_size(limits::WINDOW_BYTES)
         .initial_connection_window_size(limits::WINDOW_BYTES)
-        .add_service(service(node))
+        .add_routes(service(node))
         .serve_with_incoming(ReceiverStream::new(connections));
     tokio::select! {
         () = stop.cancelled() => Ok(()),
@@ -57,11 +59,13 @@ pub(crate) async fn serve(
     }
 }
 
-/// The peer service. Each request must carry the [`Caller`] of its sender.
-pub(crate) fn service(node: Arc<Node>) -> ConsensusServer<Service> {
-    ConsensusServer::new(Service { node, forwarded: Arc::new(Semaphore::new(limits::FORWARDED_IN_FLIGHT)) })
+/// The peer services. Each request must carry the [`Caller`] of its sender.
+pub(crate) fn service(node: Arc<Node>) -> Routes {
+    let service = Arc::new(Service { node, forwarded: Arc::new(Semaphore::new(limits::FORWARDED_IN_FLIGHT)) });
+    let consensus = ConsensusServer::from_arc(Arc::clone(&service))
         .max_decoding_message_size(limits::MESSAGE_BYTES)
-        .max_encoding_message_size(limits::MESSAGE_BYTES)
+        .max_encoding_message_size(limits::MESSAGE_BYTES);
+    Routes::new(consensus).add_service(LeaderServer::from_arc(service)).prepare()
 }
 
 /// Accepts connections; handshakes run beside each other, a bounded number at once.
@@ -99,7 +103,7 @@ async fn handshake(
     }
 }
 
-pub(crate) struct Service {
+struct Service {
     node: Arc<Node>,
     forwarded: Arc<Semaphore>,
 }
@@ -286,6 +290,17 @@ impl Consensus for Service {
             None => false,
         };
         Ok(Response::new(pb::ProbeResponse { agrees, ..fence::probe_response(&self.node) }))
+    }
+}
+
+#[tonic::async_trait]
+impl Leader for Service {
+    async fn call(&self, request: Request<pb::LeaderRequest>) -> RpcResult<pb::LeaderResponse> {
+        let request = self.check(request, |m| m.header.as_ref())?;
+        Ok(Response::new(match self.node.serve_leader_call(request.body).await {
+            Ok(body) => pb::LeaderResponse { refusal: None, body },
+            Err(refused) => pb::LeaderResponse { refusal: Some(refusal(&refused)), body: Bytes::new() },
+        }))
     }
 }
 

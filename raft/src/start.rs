@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apply::Raft;
 use crate::core::Record;
+use crate::describe::is_admitted;
 use crate::fatal::{Fatal, FatalCell};
 use crate::handle::Handle;
 use crate::leading;
@@ -259,7 +260,7 @@ pub(crate) fn own_name(options: &Options) -> Result<String, StartError> {
     if peers.len() != options.peers.len() || names.len() != named.len() || peers.contains_key(&0) || nameless {
         return Err(StartError::Options("every member needs an id above 0 and a name of its own".to_owned()));
     }
-    if options.join && peers.len() < 2 {
+    if options.join && peers.len() < 2 && !is_admitted(&options.data_dir)? {
         return Err(StartError::Options("a joining member needs the address of at least one voter".to_owned()));
     }
     let own = peers

@@ -15,20 +15,19 @@ use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use parking_lot::Mutex;
 use pintle_base::clock;
-use pintle_proto::raft_v1::consensus_server::ConsensusServer;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::service::Routes;
 use tower::Service as _;
 use tower::util::BoxCloneSyncService;
 
 use super::dice::Dice;
 use crate::limits;
-use crate::server::Service;
 use crate::transport::{Broken, Caller, ConnectError, Dial};
 
 /// Calls without effect beyond the first time.
-const REPEATABLE: [&str; 3] = ["/Vote", "/TransferLeader", "/Probe"];
+const REPEATABLE: [&str; 4] = ["/Vote", "/TransferLeader", "/Probe", "/Call"];
 
 /// The stream of entries; heartbeats have another one.
 const ENTRIES: &str = "/Append";
@@ -55,7 +54,7 @@ impl Weather {
 #[derive(Clone)]
 pub(crate) struct Attached {
     pub id: u64,
-    pub service: ConsensusServer<Service>,
+    pub service: Routes,
     /// Cancelled when it crashes.
     pub alive: CancellationToken,
 }
@@ -260,7 +259,7 @@ impl Way {
     async fn exchange(
         self,
         name: Arc<str>,
-        mut service: ConsensusServer<Service>,
+        mut service: Routes,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Broken> {
         self.pass().await?;

@@ -21,6 +21,7 @@ use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::answer::Outcome;
 use pintle_proto::raft_v1::ask::Question;
+use pintle_proto::raft_v1::leader_client::LeaderClient;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -46,6 +47,8 @@ pub(crate) struct Link {
     control: Client,
     bulk: Client,
     snapshot: Client,
+    /// Shares the connection of `control`.
+    leader: LeaderClient<Connection>,
     /// Request streams over `control` and over `bulk`.
     small: Exchange,
     large: Exchange,
@@ -97,8 +100,9 @@ impl Links {
         }
         let traffic = Traffic::default();
         self.metrics.claim(&traffic, id);
-        let [control, bulk, snapshot] =
-            std::array::from_fn(|_| client(self.tagged((self.dial)(peer, traffic.clone()))));
+        let connections = std::array::from_fn(|_| self.tagged((self.dial)(peer, traffic.clone())));
+        let leader = LeaderClient::new(connections[0].clone());
+        let [control, bulk, snapshot] = connections.map(client);
         let link = Arc::new(Link {
             me: self.me.clone(),
             id,
@@ -109,6 +113,7 @@ impl Links {
             control,
             bulk,
             snapshot,
+            leader,
             watched: AtomicBool::new(false),
             rtt_micros: AtomicU64::new(0),
             measured: self.metrics.of(id),
@@ -259,6 +264,11 @@ impl Link {
     pub async fn change(&self, change: pb::change_request::Change) -> Result<pb::ChangeResponse, Status> {
         let request = pb::ChangeRequest { header: Some(self.header()), change: Some(change) };
         within(limits::HANDOVER + limits::FORWARD_TIMEOUT, self.control.clone().change(request)).await
+    }
+
+    pub async fn call_leader(&self, body: bytes::Bytes) -> Result<pb::LeaderResponse, Status> {
+        let request = pb::LeaderRequest { header: Some(self.header()), body };
+        within(limits::FORWARD_TIMEOUT, self.leader.clone().call(request)).await
     }
 
     pub async fn probe(&self) -> Result<pb::ProbeResponse, Status> {
