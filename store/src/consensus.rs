@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use pintle_raft::{ChangeError, Handle, Lane, Peer, ProposeError, ReadError, Role};
+use pintle_raft::{ChangeError, Handle, Lane, LeaderCallError, LeaderHandler, Peer, ProposeError, ReadError, Role};
 
 /// Why a command got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +89,11 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     fn propose(&self, lane: Lane, command: Bytes) -> BoxFuture<'_, Result<Bytes, ProposeFailure>>;
     /// Returns once this member has applied everything that was committed at the time of the call.
     fn read_index(&self) -> BoxFuture<'_, Result<(), ReadFailure>>;
+    /// Calls the leader's handler once, without a log entry.
+    fn call_leader(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, LeaderCallError>>;
+    fn serve_leader_calls(&self, handler: LeaderHandler);
+    /// Whether members may run a release that knows neither lease windows nor imports.
+    fn admits_legacy_releases(&self) -> bool;
     fn standing(&self) -> Standing;
     /// Like [`Self::standing`], but the indexes may be slightly stale. It is cheap, because every request needs role,
     /// term and leader.
@@ -108,6 +113,18 @@ impl Consensus for Handle {
 
     fn read_index(&self) -> BoxFuture<'_, Result<(), ReadFailure>> {
         async move { Self::read_index(self).await.map(drop).map_err(|error| read_failure(&error)) }.boxed()
+    }
+
+    fn call_leader(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, LeaderCallError>> {
+        Self::call_leader(self, request).boxed()
+    }
+
+    fn serve_leader_calls(&self, handler: LeaderHandler) {
+        Self::serve_leader_calls(self, handler);
+    }
+
+    fn admits_legacy_releases(&self) -> bool {
+        Self::admits_legacy_releases(self)
     }
 
     fn standing(&self) -> Standing {

@@ -28,6 +28,7 @@ mod error;
 pub mod etcd;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzzing;
+mod import;
 mod lease;
 pub mod limits;
 mod machine;
@@ -40,6 +41,7 @@ mod readers;
 mod recipe;
 mod shared;
 pub mod snapshot;
+mod space;
 mod store;
 mod tasks;
 mod top;

@@ -51,6 +51,15 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 pub const LEASE_EXPIRIES_PER_TICK: usize = 500;
 /// How often the leader looks for expired leases.
 pub const LEASE_TICK: Duration = Duration::from_millis(500);
+/// Longest time between two ticks that counts against leases. A longer one means that the process was paused.
+pub const LEASE_CLOCK_GAP: Duration = Duration::from_secs(2);
+/// Time after a logged renewal in which the leader renews that lease in memory. A dead holder's lease can last this much
+/// longer while leaders keep changing.
+pub const LEASE_WINDOW: Duration = Duration::from_secs(60);
+/// Renewals in one call to the leader, and unanswered renewals of one stream.
+pub const LEASE_RENEWALS_BATCH: usize = 1024;
+/// Calls with renewals that a member has under way. With more than one, a logged renewal does not hold up all others.
+pub const LEASE_BATCHES_IN_FLIGHT: usize = 4;
 /// Time after which a lease expiry is proposed again, if it was not applied.
 pub const LEASE_EXPIRY_RETRY: Duration = Duration::from_secs(3);
 /// Time between comparisons of the members' data, unless set otherwise. Each costs a log entry.
@@ -105,8 +114,8 @@ pub const WATCH_BATCH_REVISIONS: usize = 1000;
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 /// Bytes of events that a stream encodes ahead.
 pub const WATCH_RESPONSES_BYTES: usize = 64 << 10;
-/// Watchers of one etcd stream. A kube-apiserver opens hundreds.
-pub const WATCHERS_PER_STREAM: usize = 10_000;
+/// Watchers of one etcd stream. etcd's Go client puts all its watches on one.
+pub const WATCHERS_PER_STREAM: usize = 100_000;
 /// Watchers of one member. Each costs about 1 KiB.
 pub const WATCHERS: usize = 200_000;
 /// Concurrent history reads. Each occupies a blocking thread and the disk.
@@ -233,8 +242,9 @@ pub const AUDIT_WRITES: usize = 256;
 pub const AUDIT_KEY_BYTES: usize = 1024;
 /// Client connections of one member.
 pub const CONNECTIONS: usize = 10_000;
-/// Streams of one HTTP/2 connection. etcd has no limit; clients multiplex hundreds.
-pub const STREAMS_PER_CONNECTION: u32 = 4096;
+/// Streams of one HTTP/2 connection. jetcd opens one for each watch, and hangs silently at this limit, so it lies above
+/// [`WATCHERS`], which gives an error.
+pub const STREAMS_PER_CONNECTION: u32 = 262_144;
 /// Timeout of a TLS handshake.
 pub const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Time, and number of KiB, for which a connection stays open after a failed handshake, so that the client can read the

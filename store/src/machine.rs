@@ -10,13 +10,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pintle_proto::store_v1::{Alarm, Fingerprint, LeaseRecord, StateRecord};
+use pintle_proto::store_v1::import_record::Phase;
+use pintle_proto::store_v1::{Alarm, Fingerprint, ImportRecord, LeaseRecord, StateRecord};
 use pintle_raft::{Applied, Committed, Flusher, LogId, Payload, StateMachine, Watched};
 use rocksdb::WriteBatch;
 
 use crate::apply::{self, Plan};
 use crate::corruption;
-use crate::engine::{EXPECTED_PREFIX, Generation, KV, LEASE, MEMBER_PREFIX, MEMBERSHIP_KEY, META, REV, STATE_KEY};
+use crate::engine::{
+    EXPECTED_PREFIX, Generation, IMPORT_KEY, KV, LEASE, LOADING_KEY, MEMBER_PREFIX, MEMBERSHIP_KEY, META, REV,
+    SCRUBBED_KEY, STATE_KEY,
+};
 use crate::metrics::Applying;
 use crate::mvcc::head::Heads;
 use crate::mvcc::key::{self, Interval};
@@ -49,32 +53,100 @@ impl StoreMachine {
 
     /// Applies the commands of one entry and returns one reply per command.
     pub(crate) fn apply_commands(&mut self, at: LogId, commands: &[Bytes]) -> io::Result<Vec<Bytes>> {
-        let generation = self.shared.engine.current();
+        self.apply_entry(at, commands, None)
+    }
+
+    /// Records an entry that changes no data, with the membership if it carries one.
+    pub(crate) fn apply_other(&mut self, at: LogId, membership: Option<&Bytes>) -> io::Result<()> {
+        self.apply_entry(at, &[], membership).map(drop)
+    }
+
+    fn apply_entry(&mut self, at: LogId, commands: &[Bytes], membership: Option<&Bytes>) -> io::Result<Vec<Bytes>> {
+        let (generation, import) = (self.shared.engine.current(), **self.shared.import.load());
         let plan = self.plan(&generation, at.term, commands)?;
-        self.shared.watches.hub.assert_next(&plan.changes);
         let comparison = plan.comparison.as_ref();
         let fingerprint = corruption::advance(self.fingerprint, &plan.changes, comparison, (at.index, plan.revision));
-        let (batch, began) = (batch(&generation, &plan, at, fingerprint, None)?, metrics::begin());
-        self.shared.census.record(&plan.changes);
-        self.shared.cache.record(&plan.changes);
-        self.shared.writes(plan.revision);
-        generation.write(batch)?;
-        self.shared.metrics.wrote(began);
+        let batch = |generation: &Generation| batch(generation, &plan, at, fingerprint, membership);
+        // One entry can hold a whole load.
+        let is_load = match import.phase() {
+            Phase::None => plan.import_changed,
+            Phase::Loading => true,
+            Phase::Following | Phase::Finished => plan.is_cleared,
+        };
+        if is_load {
+            self.write_load(&generation, &plan, batch)?;
+        } else {
+            self.shared.watches.hub.assert_next(&plan.changes);
+            let (batch, began) = (batch(&generation)?, metrics::begin());
+            self.shared.census.record(&plan.changes);
+            self.shared.cache.record(&plan.changes);
+            self.shared.writes(plan.revision);
+            generation.write(batch)?;
+            if !commands.is_empty() {
+                self.shared.metrics.wrote(began);
+            }
+        }
         self.shared.tokens.issued(&plan.logins);
         if let Some(with) = comparison {
             self.shared.corruption.compared(with, self.fingerprint, fingerprint);
         }
         self.fingerprint = fingerprint;
-        Ok(self.publish(plan))
+        if is_load {
+            if plan.import.phase() != Phase::Loading {
+                self.shared.reload()?;
+            }
+            return Ok(plan.replies);
+        }
+        let import = plan.import_changed.then_some(plan.import);
+        let replies = self.publish(plan);
+        import.map_or(Ok(()), |import| self.publish_import(import))?;
+        Ok(replies)
     }
 
-    /// Records an entry that changes no data, with the membership if it carries one.
-    pub(crate) fn apply_other(&mut self, at: LogId, membership: Option<&Bytes>) -> io::Result<()> {
-        let generation = self.shared.engine.current();
-        let plan = self.plan(&generation, at.term, &[])?;
-        generation.write(batch(&generation, &plan, at, self.fingerprint, membership)?)?;
-        self.publish(plan);
+    /// Writes an entry while an import loads a snapshot. Its changes lie below the revision, so watchers and caches get
+    /// none of them; they see a replaced state when the load ends.
+    fn write_load(
+        &self,
+        generation: &Generation,
+        plan: &Plan,
+        batch: impl Fn(&Generation) -> io::Result<WriteBatch>,
+    ) -> io::Result<()> {
+        if plan.import.phase() == Phase::Loading {
+            // First, because it stops reads.
+            self.shared.import.store(Arc::new(plan.import));
+        }
+        self.close_caches();
+        if plan.is_cleared {
+            self.shared.engine.recreate(|empty| {
+                let (mut kept, meta) = (WriteBatch::default(), empty.family(META)?);
+                let rows = generation.view()?.meta_rows(&[])?;
+                rows.iter().filter(|(key, _)| key != SCRUBBED_KEY).for_each(|(key, row)| kept.put_cf(meta, key, row));
+                empty.write(kept)?;
+                empty.write(batch(empty)?)
+            })?;
+            self.shared.heads.clear();
+        } else {
+            generation.write(batch(generation)?)?;
+        }
+        plan.changes.iter().for_each(|change| self.shared.heads.set(&change.key, &change.version));
+        self.shared.applied_metadata(plan);
         Ok(())
+    }
+
+    fn publish_import(&self, import: ImportRecord) -> io::Result<()> {
+        if import.phase() == Phase::Finished {
+            // The holders have renewed their leases at the source, so each gets its full TTL.
+            self.shared.leases.load(self.shared.engine.current().view()?.leases()?);
+        }
+        self.shared.import.store(Arc::new(import));
+        Ok(())
+    }
+
+    /// Stops everything that follows the changes, until [`Shared::reload`].
+    fn close_caches(&self) {
+        self.shared.census.reset(i64::MAX); // counts begun on the old state must not continue on the new one
+        self.shared.cache.close();
+        self.shared.writes(i64::MAX);
     }
 
     fn plan(&mut self, generation: &Generation, term: u64, commands: &[Bytes]) -> io::Result<Plan> {
@@ -153,9 +225,7 @@ impl StateMachine for StoreMachine {
     fn install(&mut self, dir: &Path) -> io::Result<()> {
         let installing = &self.shared.metrics.counters.installing;
         installing.set(1); // stays 1 after a failure, which ends the member
-        self.shared.census.reset(i64::MAX); // counts begun on the old state must not continue on the new one
-        self.shared.cache.close();
-        self.shared.writes(i64::MAX);
+        self.close_caches();
         self.shared.engine.install(dir)?;
         planted::shorten(&self.shared.engine.current())?;
         self.shared.heads.clear();
@@ -211,6 +281,13 @@ fn batch(
     batch.put_cf(meta, STATE_KEY, encode_checked(&state));
     if let Some(membership) = membership {
         batch.put_cf(meta, MEMBERSHIP_KEY, membership);
+    }
+    if plan.import_changed {
+        batch.put_cf(meta, IMPORT_KEY, encode_checked(&plan.import));
+        match plan.import.phase() {
+            Phase::Loading => batch.put_cf(meta, LOADING_KEY, []),
+            _ => batch.delete_cf(meta, LOADING_KEY),
+        }
     }
     for id in &plan.expected {
         batch.put_cf(meta, [EXPECTED_PREFIX, &id.to_be_bytes()].concat(), []);

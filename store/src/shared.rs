@@ -11,8 +11,8 @@ use std::thread::JoinHandle;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pintle_base::task;
-use pintle_proto::store_v1::StateRecord;
-use tokio::sync::{Semaphore, watch};
+use pintle_proto::store_v1::{ImportRecord, StateRecord};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::apply::{Plan, Policies};
 use crate::audit::AuditLog;
@@ -47,11 +47,17 @@ pub struct Leadership {
     pub leader: Option<u64>,
 }
 
+/// A lease id, and where to send its TTL, or `None` if the renewal has to be logged.
+pub(crate) type QueuedRenewal = (i64, oneshot::Sender<Option<i64>>);
+
 /// The state of an open store. The handle, the machine and the tasks each hold it.
 pub(crate) struct Shared {
     pub engine: Arc<Engine>,
     pub watches: Arc<Watches>,
     pub leases: LeaseTimes,
+    /// Renewals that wait to be sent to the leader.
+    pub renewals: OnceLock<mpsc::Sender<QueuedRenewal>>,
+    pub import: ArcSwap<ImportRecord>,
     pub cluster_info: ClusterInfo,
     pub corruption: Corruption,
     pub metrics: Metrics,
@@ -110,6 +116,8 @@ impl Shared {
             watches: Arc::new(Watches::new(Arc::clone(&engine), state.revision, state.compact_revision)),
             engine,
             leases: LeaseTimes::default(),
+            renewals: OnceLock::new(),
+            import: ArcSwap::default(),
             cluster_info: ClusterInfo::default(),
             corruption: Corruption::new(&state),
             metrics,
@@ -167,10 +175,22 @@ impl Shared {
     /// Publishes an entry that was written. Called on the apply thread.
     pub fn applied(&self, plan: &Plan, revisions: Vec<Arc<Revision>>) {
         for (id, record) in &plan.leases {
-            if let (true, Some(record)) = (self.leases.changed(*id, *record), record) {
+            if let (true, Some(record)) = (self.leases.changed(*id, *record, plan.windows.contains(id)), record) {
                 self.metrics.granted(record.ttl_seconds);
             }
         }
+        self.applied_metadata(plan);
+        self.revision.store(plan.revision, Ordering::Release);
+        let before = self.compacted.swap(plan.compacted, Ordering::AcqRel);
+        self.watches.applied(revisions, plan.compacted);
+        self.readers.served_another();
+        if plan.compacted > before {
+            self.scrub.wake();
+        }
+    }
+
+    /// Publishes the part of an entry that concerns neither keys nor leases.
+    pub fn applied_metadata(&self, plan: &Plan) {
         self.cluster_info.applied(&plan.alarms, &plan.published, &plan.expected);
         if !plan.auth_rows.is_empty() {
             self.auth.store(Arc::clone(&plan.auth));
@@ -179,13 +199,6 @@ impl Shared {
             && let Some(now) = self.quotas.load().applied(&plan.quotas)
         {
             self.quotas.store(Arc::new(now));
-        }
-        self.revision.store(plan.revision, Ordering::Release);
-        let before = self.compacted.swap(plan.compacted, Ordering::AcqRel);
-        self.watches.applied(revisions, plan.compacted);
-        self.readers.served_another();
-        if plan.compacted > before {
-            self.scrub.wake();
         }
     }
 
@@ -204,6 +217,7 @@ impl Shared {
         self.writing.store(view.revision(), Ordering::Release);
         self.compacted.store(view.compacted(), Ordering::Release);
         self.watches.replaced(view.revision(), view.compacted());
+        self.import.store(Arc::new(view.import()?)); // last, because it allows reads and lease expiry
         self.scrub.wake();
         Ok(())
     }
@@ -220,7 +234,7 @@ impl Shared {
 
     /// The part of the state that applying needs from memory.
     pub fn policies(&self) -> Policies {
-        Policies { auth: self.auth.load_full(), quotas: self.quotas.load_full() }
+        Policies { auth: self.auth.load_full(), quotas: self.quotas.load_full(), import: **self.import.load() }
     }
 
     /// The revision up to which history was removed on this member.
@@ -228,7 +242,7 @@ impl Shared {
         *self.scrub.progress().borrow()
     }
 
-    /// Publishes the leadership. After a change of the leader, leases get a grace period.
+    /// Publishes the leadership. The lease clock runs only while there is a leader.
     pub fn set_leadership(&self, now: Leadership) {
         let mut restarted = false;
         self.leadership.send_if_modified(|before| {
@@ -236,7 +250,9 @@ impl Shared {
             let changed = *before != now;
             if restarted {
                 // Leases are extended before this member can act as the new leader and expire any.
-                self.leases.prolong(self.options.request_timeout);
+                self.leases.leader_elected(self.options.request_timeout);
+            } else if now.leader.is_none() {
+                self.leases.leader_lost();
             }
             *before = now;
             changed

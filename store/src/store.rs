@@ -102,7 +102,7 @@ impl Store {
 
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse, StoreError> {
         check::put(&request)?;
-        self.check_space(check::PUT_COST + request.key.len() + request.value.len())?;
+        self.check_space(check::PUT_COST + request.key.len() + request.value.len()).await?;
         let (mut response, revision): (PutResponse, _) =
             self.write(Operation::Put(Bytes::from(request.encode_to_vec())), None).await?;
         response.header = self.header(revision);
@@ -124,20 +124,11 @@ impl Store {
         if apply::is_read_only(&request) {
             return self.read_txn(request).await;
         }
-        self.check_space(check::cost(&request))?;
+        self.check_space(check::cost(&request)).await?;
         let (mut response, revision): (TxnResponse, _) =
             self.write(Operation::Txn(Bytes::from(request.encode_to_vec())), fence).await?;
         response.header = self.header(revision);
         Ok(response)
-    }
-
-    /// Rejects a write that would exceed the space quota, by the last measured size.
-    pub(crate) fn check_space(&self, cost: usize) -> Result<(), StoreError> {
-        let Some(quota) = self.shared.options.quota_bytes.filter(|_| cost > 0) else { return Ok(()) };
-        match self.shared.cluster_info.size().saturating_add(cost as u64) > quota {
-            true => Err(StoreError::NoSpace),
-            false => Ok(()),
-        }
     }
 
     /// Makes history before `revision` unreadable. With `physical` it also waits until this member has removed it from
@@ -280,12 +271,8 @@ impl Store {
         operation: Operation,
         fence: Option<u64>,
     ) -> Result<(A, i64), StoreError> {
-        match self.propose(operation, fence).await? {
-            (Outcome::Answer(response), revision) => {
-                A::decode(response).map(|response| (response, revision)).map_err(|_| StoreError::Malformed)
-            }
-            _ => Err(StoreError::Malformed),
-        }
+        let (outcome, revision) = self.propose(operation, fence).await?;
+        Ok((decode_response(outcome)?, revision))
     }
 
     /// Begins an audit log line, if auditing is on and the handle acts for a client that has to authenticate.
@@ -313,8 +300,9 @@ impl Store {
         response
     }
 
-    async fn propose_for_actor(&self, operation: Operation, fence: Option<u64>) -> Result<(Outcome, i64), StoreError> {
-        let caller = match &self.actor {
+    /// The identity that a command of this handle carries.
+    pub(crate) fn caller(&self) -> Result<Option<Caller>, StoreError> {
+        Ok(match &self.actor {
             Actor::Member => None,
             Actor::Anonymous => Some(Caller::default()),
             Actor::User(caller) => Some(Caller::clone(caller)),
@@ -322,8 +310,11 @@ impl Store {
                 self.permitted(|_| Ok(()))?; // a bad token does not matter while authentication is off
                 Some(Caller::default())
             }
-        };
-        let lane = self.lane(&operation);
+        })
+    }
+
+    async fn propose_for_actor(&self, operation: Operation, fence: Option<u64>) -> Result<(Outcome, i64), StoreError> {
+        let (caller, lane) = (self.caller()?, self.lane(&operation));
         let command = Bytes::from(Command { fence, caller, operation: Some(operation) }.encode_to_vec());
         if command.len() > self.shared.options.request_bytes {
             return Err(StoreError::TooLarge);
@@ -359,7 +350,7 @@ impl Store {
         }
     }
 
-    async fn propose_with_retry(&self, lane: Lane, command: Bytes) -> Result<(Outcome, i64), StoreError> {
+    pub(crate) async fn propose_with_retry(&self, lane: Lane, command: Bytes) -> Result<(Outcome, i64), StoreError> {
         let consensus = self.shared.consensus()?;
         let deadline = clock::now() + self.shared.options.request_timeout;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
@@ -380,6 +371,13 @@ impl Store {
                 Ok(Err(ProposeFailure::Unknown)) | Err(_) => return Err(StoreError::Unknown),
             }
         }
+    }
+}
+
+pub(crate) fn decode_response<A: Message + Default>(outcome: Outcome) -> Result<A, StoreError> {
+    match outcome {
+        Outcome::Answer(response) => A::decode(response).map_err(|_| StoreError::Malformed),
+        _ => Err(StoreError::Malformed),
     }
 }
 

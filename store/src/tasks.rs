@@ -8,9 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pintle_base::{clock, task};
 use pintle_proto::etcdserverpb::AlarmType;
-use pintle_proto::store_v1::Alarm;
 use pintle_proto::store_v1::command::Operation;
-use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{Consensus, standing};
 use crate::error::StoreError;
@@ -30,6 +28,8 @@ impl Store {
             tracing::warn!("store is attached already");
             return;
         }
+        self.start_renewals(group);
+        tick_lease_clock(self, group);
         expire_leases(self, group);
         compact_automatically(self, group);
         watch_space(self, group);
@@ -66,6 +66,18 @@ pub(crate) fn follow_leadership(shared: &Arc<Shared>, raft: &pintle_raft::Handle
     });
 }
 
+/// A task of its own, because expiry waits for its proposals, and the clock takes a late tick for a pause.
+fn tick_lease_clock(store: &Store, group: &task::Group) {
+    let store = store.clone();
+    group.spawn_until_stopped("store-lease-clock", async move {
+        let mut ticker = clock::ticker(limits::LEASE_TICK);
+        loop {
+            ticker.tick().await;
+            store.shared().leases.tick();
+        }
+    });
+}
+
 /// Proposes the revocation of expired leases, on the leader.
 pub(crate) fn expire_leases(store: &Store, group: &task::Group) {
     let store = store.clone();
@@ -75,7 +87,7 @@ pub(crate) fn expire_leases(store: &Store, group: &task::Group) {
         loop {
             ticker.tick().await;
             let now = *leadership.borrow();
-            if !now.leading {
+            if !now.leading || store.is_importing() {
                 continue;
             }
             let mut proposals: FuturesUnordered<_> = store
@@ -110,7 +122,7 @@ pub(crate) fn compact_automatically(store: &Store, group: &task::Group) {
             ticker.tick().await;
             let due = plan.next(clock::now(), store.revision(), store.compact_revision());
             let now = *leadership.borrow();
-            let Some(due) = due.filter(|_| now.leading) else { continue };
+            let Some(due) = due.filter(|_| now.leading && !store.is_importing()) else { continue };
             match store.propose(Operation::Compact(due), Some(now.term)).await {
                 Ok(_) => tracing::debug!(revision = due, "history compacted"),
                 Err(StoreError::Compacted { .. } | StoreError::Fenced { .. }) => (),
@@ -120,39 +132,27 @@ pub(crate) fn compact_automatically(store: &Store, group: &task::Group) {
     });
 }
 
-/// Raises this member's NOSPACE alarm when the data exceeds the space quota. While it is raised, disk space is
-/// reclaimed after each compaction, and the alarm is cleared once the size is below 90% of the quota.
+/// Measures the data for the space quota. While this member's NOSPACE alarm is raised, it reclaims disk space after each
+/// compaction, and clears the alarm once the size is below 90% of the quota.
 pub(crate) fn watch_space(store: &Store, group: &task::Group) {
     let Some(quota) = store.options().quota_bytes else { return };
-    let (store, me, stop) = (store.clone(), store.options().member_id, group.token());
+    let (store, stop) = (store.clone(), group.token());
     group.spawn_until_stopped("store-space", async move {
         let mut ticker = clock::ticker(limits::SPACE_TICK);
-        let (mut over, mut reclaimed) = (false, 0);
+        let mut reclaimed = 0;
         loop {
             ticker.tick().await;
-            let scrubbed = store.shared().scrubbed();
-            if over && scrubbed > reclaimed {
+            let (raised, scrubbed) = (store.has_space_alarm(), store.shared().scrubbed());
+            if raised && scrubbed > reclaimed {
                 reclaimed = scrubbed;
-                reclaim(&store, &stop).await;
+                store.reclaim(&stop).await;
             }
-            let size = store.shared().engine.current().size().0;
-            store.shared().cluster_info.set_size(size);
-            let raised = store.alarms().contains(&Alarm { member: me, kind: NO_SPACE });
-            let wanted = if raised { size >= quota / 10 * 9 } else { size > quota };
-            over = wanted;
-            if wanted == raised {
-                continue;
-            }
-            match store.set_alarm(me, NO_SPACE, wanted).await {
-                Ok(_) if wanted => {
-                    tracing::warn!(
-                        size,
-                        quota,
-                        "space quota exceeded: raised the NOSPACE alarm, writes are rejected until space is freed"
-                    )
+            let size = store.measure_size();
+            if raised && size < quota / 10 * 9 {
+                match store.set_space_alarm(false).await {
+                    Ok(()) => tracing::info!(size, quota, "below the space quota again: cleared the NOSPACE alarm"),
+                    Err(error) => tracing::debug!(%error, "failed to clear the NOSPACE alarm, will retry"),
                 }
-                Ok(_) => tracing::info!(size, quota, "below the space quota again: cleared the NOSPACE alarm"),
-                Err(error) => tracing::debug!(%error, "failed to update the NOSPACE alarm, will retry"),
             }
         }
     });
@@ -172,7 +172,7 @@ pub(crate) fn reclaim_after_compaction(store: &Store, group: &task::Group) {
                 continue;
             }
             reclaimed = removed;
-            reclaim(&store, &stop).await;
+            store.reclaim(&stop).await;
             if let Ok(consensus) = store.shared().consensus() {
                 consensus.snapshot();
             }
@@ -195,17 +195,6 @@ fn age_caches(store: &Store, group: &task::Group) {
         }
     });
 }
-
-async fn reclaim(store: &Store, stop: &CancellationToken) {
-    let (engine, stop) = (Arc::clone(&store.shared().engine), stop.clone());
-    match tokio::task::spawn_blocking(move || engine.current().reclaim(&|| !stop.is_cancelled())).await {
-        Ok(Ok(())) => (),
-        Ok(Err(error)) => tracing::warn!(%error, "failed to reclaim disk space"),
-        Err(error) => tracing::debug!(%error, "reclaiming disk space was interrupted"),
-    }
-}
-
-const NO_SPACE: i32 = AlarmType::Nospace as i32;
 
 /// Promotes learners that were added as voters, once they have caught up.
 pub(crate) fn promote_members(store: &Store, group: &task::Group) {

@@ -6,6 +6,7 @@
 
 mod alarm;
 mod enforce_quota;
+mod import;
 mod operation;
 mod overlay;
 mod txn;
@@ -22,13 +23,17 @@ use pintle_proto::etcdserverpb::{
 use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::reply::Outcome;
-use pintle_proto::store_v1::{AuthChange, AuthFailure, Command, Failure, LeaseExpire, LeaseGrant, LeaseRecord, Reply};
+use pintle_proto::store_v1::{
+    AuthChange, AuthFailure, Caller, Command, Failure, ImportRecord, ImportStatus, ImportStep, LeaseExpire, LeaseGrant,
+    LeaseRecord, Reply,
+};
 use prost::Message;
 
 pub(crate) use self::alarm::member as alarm_member;
 pub(crate) use self::overlay::{Change, Overlay, Plan};
 pub(crate) use self::txn::{is_read_only, is_serializable, read_txn};
 use crate::auth::{self, AuthState};
+use crate::import::ImportCommand;
 use crate::limits;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
@@ -70,10 +75,11 @@ impl From<Refusal> for Failure {
 /// A command's outcome inside an I/O result: the outer error stops the process.
 pub(crate) type Applied<T> = io::Result<Result<T, Refusal>>;
 
-/// Users, roles and quotas: the part of the state that is kept in memory.
+/// Users, roles, quotas and the import: the part of the state that is kept in memory.
 pub(crate) struct Policies {
     pub auth: Arc<AuthState>,
     pub quotas: Arc<Quotas>,
+    pub import: ImportRecord,
 }
 
 /// Called after each command with its name and whether it succeeded. Compacting what is compacted already counts as
@@ -88,13 +94,18 @@ pub(crate) fn apply(
     commands: &[Bytes],
     on_applied: &mut OnApplied<'_>,
 ) -> io::Result<Plan> {
-    let mut overlay = Overlay::new(base, policies.auth, policies.quotas);
+    let mut overlay = Overlay::new(base, policies.auth, policies.quotas, policies.import);
     let mut replies = Vec::with_capacity(commands.len());
-    for command in commands {
+    for raw in commands {
         overlay.begin();
-        let command = Command::decode(command.clone()).unwrap_or_default(); // a command without an operation is rejected
-        let name = command.operation.as_ref().map_or("unknown", operation::name);
-        let outcome = run(&mut overlay, term, command)?;
+        let command = Command::decode(raw.clone()).unwrap_or_default();
+        let (name, outcome) = match &command.operation {
+            Some(operation) => (operation::name(operation), run(&mut overlay, term, command)?),
+            None => match ImportCommand::decode(raw.clone()).unwrap_or_default().step {
+                Some(step) => ("Import", import_step(&mut overlay, command.caller.as_ref(), step)?),
+                None => ("unknown", run(&mut overlay, term, command)?),
+            },
+        };
         on_applied(name, outcome.as_ref().err().is_none_or(|refusal| refusal.reason == Reason::Compacted));
         let outcome = outcome.unwrap_or_else(|refusal| Outcome::Failure(refusal.into()));
         let reply = Reply { revision: overlay.revision(), outcome: Some(outcome) };
@@ -113,7 +124,9 @@ fn run(overlay: &mut Overlay<'_>, term: u64, command: Command) -> Applied<Outcom
     {
         return Ok(Err(refused.0.into()));
     }
-    if let Some(refusal) = alarm::refuses(overlay.alarms(), &operation) {
+    if let Some(refusal) =
+        import::refuses(&overlay.import, &operation).or_else(|| alarm::refuses(overlay.alarms(), &operation))
+    {
         return Ok(Err(refusal));
     }
     match operation {
@@ -123,7 +136,7 @@ fn run(overlay: &mut Overlay<'_>, term: u64, command: Command) -> Applied<Outcom
         Operation::Compact(revision) => compact(overlay, revision),
         Operation::LeaseGrant(grant) => lease_grant(overlay, grant),
         Operation::LeaseRevoke(id) => lease_revoke(overlay, id),
-        Operation::LeaseRenew(id) => lease_renew(overlay, id),
+        Operation::LeaseRenew(id) => lease_renew(overlay, id, command.fence.is_some()),
         Operation::LeaseExpire(expire) => lease_expire(overlay, expire),
         Operation::SetAlarm(set) => Ok(Ok(alarm::set(overlay, &set))),
         Operation::Publish(attributes) => {
@@ -152,6 +165,17 @@ fn run(overlay: &mut Overlay<'_>, term: u64, command: Command) -> Applied<Outcom
             Ok(Ok(Outcome::Answer(Bytes::new())))
         }
     }
+}
+
+fn import_step(overlay: &mut Overlay<'_>, caller: Option<&Caller>, step: ImportStep) -> Applied<Outcome> {
+    if let Some(caller) = caller.filter(|_| overlay.auth().enabled)
+        && let Err(refused) = overlay.auth().grant(caller).and_then(|grant| grant.administer())
+    {
+        return Ok(Err(refused.0.into()));
+    }
+    let applied = import::apply(overlay, step)?;
+    let (record, revision, compact_revision) = (Some(overlay.import), overlay.revision(), overlay.compacted());
+    encode_outcome(applied.map(|()| ImportStatus { record, revision, compact_revision, cluster_id: 0 }))
 }
 
 fn change_auth(overlay: &mut Overlay<'_>, change: &AuthChange) -> Result<Outcome, Refusal> {
@@ -273,7 +297,7 @@ fn lease_revoke(overlay: &mut Overlay<'_>, id: i64) -> Applied<Outcome> {
 }
 
 /// Revokes a lease that the leader found expired, unless it was renewed or granted again since. Both change its stamp,
-/// so a keep-alive that was acknowledged always wins against an expiry that was decided before it.
+/// so a logged renewal always wins against an expiry that was decided before it.
 fn lease_expire(overlay: &mut Overlay<'_>, expire: LeaseExpire) -> Applied<Outcome> {
     match overlay.lease(expire.id)? {
         Some(LeaseRecord { stamp, .. }) if stamp == expire.stamp => {
@@ -296,12 +320,14 @@ fn end_lease(overlay: &mut Overlay<'_>, id: i64) -> io::Result<()> {
     Ok(())
 }
 
-/// Renews a lease and returns its full TTL. Unlike in etcd, keep-alives go through the log, so the log decides their
-/// order against an expiry.
-fn lease_renew(overlay: &mut Overlay<'_>, id: i64) -> Applied<Outcome> {
+/// Renews a lease and returns its full TTL. The log decides its order against an expiry.
+fn lease_renew(overlay: &mut Overlay<'_>, id: i64, opens_window: bool) -> Applied<Outcome> {
     match overlay.lease(id)? {
         Some(lease) => {
             overlay.set_lease(id, lease.ttl_seconds);
+            if opens_window {
+                overlay.open_window(id);
+            }
             Ok(Ok(Outcome::LeaseTtlSeconds(lease.ttl_seconds)))
         }
         None if planted::is(Bug::LeaseRevived) => {

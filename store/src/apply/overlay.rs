@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pintle_proto::mvccpb::KeyValue;
-use pintle_proto::store_v1::{Alarm, Comparison, LeaseRecord, MemberAttributes};
+use pintle_proto::store_v1::{Alarm, Comparison, ImportRecord, LeaseRecord, MemberAttributes};
 
 use crate::auth::{AuthState, Rows};
 use crate::mvcc::key::Interval;
@@ -36,6 +36,8 @@ pub(crate) struct Plan {
     pub changes: Vec<Change>,
     /// Leases that changed; `None` removes one.
     pub leases: BTreeMap<i64, Option<LeaseRecord>>,
+    /// Leases whose window for unlogged renewals this entry opens.
+    pub windows: BTreeSet<i64>,
     /// Keys that were attached to a lease (`true`) or detached from it.
     pub attached: BTreeMap<(i64, Bytes), bool>,
     /// All raised alarms, not only new ones.
@@ -53,6 +55,10 @@ pub(crate) struct Plan {
     pub comparison: Option<Comparison>,
     /// Signatures of the tokens that were issued.
     pub logins: Vec<Bytes>,
+    pub import: ImportRecord,
+    pub import_changed: bool,
+    /// Whether all earlier keys and leases are discarded.
+    pub is_cleared: bool,
     /// One reply per command.
     pub replies: Vec<Bytes>,
 }
@@ -78,10 +84,14 @@ pub(crate) struct Overlay<'a> {
     quotas: quota::Planned,
     comparison: Option<Comparison>,
     logins: Vec<Bytes>,
+    windows: BTreeSet<i64>,
+    pub import: ImportRecord,
+    stored_import: ImportRecord,
+    is_cleared: bool,
 }
 
 impl<'a> Overlay<'a> {
-    pub fn new(base: &'a dyn Source, auth: Arc<AuthState>, quotas: Arc<Quotas>) -> Self {
+    pub fn new(base: &'a dyn Source, auth: Arc<AuthState>, quotas: Arc<Quotas>, import: ImportRecord) -> Self {
         Self {
             base,
             revision: base.revision(),
@@ -101,6 +111,10 @@ impl<'a> Overlay<'a> {
             quotas: quota::Planned::new(quotas),
             comparison: None,
             logins: Vec::new(),
+            windows: BTreeSet::new(),
+            import,
+            stored_import: import,
+            is_cleared: false,
         }
     }
 
@@ -129,6 +143,39 @@ impl<'a> Overlay<'a> {
         self.quotas.count(&key, Size::default() - Size::of(&key, &previous.value));
         self.attach(&key, previous.lease, 0);
         self.record(Change { key, version: Version { modified, sub, live: None }, previous: Some(previous) });
+    }
+
+    /// Adds a change of an import, at the source's revision.
+    pub fn insert(&mut self, key: Bytes, version: Version) -> io::Result<()> {
+        let previous = self.newest(&key)?.and_then(|old| old.to_kv(key.clone()));
+        let leases = (previous.as_ref().map_or(0, |kv| kv.lease), version.live.as_ref().map_or(0, |live| live.lease));
+        self.attach(&key, leases.0, leases.1);
+        self.revision = self.revision.max(version.modified);
+        self.record(Change { key, version, previous });
+        Ok(())
+    }
+
+    /// Discards all keys and leases. Nothing may read them afterwards, because the base still has them.
+    pub fn clear(&mut self, revision: i64, compacted: i64) {
+        (self.revision, self.compacted, self.key_count, self.is_cleared) = (revision, compacted, 0, true);
+        self.keys.clear();
+        self.changes.clear();
+        self.leases.clear();
+        self.attached.clear();
+    }
+
+    pub fn is_cleared(&self) -> bool {
+        self.is_cleared
+    }
+
+    /// Whether there has never been a key or a lease, and there are no users, roles or quotas.
+    pub fn is_unused(&self) -> bool {
+        let has_auth = !self.auth.users().is_empty() || !self.auth.roles().is_empty();
+        self.revision == 1 && self.lease_stamp == 0 && !has_auth && self.quotas.is_empty()
+    }
+
+    pub fn open_window(&mut self, lease: i64) {
+        self.windows.insert(lease);
     }
 
     pub fn compact(&mut self, revision: i64) {
@@ -194,10 +241,10 @@ impl<'a> Overlay<'a> {
     }
 
     pub fn into_plan(self, replies: Vec<Bytes>) -> Plan {
-        debug_assert_eq!(
-            self.changes.last().map_or(self.base.revision(), |last| last.version.modified),
-            self.revision,
-            "the revision advances only with a change"
+        debug_assert!(
+            self.changes.last().map_or(self.base.revision(), |last| last.version.modified) == self.revision
+                || self.import != ImportRecord::default(),
+            "the revision advances only with a change, or with the load of an import"
         );
         Plan {
             revision: self.revision,
@@ -215,6 +262,10 @@ impl<'a> Overlay<'a> {
             quotas: self.quotas.into_changes(),
             comparison: self.comparison,
             logins: self.logins,
+            windows: self.windows,
+            import: self.import,
+            import_changed: self.import != self.stored_import,
+            is_cleared: self.is_cleared,
             replies,
         }
     }

@@ -17,7 +17,7 @@ pub(crate) mod token;
 
 pub use self::jwt::{JwtError, JwtOptions};
 pub(crate) use self::password::Passwords;
-pub(crate) use self::state::{AuthState, Grant, HEAD_KEY, ROLE_PREFIX, Rows, USER_PREFIX};
+pub(crate) use self::state::{AuthState, Grant, HEAD_KEY, ROLE_PREFIX, ROOT, Rows, USER_PREFIX};
 pub use self::token::TokenOptions;
 pub(crate) use self::token::Tokens;
 pub use crate::error::AuthError;

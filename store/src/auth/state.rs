@@ -9,14 +9,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use pintle_proto::authpb::permission::Type;
-use pintle_proto::authpb::{Permission, Role};
+use pintle_proto::authpb::{self, Permission, Role};
 use pintle_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest,
 };
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::{AuthFailure, AuthRecord, Caller, UserRecord};
+use pintle_proto::store_v1::{AuthFailure, AuthRecord, Caller, ImportAuth, UserRecord};
 use prost::Message;
 
 use super::intervals::IntervalSet;
@@ -26,7 +26,7 @@ use crate::mvcc::record::{decode_checked, encode_checked};
 use crate::mvcc::view::View;
 
 /// Name of the user, and of the role, that may do everything.
-const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 /// Key of [`AuthRecord`] in the meta family. Keys of users and roles begin with their own prefixes.
 pub(crate) const PREFIX: &[u8] = b"auth";
@@ -118,6 +118,39 @@ impl AuthState {
                 self.revoke_permission(&AuthRoleRevokePermissionRequest::decode(raw(request))?)
             }
         })
+    }
+
+    /// Replaces all users and roles by those of an import. Tokens stay valid if their user's password is the same.
+    /// Returns `None`, without a change, if a row is malformed.
+    pub fn import(&mut self, auth: &ImportAuth) -> Option<Rows> {
+        let text = |raw: &Bytes| String::from_utf8(raw.to_vec()).ok();
+        let user = |raw: &Bytes| {
+            let authpb::User { name, password, mut roles, options } = authpb::User::decode(raw.clone()).ok()?;
+            let (name, password_hash) = (text(&name)?, text(&password)?);
+            roles.sort();
+            let unchanged = self.user(&name).filter(|old| old.password_hash == password_hash);
+            let credential_revision = unchanged.map_or(auth.revision, |old| old.credential_revision);
+            let no_password = options.is_some_and(|options| options.no_password);
+            Some((name, Arc::new(User::new(UserRecord { password_hash, no_password, roles, credential_revision }))))
+        };
+        let role = |raw: &Bytes| {
+            let mut role = Role::decode(raw.clone()).ok()?;
+            // etcd sorts by key alone.
+            role.key_permission.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
+            Some((text(&role.name)?, Arc::new(role)))
+        };
+        let keeps_key = self.enabled && !self.token_key.is_empty();
+        let imported = Self {
+            enabled: auth.enabled,
+            revision: auth.revision,
+            token_key: if keeps_key { self.token_key.clone() } else { auth.token_key.clone() },
+            users: auth.users.iter().map(user).collect::<Option<_>>()?,
+            roles: auth.roles.iter().map(role).collect::<Option<_>>()?,
+        };
+        let old = std::mem::replace(self, imported);
+        let users: Vec<&str> = old.users.keys().chain(self.users.keys()).map(String::as_str).collect();
+        let roles: Vec<&str> = old.roles.keys().chain(self.roles.keys()).map(String::as_str).collect();
+        Some(self.rows(&users, &roles))
     }
 
     /// The permissions of `caller` now.

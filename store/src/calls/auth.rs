@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use pintle_proto::authpb::Permission;
+use pintle_proto::authpb::permission::Type;
 use pintle_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
@@ -12,7 +13,7 @@ use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{AuthChange, AuthFailure};
 use prost::Message;
 
-use crate::auth::{Actor, Grant, token};
+use crate::auth::{self, Actor, Grant, token};
 use crate::error::{AuthError, StoreError};
 use crate::store::Store;
 
@@ -43,7 +44,10 @@ impl Store {
     /// Whether authentication is on, and the revision of users and roles.
     pub async fn auth_status(&self) -> Result<(Header, bool, u64), StoreError> {
         self.read_barrier().await?;
-        self.permitted(Grant::administer)?;
+        // As in etcd 3.7, it needs no token, but a stale one makes its client log in again.
+        if matches!(self.actor(), Actor::BadToken) {
+            self.permitted(|_| Ok(()))?;
+        }
         let state = self.auth();
         Ok((self.header(self.revision()), state.enabled, state.revision))
     }
@@ -139,7 +143,9 @@ impl Store {
             if state.user(&caller.name).is_some_and(|user| user.roles.iter().any(|role| role == name)));
         self.permitted(|grant| if held { Ok(()) } else { grant.administer() })?;
         let role = state.role(name).ok_or_else(|| refusal(AuthFailure::RoleNotFound))?;
-        Ok((self.header(self.revision()), role.key_permission.clone()))
+        let everything = Permission { perm_type: Type::Readwrite.into(), key: Bytes::new(), range_end: "\0".into() };
+        let permissions = if name == auth::ROOT { vec![everything] } else { role.key_permission.clone() };
+        Ok((self.header(self.revision()), permissions))
     }
 
     pub async fn role_list(&self) -> Result<(Header, Vec<String>), StoreError> {

@@ -1,5 +1,5 @@
-//! The lease calls: grant, keep-alive and revoke go through the log. Every member tracks the deadlines
-//! ([`crate::lease`]).
+//! The lease calls. Grants and revocations go through the log; most renewals only reach the leader
+//! ([`super::renewal`]).
 
 use pintle_base::rng;
 use pintle_proto::etcdserverpb::{
@@ -8,8 +8,8 @@ use pintle_proto::etcdserverpb::{
 };
 use pintle_proto::store_v1::LeaseGrant;
 use pintle_proto::store_v1::command::Operation;
-use pintle_proto::store_v1::reply::Outcome;
 
+use crate::auth::Actor;
 use crate::calls::read::Extent;
 use crate::error::StoreError;
 use crate::mvcc::key::Interval;
@@ -24,7 +24,7 @@ impl Store {
         if request.ttl > limits::LEASE_TTL_MAX {
             return Err(StoreError::LeaseTtlTooLarge);
         }
-        self.check_space(check::LEASE_COST)?;
+        self.check_space(check::LEASE_COST).await?;
         let ttl_seconds = request.ttl.max(self.shared().options.lease_ttl_min);
         loop {
             // The id is chosen here, because applying has no randomness (I4).
@@ -50,13 +50,33 @@ impl Store {
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, StoreError> {
         self.metrics().counters.leases_renewed.inc();
         let header = self.header(self.revision());
-        let ttl = match self.propose(Operation::LeaseRenew(id), None).await {
-            Ok((Outcome::LeaseTtlSeconds(ttl), _)) => ttl,
-            Ok(_) => return Err(StoreError::Malformed),
-            Err(StoreError::LeaseNotFound) => 0,
-            Err(error) => return Err(error),
+        let renewed = if self.may_skip_log(id).await { self.renew_at_leader(id).await? } else { None };
+        let ttl = match renewed {
+            Some(ttl) => ttl,
+            // Boxed, because a stream holds a future for each of its pending renewals.
+            None => Box::pin(self.log_renewal(id, None)).await?,
         };
         Ok(LeaseKeepAliveResponse { header, id, ttl })
+    }
+
+    /// Every rejection is left to the log, because this member's users and keys may be stale. The member's own leases
+    /// open no window, so that they do not outlast a dead leader.
+    async fn may_skip_log(&self, id: i64) -> bool {
+        let is_legacy = self.shared().consensus().is_ok_and(|consensus| consensus.admits_legacy_releases());
+        if is_legacy || self.is_importing() || matches!(self.actor(), Actor::Member) {
+            return false;
+        }
+        let mut restricted = None;
+        let is_known = self.permitted(|grant| {
+            restricted = Some(grant.clone()).filter(|grant| grant.administer().is_err());
+            Ok(())
+        });
+        let Some(grant) = restricted else { return is_known.is_ok() };
+        let may_write_keys = move |view: &Reading<'_>| {
+            let keys = view.lease_keys(id).map_err(StoreError::storage)?;
+            Ok(keys.into_iter().try_for_each(|key| grant.write(&Interval::Key(key)))?)
+        };
+        Box::pin(self.read(Extent::Many, may_write_keys)).await.is_ok()
     }
 
     /// The remaining TTL of a lease, and its keys if requested. A TTL of -1 means that there is no such lease.
@@ -68,7 +88,7 @@ impl Store {
         self.permitted(|_| Ok(()))?;
         let id = request.id;
         let header = self.header(self.revision());
-        let Some((granted_ttl, ttl)) = self.shared().leases.time_to_live(id) else {
+        let Some((granted_ttl, ttl)) = self.time_to_live(id).await? else {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() });
         };
         let keys = match request.keys {
@@ -78,6 +98,17 @@ impl Store {
         let mut named = keys.iter().map(|key| Interval::Key(key.clone()));
         self.permitted(|grant| named.try_for_each(|key| grant.read(&key)))?;
         Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
+    }
+
+    /// The granted and the remaining TTL in seconds.
+    async fn time_to_live(&self, id: i64) -> Result<Option<(i64, i64)>, StoreError> {
+        let leases = &self.shared().leases;
+        let Some((granted, left)) = leases.time_to_live(id) else { return Ok(None) };
+        let at_leader = match leases.may_have_unlogged_renewals(id) {
+            true => self.time_to_live_at_leader(id).await?,
+            false => None,
+        };
+        Ok(Some((granted, at_leader.unwrap_or(left))).filter(|(_, left)| *left >= 0))
     }
 
     /// All leases that this member knows. Rejected to users who may not read every key attached to them.

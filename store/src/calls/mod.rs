@@ -2,9 +2,11 @@
 
 mod auth;
 mod cluster;
+mod import;
 mod lease;
 mod quota;
 pub(crate) mod read;
+mod renewal;
 mod status;
 mod stream;
 mod top;

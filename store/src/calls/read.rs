@@ -107,6 +107,7 @@ impl Store {
             false => self.read(extent, move |view| read(view, &shared.census, &request)).await,
         };
         self.metrics().read(began, response.is_ok());
+        self.check_loaded()?;
         let response = response?;
         if !Arc::ptr_eq(&auth_before, &self.auth()) {
             // Permissions changed during the read, so the data may be newer than the first check.
@@ -165,6 +166,7 @@ impl Store {
             && operations.all(|operation| operation.encoded_len() < 512 && !has_end(operation));
         let extent = if short { Extent::Few } else { Extent::Unknown };
         let mut response = self.read(extent, move |view| run_read_txn(view, &request)).await?;
+        self.check_loaded()?;
         self.fill(&mut response.header);
         Ok(response)
     }

@@ -42,6 +42,8 @@ impl Store {
         let backlog = shared.watches.backlog();
         metrics.render(&Readings {
             standing: status.standing,
+            member_id: status.member_id,
+            members: self.members().iter().map(|member| member.id).collect(),
             revision: status.revision,
             compact_revision: status.compact_revision,
             keys: shared.engine.current().state().ok().map(|state| state.keys),

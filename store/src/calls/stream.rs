@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::try_unfold;
+use pintle_proto::etcdserverpb::range_request::SortTarget;
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message;
 
@@ -16,6 +17,7 @@ use crate::apply::header;
 use crate::auth::access;
 use crate::error::StoreError;
 use crate::mvcc::key::Interval;
+use crate::mvcc::range;
 use crate::mvcc::view::Source;
 use crate::readers::Reading;
 use crate::store::Store;
@@ -52,13 +54,18 @@ impl Store {
     }
 }
 
+/// etcd accepts a sort target without an order, and sorts each part by itself. Here such a range must fit into one part.
+fn is_sorted(request: &RangeRequest) -> bool {
+    request.sort_target() != SortTarget::Key
+}
+
 fn parts(store: Store, request: RangeRequest) -> impl Stream<Item = Result<RangeResponse, StoreError>> + Send + use<> {
     let cursor = Cursor {
         at: request.revision,
         from: request.key.clone(),
         returned: 0,
         count: 0,
-        keys: limits::STREAM_FIRST_KEYS,
+        keys: if is_sorted(&request) { i64::MAX } else { limits::STREAM_FIRST_KEYS },
         done: false,
         request,
     };
@@ -74,6 +81,7 @@ fn parts(store: Store, request: RangeRequest) -> impl Stream<Item = Result<Range
         };
         // Parts after the first take longer than one turn.
         let read = if first { store.read(Extent::Unknown, read).await } else { store.read_long(read).await };
+        store.check_loaded()?;
         let (mut part, cursor) = read?;
         if cursor.done {
             store.fill(&mut part.header);
@@ -97,7 +105,7 @@ impl Cursor {
                     return ControlFlow::Break(());
                 }
                 let mut kv = row.to_kv();
-                if self.request.keys_only {
+                if self.request.keys_only && !is_sorted(&self.request) {
                     kv.value.clear();
                 }
                 bytes += kv.encoded_len();
@@ -108,7 +116,15 @@ impl Cursor {
         })
         .map_err(StoreError::storage)?;
         self.returned += i64::try_from(kvs.len()).unwrap_or(0);
-        self.keys = (self.keys * 4).min(limits::STREAM_CHUNK_KEYS);
+        if is_sorted(&self.request) {
+            if next.is_some() {
+                let reason = "the range is too large to be sorted in a stream; use Range".to_owned();
+                return Err(StoreError::Refused { reason });
+            }
+            range::sort(&mut kvs, self.request.sort_order(), self.request.sort_target());
+            kvs.iter_mut().filter(|_| self.request.keys_only).for_each(|kv| kv.value.clear());
+        }
+        self.keys = self.keys.saturating_mul(4).min(limits::STREAM_CHUNK_KEYS);
         match next {
             Some(from) => {
                 self.from = from;

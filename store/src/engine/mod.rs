@@ -49,6 +49,9 @@ pub(crate) const MEMBER_PREFIX: &[u8] = b"member/";
 /// Key prefix of learners that are promoted once they have caught up; the id follows, big-endian.
 pub(crate) const EXPECTED_PREFIX: &[u8] = b"voter/";
 pub(crate) const SCRUBBED_KEY: &[u8] = b"scrubbed";
+pub(crate) const IMPORT_KEY: &[u8] = b"import";
+/// Present while an import loads a snapshot, whose history is incomplete until then.
+pub(crate) const LOADING_KEY: &[u8] = b"loading";
 
 /// Length of the revision that follows the user's key in a stored key.
 const REVISION_BYTES: usize = 8;
@@ -157,14 +160,32 @@ impl Engine {
     /// Replaces the state by the checkpoint in `dir`. The checkpoint itself stays; its data files are shared by hard
     /// links.
     pub fn install(&self, dir: &Path) -> io::Result<()> {
+        self.replace(|number, target| {
+            copy_checkpoint(dir, target)?;
+            // `make` is false: a checkpoint without its files is damaged, not empty.
+            Generation::open(&self.root, number, &self.options, false)
+        })
+    }
+
+    /// Replaces the state by an empty database that `fill` writes to.
+    pub fn recreate(&self, fill: impl FnOnce(&Generation) -> io::Result<()>) -> io::Result<()> {
+        self.replace(|number, target| {
+            fs::create_dir(target)?;
+            let next = Generation::open(&self.root, number, &self.options, true)?;
+            fill(&next)?;
+            next.flush()?;
+            Ok(next)
+        })
+    }
+
+    /// Makes the generation current that `make` creates, given its number and directory.
+    fn replace(&self, make: impl FnOnce(u64, &Path) -> io::Result<Generation>) -> io::Result<()> {
         let number = self.current.load().number + 1;
         let target = generation_dir(&self.root, number);
         if target.exists() {
             fs::remove_dir_all(&target)?;
         }
-        copy_checkpoint(dir, &target)?;
-        // `make` is false: a checkpoint without its files is damaged, not empty.
-        let next = Generation::open(&self.root, number, &self.options, false)?;
+        let next = make(number, &target)?;
         next.view()?; // a checkpoint without a readable state never becomes current
         write_current(&self.root, number)?;
         let before = self.current.swap(Arc::new(next));

@@ -78,7 +78,7 @@ pub enum StoreError {
     NotLeader,
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
-    /// The membership change is not possible now.
+    /// The request is not possible now, such as a membership change, or a write during an import.
     #[error("etcdserver: {reason}")]
     Refused { reason: String },
     /// After the membership change too few voters would be alive for a quorum.
@@ -160,7 +160,8 @@ impl StoreError {
 impl From<&Failure> for StoreError {
     fn from(failure: &Failure) -> Self {
         match failure.reason() {
-            Reason::Malformed => Self::Malformed,
+            Reason::Malformed if failure.text.is_empty() => Self::Malformed,
+            Reason::Malformed => Self::Refused { reason: failure.text.clone() },
             Reason::Fenced => Self::Fenced { term: u64::try_from(failure.detail).unwrap_or(0) },
             Reason::Compacted => Self::Compacted { compact_revision: failure.detail },
             Reason::FutureRevision => Self::FutureRevision,

@@ -64,7 +64,10 @@ pub(super) async fn nothing(request: axum::extract::Request) -> Response {
 }
 
 async fn version() -> Response {
-    json(StatusCode::OK, format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#))
+    json(
+        StatusCode::OK,
+        format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#),
+    )
 }
 
 async fn metrics(State(store): State<Store>) -> Response {
@@ -159,6 +162,9 @@ impl Check {
 
 /// Reads a key that nobody writes, as etcd's own checks do.
 async fn read(store: &Store, serializable: bool) -> Result<(), String> {
+    if serializable && store.is_loading() {
+        return Ok(()); // liveness probes must not restart a member during a migration
+    }
     let request = RangeRequest { key: bytes::Bytes::from_static(b"health"), serializable, ..RangeRequest::default() };
     store.range(request).await.map(drop).map_err(|error| error.to_string())
 }

@@ -47,9 +47,9 @@ const RULES: &[(&str, &[&str], Rule)] = &[
         Rule::User,
     ),
     ("etcdserverpb.Cluster", &["MemberList"], Rule::User),
-    // Lists alarms. The store checks requests that change them.
-    ("etcdserverpb.Maintenance", &["Alarm"], Rule::User),
-    ("etcdserverpb.Auth", &["Authenticate"], Rule::Open),
+    // `Alarm` lists alarms. The store checks requests that change them.
+    ("etcdserverpb.Maintenance", &["Alarm", "Status"], Rule::User),
+    ("etcdserverpb.Auth", &["Authenticate", "AuthStatus"], Rule::Open),
     // Users see their own user and roles. The store checks requests for others.
     ("etcdserverpb.Auth", &["UserGet", "RoleGet"], Rule::User),
     ("v3lockpb.Lock", &["Lock", "Unlock"], Rule::User),
@@ -197,7 +197,7 @@ mod tests {
         }
         by_rule.iter_mut().for_each(|names| names.sort());
         let [open, user, root] = by_rule;
-        assert_eq!(open, ["Auth/Authenticate"]);
+        assert_eq!(open, ["Auth/AuthStatus", "Auth/Authenticate"]);
         assert_eq!(
             user,
             [
@@ -222,14 +222,16 @@ mod tests {
                 "Lock/Lock",
                 "Lock/Unlock",
                 "Maintenance/Alarm",
+                "Maintenance/Status",
                 "Watch/Watch",
             ]
         );
-        assert_eq!(root.len(), 26, "{root:?}");
+        assert_eq!(root.len(), 24, "{root:?}");
         assert!(root.contains(&"KV/Compact".to_owned()) && root.contains(&"Maintenance/Snapshot".to_owned()));
         for method in ["QuotaSet", "QuotaRemove", "QuotaList", "Top"] {
             assert_eq!(rule(&format!("/pintle.store.v1.Operations/{method}")), Rule::Root);
         }
+        assert_eq!(rule("/pintle.store.v1.Import/Apply"), Rule::Root);
         assert_eq!(rule("/new.Service/Call"), Rule::Root);
         assert_eq!(rule(""), Rule::Root);
     }

@@ -65,11 +65,12 @@ impl KvService for Kv {
         self.admit_read(&request)?;
         let store = acting(&self.store, &request);
         let request = request.into_inner();
-        if request.sort_order != i32::from(SortOrder::None) || request.sort_target != i32::from(SortTarget::Key) {
+        let is_by_key = (request.sort_target(), request.sort_order()) == (SortTarget::Key, SortOrder::Ascend);
+        if request.sort_order() != SortOrder::None && !is_by_key {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
         if has_filters(&request) {
-            return Err(Status::unimplemented("RangeStream does not support filtering by revision"));
+            return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let parts = store.range_stream(request).await?;
         let parts = parts.map(|part| match part {

@@ -12,6 +12,7 @@ use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{acting, leader, require_voter, responses};
+use crate::limits;
 use crate::store::Store;
 
 pub(super) struct Lease {
@@ -46,20 +47,21 @@ impl LeaseService for Lease {
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
-    /// Sends one response per request, in order.
+    /// Sends one response per request, in order. Renewals do not wait for each other: a client may have thousands.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         self.admit(&request)?;
         let (store, lost) = (acting(&self.store, &request), leader::lost(&self.store, request.metadata()));
-        let responses = request.into_inner().then(move |request| {
+        let responses = request.into_inner().map(move |request| {
             let store = store.clone();
             async move {
                 let request = request.inspect_err(|status| store.metrics().stream_broke("lease-keepalive", status))?;
                 Ok(store.lease_keep_alive(request.id).await?)
             }
         });
+        let responses = responses.buffered(limits::LEASE_RENEWALS_BATCH);
         Ok(Response::new(Box::pin(leader::until_lost(responses, lost))))
     }
 

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Maintenance`: status, hashes, alarms, moving the leader. Defragmentation does nothing.
+//! `etcdserverpb.Maintenance`: status, hashes, alarms, defragmentation, moving the leader.
 
 use std::pin::Pin;
 
@@ -7,14 +7,14 @@ use pintle_proto::etcdserverpb::alarm_request::AlarmAction;
 use pintle_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use pintle_proto::etcdserverpb::maintenance_server::Maintenance as MaintenanceService;
 use pintle_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeRequest, DowngradeResponse,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest,
-    SnapshotResponse, StatusRequest, StatusResponse,
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
+    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use pintle_proto::store_v1::Alarm;
 use tonic::{Request, Response, Status};
 
-use super::{VERSION, acting, leader, require_voter};
+use super::{CLUSTER_VERSION, VERSION, acting, leader, require_voter};
 use crate::apply::alarm_member;
 use crate::error::StoreError;
 use crate::metrics;
@@ -52,7 +52,8 @@ impl MaintenanceService for Maintenance {
             db_size_in_use: size(status.db_size_in_use.min(status.db_size)),
             is_learner: status.standing.learner,
             db_size_quota: self.store.options().quota_bytes.map_or(0, size),
-            ..StatusResponse::default()
+            storage_version: CLUSTER_VERSION.to_owned(),
+            downgrade_info: Some(DowngradeInfo::default()),
         }))
     }
 
@@ -71,12 +72,15 @@ impl MaintenanceService for Maintenance {
             AlarmAction::Activate => true,
             AlarmAction::Deactivate => false,
         };
+        // The next write must not raise NOSPACE again because of an old measurement.
+        self.store.measure_size();
         Ok(Response::new(store.set_alarm(request.member_id, request.alarm, active).await?))
     }
 
-    /// Space is freed automatically; the call exists for scripts that make it.
     async fn defragment(&self, _: Request<DefragmentRequest>) -> Result<Response<DefragmentResponse>, Status> {
-        self.store.metrics().counters.defragmented.observe(0.0);
+        let began = metrics::begin();
+        self.store.defragment().await;
+        self.store.metrics().counters.defragmented.observe(began.elapsed().as_secs_f64());
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 

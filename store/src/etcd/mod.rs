@@ -14,6 +14,7 @@ mod front;
 mod gateway;
 mod health;
 mod http;
+mod import;
 mod instrument;
 mod interceptor;
 mod kv;
@@ -37,9 +38,11 @@ use pintle_proto::etcdserverpb::kv_server::KvServer;
 use pintle_proto::etcdserverpb::lease_server::LeaseServer;
 use pintle_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use pintle_proto::etcdserverpb::watch_server::WatchServer;
+use pintle_proto::store_v1::import_server::ImportServer;
 use pintle_proto::store_v1::operations_server::OperationsServer;
 use pintle_proto::v3electionpb::election_server::ElectionServer;
 use pintle_proto::v3lockpb::lock_server::LockServer;
+use pintle_raft::limits::COMMAND_BYTES;
 use tonic::service::Routes;
 use tonic::{Code, Request, Status};
 use tower::util::MapResponseLayer;
@@ -49,7 +52,7 @@ pub use self::front::{Front, Http2};
 pub(crate) use self::gateway::fuzz as fuzz_gateway;
 #[cfg(test)]
 pub(crate) use self::serve::serve_within;
-pub use self::serve::{Admission, Admit, ServeError, Tls, serve, serve_connection};
+pub use self::serve::{Admission, Admit, ServeError, Tls, serve, serve_connection, serve_unix};
 use crate::auth::Actor;
 use crate::limits;
 use crate::store::Store;
@@ -116,7 +119,8 @@ fn grpc(store: &Store) -> axum::Router {
         .add_service(sized!(AuthServer::new(auth::Auth::new(store.clone()))))
         .add_service(sized!(LockServer::new(lock::Lock::new(store.clone()))))
         .add_service(sized!(ElectionServer::new(election::Election::new(store.clone()))))
-        .add_service(sized!(OperationsServer::new(operations::Operations::new(store.clone()))));
+        .add_service(sized!(OperationsServer::new(operations::Operations::new(store.clone()))))
+        .add_service(ImportServer::new(import::Import(store.clone())).max_decoding_message_size(COMMAND_BYTES));
     let metrics_layer = instrument::MetricsLayer { store: store.clone() };
     let calls = health::add(routes).into_axum_router().reset_fallback().layer(MapResponseLayer::new(pieces::unpacked));
     calls.layer(interceptor::AuthLayer { store: store.clone() }).layer(metrics_layer)

@@ -5,7 +5,7 @@
 //! for others who may not read the store, such as the nodes of a cluster.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use pintle_base::current::Current;
 use pintle_base::{clock, task};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -83,6 +83,46 @@ pub async fn serve(
     serve_within(Arc::new(Semaphore::new(limits::CONNECTIONS)), front, listener, tls, stop).await
 }
 
+/// Like [`serve`], on a Unix socket.
+pub fn serve_unix(
+    front: Front,
+    listener: UnixListener,
+    tls: Option<Tls>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    Box::pin(accept_connections(Arc::new(Semaphore::new(limits::CONNECTIONS)), front, listener, tls, stop))
+}
+
+/// The address of clients that have no IP address.
+const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+trait Listener {
+    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
+
+    fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
+}
+
+impl Listener for TcpListener {
+    type Stream = TcpStream;
+
+    async fn next(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let (stream, address) = self.accept().await?;
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, %address, "cannot set TCP_NODELAY");
+        }
+        // A dual-stack socket reports IPv4 clients with mapped addresses.
+        Ok((stream, SocketAddr::new(address.ip().to_canonical(), address.port())))
+    }
+}
+
+impl Listener for UnixListener {
+    type Stream = UnixStream;
+
+    async fn next(&self) -> io::Result<(UnixStream, SocketAddr)> {
+        Ok((self.accept().await?.0, LOCAL))
+    }
+}
+
 /// Like [`serve`], with at most as many connections as `slots` allows.
 ///
 /// Boxed, or the crate that awaits it would compile the server again, with its own optimisation level.
@@ -99,7 +139,7 @@ pub(crate) fn serve_within(
 async fn accept_connections(
     slots: Arc<Semaphore>,
     front: Front,
-    listener: TcpListener,
+    listener: impl Listener,
     tls: Option<Tls>,
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
@@ -108,7 +148,7 @@ async fn accept_connections(
         let (stream, address) = tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            accepted = listener.accept() => match accepted {
+            accepted = listener.next() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) if is_transient(&error) => {
                     tracing::warn!(%error, "client not accepted");
@@ -140,14 +180,15 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let Ok(slot) = Arc::new(Semaphore::new(1)).try_acquire_owned() else { return };
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let peer = Peer { connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed), address };
+    let peer = Peer { connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed), address: LOCAL };
     let known = ConnectionInfo { peer, client: Client::new(slot), over_tls: false, name: None };
     requests(front, stream, known, stop).await;
 }
 
-async fn connection(front: Front, stream: TcpStream, known: ConnectionInfo, tls: Option<Tls>, stop: CancellationToken) {
-    let _ = stream.set_nodelay(true);
+async fn connection<S>(front: Front, stream: S, known: ConnectionInfo, tls: Option<Tls>, stop: CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
     let Some(Tls { config, admit }) = tls else {
         return requests(front, stream, known, stop).await;
     };
@@ -170,7 +211,7 @@ async fn connection(front: Front, stream: TcpStream, known: ConnectionInfo, tls:
 
 /// Lets a client read the TLS alert that explains the rejection. The client has sent its first request by now. Closing
 /// a connection with unread data resets it, and the client would lose the alert.
-async fn linger(mut stream: TcpStream) {
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let drained = async {
         stream.shutdown().await?;
         let mut sink = [0; 1024];

@@ -52,6 +52,7 @@ impl WatchService for Watch {
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
         leader::require(&self.store, request.metadata())?;
         require_voter(&self.store)?;
+        self.store.check_loaded()?;
         let leader_lost = leader::lost(&self.store, request.metadata());
         // Boxed, because the session is moved with every response.
         let session = Box::new(Session::new(acting(&self.store, &request), leader_lost));

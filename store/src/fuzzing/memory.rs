@@ -48,7 +48,8 @@ impl Memory {
 
     /// Applies an entry and returns one reply per command.
     pub fn entry(&mut self, term: u64, commands: &[Bytes]) -> Vec<Bytes> {
-        let known = Policies { auth: Arc::clone(&self.auth), quotas: Arc::clone(&self.quotas) };
+        let known =
+            Policies { auth: Arc::clone(&self.auth), quotas: Arc::clone(&self.quotas), import: Default::default() };
         let plan = apply::apply(self, known, term, commands, &mut |_, _| ()).expect("memory does not fail");
         assert_eq!(plan.replies.len(), commands.len());
         self.check(&plan);

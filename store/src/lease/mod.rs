@@ -1,20 +1,24 @@
-//! Lease deadlines: the timekeeping half of etcd's lessor. The set of leases is replicated. Only the leader's clock
-//! decides that a lease has expired, and the expiry takes effect through the log, by a proposal that is void if the
-//! lease was renewed meanwhile.
+//! Lease deadlines: the timekeeping half of etcd's lessor. The set of leases is replicated, the deadlines are not. Only
+//! the leader decides that a lease has expired, by a proposal that is void if a renewal was logged meanwhile.
 //!
-//! Every member keeps this table, and counts from the moment when it applied the last renewal, which may be slightly
-//! earlier than the leader did. So a new leader continues with the remaining TTL, and adds a grace period for clients
-//! that could not renew while there was no leader. The grace period is far longer than that difference: no lease
-//! expires early, and none gets its full TTL again with every leader change. Deadlines are not persisted, so a
-//! restarted member gives every lease its full TTL.
+//! Most renewals change only the leader's table. A logged renewal opens a *window* for that, and a new leader assumes
+//! the latest renewal that the window allowed. docs/internals/adr/0047 has the argument.
+//!
+//! Always holds: on a member that leads, a lease's deadline is at least its TTL after the last acknowledged renewal was
+//! sent.
+
+mod clock;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pintle_base::clock::{self, Instant};
+use pintle_base::clock::Instant;
 use pintle_proto::store_v1::{LeaseExpire, LeaseRecord};
 
+use self::clock::LeaseClock;
 use crate::limits;
 
 #[derive(Default)]
@@ -22,82 +26,148 @@ pub(crate) struct LeaseTimes {
     table: Mutex<Table>,
 }
 
+/// All times in it, except those of [`Window`], are readings of `clock`.
 #[derive(Default)]
 struct Table {
+    clock: LeaseClock,
     leases: BTreeMap<i64, LeaseTime>,
     /// Expiry queue: leases ordered by the time of their next check.
-    due: BTreeSet<(Instant, i64)>,
+    due: BTreeSet<(Duration, i64)>,
 }
 
 struct LeaseTime {
     record: LeaseRecord,
-    ends: Instant,
+    deadline: Duration,
     /// When the leader next checks the lease: at its deadline, or when the expiry proposal is retried.
-    due: Instant,
+    due: Duration,
+    /// Until when some leader may renew the lease without logging it; `None` if none ever could.
+    unlogged_until: Option<Duration>,
+    /// Set on the leader that opened it.
+    window: Option<Window>,
+    /// This member has proposed the expiry of this record.
+    is_expiring: bool,
+    had_grace: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Window {
+    term: u64,
+    /// Real time, because the other members' lease clocks may run while this one's is stopped.
+    closes: Instant,
+}
+
+/// The result of renewing a lease in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Renewal {
+    /// Holds the TTL in seconds.
+    Done(i64),
+    NotFound,
+    /// No window is open.
+    MustBeLogged,
 }
 
 impl LeaseTimes {
-    /// Loads all leases of a state, each with its full TTL.
+    /// Loads all leases of a state, each with its full TTL. The state does not say which windows are open.
     pub fn load(&self, leases: Vec<(i64, LeaseRecord)>) {
         let mut table = self.table.lock();
-        *table = Table::default();
-        leases.into_iter().for_each(|(id, record)| table.set(id, record));
+        table.leases.clear();
+        table.due.clear();
+        leases.into_iter().for_each(|(id, record)| table.set(id, record, true));
     }
 
     /// Records a lease that was granted or renewed (`Some`) or ended. Returns whether it is new.
-    pub fn changed(&self, id: i64, record: Option<LeaseRecord>) -> bool {
+    pub fn changed(&self, id: i64, record: Option<LeaseRecord>, opens_window: bool) -> bool {
         let mut table = self.table.lock();
         let known = table.leases.contains_key(&id);
         match record {
-            Some(record) => table.set(id, record),
-            None => table.remove(id),
+            Some(record) => table.set(id, record, opens_window),
+            None => drop(table.remove(id)),
         }
         !known && record.is_some()
     }
 
-    /// Extends leases after a leader change, so that none expires within `grace`, or within its TTL if that is shorter.
-    pub fn prolong(&self, grace: Duration) {
-        let now = clock::now();
+    /// Keeps the clock running. Call it every [`limits::LEASE_TICK`].
+    pub fn tick(&self) {
+        self.table.lock().clock.tick();
+    }
+
+    /// Stops the clock until the next [`Self::leader_elected`].
+    pub fn leader_lost(&self) {
+        self.table.lock().clock.set_running(false);
+    }
+
+    /// Accounts for the renewals that earlier leaders did not log. Clients also need time to find the new leader, so no
+    /// lease expires within `grace`, unless its TTL is shorter or it has had a grace period since its last logged
+    /// renewal.
+    pub fn leader_elected(&self, grace: Duration) {
         let mut table = self.table.lock();
-        let Table { leases, due } = &mut *table;
-        for (id, entry) in leases {
-            let least = now + grace.min(time_of(entry.record));
-            if entry.ends < least || entry.due != entry.ends {
-                due.remove(&(entry.due, *id));
-                entry.ends = entry.ends.max(least);
-                entry.due = entry.ends;
-                due.insert((entry.due, *id));
+        table.clock.set_running(true);
+        let now = table.clock.now();
+        let Table { leases, due, .. } = &mut *table;
+        for (id, lease) in leases {
+            let renewed = lease.unlogged_until.map(|until| until.min(now) + lease.ttl());
+            let mut deadline = lease.deadline.max(renewed.unwrap_or_default());
+            let graced = now + grace.min(lease.ttl());
+            if deadline < graced && !lease.had_grace {
+                (deadline, lease.had_grace) = (graced, true);
             }
+            lease.deadline = deadline;
+            lease.schedule(*id, deadline, due);
+        }
+    }
+
+    /// Renews a lease without the log. The caller has confirmed that it leads in `term`, after the request arrived.
+    pub fn renew(&self, id: i64, term: u64) -> Renewal {
+        let mut table = self.table.lock();
+        let now = table.clock.now();
+        let Table { leases, due, .. } = &mut *table;
+        let Some(lease) = leases.get_mut(&id) else { return Renewal::NotFound };
+        if !lease.window.is_some_and(|window| window.term == term && pintle_base::clock::now() < window.closes) {
+            return Renewal::MustBeLogged;
+        }
+        lease.deadline = now + lease.ttl();
+        lease.schedule(id, lease.deadline, due);
+        Renewal::Done(lease.record.ttl_seconds)
+    }
+
+    /// Opens the window of a lease, after a renewal that was fenced by `term` and `proposed` then has been applied.
+    pub fn open_window(&self, id: i64, term: u64, proposed: Instant) {
+        let mut table = self.table.lock();
+        // Since then, the lease may have become due again, or its id may have gone to a new lease.
+        if let Some(lease) = table.leases.get_mut(&id).filter(|it| !it.is_expiring && it.unlogged_until.is_some()) {
+            lease.window = Some(Window { term, closes: proposed + limits::LEASE_WINDOW });
         }
     }
 
     /// Returns a bounded number of expired leases. Each stays queued and is returned again after a delay, because its
     /// expiry proposal may be lost.
     pub fn take_due(&self) -> Vec<LeaseExpire> {
-        let now = clock::now();
         let mut table = self.table.lock();
-        let due: Vec<(Instant, i64)> =
-            table.due.iter().take_while(|(at, _)| *at <= now).take(limits::LEASE_EXPIRIES_PER_TICK).copied().collect();
-        let mut expired = Vec::with_capacity(due.len());
-        for (at, id) in due {
-            table.due.remove(&(at, id));
-            if let Some(entry) = table.leases.get_mut(&id) {
-                entry.due = now + limits::LEASE_EXPIRY_RETRY;
-                expired.push(LeaseExpire { id, stamp: entry.record.stamp });
-                let again = (entry.due, id);
-                table.due.insert(again);
-            }
-        }
-        debug_assert_eq!(table.due.len(), table.leases.len(), "every lease is in the expiry queue exactly once");
+        let now = table.clock.now();
+        let Table { leases, due, .. } = &mut *table;
+        let ids = due.iter().take_while(|(at, _)| *at <= now).take(limits::LEASE_EXPIRIES_PER_TICK).map(|(_, id)| *id);
+        let expire = |id: i64, due: &mut BTreeSet<(Duration, i64)>, lease: &mut LeaseTime| {
+            (lease.is_expiring, lease.window) = (true, None);
+            lease.schedule(id, now + limits::LEASE_EXPIRY_RETRY, due);
+            LeaseExpire { id, stamp: lease.record.stamp }
+        };
+        let ids: Vec<i64> = ids.collect();
+        let expired = ids.into_iter().filter_map(|id| Some(expire(id, due, leases.get_mut(&id)?))).collect();
+        debug_assert_eq!(due.len(), leases.len(), "every lease is in the expiry queue exactly once");
         expired
     }
 
     /// The granted and the remaining TTL in whole seconds on this member; `None` if there is no such lease.
     pub fn time_to_live(&self, id: i64) -> Option<(i64, i64)> {
         let table = self.table.lock();
-        let entry = table.leases.get(&id)?;
-        let left = entry.ends.saturating_duration_since(clock::now()).as_secs();
-        Some((entry.record.ttl_seconds, i64::try_from(left).unwrap_or(i64::MAX)))
+        let lease = table.leases.get(&id)?;
+        let left = lease.deadline.saturating_sub(table.clock.now()).as_secs();
+        Some((lease.record.ttl_seconds, i64::try_from(left).unwrap_or(i64::MAX)))
+    }
+
+    /// Whether the leader may know a later deadline than this member.
+    pub fn may_have_unlogged_renewals(&self, id: i64) -> bool {
+        self.table.lock().leases.get(&id).is_some_and(|lease| lease.unlogged_until.is_some())
     }
 
     /// All ids, in order.
@@ -107,63 +177,37 @@ impl LeaseTimes {
 }
 
 impl Table {
-    fn set(&mut self, id: i64, record: LeaseRecord) {
-        self.remove(id);
-        let ends = clock::now() + time_of(record);
-        self.due.insert((ends, id));
-        self.leases.insert(id, LeaseTime { record, ends, due: ends });
+    fn set(&mut self, id: i64, record: LeaseRecord, opens_window: bool) {
+        let now = self.clock.now();
+        let (unlogged_until, window) = self.remove(id).map_or((None, None), |old| (old.unlogged_until, old.window));
+        let unlogged_until = if opens_window { Some(now + limits::LEASE_WINDOW) } else { unlogged_until };
+        let deadline = now + ttl_of(record);
+        let lease =
+            LeaseTime { record, deadline, due: deadline, unlogged_until, window, is_expiring: false, had_grace: false };
+        self.due.insert((deadline, id));
+        self.leases.insert(id, lease);
     }
 
-    fn remove(&mut self, id: i64) {
-        if let Some(entry) = self.leases.remove(&id) {
-            self.due.remove(&(entry.due, id));
+    fn remove(&mut self, id: i64) -> Option<LeaseTime> {
+        let lease = self.leases.remove(&id)?;
+        self.due.remove(&(lease.due, id));
+        Some(lease)
+    }
+}
+
+impl LeaseTime {
+    fn ttl(&self) -> Duration {
+        ttl_of(self.record)
+    }
+
+    fn schedule(&mut self, id: i64, at: Duration, queue: &mut BTreeSet<(Duration, i64)>) {
+        if at != self.due {
+            queue.remove(&(std::mem::replace(&mut self.due, at), id));
+            queue.insert((at, id));
         }
     }
 }
 
-fn time_of(record: LeaseRecord) -> Duration {
+fn ttl_of(record: LeaseRecord) -> Duration {
     Duration::from_secs(u64::try_from(record.ttl_seconds).unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn record(ttl_seconds: i64, stamp: u64) -> LeaseRecord {
-        LeaseRecord { ttl_seconds, stamp }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_lease_is_due_after_its_time_and_again_after_the_retry_time() {
-        let times = LeaseTimes::default();
-        times.load(vec![(1, record(10, 1)), (2, record(20, 2))]);
-        assert_eq!(times.take_due(), vec![]);
-        clock::sleep(Duration::from_secs(10)).await;
-        assert_eq!(times.take_due(), vec![LeaseExpire { id: 1, stamp: 1 }]);
-        assert_eq!(times.take_due(), vec![]);
-        clock::sleep(limits::LEASE_EXPIRY_RETRY).await;
-        assert_eq!(times.take_due(), vec![LeaseExpire { id: 1, stamp: 1 }]);
-        times.changed(1, None);
-        times.changed(2, Some(record(20, 3)));
-        clock::sleep(Duration::from_secs(19)).await;
-        assert_eq!(times.take_due(), vec![]);
-        assert_eq!(times.time_to_live(2), Some((20, 1)));
-        assert_eq!(times.time_to_live(1), None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_change_of_the_leader_costs_no_lease_and_prolongs_none_beyond_the_grace() {
-        let times = LeaseTimes::default();
-        times.load(vec![(1, record(600, 1)), (2, record(20, 2)), (3, record(2, 3))]);
-        clock::sleep(Duration::from_secs(19)).await;
-        assert_eq!(times.take_due(), vec![LeaseExpire { id: 3, stamp: 3 }], "the one before has proposed its end");
-        times.prolong(Duration::from_secs(7));
-        let left: Vec<_> = [1, 2, 3].iter().map(|id| times.time_to_live(*id)).collect();
-        assert_eq!(left, [Some((600, 581)), Some((20, 7)), Some((2, 2))]);
-        assert_eq!(times.take_due(), vec![]);
-        clock::sleep(Duration::from_secs(2)).await;
-        assert_eq!(times.take_due(), vec![LeaseExpire { id: 3, stamp: 3 }]);
-        times.prolong(Duration::ZERO);
-        assert_eq!(times.take_due(), vec![LeaseExpire { id: 3, stamp: 3 }], "a new leader does not wait for a retry");
-    }
 }

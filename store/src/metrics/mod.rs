@@ -50,6 +50,7 @@ pub(crate) struct Metrics {
     /// Times of failed and of successful range reads.
     ranges: [Histogram; 2],
     alarms: GaugeVec,
+    peers: GaugeVec,
     checks: GaugeVec,
     checked: IntCounterVec,
     not_promoted: IntCounterVec,
@@ -98,6 +99,7 @@ impl Metrics {
                 &["version", "op", "success"],
             )?,
             ranges: ["false", "true"].map(|success| ranges.with_label_values(&[success])),
+            peers: gauges("etcd_network_known_peers", "The members that this one knows.", &["Local", "Remote"])?,
             alarms: gauges("etcd_debugging_server_alarms", "Alarms.", &["server_id", "alarm_type"])?,
             checks: gauges("etcd_server_healthcheck", "Whether a check succeeded last.", &check)?,
             checked: counters(
@@ -181,6 +183,10 @@ impl Metrics {
         for alarm in &now.alarms {
             let kind = pintle_proto::etcdserverpb::AlarmType::try_from(alarm.kind).unwrap_or_default();
             self.alarms.with_label_values(&[&format!("{:x}", alarm.member), kind.as_str_name()]).set(1.0);
+        }
+        self.peers.reset();
+        for peer in &now.members {
+            self.peers.with_label_values(&[&format!("{:x}", now.member_id), &format!("{peer:x}")]).set(1.0);
         }
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {

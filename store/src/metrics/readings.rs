@@ -10,6 +10,8 @@ use crate::consensus::Standing;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readings {
     pub standing: Standing,
+    pub member_id: u64,
+    pub members: Vec<u64>,
     pub revision: i64,
     pub compact_revision: i64,
     /// `None` if the state could not be read.

@@ -60,7 +60,7 @@ measured! {
     committed: Histogram = "etcd_disk_backend_commit_duration_seconds" in (0.001, 14),
         "The latency distributions of writes of applied entries to the state.";
     defragmented: Histogram = "etcd_disk_backend_defrag_duration_seconds" in (0.1, 13),
-        "Time a request to defragment took. There is nothing to do for it.";
+        "Time a request to defragment took.";
     snapshots: Histogram = "etcd_disk_backend_snapshot_duration_seconds" in (0.01, 17),
         "Time until a snapshot was sent to a client.";
     leader_changes: IntCounter = "etcd_server_leader_changes_seen_total", "Leader changes seen.";

@@ -145,7 +145,7 @@ fn passes(kv: &KeyValue, request: &RangeRequest) -> bool {
         && below(request.max_create_revision, kv.create_revision)
 }
 
-fn sort(kvs: &mut [KeyValue], order: SortOrder, target: SortTarget) {
+pub(crate) fn sort(kvs: &mut [KeyValue], order: SortOrder, target: SortTarget) {
     let by = |a: &KeyValue, b: &KeyValue| -> Ordering {
         match target {
             SortTarget::Key => a.key.cmp(&b.key),

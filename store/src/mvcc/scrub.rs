@@ -24,7 +24,7 @@ use super::key;
 use super::record::{Row, corrupt, decode_change};
 use super::removal::{Removal, Writer};
 use super::view::{RawIterator, Source, View};
-use crate::engine::{Engine, Generation, SCRUBBED_KEY};
+use crate::engine::{Engine, Generation, LOADING_KEY, SCRUBBED_KEY};
 use crate::limits;
 use crate::metrics::Counters;
 #[cfg(test)]
@@ -142,6 +142,9 @@ impl Scrub {
     fn scrub(&self, generation: &Arc<Generation>, writer: &Writer) -> io::Result<i64> {
         let (from, target) = {
             let view = generation.view()?;
+            if view.meta(LOADING_KEY)?.is_some() {
+                return Ok(0);
+            }
             (scrubbed(&view)?, view.compacted())
         };
         let mut strategy = Strategy::cheaper(from, target, generation.changes(from, target), generation.rows());

@@ -11,6 +11,8 @@ use prost::Message;
 
 use super::schema::{self, ChangeKey, Row};
 use crate::bolt::{Emitter, Layout};
+use crate::engine::LOADING_KEY;
+use crate::import;
 use crate::mvcc::key;
 use crate::mvcc::record::{Change, Version, corrupt, decode_change};
 use crate::mvcc::view::{Source, View};
@@ -77,6 +79,9 @@ pub(crate) struct Saving<'a> {
 impl<'a> Saving<'a> {
     /// Computes the layout, which reads every change once. `going` is called on the way and may stop it.
     pub fn begin(view: &'a View<'a>, going: &dyn Fn() -> io::Result<()>) -> io::Result<Self> {
+        if view.meta(LOADING_KEY)?.is_some() {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, import::LOADING));
+        }
         let around = Around::of(view)?;
         let mut layout = Layout::builder();
         let lay = |layout: &mut crate::bolt::LayoutBuilder, buckets: &[(&[u8], Vec<Row>)]| -> io::Result<()> {

@@ -19,11 +19,13 @@ use super::save::Saving;
 use crate::error::StoreError;
 use crate::limits;
 use crate::store::Store;
+use crate::version::CLUSTER_VERSION;
 
 type Message = Result<SnapshotResponse, Status>;
 
 /// Starts to send this member's present state.
 pub(crate) fn stream(store: &Store) -> Result<ReceiverStream<Message>, StoreError> {
+    store.check_loaded()?;
     let permit = Arc::clone(&store.shared().snapshots).try_acquire_owned().map_err(|_| StoreError::Overloaded)?;
     let (sender, receiver) = mpsc::channel(limits::SNAPSHOT_MESSAGES);
     let (store, runtime) = (store.clone(), Handle::current());
@@ -76,7 +78,8 @@ struct Pieces<'a> {
 
 impl Pieces<'_> {
     fn hand_over(&mut self, header: Option<ResponseHeader>, blob: Bytes) -> io::Result<()> {
-        let message = SnapshotResponse { header, remaining_bytes: self.left, blob, version: String::new() };
+        let message =
+            SnapshotResponse { header, remaining_bytes: self.left, blob, version: CLUSTER_VERSION.to_owned() };
         let sending = clock::timeout(limits::SNAPSHOT_STALL, self.sender.send(Ok(message)));
         match self.runtime.block_on(sending) {
             Ok(Ok(())) => Ok(()),

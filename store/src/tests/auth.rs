@@ -1,5 +1,5 @@
 //! Users, roles and permissions over a real connection, as scripts of gateway calls. The expected responses are those
-//! of an etcd 3.5.30; rows where this store differs say why.
+//! of etcd 3.5.30, and for the two status calls of 3.7; rows where this store differs say why.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -136,6 +136,8 @@ async fn users_and_roles_change_as_in_etcd() {
         ("auth/role/grant", json!({"name": "nope", "perm": {"key": b64("a")}}), NO_ROLE),
     ];
     run(address, "", "permissions", rows).await;
+    let root = post(address, "", "auth/role/get", &json!({"role": "root"})).await.unwrap();
+    assert_eq!(root, json!({"perm": [{"permType": "READWRITE", "range_end": b64("\0")}]}));
     let role = post(address, "", "auth/role/get", &json!({"role": "r1"})).await.unwrap();
     let ends = |key: &str, end: &str| json!({"key": b64(key), "range_end": b64(end)});
     let mut write = ends("\0", "\0");
@@ -174,7 +176,8 @@ async fn users_and_roles_change_as_in_etcd() {
     let rows: &[Row] = &[
         ("auth/enable", json!({}), ""),
         ("auth/enable", json!({}), EMPTY),
-        ("auth/status", json!({}), EMPTY),
+        ("auth/status", json!({}), ""),
+        ("auth/user/list", json!({}), EMPTY),
         ("auth/authenticate", json!({"name": "root", "password": "bad"}), login_failed),
         ("auth/authenticate", json!({"name": "zz", "password": "bad"}), login_failed),
         ("auth/authenticate", json!({"password": "bad"}), login_failed),
@@ -196,7 +199,7 @@ async fn users_and_roles_change_as_in_etcd() {
     assert_eq!(user, json!({}), "a role that is gone is nobody's");
     run(address, &root, "root", &[("auth/disable", json!({}), "")]).await;
     assert_eq!(revision(address, "not a token").await, "23");
-    run(address, "", "again", &[("auth/enable", json!({}), ""), ("auth/status", json!({}), EMPTY)]).await;
+    run(address, "", "again", &[("auth/enable", json!({}), ""), ("auth/user/list", json!({}), EMPTY)]).await;
     run(address, &root, "before", &[("auth/status", json!({}), INVALID)]).await;
 }
 
@@ -233,7 +236,7 @@ fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
         ("cluster/member/list", json!({}), read),
         ("maintenance/alarm", json!({}), read),
         ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"}), denied),
-        ("maintenance/status", json!({}), denied),
+        ("maintenance/status", json!({}), read),
         // etcd rejects these three with the code Unknown and texts of their own, after which no client logs in again.
         ("maintenance/hash", json!({}), denied),
         ("maintenance/hashkv", json!({}), denied),
@@ -245,7 +248,7 @@ fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
         ("auth/role/list", json!({}), denied),
         ("auth/role/add", json!({"name": "r2"}), denied),
         ("auth/enable", json!({}), denied),
-        ("auth/status", json!({}), denied),
+        ("auth/status", json!({}), ["", INVALID, ""]),
     ]
 }
 

@@ -166,7 +166,7 @@ async fn the_door_counts_operations_and_finds_duplicates_on_every_branch() {
 async fn a_range_stream_merges_into_the_unary_answer() {
     let (local, channel) = served().await;
     for n in 0..130 {
-        local.store.put(put(&format!("k{n:03}"), "v")).await.unwrap();
+        local.store.put(put(&format!("k{n:03}"), &(999 - n).to_string())).await.unwrap();
     }
     let mut kv = KvClient::new(channel);
     for request in [
@@ -176,6 +176,8 @@ async fn a_range_stream_merges_into_the_unary_answer() {
         RangeRequest { limit: 10, ..range("k", "l") },
         RangeRequest { count_only: true, ..range("k", "l") },
         range("x", "y"),
+        RangeRequest { sort_order: 1, ..range("k", "l") },
+        RangeRequest { sort_target: 4, keys_only: true, ..range("k", "l") },
     ] {
         let want = kv.range(request.clone()).await.unwrap().into_inner();
         let mut stream = kv.range_stream(request.clone()).await.unwrap().into_inner();
@@ -188,7 +190,7 @@ async fn a_range_stream_merges_into_the_unary_answer() {
         }
         assert_eq!(got, want, "{request:?}");
     }
-    let sorted = kv.range_stream(RangeRequest { sort_order: 1, ..range("k", "l") }).await.unwrap_err();
+    let sorted = kv.range_stream(RangeRequest { sort_order: 2, ..range("k", "l") }).await.unwrap_err();
     assert_eq!(
         (sorted.code(), sorted.message()),
         (Code::Unimplemented, "RangeStream does not support custom sort orders")

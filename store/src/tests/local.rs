@@ -1,8 +1,8 @@
 //! A store whose log is a queue in memory: each proposal is applied at once, as the next entry of one term.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -13,7 +13,7 @@ use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{Command, Reply};
 use pintle_raft::offline::Founding;
-use pintle_raft::{Lane, LogId, Peer, StateMachine};
+use pintle_raft::{Lane, LeaderCallError, LeaderHandler, LogId, Peer, StateMachine};
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
@@ -41,6 +41,9 @@ pub(crate) struct LocalLog {
     pub leaderless: AtomicBool,
     /// Whether this member is a learner by its own Raft status, and by the member list.
     pub learner: [AtomicBool; 2],
+    /// Whether a release up to `db24b0b` founded the cluster.
+    pub is_legacy: AtomicBool,
+    handler: OnceLock<LeaderHandler>,
 }
 
 impl Local {
@@ -146,6 +149,8 @@ impl LocalLog {
             term: AtomicU64::new(1),
             leaderless: AtomicBool::new(false),
             learner: Default::default(),
+            is_legacy: AtomicBool::new(false),
+            handler: OnceLock::new(),
         }
     }
 
@@ -193,6 +198,23 @@ impl Consensus for LocalLog {
     fn read_index(&self) -> BoxFuture<'_, Result<(), ReadFailure>> {
         async move { if self.leaderless.load(Ordering::SeqCst) { Err(ReadFailure::Unconfirmed) } else { Ok(()) } }
             .boxed()
+    }
+
+    fn call_leader(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, LeaderCallError>> {
+        async move {
+            self.read_index().await.map_err(|_| LeaderCallError::Unavailable)?;
+            let handler = self.handler.get().expect("the store is attached");
+            handler(self.term.load(Ordering::SeqCst), request).await.ok_or(LeaderCallError::Unavailable)
+        }
+        .boxed()
+    }
+
+    fn serve_leader_calls(&self, handler: LeaderHandler) {
+        self.handler.get_or_init(|| handler);
+    }
+
+    fn admits_legacy_releases(&self) -> bool {
+        self.is_legacy.load(Ordering::SeqCst)
     }
 
     fn standing(&self) -> Standing {

@@ -5,6 +5,7 @@ mod auth;
 mod front;
 mod gateway;
 pub(crate) mod history;
+mod import;
 mod incidents;
 mod kubernetes;
 pub(crate) mod local;

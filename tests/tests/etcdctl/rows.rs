@@ -7,7 +7,7 @@ pub struct Row {
     pub input: &'static [u8],
     /// Interrupted after so many lines of output; 0 lets it end by itself.
     pub lines: usize,
-    /// Not run against pintle's server, which does not support it yet.
+    /// Not run against pintle's server, which does not support it yet, or responds as etcd 3.7 does.
     pub etcd_only: bool,
     pub how: How,
 }
@@ -370,7 +370,7 @@ pub const AUTH: &[Row] = &[
     row("auth enable"),
     row("user add root:rp"),
     row("auth enable"),
-    row("role get root --user=root:rp"),
+    row("role get root --user=root:rp").etcd_only(),
     row("get a"),
     row("get a --user=root:rp"),
     row("get a --user=root --password=rp"),
@@ -381,7 +381,8 @@ pub const AUTH: &[Row] = &[
     row("endpoint health"),
     row("endpoint health --user=u:pw2").how(How::Shape),
     row("endpoint status"),
-    row("auth status"),
+    row("auth status").etcd_only(),
+    row("auth status --user=root:rp"),
     row("user revoke-role u r --user=root:rp"),
     row("user revoke-role u r --user=root:rp"),
     row("lock l --user=root:rp -- echo held"),

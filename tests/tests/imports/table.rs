@@ -19,7 +19,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          inspect refusal
          leading readiness waiting
          node
-         confirm describe entries fence history_guard members propose read round_trips stall
+         confirm describe entries fence history_guard leader_call members propose read round_trips stall
          bootstrap handle server succession
          start
          simulated
@@ -31,14 +31,14 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          limits
          background bolt compaction lease metrics
          engine+mvcc
-         auth check planted quota
+         auth check import planted quota
          apply audit
          cache census corruption options top watch
          readers
          shared
          machine
          store
-         calls recipe snapshot tasks
+         calls recipe snapshot space tasks
          etcd verify
          fuzzing",
     ),

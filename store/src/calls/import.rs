@@ -1,0 +1,59 @@
+//! The calls of an import (docs/internals/adr/0048).
+
+use bytes::Bytes;
+use pintle_proto::store_v1::import_record::Phase;
+use pintle_proto::store_v1::import_step::Step;
+use pintle_proto::store_v1::{Command, ImportStatus, ImportStep};
+use pintle_raft::Lane;
+use prost::Message;
+
+use crate::auth::{Grant, token};
+use crate::error::StoreError;
+use crate::import::{self, ImportCommand};
+use crate::store::Store;
+
+impl Store {
+    /// Whether this member holds only a part of a migration's snapshot, and so serves no data.
+    pub fn is_loading(&self) -> bool {
+        self.shared().import.load().phase() == Phase::Loading
+    }
+
+    pub(crate) fn is_importing(&self) -> bool {
+        import::is_active(&self.shared().import.load())
+    }
+
+    /// Call it after a read, because a load may begin during it.
+    pub(crate) fn check_loaded(&self) -> Result<(), StoreError> {
+        if self.is_loading() { Err(StoreError::Refused { reason: import::LOADING.to_owned() }) } else { Ok(()) }
+    }
+
+    pub(crate) async fn import_status(&self) -> Result<ImportStatus, StoreError> {
+        self.barrier().await?;
+        self.permitted(Grant::administer)?;
+        let generation = self.shared().engine.current();
+        let view = generation.view().map_err(StoreError::storage)?;
+        Ok(ImportStatus {
+            record: Some(view.import().map_err(StoreError::storage)?),
+            cluster_id: self.options().cluster_id,
+            revision: view.state.revision,
+            compact_revision: view.state.compact_revision,
+        })
+    }
+
+    pub(crate) async fn import(&self, mut step: ImportStep) -> Result<ImportStatus, StoreError> {
+        if self.shared().consensus()?.admits_legacy_releases() {
+            let reason = "an older release founded the target; start its members on new data directories".to_owned();
+            return Err(StoreError::Refused { reason });
+        }
+        match &mut step.step {
+            Some(Step::Auth(auth)) => auth.token_key = token::new_key()?.into(),
+            Some(Step::Changes(changes)) => self.check_space(changes.encoded_len()).await?,
+            _ => (),
+        }
+        let mut command = Command { caller: self.caller()?, ..Command::default() }.encode_to_vec();
+        command.extend(ImportCommand { step: Some(step) }.encode_to_vec());
+        let (status, _) = self.propose_with_retry(Lane::Flow(self.flow()), Bytes::from(command)).await?;
+        let status: ImportStatus = crate::store::decode_response(status)?;
+        Ok(ImportStatus { cluster_id: self.options().cluster_id, ..status })
+    }
+}
