@@ -1,6 +1,6 @@
 //! Lease checks: keys live at least for the lease's TTL, and are deleted some time after it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::history::{Change, Request, Response};
 use crate::model::Model;
@@ -14,6 +14,8 @@ pub(super) struct Leases {
     known: HashMap<i64, Lease>,
     /// The time at which each lease was first known to have ended.
     ended: HashMap<i64, u64>,
+    /// Leases that a client has asked to revoke, whatever the outcome.
+    revoking: HashSet<i64>,
 }
 
 struct Lease {
@@ -25,6 +27,12 @@ struct Lease {
 }
 
 impl Leases {
+    pub fn began(&mut self, request: &Request) {
+        if let Request::Revoke { lease } = request {
+            self.revoking.insert(*lease);
+        }
+    }
+
     /// Records a response, and returns a violation if it is one.
     pub fn completed(&mut self, request: &Request, response: &Response, sent: u64, received: u64) -> Option<String> {
         if let (Request::Revoke { lease }, Response::Revoked) = (request, response) {
@@ -41,6 +49,9 @@ impl Leases {
         if lives > 0 {
             let sent = self.known.get(lease).map_or(sent, |before| before.sent.max(sent));
             self.known.insert(*lease, Lease { lives, sent, received });
+        } else if !self.revoking.contains(lease) {
+            // This also covers leases without keys, whose end no watch shows.
+            return self.too_early(*lease, received);
         }
         let ended = self.ended.get(lease).filter(|ended| lives > 0 && **ended < sent)?;
         Some(format!("lease {lease} was renewed {} ms after it had ended", (sent - ended) / 1000))

@@ -170,6 +170,7 @@ impl Checker {
             Event::Begin { op, request, .. } => {
                 let open = Open { request: request.clone(), began: record.at, floor: self.seen, effects: Vec::new() };
                 self.open.insert(*op, open);
+                self.leases.began(request);
             }
             Event::End { op, outcome } => self.end(*op, outcome),
             Event::Watch { watch, from, .. } => {

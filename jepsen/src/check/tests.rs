@@ -433,6 +433,22 @@ fn a_lease_that_was_revoked_is_not_renewed() {
 }
 
 #[test]
+fn a_renewal_finds_a_lease_for_its_whole_time() {
+    let not_found_at = |at| {
+        let done = |op, ttl| Event::End { op, outcome: Outcome::Done { revision: 1, answer: Response::Lease(ttl) } };
+        let events = [
+            (0, Event::Watch { watch: 0, member: 0, from: 2 }),
+            (10, Event::Begin { op: 1, member: 0, request: Request::Grant { lease: 7, seconds: 1 } }),
+            (20, done(1, 1)),
+            (30, Event::Begin { op: 2, member: 0, request: Request::Renew { lease: 7 } }),
+            (at, done(2, 0)),
+        ];
+        check(&events.map(|(at, event)| Record { at, event })).violations.first().map(|violation| violation.rule)
+    };
+    assert_eq!([not_found_at(500_000), not_found_at(1_000_010)], [Some(Rule::Lease), None]);
+}
+
+#[test]
 fn a_lease_keeps_its_keys_for_its_time() {
     assert_eq!(lease(500_000, false), Some(Rule::Lease));
     assert_eq!(lease(1_000_010, false), None);

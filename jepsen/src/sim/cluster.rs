@@ -200,6 +200,12 @@ impl Cluster {
         leaders.max_by_key(|(_, status)| status.term).map(|(at, _)| at)
     }
 
+    /// The index of the last entry in a member's log; `None` while it is down.
+    #[cfg(test)]
+    pub fn last_log(&self, member: usize) -> Option<u64> {
+        self.members[member].running.lock().as_ref().map(|running| running.raft.handle.status().last_log)
+    }
+
     /// Transfers leadership to another member.
     pub async fn move_leader(&self) -> Result<()> {
         let leader = self.leader().context("no member leads")?;

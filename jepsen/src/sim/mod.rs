@@ -13,6 +13,7 @@
 mod api;
 mod cluster;
 mod faults;
+mod holders;
 mod leaders;
 pub mod planted;
 pub mod seeds;
@@ -102,6 +103,7 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
     let what = Load { rate: plan.rate, value_bytes: plan.value_bytes, seed: plan.seed, compacts: true };
     session.begin(&what, &load, &watches).await?;
     session.add_lagging_watches(&watches)?;
+    holders::begin(&session.clients, PREFIX, &session.recorder, &load);
     if let Some(objects) = &mut objects {
         objects.begin(&what, &load, &watches).await?;
     }
