@@ -114,7 +114,7 @@ enum Command {
     Member(admin::member::MemberCommand),
     /// Take, list and verify backups
     #[command(subcommand)]
-    Backup(backup::command::BackupCommand),
+    Backup(BackupCommand),
     /// Restore a cluster from a backup or from its last server, or a namespace to a point in time
     Restore(Box<restore::RestoreArgs>),
     /// Create a cluster from the etcd snapshot and the keys of a kubeadm or k3s cluster
@@ -178,6 +178,14 @@ enum Command {
     },
     /// Print what the exit codes mean
     HelpExitCodes,
+}
+
+#[derive(clap::Subcommand)]
+enum BackupCommand {
+    #[command(flatten)]
+    Other(backup::command::BackupCommand),
+    /// Write the store's data at a point in time to a plain snapshot, for `pintle store snapshot restore`
+    Export(restore::export::ExportArgs),
 }
 
 fn main() -> ExitCode {
@@ -389,7 +397,8 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Uninstall(args) => install::uninstall::run(args).await,
         Command::Join(args) => join::run(args).await,
         Command::Member(command) => admin::member::run(command).await,
-        Command::Backup(command) => backup::command::run(command).await,
+        Command::Backup(BackupCommand::Other(command)) => backup::command::run(command).await,
+        Command::Backup(BackupCommand::Export(args)) => restore::export::run(args).await,
         Command::Restore(args) => restore::run(*args).await,
         Command::Import(args) => restore::import::run(*args).await,
         Command::User(command) => admin::user::run(command).await,

@@ -127,14 +127,13 @@ pub async fn start(
 
 /// Serves etcd's clients on `listener` until the group stops.
 pub fn serve_clients(store: &Store, listener: TcpListener, tls: Option<etcd::Tls>, group: &Group) -> JoinHandle<()> {
-    serve(etcd::router(store), listener, tls, group)
+    spawn_listener(etcd::serve(etcd::router(store), listener, tls, group.token()))
 }
 
-/// Serves `front` on `listener` until the group stops.
-pub fn serve(front: etcd::Front, listener: TcpListener, tls: Option<etcd::Tls>, group: &Group) -> JoinHandle<()> {
-    let stop = group.token();
+/// Runs a listener for etcd's clients in a task of its own.
+pub fn spawn_listener(serving: impl Future<Output = Result<(), etcd::ServeError>> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(async move {
-        if let Err(error) = etcd::serve(front, listener, tls, stop).await {
+        if let Err(error) = serving.await {
             tracing::error!(error = %pintle_base::error::Chain(&error), "the etcd listener failed");
         }
     })

@@ -48,6 +48,9 @@ pub(crate) enum BackupCommand {
     },
     /// Print the secret that a restore needs; store it outside the cluster
     Secret {
+        /// Generate a random secret for a standalone store, without contacting a cluster
+        #[arg(long)]
+        new: bool,
         #[command(flatten)]
         access: AccessArgs,
     },
@@ -64,7 +67,14 @@ pub(crate) async fn run(command: BackupCommand) -> Result<()> {
             print_list(&list, output)
         }
         BackupCommand::Verify { source, reading } => verify(&source, &reading).await,
-        BackupCommand::Secret { access } => {
+        BackupCommand::Secret { new: true, .. } => {
+            let random: [u8; 32] = ring::rand::generate(&ring::rand::SystemRandom::new())
+                .map_err(|_| anyhow::anyhow!("the system gives no random numbers"))?
+                .expose();
+            println!("{}", pintle_backup::Secret::derive(&random).expose());
+            Ok(())
+        }
+        BackupCommand::Secret { new: false, access } => {
             let secret: String =
                 Admin::open(&access).await?.send(Method::POST, admin_api::BACKUP_SECRET, &json!({})).await?;
             println!("{secret}");

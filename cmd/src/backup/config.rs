@@ -58,6 +58,12 @@ pub(super) struct S3Config {
     pub(super) ca_file: Option<PathBuf>,
 }
 
+impl BackupConfig {
+    fn directory(&self, data_dir: &Path) -> PathBuf {
+        self.directory.clone().unwrap_or_else(|| data_dir.join("backups"))
+    }
+}
+
 impl S3Config {
     /// Builds the bucket client, reading the configured files. Without a credentials file, credentials come from the
     /// environment.
@@ -97,7 +103,10 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn of(config: &ServerConfig) -> Result<Self> {
-        let given = config.backup.clone().unwrap_or_default();
+        Self::new(&config.backup.clone().unwrap_or_default(), &config.data_dir)
+    }
+
+    pub(crate) fn new(given: &BackupConfig, data_dir: &Path) -> Result<Self> {
         let time = |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| units::time(key, it));
         let interval = time("backup: interval", &given.interval, 12 * HOUR)?;
         let history = time("backup: history", &given.history, if interval.is_zero() { interval } else { 24 * HOUR })?;
@@ -108,7 +117,7 @@ impl Plan {
         ensure!(interval.is_zero() || interval.as_secs() >= 2, "backup: interval is less than 2s");
         ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
         Ok(Self {
-            directory: Self::directory_of(config),
+            directory: given.directory(data_dir),
             bucket: given.s3.as_ref().map(S3Config::bucket).transpose().context("backup: s3")?,
             interval,
             keep,
@@ -117,14 +126,13 @@ impl Plan {
         })
     }
 
-    fn directory_of(config: &ServerConfig) -> PathBuf {
-        let given = config.backup.as_ref().and_then(|backup| backup.directory.clone());
-        given.unwrap_or_else(|| config.data_dir.join("backups"))
-    }
-
     /// As [`Plan::local`], without reading the bucket's credentials.
     pub(crate) fn local_of(config: &ServerConfig) -> Target {
-        Target::Directory(Self::directory_of(config))
+        Target::Directory(config.backup.clone().unwrap_or_default().directory(&config.data_dir))
+    }
+
+    pub(crate) fn is_scheduled(&self) -> bool {
+        !self.interval.is_zero()
     }
 
     pub(crate) fn local(&self) -> Target {

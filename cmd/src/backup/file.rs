@@ -13,13 +13,12 @@ use jiff::Timestamp;
 use pintle_backup::name::{BackupName, Kind, Origin, SegmentName};
 use pintle_backup::{Secret, archive};
 use pintle_base::durable;
-use pintle_common::pki::Authority;
 use pintle_store::Store;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use super::Owner;
 use crate::bundle::Bundle;
-use crate::server::ServerConfig;
 
 /// Free space that backups leave to the store.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -36,7 +35,9 @@ pub(crate) struct Manifest {
     /// Raft's cluster id, and the one in file names.
     pub(crate) raft_cluster_id: u64,
     pub(crate) cluster: u32,
-    pub(crate) bundle: Bundle,
+    /// `None` for a standalone store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) bundle: Option<Bundle>,
 }
 
 /// A backup that was written and verified.
@@ -47,20 +48,20 @@ pub(super) struct Saved {
 }
 
 pub(super) fn save_backup(
-    config: &ServerConfig,
+    owner: &Owner,
     store: &Store,
     directory: &Path,
     (kind, origin): (Kind, Origin),
     stop: CancellationToken,
 ) -> Result<Saved> {
-    let secret = Authority::load(&config.pki_dir)?.backup_secret()?;
+    let secret = owner.secret()?;
     let manifest = Manifest {
         version: crate::VERSION.to_owned(),
-        server: config.name.clone(),
+        server: owner.name().to_owned(),
         taken: Timestamp::now(),
         raft_cluster_id: store.options().cluster_id,
         cluster: origin.cluster,
-        bundle: Bundle::collect(config)?,
+        bundle: owner.bundle()?,
     };
     let write = || -> io::Result<Saved> {
         let partial = Partial::create(directory, &origin, stop)?;

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::file::{self, Saved};
-use super::{Plan, SYSTEM_NAMESPACE, blocking, history, shipper};
+use super::{Owner, Plan, SYSTEM_NAMESPACE, blocking, history, shipper};
 use crate::server::ServerConfig;
 
 /// The schedule follows the wall clock, which may jump, so it is rechecked this often.
@@ -37,7 +37,7 @@ const RECORDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Backups {
     pub(crate) plan: Plan,
-    config: Arc<ServerConfig>,
+    pub(super) owner: Owner,
     pub(super) store: Store,
     pub(super) group: Group,
     /// Part of the file names; 0 until [`Backups::start`].
@@ -62,10 +62,10 @@ pub(super) enum Job {
 }
 
 impl Backups {
-    pub(crate) fn new(config: Arc<ServerConfig>, store: Store, group: Group) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self {
-            plan: Plan::of(&config)?,
-            config,
+    pub(crate) fn new(owner: Owner, plan: Plan, store: Store, group: Group) -> Arc<Self> {
+        Arc::new(Self {
+            plan,
+            owner,
             store,
             group,
             cluster: watch::Sender::new(0),
@@ -75,7 +75,7 @@ impl Backups {
             recorded: watch::Sender::new(0),
             pending: parking_lot::Mutex::default(),
             has_pending: Notify::new(),
-        }))
+        })
     }
 
     pub(crate) fn start(self: &Arc<Self>, cluster: u32) {
@@ -106,11 +106,7 @@ impl Backups {
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        Origin::new(*self.cluster.borrow(), &self.config.name)
-    }
-
-    pub(super) fn config(&self) -> &ServerConfig {
-        &self.config
+        Origin::new(*self.cluster.borrow(), self.owner.name())
     }
 
     /// Waits until the changes up to `time`, which has passed, are in segments.
@@ -164,7 +160,7 @@ impl Backups {
         let _writing = self.writing.lock().await;
         self.store.read_barrier().await.context("no backup is taken without a quorum")?;
         self.wait_until_restorable().await?;
-        let saved = write(&self.config, &self.store, &self.plan, (kind, self.origin()), self.group.token()).await?;
+        let saved = write(&self.owner, &self.store, &self.plan, (kind, self.origin()), self.group.token()).await?;
         self.state.send_modify(|state| state.last = Some(saved.name.time));
         if self.plan.bucket.is_none() {
             self.saved.fetch_add(1, Ordering::Relaxed);
@@ -175,6 +171,9 @@ impl Backups {
     /// A new cluster's first backup races the bootstrap, and `pintle restore` refuses a store without
     /// [`SYSTEM_NAMESPACE`].
     async fn wait_until_restorable(&self) -> Result<()> {
+        if !self.owner.is_server() {
+            return Ok(());
+        }
         let key = Bytes::from_static(SYSTEM_NAMESPACE);
         let request = RangeRequest { key: key.clone(), count_only: true, ..RangeRequest::default() };
         // The watch starts before the first read, so that the creation cannot fall between them.
@@ -281,7 +280,7 @@ impl Backups {
         let is_own = |name: &str| {
             let backup = BackupName::parse(name).map(|name| name.origin);
             let origin = backup.or_else(|| SegmentName::parse(name).map(|name| name.origin));
-            origin.is_some_and(|origin| origin == self.origin() || origin == Origin::new(0, &self.config.name))
+            origin.is_some_and(|origin| origin == self.origin() || origin == Origin::new(0, self.owner.name()))
         };
         let remote = Target::S3(Box::new(bucket.clone()));
         for directory in ["", CHANGES_DIR] {
@@ -332,21 +331,21 @@ pub(crate) async fn before_upgrade(config: &Arc<ServerConfig>, store: &Store, cl
         return Ok(());
     }
     let name = (Kind::Upgrade, Origin::new(cluster, &config.name));
-    write(config, store, &plan, name, CancellationToken::new()).await.map(drop).context(
+    write(&Owner::Server(Arc::clone(config)), store, &plan, name, CancellationToken::new()).await.map(drop).context(
         "a new version takes a backup before it first writes; fix the cause, or turn backups off with `backup: {interval: 0}`",
     )
 }
 
 /// Writes a backup to the local directory, and prunes the directory.
 async fn write(
-    config: &Arc<ServerConfig>,
+    owner: &Owner,
     store: &Store,
     plan: &Plan,
     name: (Kind, Origin),
     stop: CancellationToken,
 ) -> Result<Saved> {
-    let (config, store, directory, began) = (Arc::clone(config), store.clone(), plan.directory.clone(), clock::now());
-    let saved = blocking(move || file::save_backup(&config, &store, &directory, name, stop)).await?;
+    let (owner, store, directory, began) = (owner.clone(), store.clone(), plan.directory.clone(), clock::now());
+    let saved = blocking(move || file::save_backup(&owner, &store, &directory, name, stop)).await?;
     tracing::info!(name = %saved.name, saved.revision, saved.bytes, took = ?began.elapsed(), "saved a backup");
     prune(&plan.local(), &saved.name, plan.keep).await;
     Ok(saved)

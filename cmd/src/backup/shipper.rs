@@ -6,17 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use jiff::Timestamp;
-use pintle_backup::changes::Change;
 use pintle_backup::name::SegmentName;
 use pintle_backup::{Secret, Target, retention};
 use pintle_base::clock;
-use pintle_common::pki::Authority;
-use pintle_proto::mvccpb::Event;
-use pintle_proto::mvccpb::event::EventType;
 use pintle_store::{WatchError, WatchOptions};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::service::{Backups, Job, retries};
 use super::{blocking, file, history};
@@ -46,14 +42,6 @@ pub(super) async fn run(backups: Arc<Backups>, started: oneshot::Sender<()>) {
     }
 }
 
-/// Events and sessions end with a lease, and Leases are heartbeats that their holders write again.
-fn is_recorded(event: &Event) -> bool {
-    event.kv.as_ref().is_some_and(|pair| {
-        let is_transient = [&b"/registry/leases/"[..], b"/registry/events/"].iter().any(|it| pair.key.starts_with(it));
-        pair.lease == 0 && !is_transient
-    })
-}
-
 struct Shipper<'a> {
     backups: &'a Arc<Backups>,
     secret: Secret,
@@ -68,7 +56,8 @@ impl<'a> Shipper<'a> {
     /// Resumes after this server's last segment, if the store still has the revisions that follow it.
     async fn resume(backups: &'a Arc<Backups>) -> Result<Self> {
         let (local, store) = (backups.plan.local(), &backups.store);
-        let secret = Authority::load(&backups.config().pki_dir)?.backup_secret()?;
+        ensure!(!store.is_loading(), "the store is loading the snapshot of a migration");
+        let secret = backups.owner.secret()?;
         let mut segments = history::segments(&local, backups.origin().cluster).await?;
         segments.retain(|(name, _)| name.origin == backups.origin());
         let last_backup = backups.own_backups(&local).await?.into_iter().map(|name| name.time).max();
@@ -97,7 +86,7 @@ impl<'a> Shipper<'a> {
         self.backups.report(Job::Changes, None);
         loop {
             let flush = async {
-                let (payload, revision) = collect(&mut watcher, self.written, &self.backups.recorded).await?;
+                let (payload, revision) = collect(&mut watcher, self.written, self.backups).await?;
                 self.flush(payload, revision).await
             };
             match flush.await {
@@ -145,28 +134,26 @@ impl<'a> Shipper<'a> {
     }
 }
 
-/// The payload of the next segment, and its last revision, which is after `written`. Advances `recorded` while the
+/// The payload of the next segment, and its last revision, which is after `written`. Advances [`Backups::recorded`] while the
 /// payload is empty.
 async fn collect(
     watcher: &mut pintle_store::Watcher,
     written: i64,
-    recorded: &watch::Sender<i64>,
+    backups: &Backups,
 ) -> Result<(Vec<u8>, i64), WatchError> {
     let (mut payload, mut revision) = (Vec::new(), written);
     let mut deadline = clock::now() + IDLE_INTERVAL;
     while payload.len() < SEGMENT_BYTES && (revision == written || clock::now() < deadline) {
         if payload.is_empty() {
-            recorded.send_replace(revision);
+            backups.recorded.send_replace(revision);
         }
         let batch = tokio::select! {
             batch = watcher.next() => batch?,
             () = clock::sleep_until(deadline), if revision > written => break,
         };
         let millis = Timestamp::now().as_millisecond();
-        for event in batch.events.iter().filter(|event| is_recorded(event)) {
-            let Some(pair) = &event.kv else { continue };
-            let value = (event.r#type != EventType::Delete as i32).then(|| pair.value.clone());
-            Change::new(pair.mod_revision, millis, pair.key.clone(), value).encode(&mut payload);
+        for change in batch.events.iter().filter_map(|event| backups.owner.recorded(event, millis)) {
+            change.encode(&mut payload);
             deadline = deadline.min(clock::now() + FLUSH_INTERVAL);
         }
         revision = revision.max(batch.revision);

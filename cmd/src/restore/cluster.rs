@@ -7,17 +7,18 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::name::Kind;
-use pintle_backup::{Secret, Target};
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::Progress;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 
 use super::destination::{Destination, Loaded};
-use super::{RestoreArgs, replica, snapshot};
-use crate::backup::file::{self, Manifest};
+use super::point_in_time::Backup;
+use super::{RestoreArgs, replica};
+use crate::backup::file;
 use crate::backup::source::{self, Source};
 use crate::backup::{Plan, blocking, history};
+use crate::bundle::Bundle;
 use crate::data_dir::Scratch;
 use crate::member;
 
@@ -60,63 +61,30 @@ impl Restore<'_> {
         let mut manifest =
             self.progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
         self.progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
+        let Some(mut bundle) = manifest.bundle.take() else {
+            return Err(usage("this is the backup of a standalone store; use `pintle backup export`"));
+        };
         if let Some(time) = time {
-            self.roll_forward(&source.target, &secret, &manifest, &snapshot, time).await?;
-            self.take_latest_keys(&source.target, &secret, &mut manifest).await?;
+            let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
+            backup.roll_forward(&snapshot, time, self.scratch, self.progress).await?;
+            self.take_latest_keys(&backup, &mut bundle).await?;
         }
-        let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(manifest.bundle));
+        let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(bundle));
         Ok(Loaded { snapshot, bundle, raft_cluster_id, target: Some(source.target) })
     }
 
-    /// Replaces `snapshot` with the state at `time`.
-    async fn roll_forward(
-        &self,
-        target: &Target,
-        secret: &Secret,
-        manifest: &Manifest,
-        snapshot: &Path,
-        time: Timestamp,
-    ) -> Result<()> {
-        if time < manifest.taken {
-            return Err(usage(&format!(
-                "this backup is from {:.0}, after the time of --to; name its directory",
-                manifest.taken
-            )));
-        }
-        let step = self.progress.begin("changes");
-        let replay = async {
-            let file = snapshot.to_owned();
-            let revision = blocking(move || snapshot::inspect(&file)).await?.revision;
-            let delta = history::changes(target, secret, (manifest.cluster, revision), time, &|_| true).await?;
-            let (reached, keys) = (delta.last_change.unwrap_or(manifest.taken), delta.values.len());
-            if delta.has_gap && time != Timestamp::MAX {
-                let text =
-                    format!("{target} lacks changes after {reached}; restore to that time, or from another target");
-                return Err(exit::with(Exit::NotFound, text));
-            } else if delta.has_gap {
-                self.progress.note(&format!("warning: {target} lacks changes after {reached:.0}; later ones are lost"));
-            }
-            if keys > 0 {
-                replica::patch(snapshot, delta.values, &self.scratch.join("replica"), snapshot).await?;
-            }
-            Ok(format!("{keys} keys changed, the last at {reached:.0}"))
-        };
-        let summary = self.progress.during(&step, replay).await?;
-        self.progress.done(step, &summary);
-        Ok(())
-    }
-
     /// Going back in time must not bring a retired key back, and nodes have only the latest CA.
-    async fn take_latest_keys(&self, target: &Target, secret: &Secret, manifest: &mut Manifest) -> Result<()> {
+    async fn take_latest_keys(&self, backup: &Backup<'_>, bundle: &mut Bundle) -> Result<()> {
+        let Backup { target, secret, manifest } = *backup;
         let all = history::backups(target).await?.into_iter().map(|(name, _)| name);
         let mut rotations = all.filter(|name| name.kind == Kind::Rotation && name.origin.cluster == manifest.cluster);
         let Some(latest) = rotations.rfind(|name| name.time >= manifest.taken) else { return Ok(()) };
         let source = Source { target: target.clone(), file: Some(latest.to_string()) };
         let (name, path) = source.fetch(Timestamp::MAX, self.scratch, self.progress).await?;
         let secret = secret.clone();
-        let keys = blocking(move || file::manifest(&path, &secret)).await.context(format!("read {name}"))?.bundle.keys;
-        if keys.keyring.serial > manifest.bundle.keys.keyring.serial {
-            manifest.bundle.keys = keys;
+        let latest = blocking(move || file::manifest(&path, &secret)).await.context(format!("read {name}"))?.bundle;
+        if let Some(latest) = latest.filter(|latest| latest.keys.keyring.serial > bundle.keys.keyring.serial) {
+            bundle.keys = latest.keys;
         }
         Ok(())
     }

@@ -2,7 +2,9 @@
 
 mod cluster;
 mod destination;
+pub(crate) mod export;
 pub(crate) mod import;
+mod point_in_time;
 mod replica;
 mod snapshot;
 

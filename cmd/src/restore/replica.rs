@@ -43,8 +43,13 @@ pub(super) async fn patch(
 pub(super) async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
     let claimed = raft::claimed(&directory.join(RAFT_DIR)).map_err(member::refused)?;
     let (cluster_id, id) = claimed.context("the directory holds no member")?;
-    let options =
-        StoreOptions { cluster_id, member_id: id, request_timeout: REQUEST_TIMEOUT, ..StoreOptions::default() };
+    let options = StoreOptions {
+        cluster_id,
+        member_id: id,
+        request_timeout: REQUEST_TIMEOUT,
+        request_bytes: raft::limits::COMMAND_BYTES,
+        ..StoreOptions::default()
+    };
     let (store, machine) = member::open(&directory.join(STATE_DIR), options)?;
     // Raft has to listen somewhere. Under a CA of its own, no other process can use the port.
     let authority = Authority::load_or_create(&directory.join("pki"), NAME)?;

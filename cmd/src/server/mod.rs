@@ -43,7 +43,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::backup::Backups;
+use crate::backup::{Backups, Owner, Plan};
 use crate::{VERSION, data_dir, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
@@ -140,7 +140,7 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;
-    let backups = Backups::new(Arc::clone(&config), store.clone(), server.clone())?;
+    let backups = Backups::new(Owner::Server(Arc::clone(&config)), Plan::of(&config)?, store.clone(), server.clone());
     let parts = Parts { config, me, identity, store, raft, shared, backups, encryption, clients };
 
     let serve = async {

@@ -2,7 +2,6 @@
 //! It does no I/O except reading the files that the flags name.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,54 +12,10 @@ use pintle_store::etcd::Http2;
 use pintle_store::{AuditOptions, AutoCompaction};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
+use super::backup;
 use super::flags::FlagValues;
 use super::tls::Files;
-
-/// `http://host:port` or `https://host:port`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Url {
-    pub tls: bool,
-    /// `host:port`.
-    pub authority: String,
-}
-
-impl Url {
-    pub fn parse(text: &str) -> Result<Self> {
-        let (scheme, rest) = text.split_once("://").with_context(|| format!("URL {text:?} has no scheme"))?;
-        let tls = match scheme {
-            "http" => false,
-            "https" => true,
-            other => bail!("URL scheme must be http or https: {other}://"),
-        };
-        let authority = rest.trim_end_matches('/');
-        let port = authority.rsplit_once(':').and_then(|(host, port)| (!host.is_empty()).then(|| port.parse::<u16>()));
-        if authority.contains('/') || !matches!(port, Some(Ok(_))) {
-            bail!("URL {text:?} is not scheme://host:port");
-        }
-        Ok(Self { tls, authority: authority.to_owned() })
-    }
-
-    fn list(text: &str) -> Result<Vec<Self>> {
-        text.split(',').map(str::trim).filter(|url| !url.is_empty()).map(Self::parse).collect()
-    }
-
-    pub fn host(&self) -> &str {
-        let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
-        host.trim_matches(['[', ']'])
-    }
-
-    /// The address to listen on.
-    pub fn address(&self) -> Result<SocketAddr> {
-        let mut found = self.authority.to_socket_addrs().with_context(|| format!("look up {}", self.authority))?;
-        found.next().with_context(|| format!("{} has no address", self.authority))
-    }
-}
-
-impl std::fmt::Display for Url {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "http{}://{}", if self.tls { "s" } else { "" }, self.authority)
-    }
-}
+use super::url::{Url, shown};
 
 /// A member of the initial cluster (`--initial-cluster`).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,11 +33,6 @@ impl InitialMember {
     }
 }
 
-/// Joins URLs with commas, as in flags.
-pub fn shown(urls: &[Url]) -> String {
-    urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
-}
-
 fn addresses(urls: &[Url]) -> String {
     urls.iter().map(|url| url.authority.as_str()).collect::<Vec<_>>().join(",")
 }
@@ -90,6 +40,11 @@ fn addresses(urls: &[Url]) -> String {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub name: String,
+    /// This member's name in `initial_members`. DNS has no member names, so there it is `host:port`.
+    pub initial_name: String,
+    pub initial_token: String,
+    /// The domain and the service suffix of `--discovery-srv`.
+    pub discovery_srv: Option<(String, String)>,
     pub data_dir: PathBuf,
     /// At least one, all with the same scheme.
     pub listen_peers: Vec<Url>,
@@ -127,6 +82,9 @@ pub struct Config {
     pub slow_apply: Duration,
     pub json_gateway: bool,
     pub corruption_check: Option<Duration>,
+    pub backup: Option<backup::Settings>,
+    /// Settings that take effect differently from how they were given.
+    pub warnings: Vec<String>,
 }
 
 impl Config {
@@ -137,7 +95,7 @@ impl Config {
         if listen_peers.is_empty() || listen_peers.iter().any(|url| url.tls != listen_peers[0].tls) {
             bail!("--listen-peer-urls: URLs are needed, all of them http or all of them https");
         }
-        let listen_clients = Url::list(given.text("listen-client-urls"))?;
+        let listen_clients = Url::client_list(given.text("listen-client-urls"))?;
         if listen_clients.is_empty() {
             bail!("--listen-client-urls: at least one URL is needed");
         }
@@ -149,7 +107,16 @@ impl Config {
             "existing" => true,
             other => bail!("--initial-cluster-state={other} is not known; `new` and `existing` are"),
         };
-        let initial_members = initial_members(given, &name)?;
+        let advertised = given.text("initial-advertise-peer-urls");
+        let alone: String = advertised.split(',').map(|url| format!("{name}={url},")).collect();
+        let initial_token = given.text("initial-cluster-token").to_owned();
+        let initial_members = initial_members(given.some("initial-cluster").unwrap_or(&alone), &initial_token)?;
+        let discovery_srv =
+            given.some("discovery-srv").map(|it| (it.to_owned(), given.text("discovery-srv-name").into()));
+        if discovery_srv.is_some() && given.some("initial-cluster").is_some() {
+            bail!("--discovery-srv and --initial-cluster both name the initial members; remove one of them");
+        }
+        let mut warnings = Vec::new();
         let own = initial_members.iter().find(|initial| initial.name == name).map(|initial| initial.peers.clone());
         let advertise_peers = match own.filter(|_| !given.is_given("initial-advertise-peer-urls")) {
             Some(own) => own,
@@ -171,20 +138,23 @@ impl Config {
             join,
             force_new_cluster: given.switch("force-new-cluster")?,
             listen_clients,
-            advertise_clients: Url::list(given.text("advertise-client-urls"))?,
+            advertise_clients: Url::client_list(given.text("advertise-client-urls"))?,
             cluster_id: cluster_id(&initial_members),
             initial_members,
+            initial_name: name.clone(),
+            initial_token,
+            discovery_srv,
             name,
             heartbeat: Duration::from_millis(heartbeat),
             election: Duration::from_millis(election),
-            listen_http: Url::list(given.text("listen-client-http-urls"))?,
-            listen_metrics: Url::list(given.text("listen-metrics-urls"))?,
+            listen_http: Url::client_list(given.text("listen-client-http-urls"))?,
+            listen_metrics: Url::client_list(given.text("listen-metrics-urls"))?,
             origins: words(given.text("cors")),
             hosts: words(given.text("host-whitelist")),
             txn_operations: usize::try_from(given.number("max-txn-ops")?)?,
-            request_bytes: request_bytes(given)?,
+            request_bytes: request_bytes(given, &mut warnings)?,
             progress_interval: progress_interval(given)?,
-            auto_compaction: auto_compaction(given)?,
+            auto_compaction: auto_compaction(given, &mut warnings)?,
             quota_bytes: quota(given)?,
             snapshot_entries: given.number("snapshot-count")?.max(1),
             entries_kept: given.number("snapshot-catchup-entries")?,
@@ -199,7 +169,22 @@ impl Config {
             slow_apply: given.time("warning-apply-duration")?,
             json_gateway: given.switch("enable-grpc-gateway")?,
             corruption_check: Some(given.time("corrupt-check-time")?).filter(|period| !period.is_zero()),
+            backup: backup::Settings::from_flags(given)?,
+            warnings,
         })
+    }
+
+    /// Replaces the initial members by those at `urls`, which DNS has listed. `own` is this member's.
+    pub fn set_discovered(&mut self, urls: &[Url], own: &Url) -> Result<()> {
+        let list: String = urls.iter().map(|url| format!("{}={url},", url.authority)).collect();
+        self.initial_members = initial_members(&list, &self.initial_token)?;
+        self.cluster_id = cluster_id(&self.initial_members);
+        self.initial_name.clone_from(&own.authority);
+        // All founders must use the same spelling of each address. An added member has that of `member add`.
+        if !self.join {
+            self.advertise_peers = vec![own.clone()];
+        }
+        Ok(())
     }
 
     /// Returns this member's peer addresses, as the membership records them.
@@ -223,16 +208,12 @@ impl Config {
     pub fn myself(&self) -> Result<&InitialMember> {
         self.initial_members
             .iter()
-            .find(|initial| initial.name == self.name)
+            .find(|initial| initial.name == self.initial_name)
             .with_context(|| format!("couldn't find local name {:?} in the initial cluster configuration", self.name))
     }
 }
 
-fn initial_members(given: &FlagValues, name: &str) -> Result<Vec<InitialMember>> {
-    let advertised = given.text("initial-advertise-peer-urls");
-    let default: String = advertised.split(',').map(|url| format!("{name}={url},")).collect();
-    let text = given.some("initial-cluster").unwrap_or(&default);
-    let token = given.text("initial-cluster-token");
+fn initial_members(text: &str, token: &str) -> Result<Vec<InitialMember>> {
     let mut urls: BTreeMap<&str, BTreeMap<String, Url>> = BTreeMap::new();
     for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         let (name, url) =
@@ -288,15 +269,13 @@ fn http2(given: &FlagValues) -> Result<Http2> {
 }
 
 /// Parses `--max-request-bytes`. A request becomes one Raft log entry, whose size is limited too.
-fn request_bytes(given: &FlagValues) -> Result<usize> {
-    let bytes = usize::try_from(given.number("max-request-bytes")?)?;
-    if bytes > pintle_raft::limits::COMMAND_BYTES {
-        bail!(
-            "--max-request-bytes: {bytes} is more than {}, the largest there can be",
-            pintle_raft::limits::COMMAND_BYTES
-        );
+fn request_bytes(given: &FlagValues, warnings: &mut Vec<String>) -> Result<usize> {
+    let (bytes, most) = (usize::try_from(given.number("max-request-bytes")?)?, pintle_raft::limits::COMMAND_BYTES);
+    if bytes > most {
+        warnings
+            .push(format!("--max-request-bytes={bytes} is above the largest request; those above {most} are rejected"));
     }
-    Ok(bytes)
+    Ok(bytes.min(most))
 }
 
 fn progress_interval(given: &FlagValues) -> Result<Duration> {
@@ -307,9 +286,17 @@ fn progress_interval(given: &FlagValues) -> Result<Duration> {
     }
 }
 
-fn auto_compaction(given: &FlagValues) -> Result<Option<AutoCompaction>> {
+fn auto_compaction(given: &FlagValues, warnings: &mut Vec<String>) -> Result<Option<AutoCompaction>> {
     let retention = given.text("auto-compaction-retention");
     if given.text("auto-compaction-mode") == "revision" {
+        // etcd takes a duration for its number of nanoseconds, which no revision reaches.
+        if duration(retention).is_some_and(|time| !time.is_zero()) {
+            warnings.push(format!(
+                "--auto-compaction-retention={retention} is a time, but the mode is `revision`: as in etcd, history is \
+                 never compacted; use --auto-compaction-mode=periodic"
+            ));
+            return Ok(None);
+        }
         let retained: i64 = retention
             .parse()
             .with_context(|| format!("--auto-compaction-retention: {retention:?} is not a number of revisions"))?;
@@ -385,7 +372,7 @@ mod tests {
     fn one_member_needs_no_flags() {
         let config = config(&[]).unwrap();
         assert_eq!((config.name.as_str(), config.data_dir), ("default", "default.etcd".into()));
-        assert_eq!(config.initial_members[0].peers, [Url { tls: false, authority: "localhost:2380".into() }]);
+        assert_eq!(config.initial_members[0].peers, [Url::parse("http://localhost:2380").unwrap()]);
         // etcd 3.5 prints this id for the same flags.
         assert_eq!(format!("{:x}", config.initial_members[0].id), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", config.cluster_id), "cdf818194e3a8c32");
@@ -495,6 +482,16 @@ mod tests {
     }
 
     #[test]
+    fn settings_that_etcd_starts_with_but_that_cannot_take_full_effect_warn() {
+        let large = config(&["--max-request-bytes=1000000000"]).unwrap();
+        assert_eq!((large.request_bytes, large.warnings.len()), (pintle_raft::limits::COMMAND_BYTES, 1));
+        let common = config(&["--max-request-bytes=10485760"]).unwrap();
+        assert_eq!((common.request_bytes, common.warnings.len()), (10 << 20, 0));
+        let mixed = config(&["--auto-compaction-mode=revision", "--auto-compaction-retention=1h"]).unwrap();
+        assert!(mixed.auto_compaction.is_none() && mixed.warnings[0].contains("never compacted"));
+    }
+
+    #[test]
     fn what_cannot_work_is_refused_with_the_reason() {
         for (args, text) in [
             (&["--listen-client-urls=http://127.0.0.1:1"][..], "--advertise-client-urls is required"),
@@ -527,8 +524,9 @@ mod tests {
             (&["--auth-token=jwt,key=x"], "has no setting"),
             (&["--auto-compaction-retention=x"], "is no time"),
             (&["--auto-compaction-retention=5", "--auto-compaction-mode=never"], "is not known"),
-            (&["--auto-compaction-retention=5m", "--auto-compaction-mode=revision"], "not a number of revisions"),
-            (&["--max-request-bytes=1000000000"], "the largest there can be"),
+            (&["--auto-compaction-retention=5x", "--auto-compaction-mode=revision"], "not a number of revisions"),
+            (&["--discovery-srv=example.com", "--initial-cluster=default=http://h:1"], "remove one of them"),
+            (&["--backup-interval=1h"], "--backup-interval needs --backup-secret-file"),
             (&["--watch-progress-notify-interval=1ms"], "less than 100ms"),
         ] {
             let error = format!("{:#}", config(args).unwrap_err());

@@ -55,7 +55,7 @@ const fn refused(name: &'static str, kind: Kind) -> Flag {
 }
 
 const STORAGE: &str = "the store has no bbolt file and no separate write-ahead log to tune";
-const DISCOVERY: &str = "members are named by --initial-cluster, there is no discovery";
+const DISCOVERY: &str = "members are named by --initial-cluster or --discovery-srv; there is no discovery service";
 const NOT_YET: &str = "not supported";
 const COMPARED: &str = "members always compare their applied state; --corrupt-check-time sets the interval";
 const LEASE_TTL_SURVIVES: &str = "a lease's remaining TTL always survives a leader change";
@@ -70,6 +70,7 @@ pub const GROUPS: &[(&str, &[Flag])] = &[
     ("Security", SECURITY),
     ("Other", OTHER),
     ("Extensions that etcd does not have", OWN),
+    ("Backups, which etcd does not have", BACKUP),
 ];
 
 const MEMBER: &[Flag] = &[
@@ -80,12 +81,12 @@ const MEMBER: &[Flag] = &[
         "listen-client-urls",
         Kind::Text,
         "http://localhost:2379",
-        "URLs to listen on for clients, separated by commas",
+        "URLs to listen on for clients, separated by commas; also unix://PATH and unixs://PATH",
     ),
     used("heartbeat-interval", Kind::Number, "100", "milliseconds between heartbeats"),
     used("election-timeout", Kind::Number, "1000", "milliseconds without a heartbeat before an election"),
     used("max-txn-ops", Kind::Number, "128", "maximum operations in one branch of a transaction"),
-    used("max-request-bytes", Kind::Number, "1572864", "maximum size of a request, in bytes"),
+    used("max-request-bytes", Kind::Number, "1572864", "maximum size of a request, in bytes; at most 12 MiB"),
     used(
         "snapshot-count",
         Kind::Number,
@@ -105,7 +106,7 @@ const MEMBER: &[Flag] = &[
     used(
         "max-concurrent-streams",
         Kind::Number,
-        "4096",
+        "262144",
         "maximum concurrent requests and streams per connection; 0 is no limit",
     ),
     used("grpc-keepalive-interval", Kind::Time, "30s", "idle time after which a client is pinged; at most 5m"),
@@ -116,11 +117,16 @@ const MEMBER: &[Flag] = &[
     used("enable-grpc-gateway", Kind::Switch, "true", "also serve the API as JSON over HTTP"),
     no_effect("raft-read-timeout", Kind::Time, PEERS),
     no_effect("raft-write-timeout", Kind::Time, PEERS),
-    no_effect("feature-gates", Kind::Text, "there are no feature gates; all features are enabled"),
+    used(
+        "feature-gates",
+        Kind::Text,
+        "",
+        "etcd's gates, NAME=true|false; a warning says what the member does instead of each",
+    ),
     no_effect("enable-lease-checkpoint", Kind::Switch, LEASE_TTL_SURVIVES),
     no_effect("enable-lease-checkpoint-persist", Kind::Switch, LEASE_TTL_SURVIVES),
     no_effect("txn-mode-write-with-shared-buffer", Kind::Switch, STORAGE),
-    no_effect("stop-grpc-service-on-defrag", Kind::Switch, "there is nothing to defragment"),
+    no_effect("stop-grpc-service-on-defrag", Kind::Switch, "defragmentation never blocks requests"),
     no_effect(
         "wait-cluster-ready-timeout",
         Kind::Time,
@@ -173,8 +179,13 @@ const CLUSTER: &[Flag] = &[
     no_effect("discovery-keepalive-timeout", Kind::Time, DISCOVERY),
     no_effect("discovery-fallback", Kind::Text, DISCOVERY),
     no_effect("discovery-proxy", Kind::Text, DISCOVERY),
-    refused("discovery-srv", Kind::Text),
-    no_effect("discovery-srv-name", Kind::Text, DISCOVERY),
+    used(
+        "discovery-srv",
+        Kind::Text,
+        "",
+        "domain whose SRV records list the initial members, instead of --initial-cluster",
+    ),
+    used("discovery-srv-name", Kind::Text, "", "suffix of the SRV service names, as in _etcd-server-SUFFIX._tcp"),
 ];
 
 const SECURITY: &[Flag] = &[
@@ -281,6 +292,53 @@ const OWN: &[Flag] = &[
     used("audit-log-max-bytes", Kind::Number, "67108864", "size at which the audit log is rotated"),
     used("audit-log-max-files", Kind::Number, "10", "number of audit log files to retain"),
 ];
+
+pub const BACKUP: &[Flag] = &[
+    used("backup-secret-file", Kind::Text, "", "turns backups on; holds the output of `pintle backup secret --new`"),
+    used(
+        "backup-directory",
+        Kind::Text,
+        "",
+        "where this member writes its backups; default: `backups` in the data directory",
+    ),
+    used("backup-interval", Kind::Text, "12h", "time between backups"),
+    used("backup-keep", Kind::Number, "10", "number of backups to retain"),
+    used("backup-history", Kind::Text, "24h", "how far back a point-in-time restore can go; 0 records no changes"),
+    used("backup-history-size", Kind::Text, "2Gi", "disk space for recorded changes"),
+    used("backup-s3-url", Kind::Text, "", "bucket that gets a copy of backups and changes, such as s3://backups/prod"),
+    used("backup-s3-endpoint", Kind::Text, "", "URL of an S3-compatible server; default: AWS"),
+    used("backup-s3-region", Kind::Text, "us-east-1", "region of the bucket"),
+    used(
+        "backup-s3-credentials-file",
+        Kind::Text,
+        "",
+        "file with the access keys; default: the AWS_ environment variables",
+    ),
+    used(
+        "backup-s3-ca-file",
+        Kind::Text,
+        "",
+        "CA of the endpoint's certificate; default: those that the machine trusts",
+    ),
+];
+
+/// The feature gates of etcd 3.7, and why each has no effect.
+const FEATURE_GATES: &[(&str, &str)] = &[
+    ("AllAlpha", "no feature depends on a gate"),
+    ("AllBeta", "no feature depends on a gate"),
+    ("CompactHashCheck", COMPARED),
+    ("FastLeaseKeepAlive", "the leader always renews leases in memory"),
+    ("InitialCorruptCheck", COMPARED),
+    ("LeaseCheckpoint", LEASE_TTL_SURVIVES),
+    ("LeaseCheckpointPersist", LEASE_TTL_SURVIVES),
+    ("PriorityRequest", "lease expiry always goes before other writes"),
+    ("SetMemberLocalAddr", "not supported: the kernel chooses the source address of peer connections"),
+    ("StopGRPCServiceOnDefrag", "defragmentation never blocks requests"),
+    ("TxnModeWriteWithSharedBuffer", STORAGE),
+];
+
+/// Blocks of the configuration file whose keys are flags with this prefix.
+const PREFIXED_BLOCKS: [(&str, &str); 2] = [("socket-options", "socket-"), ("discovery-config", "discovery-")];
 
 /// A TLS block of the configuration file.
 struct TlsBlock {
@@ -403,7 +461,10 @@ impl FlagValues {
         let mut given = Self::default();
         let file = file.as_object().context("it holds no settings; write `name: value` on each line")?;
         for (key, value) in file.iter().filter(|(key, _)| TLS_BLOCKS.iter().all(|block| block.name != *key)) {
-            given.insert(key, value)?;
+            match (PREFIXED_BLOCKS.iter().find(|(name, _)| name == key), value) {
+                (Some((_, prefix)), Value::Object(_)) => given.insert_block(prefix, value).context(key.clone())?,
+                _ => given.insert(key, value)?,
+            }
         }
         for block in &TLS_BLOCKS {
             let Some(keys) = file.get(block.name).filter(|keys| !keys.is_null()) else { continue };
@@ -412,6 +473,19 @@ impl FlagValues {
             }
         }
         Ok(given)
+    }
+
+    /// Takes the keys of a block, and of the blocks in it.
+    fn insert_block(&mut self, prefix: &str, block: &Value) -> Result<()> {
+        for (key, value) in block.as_object().into_iter().flatten() {
+            let key = format!("{prefix}{key}");
+            match value {
+                Value::Object(_) => self.insert_block(prefix, value)?,
+                _ if find(&key).is_some() => self.insert(&key, value)?,
+                _ => self.unknown.push(key),
+            }
+        }
+        Ok(())
     }
 
     /// Takes one key of a TLS block. An unknown key is an error, because it may be a misspelt restriction.
@@ -486,7 +560,11 @@ impl FlagValues {
             Effect::Used | Effect::Refused => None,
         });
         let ignored = self.ignored.iter().map(|name| (name.clone(), NOT_YET));
-        flags.chain(ignored).chain(self.unknown.iter().map(|name| (name.clone(), UNKNOWN)))
+        let gates = self.text("feature-gates").split(',').map(str::trim).filter(|gate| !gate.is_empty()).map(|gate| {
+            let known = FEATURE_GATES.iter().find(|(name, _)| gate.split('=').next() == Some(name));
+            (format!("feature-gates={gate}"), known.map_or(UNKNOWN, |(_, why)| why))
+        });
+        flags.chain(gates).chain(ignored).chain(self.unknown.iter().map(|name| (name.clone(), UNKNOWN)))
     }
 
     /// Sets one key from a file.
@@ -539,22 +617,8 @@ fn concerns_security(key: &str, value: &Value) -> bool {
     let key = key.to_lowercase();
     let mut names = SECURITY.iter().chain(OWN).map(|flag| flag.name).chain(TLS_BLOCKS.map(|block| block.name));
     WORDS.iter().any(|word| key.contains(word))
-        || names.any(|name| edit_distance(name, &key) <= 2)
+        || names.any(|name| strsim::levenshtein(name, &key) <= 2)
         || value.as_object().into_iter().flatten().any(|(key, value)| concerns_security(key, value))
-}
-
-/// The Levenshtein distance, in bytes.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=from.len()).collect();
-    for new in to.bytes() {
-        let mut diagonal = row[0];
-        row[0] += 1;
-        for (at, old) in from.bytes().enumerate() {
-            let best = (diagonal + usize::from(old != new)).min(row[at] + 1).min(row[at + 1] + 1);
-            diagonal = std::mem::replace(&mut row[at + 1], best);
-        }
-    }
-    row[from.len()]
 }
 
 /// Returns the text of `--help`.
@@ -631,6 +695,18 @@ mod tests {
         let given = FlagValues::from_args(&args(&["--discovery-insecure-transport", "--discovery-user=u"])).unwrap();
         assert!(given.check_supported().is_ok());
         assert_eq!(given.no_effect().map(|(_, why)| why).collect::<Vec<_>>(), [DISCOVERY; 2]);
+    }
+
+    #[test]
+    fn each_feature_gate_and_each_key_of_a_block_gets_its_own_warning() {
+        let given =
+            from_file("{feature-gates: 'InitialCorruptCheck=true, Nope=true', socket-options: {reuse-port: true}}");
+        let warned: Vec<(String, &str)> = given.unwrap().no_effect().collect();
+        assert_eq!(warned[0].0, "socket-reuse-port");
+        let gates = [("feature-gates=InitialCorruptCheck=true", COMPARED), ("feature-gates=Nope=true", UNKNOWN)];
+        assert_eq!(warned[1..], gates.map(|(name, why)| (name.to_owned(), why)));
+        let discovery = from_file("discovery-config: {endpoints: ['http://h:1'], secure: {cacert: ca.crt}}").unwrap();
+        assert_eq!(discovery.check_supported().unwrap_err().to_string(), "flag -discovery-endpoints is not supported");
     }
 
     #[test]
@@ -824,8 +900,8 @@ mod tests {
 
         #[test]
         fn any_url_is_read_or_refused(text in time(), scheme in prop_oneof![Just("http://"), Just("https://"), Just("")]) {
-            if let Ok(url) = super::super::config::Url::parse(&format!("{scheme}{text}:80")) {
-                prop_assert_eq!(super::super::config::Url::parse(&url.to_string()).unwrap(), url);
+            if let Ok(url) = super::super::url::Url::parse(&format!("{scheme}{text}:80")) {
+                prop_assert_eq!(super::super::url::Url::parse(&url.to_string()).unwrap(), url);
             }
         }
     }

@@ -9,7 +9,8 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_raft as raft;
 
-use super::config::{Config, InitialMember, shown};
+use super::config::{Config, InitialMember};
+use super::url::shown;
 use crate::member;
 
 /// How long a member with data asks the others for their current addresses, before it falls back to its log and its
@@ -37,20 +38,21 @@ pub struct MemberPlan {
 
 pub async fn plan(config: &Config, peering: &raft::Peering, raft_dir: &Path) -> Result<MemberPlan> {
     let claimed = raft::claimed(raft_dir).map_err(member::refused)?;
+    if let Some((cluster_id, id)) = claimed.filter(|_| config.discovery_srv.is_some() || check(config).is_err())
+        && raft::is_admitted(raft_dir).map_err(member::refused)?
+    {
+        // As in etcd, the flags of the bootstrap do not matter any more: the log names the other members.
+        check_owner(config, id)?;
+        return Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, Vec::new()), join: true });
+    }
+    check(config)?;
     if !config.join {
         let me = config.myself()?;
         if claimed.is_none() {
             config.check_bootstrap()?;
         }
         let (cluster_id, id) = claimed.unwrap_or((config.cluster_id, me.id));
-        if let Some(other) = config.initial_members.iter().find(|other| other.id == id && other.name != config.name) {
-            bail!(
-                "{} is the data directory of member {}, this is {}",
-                config.data_dir.display(),
-                other.name,
-                config.name
-            );
-        }
+        check_owner(config, id)?;
         return Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, initial_members(config)), join: false });
     }
     let Some((cluster_id, id)) = claimed else { return enter(config, peering).await };
@@ -61,6 +63,24 @@ pub async fn plan(config: &Config, peering: &raft::Peering, raft_dir: &Path) -> 
         _ => initial_members(config),
     };
     Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, others), join: true })
+}
+
+/// Refuses the data directory of another initial member. Another name at this member's address is a renaming.
+fn check_owner(config: &Config, id: u64) -> Result<()> {
+    let is_other = |one: &&InitialMember| {
+        one.id == id && one.name != config.initial_name && !raft::share_address(&one.address(), &config.address())
+    };
+    match config.initial_members.iter().find(is_other) {
+        Some(owner) => {
+            bail!(
+                "{} is the data directory of member {}, this is {}",
+                config.data_dir.display(),
+                owner.name,
+                config.name
+            )
+        }
+        None => Ok(()),
+    }
 }
 
 /// Finds the id under which this member was added.
@@ -90,7 +110,8 @@ async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
 
 /// Queries all other members until one knows the cluster, and returns the newest membership.
 async fn discover(config: &Config, peering: &raft::Peering) -> raft::Description {
-    let others: Vec<&InitialMember> = config.initial_members.iter().filter(|one| one.name != config.name).collect();
+    let others: Vec<&InitialMember> =
+        config.initial_members.iter().filter(|one| one.name != config.initial_name).collect();
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     let mut hint_at = Some(clock::now() + HINT_AFTER);
     loop {
@@ -135,15 +156,16 @@ pub fn initial_members(config: &Config) -> Vec<raft::Peer> {
 /// Returns `others` plus this member, under its id and name.
 fn with_me(config: &Config, id: u64, others: Vec<raft::Peer>) -> Vec<raft::Peer> {
     let own = config.address();
-    let me = raft::Peer { id, name: config.name.clone(), peer_addr: own.clone(), ..raft::Peer::default() };
-    let different =
-        |peer: &raft::Peer| peer.id != id && !raft::share_address(&peer.peer_addr, &own) && peer.name != config.name;
+    let me = raft::Peer { id, name: config.initial_name.clone(), peer_addr: own.clone(), ..raft::Peer::default() };
+    let different = |peer: &raft::Peer| {
+        peer.id != id && !raft::share_address(&peer.peer_addr, &own) && peer.name != config.initial_name
+    };
     others.into_iter().filter(different).chain([me]).collect()
 }
 
 /// Rejects flags with which this member can neither bootstrap nor join a cluster.
 pub fn check(config: &Config) -> Result<()> {
-    let others = config.initial_members.iter().filter(|one| one.name != config.name).count();
+    let others = config.initial_members.iter().filter(|one| one.name != config.initial_name).count();
     if config.join && others == 0 {
         bail!("--initial-cluster: a member that joins needs the name and URL of at least one other");
     }

@@ -1,12 +1,16 @@
 //! `pintle store`: the store as a standalone etcd replacement, with its server and its client commands.
 
+mod backup;
 mod config;
+mod discovery;
 mod flags;
 mod join;
+mod listen;
 pub mod migrate;
 pub mod restore;
 mod serve;
 mod tls;
+mod url;
 pub mod verify;
 
 use anyhow::{Result, bail};
@@ -33,7 +37,7 @@ pub enum StoreCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAGS")]
         flags: Vec<String>,
     },
-    /// Copy keys, values and leases of an etcd, or of its snapshot, into a store
+    /// Move the data of a running etcd, or of its snapshot, into a store
     #[command(after_help = migrate::HELP)]
     Migrate(Box<migrate::MigrateArgs>),
     /// Check a stopped member's data (checksums, history, invariants) and print its hash
@@ -100,5 +104,14 @@ pub async fn serve(config: config::Config, no_effect: Vec<(String, &'static str)
     for (flag, why) in no_effect {
         tracing::warn!(flag, why, "this setting changes nothing");
     }
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    tracing::info!(
+        reference = "etcd 3.7",
+        list = "docs/reference/compatibility.md#differences-from-etcd",
+        "this is pintle, not etcd: it has its own data directory and peer protocol, and no v2 API, discovery service, \
+         downgrade or feature gates"
+    );
     serve::run(config).await
 }

@@ -10,11 +10,12 @@ use pintle_base::task::Group;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{Store, StoreOptions, etcd};
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use super::config::{Config, Url, shown};
-use super::{join, tls};
+use super::config::Config;
+use super::listen::{self, Listener};
+use super::url::{Url, shown};
+use super::{discovery, join, tls};
 use crate::member;
 
 /// Returns the minimum lease TTL: 1.5 election timeouts, rounded up to seconds, so that a lease cannot expire during an
@@ -31,22 +32,27 @@ fn elections(election: Duration) -> (Duration, Duration) {
     (election * 2 / 5, election * 7 / 10)
 }
 
-pub async fn run(config: Config) -> Result<()> {
-    join::check(&config)?;
+pub async fn run(mut config: Config) -> Result<()> {
+    let raft_dir = config.data_dir.join(RAFT_DIR);
+    if !raft::is_admitted(&raft_dir).map_err(member::refused)? {
+        discovery::find_members(&mut config).await?;
+        join::check(&config)?;
+    }
     refuse_etcd_data_dir(&config.data_dir)?;
     let _in_use = member::claim(&config.data_dir)?;
     member::raise_file_limit()?;
     warn_of_plain_text(&config);
     let clients = tls::clients(&config)?;
     let peering = tls::peering(&config)?;
-    let mut listeners = Vec::new();
-    for (url, kind) in ports(&config) {
-        listeners.push((member::listen(url.address()?)?, clients.clone().filter(|_| url.tls), kind));
+    let backup = config.backup.as_ref().map(|backup| backup.prepare(&config.name, &config.data_dir)).transpose()?;
+    let (ports, mut listeners) = (ports(&config), Vec::new());
+    for (url, kind) in &ports {
+        let listener = Listener::bind(url, ports.iter().map(|(other, _)| *other))?;
+        listeners.push((listener, clients.clone().filter(|_| url.tls), *kind));
     }
     let server = Group::new("store");
     pintle_common::signals::stop_on_signal(&server)?;
     let consensus = Group::new("consensus");
-    let raft_dir = config.data_dir.join(RAFT_DIR);
     if config.force_new_cluster {
         force_new_cluster(&raft_dir)?;
     }
@@ -55,17 +61,20 @@ pub async fn run(config: Config) -> Result<()> {
         () = server.stopping() => return Ok(()),
     };
     let (store, handle) = start(&config, plan, peering, &consensus).await?;
-    let front = |(listener, tls, kind): (TcpListener, Option<etcd::Tls>, Port)| {
+    let front = |(listener, tls, kind): (Listener, Option<etcd::Tls>, Port)| {
         let router = match kind {
             Port::All => etcd::router(&store),
             Port::Grpc => etcd::grpc_router(&store),
             Port::Http => etcd::http_router(&store),
             Port::Metrics => etcd::metrics_router(&store),
         };
-        member::serve(router.with_http2(config.http2), listener, tls, &server)
+        listener.serve(router.with_http2(config.http2), tls, &server)
     };
     let fronts: Vec<JoinHandle<()>> = listeners.into_iter().map(front).collect();
     announce(&config, &handle, &server);
+    if let Some(backup) = backup {
+        backup.start(&store, &handle, &server)?;
+    }
 
     member::run_to_end(&store, &handle, &server, &consensus, fronts).await
 }
@@ -79,7 +88,7 @@ fn refuse_etcd_data_dir(data_dir: &std::path::Path) -> Result<()> {
     bail!(
         "{} is the data directory of an etcd. Take its data over: stop all of its members, and restore the file of the one with the highest revision \
          (`pintle store snapshot status`) on every new member, with `pintle store snapshot restore {} --skip-hash-check --data-dir=DIR` and the \
-         member's flags. Or start on an empty directory, and copy from the running etcd with `pintle store migrate --from-etcd=URL`",
+         member's flags. Or start on an empty directory, and follow the running etcd with `pintle store migrate --follow --from-etcd=URL`",
         data_dir.display(),
         database.display()
     )
@@ -152,7 +161,11 @@ async fn start(
         ..StoreOptions::default()
     };
     let (store, machine) = member::open(&config.data_dir.join(STATE_DIR), options)?;
-    let listen: Vec<SocketAddr> = config.listen_peers.iter().map(Url::address).collect::<Result<_>>()?;
+    let listen: Vec<SocketAddr> = config
+        .listen_peers
+        .iter()
+        .map(|url| listen::address(url, config.listen_peers.iter()))
+        .collect::<Result<_>>()?;
     let mut options = raft::Options::new(id, cluster_id, config.data_dir.join(RAFT_DIR), listen, peers, peering);
     options.join = join;
     options.heartbeat = config.heartbeat;
@@ -185,7 +198,7 @@ fn announce(config: &Config, handle: &raft::Handle, group: &Group) {
 }
 
 fn warn_of_plain_text(config: &Config) {
-    let plain = config.listen_clients.iter().chain(&config.listen_peers).filter(|url| !url.tls);
+    let plain = config.listen_clients.iter().chain(&config.listen_peers).filter(|url| !url.tls && !url.unix);
     let open: Vec<String> = plain
         .filter(|url| !url.address().is_ok_and(|address| address.ip().is_loopback()))
         .map(ToString::to_string)

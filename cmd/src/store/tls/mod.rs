@@ -21,7 +21,8 @@ use pintle_store::etcd;
 use rustls_pki_types::CertificateDer;
 
 pub use self::files::Files;
-use super::config::{Config, Url};
+use super::config::Config;
+use super::url::Url;
 
 /// Returns the TLS configuration of the client listeners, or `None` if no URL is https.
 pub fn clients(config: &Config) -> Result<Option<etcd::Tls>> {

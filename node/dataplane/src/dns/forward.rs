@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::{Name, Record, RecordType};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use parking_lot::Mutex;
 use pintle_base::backoff::Backoff;
 use pintle_base::task::Group;
@@ -158,6 +158,39 @@ impl Forward {
     }
 }
 
+/// Looks up the targets and ports of the SRV records of the fully qualified `name`; none if it does not exist.
+///
+/// # Errors
+/// The name is invalid, or no resolver gives a definite response.
+pub async fn lookup_srv(resolvers: &[SocketAddr], name: &str) -> io::Result<Vec<(String, u16)>> {
+    let query = question(Name::from_ascii(name).map_err(io::Error::other)?, RecordType::SRV);
+    let bytes = query.to_vec().map_err(io::Error::other)?;
+    let mut failure = io::Error::other("no resolver is configured");
+    for address in resolvers {
+        let resolver = Resolver { address: *address, unresponsive: AtomicBool::new(false) };
+        let ask = async |tcp| {
+            let response = resolver.exchange(&query, &bytes, tcp, limits::DNS_UPSTREAM).await?;
+            Message::from_vec(&response).map_err(io::Error::other)
+        };
+        let response = match ask(false).await {
+            Ok(response) if response.metadata.truncation => ask(true).await,
+            response => response,
+        };
+        failure = match response {
+            Ok(found) if matches!(found.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain) => {
+                let target = |record: &Record| match &record.data {
+                    RData::SRV(srv) => Some((srv.target.to_ascii().trim_end_matches('.').to_owned(), srv.port)),
+                    _ => None,
+                };
+                return Ok(found.answers.iter().filter_map(target).collect());
+            }
+            Ok(refusal) => io::Error::other(format!("resolver {address}: {}", refusal.metadata.response_code)),
+            Err(error) => io::Error::other(format!("resolver {address}: {error}")),
+        };
+    }
+    Err(failure)
+}
+
 fn question(name: Name, kind: RecordType) -> Message {
     let mut query = Message::new(rng::below(1 << 16) as u16, MessageType::Query, OpCode::Query);
     query.metadata.recursion_desired = true;
@@ -224,7 +257,6 @@ fn answers(query: &Message, bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hickory_proto::rr::RData;
     use hickory_proto::rr::rdata::A;
     use std::sync::atomic::AtomicUsize;
 

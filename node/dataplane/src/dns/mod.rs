@@ -11,6 +11,8 @@ pub mod zone;
 mod cache;
 mod forward;
 
+pub use forward::lookup_srv;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;

@@ -1,0 +1,60 @@
+//! What differs between the backups of a Kubernetes server and those of a standalone store's member.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use pintle_backup::Secret;
+use pintle_backup::changes::Change;
+use pintle_common::pki::Authority;
+use pintle_proto::mvccpb::Event;
+use pintle_proto::mvccpb::event::EventType;
+
+use crate::bundle::Bundle;
+use crate::server::ServerConfig;
+
+#[derive(Clone)]
+pub(crate) enum Owner {
+    Server(Arc<ServerConfig>),
+    Store { name: String, secret: Secret },
+}
+
+impl Owner {
+    pub(super) fn is_server(&self) -> bool {
+        matches!(self, Self::Server(_))
+    }
+
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Server(config) => &config.name,
+            Self::Store { name, .. } => name,
+        }
+    }
+
+    pub(super) fn secret(&self) -> Result<Secret> {
+        match self {
+            Self::Server(config) => Authority::load(&config.pki_dir)?.backup_secret(),
+            Self::Store { secret, .. } => Ok(secret.clone()),
+        }
+    }
+
+    /// The keys and settings that a restore needs beside the data.
+    pub(super) fn bundle(&self) -> Result<Option<Bundle>> {
+        match self {
+            Self::Server(config) => Bundle::collect(config).map(Some),
+            Self::Store { .. } => Ok(None),
+        }
+    }
+
+    /// The change to record for an event. Leases are not recorded, so a key that is written with one is restored as if
+    /// that had ended.
+    pub(super) fn recorded(&self, event: &Event, millis: i64) -> Option<Change> {
+        let pair = event.kv.as_ref()?;
+        // Events and sessions end with a lease, and Leases are heartbeats that their holders write again.
+        let is_transient = [&b"/registry/leases/"[..], b"/registry/events/"].iter().any(|it| pair.key.starts_with(it));
+        if self.is_server() && (pair.lease != 0 || is_transient) {
+            return None;
+        }
+        let value = (event.r#type() == EventType::Put && pair.lease == 0).then(|| pair.value.clone());
+        Some(Change::new(pair.mod_revision, millis, pair.key.clone(), value))
+    }
+}

@@ -1,0 +1,60 @@
+//! `pintle backup export`: turns a backup and its recorded changes into a plain snapshot. All members of a standalone
+//! store must be restored from the same file, so this is a step of its own.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use pintle_common::exit::{self, Exit};
+use pintle_common::progress::{Output, Progress};
+
+use super::moment;
+use super::point_in_time::Backup;
+use crate::backup::source::{self, SourceArgs};
+use crate::data_dir::Scratch;
+use crate::server::ServerConfig;
+
+#[derive(clap::Args)]
+pub(crate) struct ExportArgs {
+    /// A backup file, or a directory or s3://BUCKET/PREFIX with backups
+    source: String,
+    /// The snapshot to write; it is not encrypted
+    file: PathBuf,
+    /// The point in time: an RFC 3339 time, a duration before now such as 10m, or `latest` [default: latest, or that of a named backup]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    to: Option<Timestamp>,
+    #[command(flatten)]
+    reading: SourceArgs,
+}
+
+pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) -> Result<()> {
+    if file.exists() {
+        return Err(exit::with(Exit::Conflict, format!("{} exists; choose another name", file.display())));
+    }
+    let (source, secret) = (reading.source(&source)?, reading.secret(&ServerConfig::default().pki_dir)?);
+    // Beside the file, so that it appears by a rename.
+    let scratch = Scratch::new(file.with_file_name(format!(".pintle-export-{}", pintle_base::rng::uuid())))?;
+    let (time, progress) = (to.or(source.file.is_none().then_some(Timestamp::MAX)), Progress::new(Output::Text));
+    let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), &scratch, &progress).await?;
+    let (step, snapshot) = (progress.begin("backup"), scratch.join("snapshot"));
+    let manifest = progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
+    progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
+    if let Some(time) = time {
+        let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
+        backup.roll_forward(&snapshot, time, &scratch, &progress).await?;
+    }
+    let publish = || {
+        fs::set_permissions(&snapshot, Permissions::from_mode(0o600))?;
+        File::open(&snapshot)?.sync_all()?;
+        fs::rename(&snapshot, &file)
+    };
+    publish().with_context(|| format!("write {}", file.display()))?;
+    println!(
+        "Wrote {0}. On each member, run this with its flags:\n  \
+         pintle store snapshot restore {0} --bump-revision=1000000000 --mark-compacted",
+        file.display()
+    );
+    Ok(())
+}
