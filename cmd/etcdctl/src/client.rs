@@ -230,7 +230,7 @@ impl Client {
     }
 
     /// Fetches a token, unless authentication is disabled.
-    async fn authenticate(&self) -> Result<(), CallError> {
+    pub async fn authenticate(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         let deadline = clock::now() + self.settings.dial_timeout;
         // Drop the old token, so that it is not sent along with the password.
@@ -276,7 +276,7 @@ pub struct Identity {
 
 impl Identity {
     /// Makes a member without a leader return an error instead of a response.
-    pub(crate) fn requiring_leader(mut self) -> Self {
+    pub fn requiring_leader(mut self) -> Self {
         self.has_leader = true;
         self
     }

@@ -39,6 +39,7 @@ use futures::future::LocalBoxFuture;
 use grammar::{Command, Globals, RestoreArgs};
 pub use parse::{plain_switches, refused, with_etcdctl_rules};
 use print::Printer;
+pub use snapshot::download_snapshot;
 
 /// A command's error, with etcdctl's exit code. An empty text means that it has been reported already.
 #[derive(Debug)]

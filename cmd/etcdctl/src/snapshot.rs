@@ -73,7 +73,7 @@ async fn save(context: &Context, path: &Path) -> Done {
     let part = Part::create(path)?;
     // There is no timeout unless the user sets one.
     let limit = context.settings.command_timeout_given.then_some(context.settings.command_timeout);
-    let fetching = fetch(&client, part);
+    let fetching = async { fetch(&client, part, &mut |_| ()).await };
     let fetched = match limit {
         Some(limit) => tokio::time::timeout(limit, fetching)
             .await
@@ -90,7 +90,12 @@ fn interrupted(error: impl std::fmt::Display) -> Failure {
     Failure::interrupted(error.to_string())
 }
 
-async fn fetch(client: &Client, mut part: Part) -> Result<Part, Failure> {
+/// Saves a snapshot of the connected member at `path`. `progress` gets the bytes so far.
+pub async fn download_snapshot(client: &Client, path: &Path, progress: &mut dyn FnMut(u64)) -> Done {
+    fetch(client, Part::create(path)?, progress).await?.finish(path)
+}
+
+async fn fetch(client: &Client, mut part: Part, progress: &mut dyn FnMut(u64)) -> Result<Part, Failure> {
     let channel = client.channel(Some(client.deadline())).await.map_err(interrupted)?;
     let mut maintenance =
         MaintenanceClient::with_interceptor(channel, client.identity().await).max_decoding_message_size(usize::MAX);
@@ -98,6 +103,7 @@ async fn fetch(client: &Client, mut part: Part) -> Result<Part, Failure> {
     let mut blobs = maintenance.snapshot(SnapshotRequest {}).await.map_err(refused)?.into_inner();
     while let Some(blob) = blobs.next().await {
         part.write(&blob.map_err(refused)?.blob)?;
+        progress(part.bytes);
     }
     Ok(part)
 }

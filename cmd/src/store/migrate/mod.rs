@@ -5,9 +5,12 @@
 //!
 //! The source is only read. A target that has keys is refused without `--overwrite`. With it the command is idempotent,
 //! which is how an interrupted migration resumes.
+//!
+//! [`follow`] is the other mode, which keeps revisions and lets the source's clients go on writing.
 
 mod auth;
 mod file;
+mod follow;
 mod report;
 mod source;
 mod target;
@@ -35,9 +38,16 @@ const PAGES_AHEAD: usize = 2;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub const HELP: &str = "\
-Copies all keys, values and leases as they were at one revision, compares what arrived, and reports what could not be
-kept: revisions, versions and history of keys, users and roles (with the commands that recreate them), alarms.
-The source goes on serving. Stop its writers first: what they write after that revision is not copied.
+With --follow, it loads a snapshot of a running etcd into an empty store, and then copies every revision, with leases,
+users and roles. The target serves reads meanwhile. --switch-over stops the source's writes, compares hashes, and opens
+the target. The same command continues an interrupted migration.
+
+    pintle store migrate --follow --from-etcd http://etcd:2379 --to http://store:2379
+    pintle store migrate --switch-over --from-etcd http://etcd:2379 --to http://store:2379
+
+Without these flags, it copies all keys, values and leases as they were at one revision, compares what arrived, and
+reports what could not be kept: revisions, versions and history of keys, users and roles (with the commands that
+recreate them), alarms. The source goes on serving. Stop its writers first: later writes are not copied.
 
   From a running etcd, to a store on this machine:
     pintle store migrate --from-etcd https://etcd:2379 --from-cacert etcd-ca.crt --from-cert me.crt --from-key me.key \\
@@ -53,6 +63,9 @@ and volumes. To restore a Kubernetes cluster, follow docs/operate/restore.md.
 Global flags are those of the target. Reading a snapshot takes memory for each of its keys, not for their values.
 Exit codes: 0 all there, 1 not, 2 no connection, 128 wrong arguments.";
 
+/// The flags that only a copy of one revision has.
+const COPY_FLAGS: [&str; 4] = ["overwrite", "lease_ttl", "max_txn_ops", "skip_hash_check"];
+
 #[derive(clap::Args)]
 pub struct MigrateArgs {
     /// The source: endpoints of an etcd, separated by commas, or a snapshot file
@@ -61,6 +74,12 @@ pub struct MigrateArgs {
     /// The target; the same as --endpoints
     #[arg(long, value_name = "URLS")]
     pub to: Option<String>,
+    /// Keep revisions, lease ids and users, and copy new revisions until stopped
+    #[arg(long, conflicts_with_all = COPY_FLAGS)]
+    pub follow: bool,
+    /// Like --follow until the target has caught up; then stop the source's writes, and open the target
+    #[arg(long, conflicts_with_all = COPY_FLAGS, conflicts_with = "follow")]
+    pub switch_over: bool,
     /// Write into a store that already has keys; keys that the source lacks are left in place
     #[arg(long)]
     pub overwrite: bool,
@@ -101,6 +120,14 @@ pub async fn run(mut globals: Globals, args: MigrateArgs) -> Done {
         globals.endpoints = Some(to.clone());
     }
     let settings = pintle_etcdctl::settings(globals)?;
+    if args.follow || args.switch_over {
+        if source::is_file(&args.from_etcd) {
+            return Err(Failure::bad_args("only a running etcd can be followed; for a file, use `snapshot restore`"));
+        } else if !matches!(settings.format, Format::Simple) {
+            return Err(Failure::bad_feature("--follow and --switch-over report as simple"));
+        }
+        return follow::run(source_settings(&args, &settings)?, settings, args.switch_over).await;
+    }
     if !matches!(settings.format, Format::Simple | Format::Json) {
         return Err(Failure::bad_feature("migrate reports as simple or json"));
     }

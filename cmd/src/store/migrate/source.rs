@@ -65,9 +65,8 @@ pub struct Etcd {
 
 impl Source {
     pub async fn open(args: &MigrateArgs, target: &Settings) -> Result<Self, Failure> {
-        let path = Path::new(&args.from_etcd);
-        if !args.from_etcd.contains("://") && (path.exists() || !is_address(&args.from_etcd)) {
-            let (path, check) = (path.to_owned(), !args.skip_hash_check);
+        if is_file(&args.from_etcd) {
+            let (path, check) = (Path::new(&args.from_etcd).to_owned(), !args.skip_hash_check);
             return Ok(Self::File(blocking(move || File::open(&path, check)).await?));
         }
         let client = Client::new(source_settings(args, target)?).await?;
@@ -127,8 +126,8 @@ impl Etcd {
         match self.client.send(any).await.map(|response| response.header.unwrap_or_default().revision) {
             Ok(revision) if revision == self.revision => None,
             Ok(revision) => Some(format!(
-                "the source has moved on to revision {revision}, and what changed after {} was not copied; stop its \
-                 writers, and migrate again into an empty store",
+                "the source has moved on to revision {revision}, and what changed after {} was not copied; migrate \
+                 into an empty store with --follow, or after stopping the writers",
                 self.revision
             )),
             Err(error) => Some(format!("cannot tell whether the source has changed during the copy: {error}")),
@@ -223,6 +222,10 @@ fn compacted(revision: i64, error: &CallError) -> Failure {
         return Failure::error(text);
     }
     failed("read the source", error)
+}
+
+pub fn is_file(source: &str) -> bool {
+    !source.contains("://") && (Path::new(source).exists() || !is_address(source))
 }
 
 /// `host:port`, several of them or a Unix socket's name.

@@ -1,0 +1,103 @@
+//! Downloads a snapshot of the source, and writes its users and changes to the target.
+
+use std::io;
+use std::sync::Arc;
+
+use pintle_base::clock;
+use pintle_etcdctl::go;
+use pintle_proto::store_v1::ImportChanges;
+use pintle_proto::store_v1::import_step::Step;
+use pintle_store::snapshot::ImportSource;
+use prost::Message;
+use tokio::sync::mpsc;
+
+use super::POLL_INTERVAL;
+use super::events::STEP_BYTES;
+use super::session::{Error, Session};
+use crate::data_dir::Scratch;
+
+struct Snapshot {
+    contents: Arc<ImportSource>,
+    /// Deletes the file.
+    _directory: Scratch,
+}
+
+pub(super) async fn load(session: &Session) -> Result<(), Error> {
+    let snapshot = download(session).await?;
+    // First, so that the data is never served without its permissions.
+    import_auth(session, &snapshot).await?;
+    let (revisions, total) = snapshot.read(ImportSource::outline).await?;
+    session.apply(Step::Load(revisions)).await?;
+    let (steps, mut queue) = mpsc::channel(2);
+    let reading = snapshot.read(move |contents| {
+        let send = |changes| steps.blocking_send(ImportChanges { changes }).map_err(io::Error::other);
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        contents.changes(&mut |change| {
+            if bytes + change.encoded_len() > STEP_BYTES && !changes.is_empty() {
+                send(std::mem::take(&mut changes))?;
+                bytes = 0;
+            }
+            bytes += change.encoded_len();
+            changes.push(change);
+            Ok(())
+        })?;
+        send(changes)
+    });
+    let writing = async move {
+        let mut reported = clock::now();
+        while let Some(changes) = queue.recv().await {
+            let loaded = session.apply(Step::Changes(changes)).await?.record.unwrap_or_default().loaded;
+            if reported.elapsed() >= POLL_INTERVAL {
+                reported = clock::now();
+                eprintln!("loading: {loaded} of {total} changes");
+            }
+        }
+        Ok(())
+    };
+    tokio::try_join!(biased; writing, reading)?;
+    session.apply(Step::Loaded(total)).await?;
+    eprintln!("loaded revision {} with {total} changes; the target serves reads", revisions.revision);
+    Ok(())
+}
+
+/// Copies the users and roles again. Only a snapshot has their password hashes.
+pub(super) async fn reload_auth(session: &Session) -> Result<(), Error> {
+    eprintln!("users or roles have changed at the source");
+    import_auth(session, &download(session).await?).await
+}
+
+async fn import_auth(session: &Session, snapshot: &Snapshot) -> Result<(), Error> {
+    session.apply(Step::Auth(snapshot.read(ImportSource::auth).await?)).await?;
+    session.target.authenticate().await.map_err(|error| Error::of("log in to the target", &error))
+}
+
+async fn download(session: &Session) -> Result<Snapshot, Error> {
+    let directory = Scratch::temporary().map_err(|error| Error::Fatal(format!("{error:#}")))?;
+    let path = directory.join("snapshot");
+    let mut reported = clock::now();
+    let mut report = |bytes| {
+        if reported.elapsed() >= POLL_INTERVAL {
+            reported = clock::now();
+            eprintln!("downloading a snapshot: {}", go::size(bytes));
+        }
+    };
+    let downloaded = pintle_etcdctl::download_snapshot(&session.source, &path, &mut report).await;
+    downloaded.map_err(|failure| Error::Transient(format!("download a snapshot of the source: {}", failure.text)))?;
+    let contents = blocking(move || ImportSource::open(&path)).await?;
+    Ok(Snapshot { contents: Arc::new(contents), _directory: directory })
+}
+
+impl Snapshot {
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ImportSource) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let contents = Arc::clone(&self.contents);
+        blocking(move || read(&contents)).await
+    }
+}
+
+async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, Error> {
+    let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|panic| Err(panic.into()));
+    read.map_err(|error| Error::Fatal(format!("read the source's snapshot: {error}")))
+}
