@@ -17,7 +17,7 @@ DEB = $(shell scripts/package --deb-path)
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus \
-	tenants ingress bench-ingress
+	tenants ingress bench-ingress etcd-versions migration
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -93,8 +93,17 @@ fuzz: setup-build ## Fuzz every decoder and the state machine (FUZZ_SECONDS=600 
 differential: setup-tools build ## Compare the store with etcd on a million random operations; `make test` does 50,000
 	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test differential -- --nocapture --test-threads=1
 
-foreign-clients: build ## Run the test suites of etcd clients for Go, Rust, Node.js and Python
+etcd-versions: setup-tools ## Run the differential, migration and snapshot tests with etcd 3.6 and 3.7, which are built the first time; needs Go
+	for version in 3.6 3.7; do \
+		etcd=$$(scripts/build-etcd $$version) && \
+		PINTLE_ETCD_DIR=$$etcd TEST_ONLY='tests/(differential|migrate_follow|store_backup)' scripts/test || exit; \
+	done
+
+foreign-clients: build ## Run etcd's own e2e tests, and those of its clients for Go, Rust, Node.js, Python and Java; needs root
 	scripts/foreign-clients
+
+migration: setup-migration build ## Move a kube-apiserver and a Patroni cluster from etcd 3.7 to pintle under load; needs root and Go
+	tests/migration/run
 
 failover: setup-run build ## Kill the leader twenty times under load; print write gaps and losses
 	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up
@@ -153,6 +162,7 @@ bench-scale: setup-run setup-tools build ## Benchmark 5,000 simulated nodes with
 	$(BENCH_SCRIPTS)/save-results scale $(BENCH_SCRIPTS)/bench-scale
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
+BENCH_ETCD ?= $(if $(filter file,$(origin ETCD)),$(shell scripts/build-etcd 3.7)/etcd,$(ETCD))
 BENCH_STORE ?=
-bench-store: setup-tools build ## Benchmark the store against etcd (ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
-	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store $(PINTLE) bench store --against $(ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md
+bench-store: setup-tools build ## Benchmark the store against etcd 3.7 (BENCH_ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
+	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store $(PINTLE) bench store --against $(BENCH_ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md

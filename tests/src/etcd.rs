@@ -11,9 +11,10 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// The timeout of a command.
 const COMMAND_SECONDS: &str = "90";
 
-/// Returns the directory of the real etcd and its tools, or the reason why they are missing.
+/// Returns the directory of the real etcd and its tools, or the reason why they are missing. It is etcd 3.5, unless
+/// `PINTLE_ETCD_DIR` names another one.
 pub fn real() -> Result<PathBuf, String> {
-    let path = tools().join("sid/usr/bin");
+    let path = std::env::var_os("PINTLE_ETCD_DIR").map_or_else(|| tools().join("sid/usr/bin"), PathBuf::from);
     let missing = ["etcd", "etcdctl", "etcdutl"].into_iter().find(|name| !path.join(name).exists());
     missing
         .map_or(Ok(path.clone()), |name| Err(format!("{name} is not in {}: `make setup` fetches it", path.display())))

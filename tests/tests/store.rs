@@ -296,7 +296,7 @@ fn a_member_without_space_says_so_until_there_is_some() {
     let refused = (0..200).map(|n| store.etcdctl(&["put", &format!("k{n}"), &value])).find(|put| put.code != 0);
     let refused = refused.expect("the quota is reached");
     assert!(refused.stderr.contains("etcdserver: mvcc: database space exceeded"), "{refused:?}");
-    store.until("the alarm is raised", || store.etcdctl(&["alarm", "list"]).stdout.contains("alarm:NOSPACE"));
+    assert!(store.etcdctl(&["alarm", "list"]).ok().contains("alarm:NOSPACE"), "the first refused write raises it");
     let small = store.etcdctl(&["put", "small", "1"]);
     assert!(small.stderr.contains("database space exceeded"), "{small:?}");
     assert_eq!(store.etcdctl(&["get", "k0", "--print-value-only"]).ok().len(), value.len() + 1);
@@ -305,6 +305,20 @@ fn a_member_without_space_says_so_until_there_is_some() {
     store.etcdctl(&["compact", &revision.to_string()]).ok();
     store.until("there is space again", || store.etcdctl(&["alarm", "list"]).stdout.is_empty());
     store.until("and it is used", || store.etcdctl(&["put", "small", "1"]).code == 0);
+}
+
+#[test]
+fn writes_resume_right_after_etcds_recipe_for_a_full_store() {
+    let mut store = Store::new(1);
+    store.start(0, &["--quota-backend-bytes=3000000"]);
+    store.until_all_ready();
+    let value = "x".repeat(100_000);
+    let fills = (0..200).any(|_| store.etcdctl(&["put", "k", &value]).stderr.contains("database space exceeded"));
+    assert!(fills, "the quota is reached");
+    let revision = store.json(&["get", "x"])["header"]["revision"].to_string();
+    for command in [&["compact", &revision][..], &["defrag"], &["alarm", "disarm"], &["put", "k", &value]] {
+        store.etcdctl(command).ok();
+    }
 }
 
 #[test]

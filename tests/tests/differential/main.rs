@@ -6,6 +6,7 @@
 //! - `PINTLE_DIFF_SEED=<seed>`: this seed (and the following ones, if operations are left)
 //! - `PINTLE_DIFF_OPS=<count>`: total operations (50,000; `make differential` does 1,000,000)
 //! - `PINTLE_DIFF_AUTH=1`: users and roles too
+//! - `PINTLE_ETCD_DIR=<directory>`: this etcd in place of 3.5, as in `make etcd-versions`
 //!
 //! A seed reproduces only with the same reference etcd, because each step depends on its responses.
 
@@ -41,17 +42,23 @@ const RUNS: usize = 4;
 const SHOWN: usize = 12;
 
 #[test]
-fn pintle_answers_as_etcd_3_5_does() {
-    compare(Reference::V3_5, "sid", OPERATIONS);
+fn pintle_answers_as_etcd_does() {
+    let path = match pintle_tests::etcd::real() {
+        Ok(programs) => programs.join("etcd"),
+        Err(why) => return skip(why),
+    };
+    let version = pintle_tests::ran(pintle_tests::etcd::command(&path).arg("--version")).ok();
+    let series = [("3.5.", Reference::V3_5), ("3.6.", Reference::V3_6), ("3.7.", Reference::V3_7)];
+    let found = series.into_iter().find(|(series, _)| version.starts_with(&format!("etcd Version: {series}")));
+    compare(found.unwrap_or_else(|| panic!("an unknown etcd: {version}")).1, path, OPERATIONS);
 }
 
 #[test]
 fn pintle_answers_as_etcd_3_4_does() {
-    compare(Reference::V3_4, "bookworm", OPERATIONS / 5);
+    compare(Reference::V3_4, pintle_tests::tools().join("bookworm/usr/bin/etcd"), OPERATIONS / 5);
 }
 
-fn compare(reference: Reference, suite: &str, operations: u64) {
-    let path = pintle_tests::tools().join(suite).join("usr/bin/etcd");
+fn compare(reference: Reference, path: PathBuf, operations: u64) {
     if !path.exists() {
         return skip(format!("{} is missing; `make setup` fetches it", path.display()));
     }
@@ -59,7 +66,7 @@ fn compare(reference: Reference, suite: &str, operations: u64) {
     let first = number("PINTLE_DIFF_SEED").unwrap_or(1);
     let forced = std::env::var("PINTLE_DIFF_AUTH").ok().map(|value| value == "1");
     // Every fourth run has users and roles, too; 3.4 lacks a call for it.
-    let with_users = |seed: u64| forced.unwrap_or(reference == Reference::V3_5 && seed.is_multiple_of(4));
+    let with_users = |seed: u64| forced.unwrap_or(reference != Reference::V3_4 && seed.is_multiple_of(4));
     let programs = Programs::new(path, reference);
     let seeds = operations.div_ceil(STEPS);
     let (next, failed, done) = (AtomicU64::new(0), AtomicBool::new(false), AtomicU64::new(0));
@@ -108,7 +115,9 @@ impl Programs {
         // Safe here, because only responses are compared, not durability.
         const UNSAFE: &[&str] = &["--unsafe-no-fsync", "--bcrypt-cost=4"];
         let (theirs, test) = match reference {
-            Reference::V3_5 => (Program { name: "etcd 3.5", path, flags: UNSAFE }, "pintle_answers_as_etcd_3_5_does"),
+            Reference::V3_5 | Reference::V3_6 | Reference::V3_7 => {
+                (Program { name: "etcd", path, flags: UNSAFE }, "pintle_answers_as_etcd_does")
+            }
             Reference::V3_4 => {
                 (Program { name: "etcd 3.4", path, flags: &["--bcrypt-cost=4"] }, "pintle_answers_as_etcd_3_4_does")
             }

@@ -15,7 +15,8 @@
 
 use pintle_proto::etcdserverpb::range_request::SortTarget;
 use pintle_proto::etcdserverpb::{
-    HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, StatusResponse, request_op, response_op,
+    HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, StatusResponse, TxnRequest, TxnResponse, request_op,
+    response_op,
 };
 use pintle_proto::mvccpb::{Event, KeyValue};
 use tonic::Code;
@@ -27,6 +28,8 @@ use super::step::{Call, Refused, Response};
 pub enum Reference {
     V3_4,
     V3_5,
+    V3_6,
+    V3_7,
 }
 
 /// A permitted difference, which removes from both responses what may differ.
@@ -37,7 +40,7 @@ struct Permitted {
     settle: fn(&Call, &mut Response),
 }
 
-const ALL: &[Reference] = &[Reference::V3_4, Reference::V3_5];
+const ALL: &[Reference] = &[Reference::V3_4, Reference::V3_5, Reference::V3_6, Reference::V3_7];
 
 const OLD: &[Reference] = &[Reference::V3_4];
 
@@ -71,11 +74,7 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "etcd's sort keeps no order among more than twelve keys that are equal in what is sorted by; pintle's is by key",
         lines: ALL,
-        settle: |call, response| match (call, response) {
-            (Call::Range(request), Response::Range(response)) => unordered(request, response),
-            (Call::Txn(request), Response::Txn(response)) => unordered_within(request, response),
-            _ => (),
-        },
+        settle: |call, response| for_each_range(call, response, &unordered),
     },
     Permitted {
         why: "etcd tells a winner the revision of its first try, pintle the one at which it was seen to have won",
@@ -150,6 +149,38 @@ const PERMITTED: &[Permitted] = &[
         },
     },
     Permitted {
+        why: "if a transaction has several faults, each release reports another one first; pintle has the order of 3.5",
+        lines: &[Reference::V3_6, Reference::V3_7],
+        settle: |call, response| {
+            let faults = ["key not found", "lease not found", "has been compacted", "is a future revision"];
+            if let (Call::Txn(_), Response::Refused(refused)) = (call, response)
+                && faults.iter().any(|fault| refused.text.ends_with(fault))
+            {
+                *refused = Refused { code: Code::InvalidArgument, text: faults.join(", or ") };
+            }
+        },
+    },
+    Permitted {
+        why: "3.7 leaves out the lease when it returns only keys",
+        lines: &[Reference::V3_7],
+        settle: |call, response| {
+            for_each_range(call, response, &|request, response| {
+                response.kvs.iter_mut().filter(|_| request.keys_only).for_each(|kv| kv.lease = 0);
+            });
+        },
+    },
+    Permitted {
+        why: "from 3.6 on, as in pintle, the role root shows access to all keys, whatever it was granted",
+        lines: &[Reference::V3_4, Reference::V3_5],
+        settle: |call, response| {
+            if let (Call::RoleGet(request), Response::RoleGet(response)) = (call, response)
+                && request.role == "root"
+            {
+                response.perm.clear();
+            }
+        },
+    },
+    Permitted {
         why: "3.4 answers about alarms without a header",
         lines: OLD,
         settle: |_, response| {
@@ -160,7 +191,7 @@ const PERMITTED: &[Permitted] = &[
     },
     Permitted {
         why: "etcd tells the hashed revision from 3.6 on, as pintle does",
-        lines: ALL,
+        lines: &[Reference::V3_4, Reference::V3_5],
         settle: |_, response| {
             if let Response::HashKv(HashKvResponse { hash_revision, .. }) = response {
                 *hash_revision = 0;
@@ -178,13 +209,32 @@ const PERMITTED: &[Permitted] = &[
     },
 ];
 
+const OPENED_LATER: &str = "3.6 opened Status to all users, and 3.7 AuthStatus to everybody; pintle does as 3.7";
+
+/// Whether this release series denies a call that etcd 3.7 and pintle serve.
+fn was_opened_later(reference: Reference, call: &Call, ours: &Response, theirs: &Response) -> bool {
+    let Response::Refused(refused) = theirs else { return false };
+    let denies = |texts: &[&str]| texts.iter().any(|text| refused.text.ends_with(text));
+    match (call, ours) {
+        (Call::Status(_), Response::Status(_)) => reference == Reference::V3_5 && denies(&["permission denied"]),
+        (Call::AuthStatus(_), Response::AuthStatus(_)) => {
+            reference != Reference::V3_7 && denies(&["permission denied", "user name is empty"])
+        }
+        _ => false,
+    }
+}
+
 /// The reasons why responses may differ from this release series.
 pub fn reasons(reference: Reference) -> impl Iterator<Item = &'static str> {
-    PERMITTED.iter().filter(move |permitted| permitted.lines.contains(&reference)).map(|permitted| permitted.why)
+    let permitted = PERMITTED.iter().filter(move |permitted| permitted.lines.contains(&reference));
+    permitted.map(|permitted| permitted.why).chain((reference != Reference::V3_7).then_some(OPENED_LATER))
 }
 
 /// Removes from both responses what may differ.
 pub fn settle(reference: Reference, call: &Call, ours: &mut Response, theirs: &mut Response) {
+    if was_opened_later(reference, call, ours, theirs) {
+        ours.clone_from(theirs);
+    }
     for permitted in PERMITTED.iter().filter(|permitted| permitted.lines.contains(&reference)) {
         (permitted.settle)(call, ours);
         (permitted.settle)(call, theirs);
@@ -233,18 +283,26 @@ fn unordered(request: &RangeRequest, response: &mut RangeResponse) {
     }
 }
 
-fn unordered_within(
-    request: &pintle_proto::etcdserverpb::TxnRequest,
-    reply: &mut pintle_proto::etcdserverpb::TxnResponse,
-) {
+type RangeVisitor<'a> = &'a dyn Fn(&RangeRequest, &mut RangeResponse);
+
+/// Visits a range call, or the ranges of a transaction.
+fn for_each_range(call: &Call, response: &mut Response, visit: RangeVisitor<'_>) {
+    match (call, response) {
+        (Call::Range(request), Response::Range(response)) => visit(request, response),
+        (Call::Txn(request), Response::Txn(response)) => for_each_range_within(request, response, visit),
+        _ => (),
+    }
+}
+
+fn for_each_range_within(request: &TxnRequest, reply: &mut TxnResponse, visit: RangeVisitor<'_>) {
     let branch = if reply.succeeded { &request.success } else { &request.failure };
     for (op, response) in branch.iter().zip(&mut reply.responses) {
         match (&op.request, &mut response.response) {
             (Some(request_op::Request::RequestRange(request)), Some(response_op::Response::ResponseRange(reply))) => {
-                unordered(request, reply);
+                visit(request, reply);
             }
             (Some(request_op::Request::RequestTxn(request)), Some(response_op::Response::ResponseTxn(reply))) => {
-                unordered_within(request, reply);
+                for_each_range_within(request, reply, visit);
             }
             _ => (),
         }

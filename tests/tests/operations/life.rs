@@ -146,7 +146,10 @@ impl Life {
         assert_eq!(servers.voters('e'), "abcde");
         remove('a', 'e');
         // Otherwise an agent of `a` would know only servers that are about to be removed.
-        contains(&servers.kubectl('e', "get endpointslice kubernetes -o jsonpath={..addresses}").ok(), &servers.address('e'));
+        contains(
+            &servers.kubectl('e', "get endpointslice kubernetes -o jsonpath={..addresses}").ok(),
+            &servers.address('e'),
+        );
         "bcd".chars().for_each(|name| remove(name, 'e'));
         "abcd".chars().for_each(|name| contains(&servers.exits(name), "server stopped"));
         assert_eq!(servers.voters('e'), "e");

@@ -1,0 +1,223 @@
+//! `pintle store migrate --follow` and `--switch-over` from a real etcd. `make etcd-versions` runs it with 3.6 and 3.7.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use nix::sys::signal::Signal;
+use pintle_base::testing::skip;
+use pintle_tests::store::Store;
+use pintle_tests::{KillOnDrop, Ran, etcd, pintle, ran};
+use serde_json::Value;
+
+const ROOT: &str = "--user=root:secret";
+
+struct Migration {
+    source: Store,
+    target: Store,
+}
+
+/// A running `--follow`.
+struct Follower {
+    process: KillOnDrop,
+    log: PathBuf,
+}
+
+impl Migration {
+    fn start(members: usize) -> Option<Self> {
+        let programs = etcd::real().map_err(skip).ok()?;
+        let (mut source, mut target) = (Store::new(1), Store::new(members));
+        source.program = programs.join("etcd");
+        source.start(0, &["--bcrypt-cost=4"]);
+        target.start_all();
+        source.until_all_ready();
+        for (key, value) in [("a", "1"), ("a", "2"), ("gone", "1"), ("b", "1")] {
+            source.etcdctl(&["put", key, value]).ok();
+        }
+        source.etcdctl(&["del", "gone"]).ok();
+        source.etcdctl(&["compact", "3"]).ok();
+        Some(Self { source, target })
+    }
+
+    fn arguments(&self, mode: &str, more: &[&str]) -> Vec<String> {
+        let urls = |store: &Store| {
+            store.members.iter().map(|one| format!("http://127.0.0.1:{}", one.client)).collect::<Vec<_>>().join(",")
+        };
+        let (from, to) = (format!("--from-etcd={}", urls(&self.source)), format!("--to={}", urls(&self.target)));
+        [&["store", "migrate", mode, &from, &to], more].concat().iter().map(|word| (*word).to_owned()).collect()
+    }
+
+    fn run(&self, mode: &str, more: &[&str]) -> Ran {
+        ran(etcd::command(&pintle()).args(self.arguments(mode, more)))
+    }
+
+    /// Returns once the target has caught up.
+    fn follow(&self, more: &[&str]) -> Follower {
+        let log = self.target.home.path().join("follow.log");
+        let mut command = Command::new(pintle());
+        command.args(self.arguments("--follow", more)).stderr(File::create(&log).expect("a log"));
+        let follower = Follower { process: KillOnDrop(command.spawn().expect("start")), log };
+        self.target.until("it follows", || follower.log().contains("lag 0 revisions"));
+        follower
+    }
+
+    /// Whether keys, revisions, versions and leases are the same on both sides.
+    fn is_same(&self, login: &[&str]) -> bool {
+        let contents = |store: &Store| {
+            let all = store.etcdctl(&[login, &["get", "", "--prefix", "-w", "json"]].concat());
+            serde_json::from_str::<Value>(&all.stdout)
+                .ok()
+                .map(|all| (all["header"]["revision"].clone(), all["kvs"].clone()))
+        };
+        contents(&self.source).is_some_and(|source| Some(source) == contents(&self.target))
+    }
+
+    fn revision(&self) -> i64 {
+        self.source.json(&["get", "a"])["header"]["revision"].as_i64().expect("a revision")
+    }
+}
+
+impl Follower {
+    fn log(&self) -> String {
+        std::fs::read_to_string(&self.log).expect("the log")
+    }
+
+    /// Returns the exit code and the output.
+    fn ended(mut self, store: &Store) -> (Option<i32>, String) {
+        store.until("the follower ends", || self.process.0.try_wait().expect("wait").is_some());
+        (self.process.0.wait().expect("wait").code(), self.log())
+    }
+}
+
+fn grant(store: &Store, seconds: &str) -> String {
+    store.etcdctl(&["lease", "grant", seconds]).ok().split(' ').nth(1).expect("an id").to_owned()
+}
+
+#[track_caller]
+fn assert_has(text: &str, want: &str) {
+    assert!(text.contains(want), "{want:?} is not in: {text}");
+}
+
+#[test]
+fn a_store_under_load_moves_with_its_revisions_and_leases_through_a_failover_of_the_target() {
+    let Some(mut migration) = Migration::start(3) else { return };
+    let held = grant(&migration.source, "1000");
+    migration.source.etcdctl(&["put", "lock", "holder", &format!("--lease={held}")]).ok();
+    let follower = migration.follow(&[]);
+    assert!(migration.is_same(&[]));
+    assert_has(&migration.target.etcdctl(&["put", "own", "1"]).fails(), "read-only while it follows");
+    assert_has(&migration.target.etcdctl(&["get", "a", "--rev=2"]).fails(), "has been compacted");
+
+    let leader = migration.target.leader();
+    migration.target.signal(leader, Signal::SIGKILL);
+    migration.target.ended(leader);
+    let short = grant(&migration.source, "5");
+    migration.source.etcdctl(&["put", "expires", "1", &format!("--lease={short}")]).ok();
+    migration.source.etcdctl(&["put", "large", &"x".repeat(100_000)]).ok();
+    migration.source.etcdctl(&["del", "a", "c"]).ok();
+    migration.source.etcdctl(&["compact", &(migration.revision() - 1).to_string()]).ok();
+    migration.source.until("the lease expires", || migration.source.etcdctl(&["get", "expires"]).ok().is_empty());
+    migration.target.until("the target has caught up", || migration.is_same(&[]));
+    migration.target.start(leader, &[]);
+    migration.target.until("the member is back", || migration.target.etcdctl_of(&[leader], &["get", "a"]).code == 0);
+
+    let (keyless, before, is_over) = (grant(&migration.source, "500"), migration.revision(), AtomicBool::new(false));
+    let Migration { source, target } = &migration;
+    let switched = std::thread::scope(|scope| {
+        let write = || source.etcdctl(&["put", "busy", "1"]).code == 0;
+        let is_over = &is_over;
+        scope.spawn(move || (0..10_000).take_while(|_| !is_over.load(Ordering::Relaxed) && write()).count());
+        source.until("a client writes", || migration.revision() > before);
+        let switched = migration.run("--switch-over", &[]);
+        is_over.store(true, Ordering::Relaxed);
+        switched
+    });
+    assert_has(&switched.ok(), &format!("Switched over at revision {}", migration.revision()));
+    assert!(migration.is_same(&[]));
+    assert_has(&source.etcdctl(&["put", "late", "1"]).fails(), "corrupt cluster");
+    let (code, output) = follower.ended(target);
+    assert_eq!(code, Some(0), "{output}");
+    assert_has(&target.etcdctl(&["lease", "keep-alive", "--once", &held]).ok(), "TTL(1000)");
+    assert_has(&target.etcdctl(&["lease", "keep-alive", "--once", &keyless]).ok(), "TTL(500)");
+    assert_has(&target.etcdctl(&["lease", "list"]).ok(), "found 2 leases");
+    assert_eq!(target.json(&["put", "own", "1"])["header"]["revision"], migration.revision() + 1);
+    target.etcdctl(&["lease", "revoke", &held]).ok();
+    assert_eq!(target.etcdctl(&["get", "lock"]).ok(), "");
+
+    assert_has(&migration.run("--switch-over", &[]).ok(), "Switched over already");
+    source.etcdctl(&["alarm", "disarm"]).ok();
+    source.etcdctl(&["put", "late", "1"]).ok();
+    assert_has(&migration.run("--switch-over", &[]).fails(), "the source was written to after the switchover");
+}
+
+#[test]
+fn users_move_with_their_passwords_also_if_they_change_meanwhile() {
+    let Some(migration) = Migration::start(1) else { return };
+    let Migration { source, target } = &migration;
+    source.enable_auth();
+    assert_has(&migration.run("--follow", &["--from-user=root:wrong"]).fails(), "invalid user ID or password");
+    let _follower = migration.follow(&["--from-user=root:secret"]);
+    assert_has(&target.etcdctl(&["get", "a"]).fails(), "user name is empty");
+    for line in ["user add app:pw", "role add reads", "role grant-permission reads read a", "user grant-role app reads"]
+    {
+        source.etcdctl(&[ROOT].into_iter().chain(line.split(' ')).collect::<Vec<_>>()).ok();
+    }
+    target.until("the user is there", || target.etcdctl(&["--user=app:pw", "get", "a"]).code == 0);
+    source.etcdctl(&[ROOT, "role", "grant-permission", "reads", "write", "own"]).ok();
+    migration.run("--switch-over", &["--from-user=root:secret"]).ok();
+    assert!(migration.is_same(&[ROOT]));
+    target.etcdctl(&["--user=app:pw", "put", "own", "1"]).ok();
+    assert_has(&target.etcdctl(&["--user=app:pw", "get", "b"]).fails(), "permission denied");
+}
+
+#[test]
+fn the_same_command_continues_after_a_kill_a_compaction_and_a_dead_source() {
+    let Some(mut migration) = Migration::start(1) else { return };
+    drop(migration.follow(&[]));
+    migration.source.etcdctl(&["put", "b", "2"]).ok();
+    assert!(!migration.follow(&[]).log().contains("loaded revision"), "it continues without a snapshot");
+
+    migration.source.etcdctl(&["del", "b"]).ok();
+    migration.source.etcdctl(&["put", "c", "1"]).ok();
+    migration.source.etcdctl(&["compact", &migration.revision().to_string()]).ok();
+    let follower = migration.follow(&["--command-timeout=1s"]);
+    migration.target.until("the target has caught up", || migration.is_same(&[]));
+    assert_has(&follower.log(), "loading a new snapshot");
+
+    migration.source.kill_all();
+    let (code, output) = follower.ended(&migration.target);
+    assert_eq!(code, Some(2), "{output}");
+    assert_has(&output, "the same command continues the migration");
+    migration.source.start(0, &[]);
+    migration.source.until("etcd is back", || migration.source.etcdctl(&["put", "d", "1"]).code == 0);
+    migration.run("--switch-over", &[]).ok();
+    assert!(migration.is_same(&[]));
+}
+
+#[test]
+fn a_target_that_is_not_empty_or_differs_is_not_opened_and_the_source_stays_writable() {
+    let Some(mut migration) = Migration::start(1) else { return };
+    migration.target.etcdctl(&["put", "own", "1"]).ok();
+    assert_has(&migration.run("--switch-over", &[]).fails(), "the target is not empty");
+    assert_eq!(migration.target.etcdctl(&["get", "own"]).ok(), "own\n1\n");
+
+    migration.target = Store::new(1);
+    migration.target.start_all();
+    drop(migration.follow(&[]));
+    // The source loses its data, and gets another history of the same length.
+    let revision = migration.revision();
+    migration.source.kill_all();
+    std::fs::remove_dir_all(migration.source.home.path().join("m0")).expect("remove the data");
+    migration.source.start(0, &[]);
+    migration.source.until("etcd is back", || migration.source.etcdctl(&["get", "a"]).code == 0);
+    assert_has(&migration.run("--switch-over", &[]).fails(), "it was restored");
+    while migration.revision() < revision {
+        migration.source.etcdctl(&["put", "other", "1"]).ok();
+    }
+    let refused = migration.run("--switch-over", &[]).fails();
+    assert_has(&refused, &format!("the hashes of revision {revision} differ"));
+    assert_has(&refused, "the source takes writes again");
+    migration.source.etcdctl(&["put", "other", "2"]).ok();
+    assert_has(&migration.target.etcdctl(&["put", "own", "1"]).fails(), "read-only");
+}
