@@ -117,6 +117,37 @@ impl<'a> View<'a> {
         Ok(self.version_at(key, at)?.is_some_and(|version| version.modified == main))
     }
 
+    /// The revisions from `from` on in which a key of `interval` changed; `None` if finding them takes more than `rows`
+    /// rows.
+    pub fn revisions_since(&self, interval: &Interval, from: i64, rows: usize) -> io::Result<Option<BTreeSet<i64>>> {
+        let mut found = BTreeSet::new();
+        let Some(start) = interval.start() else { return Ok(Some(found)) };
+        let newest = key::version(start, i64::MAX);
+        let mut iterator = match interval {
+            Interval::Key(_) => self.versions_of_key(&newest, upper_of_prefix(key::prefix_of(&newest)))?,
+            Interval::Range(_, end) => self.versions(&newest, Some(key::prefix(end)))?,
+            Interval::From(_) | Interval::Empty => self.versions(&newest, None)?,
+        };
+        iterator.seek(&newest);
+        let mut key = Vec::new();
+        for _ in 0..rows {
+            let Some(raw) = iterator.key() else {
+                return iterator.status().map(|()| Some(found)).map_err(io::Error::other);
+            };
+            let modified = key::parse_version(raw, &mut key).ok_or_else(|| corrupt("version key"))?;
+            if modified >= from {
+                found.insert(modified);
+                iterator.next();
+            } else if matches!(interval, Interval::Key(_)) {
+                return Ok(Some(found));
+            } else {
+                let prefix = key::prefix_of(raw).to_vec();
+                skip_key(&mut iterator, &prefix);
+            }
+        }
+        Ok(None)
+    }
+
     /// An unpositioned iterator over `kv` from `lower` to below `upper`.
     fn versions(&self, lower: &[u8], upper: Option<Vec<u8>>) -> io::Result<RawIterator<'_>> {
         let mut options = ReadOptions::default();

@@ -16,6 +16,10 @@ use crate::mvcc::view::{Source, View};
 /// Changes per read, so that a watch of a quiet key in a busy store frees its thread now and then.
 const CHANGES_PER_READ: usize = 20_000;
 
+/// Rows of `kv` that a read may look at to learn which revisions concern its keys. After a failover, thousands of
+/// watches of single keys resume at once, and each would otherwise read every change since its start.
+const LOOKAHEAD_ROWS: usize = 128;
+
 /// The result of a read: events of whole revisions, and the first revision that was not read.
 pub(crate) struct Read {
     pub batch: WatchBatch,
@@ -42,9 +46,19 @@ fn walk(view: &View<'_>, selector: &Selector, from: i64) -> io::Result<Read> {
     let mut batch = WatchBatch { revision: from - 1, events: Events::new() };
     let (mut bytes, mut looked_at, mut matched) = (0, 0, 0);
     let mut drops = planted::is(Bug::EventDropped) && view.compacted() > 0;
+    let is_far_behind = usize::try_from(view.revision() - from).is_ok_and(|behind| behind > LOOKAHEAD_ROWS);
+    let relevant = if is_far_behind { view.revisions_since(&selector.interval, from, LOOKAHEAD_ROWS)? } else { None };
     let mut changes = view.changes(from)?;
     while let Some((raw, change)) = changes.item() {
         let (main, _) = key::parse_revision(raw).ok_or_else(|| corrupt("revision key"))?;
+        match relevant.as_ref().map(|relevant| relevant.range(main..).next()) {
+            Some(None) => break,
+            Some(Some(&next)) if next > main => {
+                changes.seek(key::revision(next, 0));
+                continue;
+            }
+            _ => (),
+        }
         // A batch ends only between revisions, so that the events of a transaction arrive together (I8).
         if main != batch.revision {
             let full = matched >= limits::WATCH_BATCH_REVISIONS || bytes >= limits::WATCH_BATCH_BYTES;
@@ -83,4 +97,48 @@ fn load(view: &View<'_>, selector: &Selector, main: i64, deleted: bool, changed:
         None
     };
     Ok(event(main, &key, kv, previous).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+    use pintle_proto::store_v1::command::Operation;
+    use prost::Message;
+
+    use super::*;
+    use crate::mvcc::key::Interval;
+    use crate::tests::local::Local;
+    use crate::watch::Filters;
+
+    fn put(key: &str) -> Operation {
+        Operation::Put(PutRequest { key: key.to_owned().into(), ..PutRequest::default() }.encode_to_vec().into())
+    }
+
+    #[test]
+    fn a_watch_of_few_keys_skips_the_changes_of_other_keys() {
+        let local = Local::open();
+        let mut changed: Vec<(i64, &str)> = Vec::new();
+        for key in ["a", "p/1", "p/2", "a", "z", "p/1"] {
+            changed.push((local.one(put(key)).0, key));
+            local.apply(&vec![put("busy"); CHANGES_PER_READ / 4]);
+        }
+        let delete = DeleteRangeRequest { key: "p/2".into(), ..DeleteRangeRequest::default() };
+        changed.push((local.one(Operation::DeleteRange(delete.encode_to_vec().into())).0, "p/2"));
+        let last = local.one(put("busy")).0;
+
+        let prefix = Interval::Range("p/".into(), "p0".into());
+        for interval in [Interval::Key("a".into()), Interval::Key("none".into()), prefix, Interval::From("p".into())] {
+            let selector = Selector { interval, filters: Filters::default(), prev_kv: false };
+            for from in changed.iter().flat_map(|(revision, _)| [*revision, revision + 1]) {
+                let Read { batch, next } = read(&local.store.shared().engine, &selector, from).unwrap();
+                let revisions: Vec<i64> =
+                    batch.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
+                let expected: Vec<i64> = (changed.iter())
+                    .filter(|(revision, key)| *revision >= from && selector.interval.contains(key.as_bytes()))
+                    .map(|(revision, _)| *revision)
+                    .collect();
+                assert_eq!((revisions, next), (expected, last + 1), "{:?} from {from}", selector.interval);
+            }
+        }
+    }
 }
