@@ -7,6 +7,7 @@ use pintle_proto::store_v1::{Command, ImportStatus, ImportStep};
 use pintle_raft::Lane;
 use prost::Message;
 
+use crate::audit::Description;
 use crate::auth::{Grant, token};
 use crate::error::StoreError;
 use crate::import::{self, ImportCommand};
@@ -40,7 +41,18 @@ impl Store {
         })
     }
 
-    pub(crate) async fn import(&self, mut step: ImportStep) -> Result<ImportStatus, StoreError> {
+    pub(crate) async fn import(&self, step: ImportStep) -> Result<ImportStatus, StoreError> {
+        let line = self.audit(|| Some(Description::of_call("Import")));
+        let status = self.propose_import(step).await;
+        match (line, &status) {
+            (Some(mut line), Ok(status)) => line.done(status.revision, None),
+            (Some(mut line), Err(error)) => line.failed(error),
+            (None, _) => (),
+        }
+        status
+    }
+
+    async fn propose_import(&self, mut step: ImportStep) -> Result<ImportStatus, StoreError> {
         if self.shared().consensus()?.admits_legacy_releases() {
             let reason = "an older release founded the target; start its members on new data directories".to_owned();
             return Err(StoreError::Refused { reason });
