@@ -13,7 +13,7 @@ use super::metadata;
 use super::session::{Error, Session};
 
 /// The bits of an alarm's member id that come from the session. The others come from the target's cluster id.
-const SESSION_BITS: u64 = 0xffff;
+const SESSION_BITS: u64 = 0xffff_ffff;
 
 /// A frozen source, with which the target agrees.
 pub(super) struct Verified {
