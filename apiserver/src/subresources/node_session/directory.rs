@@ -44,7 +44,8 @@ pub(crate) enum Read {
 
 /// Whether the server is registered as live.
 pub(crate) async fn has_server(store: &Store, server: u64) -> Result<bool, StoreError> {
-    let request = RangeRequest { key: format!("{SERVERS}{server}").into(), count_only: true, ..RangeRequest::default() };
+    let request =
+        RangeRequest { key: format!("{SERVERS}{server}").into(), count_only: true, ..RangeRequest::default() };
     Ok(store.range(request).await?.count > 0)
 }
 
