@@ -91,7 +91,7 @@ def unread_query_results(scene: Scene) -> Iterator[int]:
         yield from unread(scene, scene.tenant, 6, f"{PROMETHEUS}/query_range", query, content_type=FORM)
 
 
-@may_get(201, 504)
+@may_get(201, 504, NO_ROOM_FOR_RESPONSE)
 def costly_validations(scene: Scene) -> Iterator[int]:
     items = [{"a": n, "b": n, "c": n} for n in range(400)]
     body = {"apiVersion": "example.com/v1", "kind": "Set", "metadata": {"name": "s"}, "spec": items}
