@@ -18,7 +18,7 @@ pub(super) async fn find_members(config: &mut Config) -> Result<()> {
     let dash = if suffix.is_empty() { "" } else { "-" };
     let name = format!("_{service}{dash}{suffix}._tcp.{}.", domain.trim_end_matches('.'));
     let resolvers = resolvers(&std::fs::read_to_string(RESOLV_CONF).with_context(|| format!("read {RESOLV_CONF}"))?);
-    let records = pintle_dataplane::dns::lookup_srv(&resolvers, &name).await;
+    let records = pintle_node::dns::lookup_srv(&resolvers, &name).await;
     let records = records.with_context(|| format!("--discovery-srv: look up {name}"))?;
     let urls = records.iter().map(|(host, port)| Url::parse(&format!("{scheme}://{host}:{port}")));
     let urls: Vec<Url> = urls.collect::<Result<_>>()?;
