@@ -725,8 +725,8 @@ mod tests {
         assert_eq!(duration(given.text("corrupt-check-time")), Some(Duration::from_secs(5)));
         assert_eq!(given.no_effect().map(|(name, _)| name).collect::<Vec<_>>(), ["wal-dir", "ETCD_NOPE", "nope"]);
         assert!(given.check_supported().is_ok());
-        let allowed = FlagValues::from_args(&args(&["--discovery-srv=x", "--discovery="])).unwrap();
-        assert_eq!(allowed.check_supported().unwrap_err().to_string(), "flag -discovery-srv is not supported");
+        let allowed = FlagValues::from_args(&args(&["--discovery-token=x", "--discovery="])).unwrap();
+        assert_eq!(allowed.check_supported().unwrap_err().to_string(), "flag -discovery-token is not supported");
         assert!(from_file("name: {}").is_err() && from_file("[1]").is_err() && from_file("name=a").is_err());
     }
 
