@@ -64,7 +64,7 @@ pub(super) async fn run(source: Settings, mut target: Settings, switches_over: b
     };
     let mut backoff = Backoff::new(Duration::from_millis(100), POLL_INTERVAL);
     loop {
-        let patience = run.source.command_timeout * RETRY_TIMEOUTS;
+        let retry_timeout = run.source.command_timeout * RETRY_TIMEOUTS;
         match run.attempt().await {
             Ok(summary) => return print::out(format!("{summary}\n")),
             Err(Error::NeedsLoad(why)) if run.is_behind_its_load.get() => {
@@ -76,7 +76,7 @@ pub(super) async fn run(source: Settings, mut target: Settings, switches_over: b
                 eprintln!("warning: {why}; loading a new snapshot, during which the target serves nothing");
                 run.needs_load.set(true);
             }
-            Err(Error::Transient(why)) if run.last_success.get().elapsed() < patience => {
+            Err(Error::Transient(why)) if run.last_success.get().elapsed() < retry_timeout => {
                 eprintln!("warning: {why}; retrying");
                 clock::sleep(backoff.next_delay()).await;
             }
