@@ -5,6 +5,7 @@
 //! apply proceeds in this order: write, head index, lease deadlines, published revision, watches. So no client observes
 //! anything that is not written yet (I8).
 
+use std::cell::RefCell;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::engine::{
 use crate::metrics::Applying;
 use crate::mvcc::head::Heads;
 use crate::mvcc::key::{self, Interval};
+use crate::mvcc::lookup::Lookup;
 use crate::mvcc::record::{Version, encode_change, encode_checked};
 use crate::mvcc::view::{Source, View, Visit, attachment_key, lease_key};
 use crate::shared::Shared;
@@ -40,7 +42,9 @@ pub struct StoreMachine {
 
 /// The stored state with the head index in front of it.
 struct Base<'a> {
-    view: View<'a>,
+    view: &'a View<'a>,
+    /// For keys that the head index lacks.
+    lookup: RefCell<Lookup<'a>>,
     heads: &'a Heads,
 }
 
@@ -150,7 +154,8 @@ impl StoreMachine {
     }
 
     fn plan(&mut self, generation: &Generation, term: u64, commands: &[Bytes]) -> io::Result<Plan> {
-        let base = Base { view: generation.view()?, heads: &self.shared.heads };
+        let view = generation.view()?;
+        let base = Base { view: &view, lookup: RefCell::new(Lookup::new(&view)), heads: &self.shared.heads };
         self.applying.begin();
         let plan = apply::apply(&base, self.shared.policies(), term, commands, &mut |name, succeeded| {
             self.applying.done(name, succeeded);
@@ -335,7 +340,7 @@ impl Source for Base<'_> {
         if let Ok(version) = self.heads.get(key) {
             return Ok(Some(version));
         }
-        let version = self.view.newest(key)?;
+        let version = self.lookup.borrow_mut().version_at(key, i64::MAX)?;
         if let Some(version) = &version {
             self.heads.set(key, version);
         }

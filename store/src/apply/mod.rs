@@ -238,11 +238,13 @@ fn lease_exists(overlay: &Overlay<'_>, request: &PutRequest) -> io::Result<bool>
 
 fn do_put(overlay: &mut Overlay<'_>, request: &PutRequest) -> io::Result<PutResponse> {
     let before = overlay.newest(&request.key)?.and_then(|version| version.to_kv(request.key.clone()));
-    let kept = before.clone().unwrap_or_default();
-    let value = if request.ignore_value { kept.value.clone() } else { request.value.clone() };
-    let lease = if request.ignore_lease { kept.lease } else { request.lease };
-    overlay.put(request.key.clone(), value, lease, before.clone());
-    let prev_kv = if request.prev_kv { before } else { None };
+    let value = match request.ignore_value {
+        true => before.as_ref().map(|kv| kv.value.clone()).unwrap_or_default(),
+        false => request.value.clone(),
+    };
+    let lease = if request.ignore_lease { before.as_ref().map_or(0, |kv| kv.lease) } else { request.lease };
+    let prev_kv = if request.prev_kv { before.clone() } else { None };
+    overlay.put(request.key.clone(), value, lease, before);
     Ok(PutResponse { header: header(overlay.revision()), prev_kv })
 }
 

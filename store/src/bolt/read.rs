@@ -65,6 +65,18 @@ impl Bolt {
         Self::with(file)
     }
 
+    /// Opens a file that `snapshot save` wrote, for a caller that runs [`Bolt::verify_checksum`] while it reads.
+    pub(crate) fn open_unverified(path: &Path) -> Result<Self, BoltError> {
+        let file = File::open(path).map_err(BoltError::Io)?;
+        checksum_offset(&file)?;
+        Self::with(file)
+    }
+
+    /// Reads the whole file, and compares the checksum at its end.
+    pub(crate) fn verify_checksum(&self) -> Result<(), BoltError> {
+        check_sum(&self.file)
+    }
+
     fn with(file: File) -> Result<Self, BoltError> {
         let length = file.metadata().map_err(BoltError::Io)?.len();
         let meta = choose_meta(&file)?;
@@ -169,12 +181,16 @@ fn choose_meta(file: &File) -> Result<Meta, BoltError> {
     }
 }
 
-fn check_sum(file: &File) -> Result<(), BoltError> {
+fn checksum_offset(file: &File) -> Result<u64, BoltError> {
     let length = file.metadata().map_err(BoltError::Io)?.len();
     if length % SECTOR != CHECKSUM as u64 {
         return Err(BoltError::NoChecksum);
     }
-    let end = length - CHECKSUM as u64;
+    Ok(length - CHECKSUM as u64)
+}
+
+fn check_sum(file: &File) -> Result<(), BoltError> {
+    let end = checksum_offset(file)?;
     let mut sum = digest::Context::new(&digest::SHA256);
     let mut buffer = vec![0; limits::BOLT_CHECK_BYTES];
     let mut at = 0;

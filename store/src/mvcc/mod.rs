@@ -7,6 +7,7 @@
 pub(crate) mod hash;
 pub(crate) mod head;
 pub mod key;
+pub(crate) mod lookup;
 pub(crate) mod pieces;
 pub(crate) mod range;
 pub(crate) mod record;

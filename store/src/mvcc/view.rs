@@ -10,6 +10,7 @@ use pintle_proto::store_v1::{Alarm, LeaseRecord, MemberAttributes, StateRecord};
 use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMode};
 
 use super::key::{self, Interval};
+use super::lookup::Lookup;
 use super::record::{Row, Version, corrupt, decode_checked};
 use crate::engine::{EXPECTED_PREFIX, Generation, KV, LEASE, MEMBER_PREFIX, META, REV, STATE_KEY, read_state};
 
@@ -88,19 +89,7 @@ impl<'a> View<'a> {
 
     /// The newest version of `key` at revision `at`, which may be a tombstone.
     pub fn version_at(&self, key: &[u8], at: i64) -> io::Result<Option<Version>> {
-        let mut seek = key::prefix(key);
-        let prefix_len = seek.len();
-        key::push_revision(&mut seek, at);
-        let mut iterator = self.versions_of_key(&seek, upper_of_prefix(&seek[..prefix_len]))?;
-        iterator.seek(&seek);
-        match iterator.item() {
-            Some((raw, value)) if raw.len() == seek.len() && raw[..prefix_len] == seek[..prefix_len] => {
-                let modified = key::parse_version(raw, &mut Vec::new()).ok_or_else(|| corrupt("version key"))?;
-                Version::decode(modified, value).map(Some)
-            }
-            Some(_) => Ok(None),
-            None => iterator.status().map(|()| None).map_err(io::Error::other),
-        }
+        Lookup::new(self).version_at(key, at)
     }
 
     /// The version written exactly at `modified`.
@@ -110,11 +99,6 @@ impl<'a> View<'a> {
             .get_pinned_cf(self.generation.family(KV)?, key::version(key, modified))
             .map_err(io::Error::other)?;
         raw.map(|raw| Version::decode(modified, &raw)).transpose()
-    }
-
-    /// Whether the key did not change after `main` and up to `at`.
-    pub fn is_newest(&self, key: &[u8], main: i64, at: i64) -> io::Result<bool> {
-        Ok(self.version_at(key, at)?.is_some_and(|version| version.modified == main))
     }
 
     /// The revisions from `from` on in which a key of `interval` changed; `None` if finding them takes more than `rows`

@@ -9,8 +9,10 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::AlarmType;
@@ -28,7 +30,7 @@ use crate::bolt::{Bolt, BoltError};
 use crate::engine::{Engine, EngineOptions, Generation, KV, LEASE, MEMBERSHIP_KEY, META, REV, STATE_KEY};
 use crate::error::OpenError;
 use crate::limits;
-use crate::mvcc::hash;
+use crate::mvcc::hash::{self, PartialHash};
 use crate::mvcc::key::{self, Interval};
 use crate::mvcc::record::{Live, Version, encode_change, encode_checked};
 use crate::mvcc::view::{Source, attachment_key, lease_key};
@@ -105,15 +107,35 @@ pub fn restore(
         return Err(RestoreError::Occupied { dir: data_dir.to_owned() });
     }
     let failed = |source| RestoreError::File { file: file.to_owned(), source };
-    let bolt = Bolt::open_snapshot(file, !options.skip_hash_check).map_err(failed)?;
+    let verify = !options.skip_hash_check;
+    let bolt = if verify { Bolt::open_unverified(file) } else { Bolt::open(file) }.map_err(failed)?;
     let draft = Draft::make(data_dir)?;
-    let engine = Engine::open(&draft.path.join(STATE_DIR), options.engine.clone())?;
-    let generation = engine.current();
-    let restored = Restoring::new(&bolt, &generation, founding).run(options, progress)?;
-    let digest = restored.revision.unsigned_abs().rotate_left(32) ^ u64::from(restored.hash);
-    found_from(&draft.path.join(RAFT_DIR), founding, digest, |dir| generation.checkpoint(dir))?;
-    drop((generation, engine));
+    // SHA-256 takes as long as all other work. Nothing depends on it until the directory is renamed.
+    let (verified, restored) = thread::scope(|scope| {
+        let verifying = scope.spawn(|| if verify { bolt.verify_checksum() } else { Ok(()) });
+        let restored = populate(&draft.path, &bolt, founding, options, progress);
+        (verifying.join().unwrap_or_else(|panic| resume_unwind(panic)), restored)
+    });
+    // First, because a wrong checksum explains other errors.
+    verified.map_err(failed)?;
+    let restored = restored?;
     draft.finish(data_dir)?;
+    Ok(restored)
+}
+
+/// Writes the state and the Raft log into the empty directory `dir`.
+fn populate(
+    dir: &Path,
+    bolt: &Bolt,
+    founding: &Founding,
+    options: &RestoreOptions,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Restored, RestoreError> {
+    let engine = Engine::open(&dir.join(STATE_DIR), options.engine.clone())?;
+    let generation = engine.current();
+    let restored = Restoring::new(bolt, &generation, founding).run(options, progress)?;
+    let digest = restored.revision.unsigned_abs().rotate_left(32) ^ u64::from(restored.hash);
+    found_from(&dir.join(RAFT_DIR), founding, digest, |dir| generation.checkpoint(dir))?;
     Ok(restored)
 }
 
@@ -197,7 +219,7 @@ impl<'a> Restoring<'a> {
     fn run(mut self, options: &RestoreOptions, progress: &mut dyn FnMut(u64)) -> io::Result<Restored> {
         self.read_compaction()?;
         self.read_leases()?;
-        self.read_changes(progress)?;
+        let mut recent = self.read_changes(progress)?;
         self.read_auth()?;
         self.found.revision = self.found.revision.max(self.found.compact_revision).max(1);
         self.found.revision = self.found.revision.checked_add(options.bump_revision).ok_or_else(too_large)?;
@@ -206,13 +228,14 @@ impl<'a> Restoring<'a> {
         }
         if options.mark_compacted {
             self.found.compact_revision = self.found.revision;
+            recent = PartialHash::default();
         }
         self.read_quotas()?;
         self.attach_leases()?;
         self.write_quotas()?;
         self.write_state()?;
         let view = self.generation.view()?;
-        self.found.hash = hash::hash_kv(&view, self.found.revision, |_| ControlFlow::Continue(()))?;
+        self.found.hash = hash::hash_kv_with(&view, recent)?;
         // Starts from the hash of the data, so that members restored from different files notice it.
         let fingerprint = Some(Fingerprint { hash: self.found.hash, ..Fingerprint::default() });
         let state = StateRecord { fingerprint, ..view.state.clone() };
@@ -261,10 +284,11 @@ impl<'a> Restoring<'a> {
         Ok(())
     }
 
-    fn read_changes(&mut self, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
+    /// Returns the hash of the changes after the compact revision, which saves reading them again.
+    fn read_changes(&mut self, progress: &mut dyn FnMut(u64)) -> io::Result<PartialHash> {
         let (kv, rev) = (self.generation.family(KV)?, self.generation.family(REV)?);
         let mut batch = std::mem::take(&mut self.batch);
-        let (mut changes, mut last) = (0, None::<ChangeKey>);
+        let (mut changes, mut last, mut recent) = (0, None::<ChangeKey>, PartialHash::default());
         // Keys changed in the current revision: each may change only once.
         let mut changed = BTreeSet::new();
         self.rows(schema::KEY, &mut |raw, value| {
@@ -279,6 +303,9 @@ impl<'a> Restoring<'a> {
             }
             batch.put_cf(rev, key::revision(position.main, position.sub), encode_change(&key, &version));
             batch.put_cf(kv, key::version(&key, position.main), version.encode());
+            if position.main > self.found.compact_revision {
+                recent.add(&key, &version);
+            }
             (changes, last) = (changes + 1, Some(position));
             if batch.size_in_bytes() >= limits::RESTORE_BATCH {
                 self.generation.write(std::mem::take(&mut batch))?;
@@ -289,7 +316,7 @@ impl<'a> Restoring<'a> {
         progress(changes);
         self.batch = batch;
         (self.found.changes, self.found.revision) = (changes, last.map_or(0, |last| last.main));
-        Ok(())
+        Ok(recent)
     }
 
     fn read_auth(&mut self) -> io::Result<()> {

@@ -14,6 +14,7 @@ use crate::bolt::{Emitter, Layout};
 use crate::engine::LOADING_KEY;
 use crate::import;
 use crate::mvcc::key;
+use crate::mvcc::lookup::Lookup;
 use crate::mvcc::record::{Change, Version, corrupt, decode_change};
 use crate::mvcc::view::{Source, View};
 use crate::version::CLUSTER_VERSION;
@@ -145,13 +146,13 @@ fn stored(view: &View<'_>, position: ChangeKey, change: &Change<'_>) -> io::Resu
 /// Visits the readable changes in order: all after the compact revision, and for each key the newest one up to it,
 /// unless that is a deletion. A deletion exactly at the compact revision stays, because a watch may begin there.
 fn for_each_kept(view: &View<'_>, visit: &mut dyn FnMut(ChangeKey, &Change<'_>) -> io::Result<()>) -> io::Result<()> {
-    let compacted = view.compacted();
+    let (compacted, mut lookup) = (view.compacted(), Lookup::new(view));
     let mut changes = view.changes(0)?;
     while let Some((raw, change)) = changes.item() {
         let (main, sub) = key::parse_revision(raw).ok_or_else(|| corrupt("revision key"))?;
         let change = decode_change(change)?;
         let lasting = !change.deleted || main == compacted;
-        let kept = main > compacted || (lasting && view.is_newest(change.key, main, compacted)?);
+        let kept = main > compacted || (lasting && lookup.is_newest(change.key, main, compacted)?);
         if kept {
             visit(ChangeKey { main, sub, deleted: change.deleted }, &change)?;
         }

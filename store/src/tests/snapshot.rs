@@ -1,6 +1,7 @@
 //! Snapshot files: their contents besides keys, and files that are rejected. The comparison with the model checks that
 //! all revisions, leases and watches are restored.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use pintle_proto::authpb::permission::Type;
 use pintle_proto::authpb::{Permission, UserAddOptions};
 use pintle_proto::etcdserverpb::{
     AlarmType, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    PutRequest,
+    DeleteRangeRequest, PutRequest,
 };
 use pintle_proto::mvccpb::KeyValue;
 use pintle_proto::store_v1::auth_change::Change;
@@ -19,8 +20,10 @@ use ring::digest::{SHA256, digest};
 
 use super::local::{Local, founding};
 use crate::bolt::{Bolt, Layout};
+use crate::engine::{Engine, EngineOptions};
+use crate::mvcc::hash::hash_kv;
 use crate::mvcc::view::Source;
-use crate::snapshot::{RestoreOptions, Restored, restore};
+use crate::snapshot::{RestoreOptions, Restored, STATE_DIR, restore};
 
 fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
@@ -137,6 +140,24 @@ fn the_revision_can_go_on_later_and_the_past_be_compacted() {
     assert_eq!((bumped.revision, bumped.compact_revision, bumped.keys), (revision + 1000, revision + 1000, 2));
     let options = RestoreOptions { bump_revision: i64::MAX, ..RestoreOptions::default() };
     assert_eq!(try_restore(&file, &options).expect_err("too large"), "the revision would be too large");
+}
+
+#[test]
+fn the_hash_of_a_restore_is_that_of_the_restored_state() {
+    let local = filled();
+    let delete = DeleteRangeRequest { key: Bytes::from_static(b"b"), ..DeleteRangeRequest::default() };
+    local.one(Operation::DeleteRange(encode(&delete)));
+    let file = local.path().join("file");
+    local.save(&file);
+    for (bump_revision, mark_compacted) in [(0, false), (9, false), (9, true)] {
+        let target = tempfile::tempdir().expect("temporary directory");
+        let options = RestoreOptions { bump_revision, mark_compacted, ..RestoreOptions::default() };
+        let restored = restore(&file, target.path(), &founding(), &options, &mut |_| ()).expect("restored");
+        let engine = Engine::open(&target.path().join(STATE_DIR), EngineOptions::default()).expect("open");
+        let generation = engine.current();
+        let hash = hash_kv(&generation.view().expect("view"), restored.revision, |_| ControlFlow::Continue(()));
+        assert_eq!(restored.hash, hash.expect("hash"), "{options:?}");
+    }
 }
 
 #[test]
