@@ -176,7 +176,7 @@ pub const RECLAIM_ROWS: u64 = 100_000;
 pub const RECLAIM_STEP_BYTES: usize = 64 << 20;
 /// Sleep after a scrub batch as a multiple of the batch's duration, with its lower and upper bound. Batches take longer
 /// on a busy machine, and so do the sleeps.
-pub const SCRUB_REST: u32 = 3;
+pub const SCRUB_REST: u32 = 1;
 pub const SCRUB_PAUSE: Duration = Duration::from_millis(5);
 pub const SCRUB_PAUSE_MOST: Duration = Duration::from_millis(500);
 /// Bytes of responses that clients have not read yet: a few hundred lists of 500 pods, or 8 of the largest lists.
