@@ -137,7 +137,7 @@ async fn compaction(cluster: &mut Cluster, data: Data, sizes: &Sizes, found: &mu
     for (kind, samples) in [("put", &puts.samples), ("get", &gets.samples)] {
         let [before, within] = change(samples);
         found.point(format!("{what}: {kind} p99 before, ms"), before.p99_ms, None);
-        found.point(format!("{what}: {kind} p99 meanwhile, ms"), within.p99_ms, None);
+        found.point(format!("{what}: {kind} p99 meanwhile, ms"), within.p99_ms, Some(Goal::AtMost(1.0)));
         let rise = within.p99_ms / before.p99_ms.max(1e-9);
         found.point(format!("{what}: {kind} p99, times that before"), rise, Some(Goal::OwnAtMost(1.1)));
     }

@@ -201,6 +201,8 @@ fn goals_of((case, [ours, theirs]): &(Case, [Stats; 2])) -> Vec<Line> {
     };
     let (per_second, p99): (fn(&Stats) -> f64, fn(&Stats) -> f64) = (|stats| stats.per_second, |stats| stats.p99_ms);
     match (case.row, case.clients) {
+        (Row::Put, 256) => line("per second", Goal::AtLeast(2.5), per_second),
+        (Row::KeepAlive, _) => line("per second", Goal::AtLeast(1.0), per_second),
         (Row::Put | Row::Txn, 256 | 1000) => line("per second", Goal::AtLeast(2.0), per_second),
         (Row::Get | Row::StaleGet, 64..=256) => line("per second", Goal::AtLeast(1.5), per_second),
         (Row::List10000 | Row::ListPaged, _) => line("per second", Goal::AtLeast(2.5), per_second),
