@@ -92,6 +92,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "pintle-common",
         &[
             "pintle-apiserver",
+            "pintle-client",
             "pintle-node",
             "pintle-why",
             "pintle-backup",
@@ -137,6 +138,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "pintle-jepsen",
         &[
+            "pintle-common",
             "pintle-apiserver",
             "pintle-store",
             "pintle-raft",

@@ -11,6 +11,7 @@ pub mod exit;
 pub mod host;
 pub mod https;
 pub mod join_token;
+pub mod kube_access;
 pub mod kubeconfig_file;
 pub mod look_alikes;
 pub mod output;
