@@ -17,7 +17,7 @@ DEB = $(shell scripts/package --deb-path)
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus \
-	tenants ingress bench-ingress etcd-versions migration
+	tenants ingress bench-ingress etcd-versions migration drill
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -117,6 +117,9 @@ operations: setup-run setup-test build ## Run the long operations tests: 200 kil
 
 jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)
 	ETCD=$(ETCD) scripts/jepsen
+
+drill: setup-migration build ## Compare the failover of three servers with that of upstream's control plane (ROUNDS=10, 90 minutes); needs root and Go
+	tests/drill/run
 
 conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance suite (FOCUS=regex), and write docs/reference/conformance.md
 	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)')

@@ -3,6 +3,7 @@
 //! Always holds: a run that did not inject the requested faults is "unknown", never "passed".
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -10,8 +11,10 @@ use anyhow::{Context, Result, bail};
 use serde::Serialize;
 
 use crate::check::Rule;
+use crate::describe::count;
 use crate::history::FaultState;
 use crate::run::Ran;
+use crate::summary::INTERRUPTED;
 
 /// A run with fewer acknowledged requests is inconclusive.
 const REQUESTS: u64 = 500;
@@ -65,6 +68,15 @@ impl FromStr for Expectations {
     }
 }
 
+impl fmt::Display for Expectations {
+    /// Writes the limits as they are parsed.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gap = self.gap.map(|gap| format!("gap={}s", gap.as_secs_f64()));
+        let limits = gap.into_iter().chain(self.violations.iter().map(|(rule, most)| format!("{rule}={most}")));
+        formatter.write_str(&limits.collect::<Vec<_>>().join(","))
+    }
+}
+
 /// `90`, `90s`, `500ms`, `2m`, `1h`.
 ///
 /// # Errors
@@ -95,36 +107,43 @@ pub struct Evaluation {
 /// Evaluates a run against the expectations.
 pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
     let Ran { opening, verdict, summary, unhealed } = ran;
-    let mut broken = unhealed.clone();
-    let mut counts = Vec::new();
-    for (rule, name) in Rule::ALL {
+    let (mut broken, mut counts) = (Vec::new(), Vec::new());
+    for example in verdict.examples() {
+        let name = example.rule.name();
         let seen = verdict.by_rule.get(name).copied().unwrap_or(0);
         if seen > expected.violations.get(name).copied().unwrap_or(0) {
             counts.push(format!("{seen} {name}"));
-            broken.extend(verdict.violations.iter().find(|one| one.rule == rule).map(|one| one.text.clone()));
+            broken.push(example.text.clone());
         }
     }
+    broken.extend(unhealed.iter().cloned());
     let gap = summary.longest_gap().map_or(Duration::ZERO, |(_, length)| Duration::from_micros(length));
     if let Some(most) = expected.gap.filter(|most| gap > *most) {
         broken.push(format!("nobody could write for {}, at most {} was expected", seconds(gap), seconds(most)));
     }
     let mut doubts = Vec::new();
-    for fault in summary.faults.values().filter(|fault| fault.state == FaultState::Failed) {
+    if summary.faults.values().any(|fault| fault.kind == INTERRUPTED) {
+        doubts.push("the run was interrupted".to_owned());
+    }
+    for fault in summary.attempted().filter(|fault| fault.state == FaultState::Failed) {
         doubts.push(format!("{} was not seen to take effect: {}", fault.kind, fault.evidence));
     }
     for planned in &opening.promised {
-        if !summary.faults.values().any(|fault| fault.kind == *planned) {
+        if !summary.attempted().any(|fault| fault.kind == *planned) {
             doubts.push(format!("the run ended before {planned} had its turn"));
         }
     }
     let done = verdict.checked.requests - verdict.checked.refused - verdict.checked.unknown;
-    if done < REQUESTS {
+    if done < REQUESTS && broken.is_empty() {
         doubts.push(format!("only {done} requests were answered, {REQUESTS} are needed to say anything"));
     }
     let faults = summary.faults.values().filter(|fault| fault.state == FaultState::Confirmed).count();
     let writes = verdict.checked.acknowledged_writes;
-    let seen = format!("{writes} acknowledged writes and {faults} faults");
-    let longest = format!("the longest time without a write was {}", seconds(gap));
+    let seen = format!("{} and {}", count(writes, "acknowledged write"), count(faults as u64, "fault"));
+    let mut longest = format!("the longest time without a write was {}", seconds(gap));
+    if let missed @ 1.. = summary.not_reached().len() {
+        longest.push_str(&format!("; there was no time for {} of fault", count(missed as u64, "other kind")));
+    }
     let (outcome, sentence) = match (broken.first(), doubts.first()) {
         (Some(first), _) => {
             let counts = if counts.is_empty() { String::new() } else { format!("{}: ", counts.join(", ")) };
@@ -179,7 +198,7 @@ mod tests {
         assert_eq!(outcome(None, 900, Confirmed, "").0, Outcome::Passed);
         let (evaluated, sentence) = outcome(Some(Rule::Lost), 900, Confirmed, "");
         assert_eq!(evaluated, Outcome::Violated);
-        assert_eq!(sentence, "Violated in 900 acknowledged writes and 1 faults: 1 lost: request 7 is lost.");
+        assert_eq!(sentence, "Violated in 900 acknowledged writes and 1 fault: 1 lost: request 7 is lost.");
         assert_eq!(outcome(Some(Rule::Lost), 900, Confirmed, "lost=1").0, Outcome::Passed);
         assert_eq!(outcome(None, 900, Failed, "").0, Outcome::Unknown);
         assert_eq!(outcome(None, 20, Confirmed, "").0, Outcome::Unknown);
@@ -187,6 +206,19 @@ mod tests {
         let ran = Ran { opening, verdict: verdict(None, 900), ..Ran::default() };
         assert!(evaluate(&ran, &Expectations::default()).sentence.contains("ended before pause-leader had its turn"));
         assert_eq!([Outcome::Passed, Outcome::Violated, Outcome::Unknown].map(Outcome::exit_code), [0, 1, 3]);
+    }
+
+    #[test]
+    fn the_verdict_leads_with_the_worst_finding_and_has_no_doubts_about_a_violation() {
+        let mut both = verdict(Some(Rule::Stale), 20);
+        both.violations[0].text = "request 5 is stale".into();
+        let lost = verdict(Some(Rule::Lost), 20);
+        both.violations.extend(lost.violations);
+        both.by_rule.extend(lost.by_rule);
+        let ran = Ran { verdict: both, unhealed: vec!["m1 does not serve".into()], ..Ran::default() };
+        let evaluated = evaluate(&ran, &Expectations::default());
+        assert!(evaluated.sentence.ends_with(": 1 lost, 1 stale: request 7 is lost."), "{}", evaluated.sentence);
+        assert_eq!(evaluated.reasons, ["request 7 is lost", "request 5 is stale", "m1 does not serve"]);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! Always holds: a process is killed only if its id and start time both match the record.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::{Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use parking_lot::Mutex;
+use pintle_base::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::disks;
@@ -33,6 +34,8 @@ const CURE: &str = "cure ";
 const CURED: &str = "cured ";
 /// A killed process is gone within this.
 const GONE: Duration = Duration::from_secs(10);
+/// Longer than systemd's default of 90 s for stopping or starting a service.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Records what a run creates. Cheap to clone.
 #[derive(Clone)]
@@ -55,9 +58,31 @@ impl Cure {
     /// Builds the shell command, with its environment variables.
     pub fn shell(&self) -> Command {
         let mut shell = Command::new("sh");
-        shell.args(["-c", &self.command]).env("MEMBER", self.member.to_string()).env("ENDPOINT", &self.endpoint);
+        // Ctrl-C reaches the whole process group, and must not leave the command's work half done.
+        let script = format!("trap '' INT; {}", self.command);
+        shell.args(["-c", &script]).env("MEMBER", self.member.to_string()).env("ENDPOINT", &self.endpoint);
         shell.env("SIGNAL", &self.signal).stdin(Stdio::null());
         shell
+    }
+
+    /// Runs the command, and waits for it.
+    pub(crate) async fn run(&self) -> Result<()> {
+        // A file, because a server that the command starts in the background would keep a pipe open.
+        let mut errors = tempfile::tempfile().context("create a temporary file")?;
+        let mut shell = tokio::process::Command::from(self.shell());
+        shell.stdout(Stdio::null()).stderr(errors.try_clone()?).kill_on_drop(true);
+        let Self { command, endpoint, .. } = self;
+        let Ok(status) = clock::timeout(COMMAND_TIMEOUT, shell.status()).await else {
+            bail!("`{command}` for {endpoint} did not end within {} s", COMMAND_TIMEOUT.as_secs());
+        };
+        let status = status.context("run sh")?;
+        if !status.success() {
+            let mut output = Vec::new();
+            errors.rewind().and_then(|()| errors.read_to_end(&mut output)).context("read the command's errors")?;
+            let output = String::from_utf8_lossy(&output);
+            bail!("`{command}` for {endpoint} failed ({status}): {}", output.trim().lines().last().unwrap_or_default());
+        }
+        Ok(())
     }
 }
 
@@ -188,7 +213,8 @@ fn clean_up(dir: &Path) -> usize {
         return 0;
     }
     let notes = fs::read_to_string(dir.join(NOTES)).unwrap_or_default();
-    for cure in cures(&notes) {
+    // The latest first: earlier ones may need the members that later ones restore.
+    for cure in cures(&notes).iter().rev() {
         // A failure shows at the member itself.
         let _ = cure.shell().stdout(Stdio::null()).stderr(Stdio::null()).status();
     }

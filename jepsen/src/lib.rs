@@ -10,6 +10,7 @@
 //! `check`, `model`, `mix`, `summary` and `evaluation` are pure, so a history can be checked again from its file alone.
 //! `objects` is the client for a cluster's Kubernetes API, as `wire` is for its store. `cluster`, `failover` and
 //! `writers` measure how long a cluster is unavailable; tests use them too. `results` writes HTML, JSON and JUnit.
+//! `drill` tests an installed control plane of any distribution, through the Kubernetes API alone.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 // Floats are used only for charts and rates.
 #![allow(clippy::cast_precision_loss)]
@@ -18,7 +19,10 @@ pub mod check;
 pub mod clocks;
 pub mod cluster;
 mod compat;
+mod describe;
 pub mod disks;
+#[cfg(feature = "drill")]
+pub mod drill;
 pub mod evaluation;
 pub mod export;
 pub mod failover;
@@ -29,6 +33,7 @@ pub mod hosts;
 pub mod links;
 pub mod load;
 pub mod local;
+pub mod login;
 pub mod mix;
 pub mod model;
 pub mod nodes;
@@ -39,6 +44,7 @@ pub mod recorder;
 pub mod results;
 pub mod run;
 pub mod session;
+pub mod shell;
 pub mod shrink;
 pub mod sim;
 pub mod story;

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::nodes::Elsewhere;
 use crate::objects::Access;
+use crate::shell::quoted;
 use crate::wire::Security;
 
 /// Reads the servers of a cluster from the `pintle` binary.
@@ -59,11 +60,6 @@ fn exported(text: &str) -> HashMap<String, String> {
         Some((name.to_owned(), plain(value)))
     };
     text.lines().filter_map(line).collect()
-}
-
-/// Quotes text as one shell word.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use crate::disks::Disk;
 use crate::guard::{Cure, Guard};
 use crate::hosts::{self, Host, Hosts};
 use crate::links::Links;
+use crate::login::Login;
 use crate::objects::Access;
 use crate::wire::{Client, Security};
 
@@ -103,6 +104,7 @@ pub struct Nodes {
     members: Vec<Node>,
     pub links: Links,
     security: Security,
+    login: Option<Login>,
     pub able: Capabilities,
 }
 
@@ -171,7 +173,7 @@ impl Nodes {
             (0..members).map(|member| format!("m{member}=http://{}", advertised(member))).collect();
         let able =
             Capabilities { members, ends: true, signals: true, own: true, hosts: hosts.is_some(), disks, clocks };
-        let mut nodes = Self { members: Vec::new(), links, security: Security::default(), able };
+        let mut nodes = Self { members: Vec::new(), links, security: Security::default(), login: None, able };
         for member in 0..members {
             let (mut peer, client) = (at(ports[3 * member + 1]), at(ports[3 * member + 2]));
             let mut serves = client;
@@ -226,14 +228,24 @@ impl Nodes {
             members: members.endpoints.iter().enumerate().map(node).collect(),
             links: Links::new(count),
             security: members.security.clone(),
+            login: None,
             able: Capabilities { members: count, ends, signals: members.signals, ..Capabilities::default() },
         }
+    }
+
+    pub(crate) fn with_login(self, login: Option<Login>) -> Self {
+        Self { login, ..self }
     }
 
     /// # Errors
     /// If an address is invalid.
     pub fn clients(&self) -> Result<Vec<Client>> {
-        self.members.iter().map(|member| Client::new(&member.client, &self.security)).collect()
+        (0..self.count()).map(|member| self.client(member)).collect()
+    }
+
+    /// A client with a new connection.
+    fn client(&self, member: usize) -> Result<Client> {
+        Ok(Client::new(&self.members[member].client, &self.security)?.with_login(self.login.clone()))
     }
 
     pub fn addresses(&self) -> Vec<String> {
@@ -301,7 +313,6 @@ impl Nodes {
     /// If it does not run or does not end within `limit`.
     pub async fn end(&mut self, member: usize, signal: Signal, limit: Duration) -> Result<String> {
         let endpoint = self.members[member].client.clone();
-        let security = self.security.clone();
         match &mut self.members[member].runs {
             Runs::Here(process) => {
                 let id = process.end(signal, limit).await.with_context(|| format!("end m{member}"))?;
@@ -310,7 +321,7 @@ impl Nodes {
             }
             Runs::Elsewhere(foreign) => {
                 foreign.end(&endpoint, signal).await?;
-                falls_silent(&endpoint, &security, limit).await
+                falls_silent(&endpoint, &self.client(member)?, limit).await
             }
         }
     }
@@ -360,7 +371,7 @@ impl Nodes {
             Runs::Here(process) => process.pause(limit).await,
             Runs::Elsewhere(foreign) => {
                 foreign.pause(&endpoint).await?;
-                falls_silent(&endpoint, &self.security, limit).await
+                falls_silent(&endpoint, &self.client(member)?, limit).await
             }
         }
     }
@@ -415,7 +426,7 @@ impl Nodes {
     /// # Errors
     /// If it exits or takes longer than `limit`. The error has the last line of its log.
     pub async fn serves(&mut self, member: usize, limit: Duration) -> Result<()> {
-        let client = Client::new(&self.members[member].client, &self.security)?;
+        let client = self.client(member)?;
         let deadline = clock::now() + limit;
         loop {
             if let Some(status) = self.has_ended(member)? {
@@ -533,27 +544,27 @@ impl Foreign {
     }
 
     async fn start(&mut self, endpoint: &str) -> Result<()> {
-        run(&self.cure(endpoint, self.start.as_ref(), Signal::SIGCONT)?).await?;
+        self.cure(endpoint, self.start.as_ref(), Signal::SIGCONT)?.run().await?;
         self.down = false;
         self.healed()
     }
 
     async fn end(&mut self, endpoint: &str, signal: Signal) -> Result<()> {
         self.harm(&self.cure(endpoint, self.start.as_ref(), Signal::SIGCONT)?)?;
-        run(&self.cure(endpoint, self.kill.as_ref(), signal)?).await?;
+        self.cure(endpoint, self.kill.as_ref(), signal)?.run().await?;
         self.down = true;
         Ok(())
     }
 
     async fn pause(&mut self, endpoint: &str) -> Result<()> {
         self.harm(&self.cure(endpoint, self.kill.as_ref(), Signal::SIGCONT)?)?;
-        run(&self.cure(endpoint, self.kill.as_ref(), Signal::SIGSTOP)?).await?;
+        self.cure(endpoint, self.kill.as_ref(), Signal::SIGSTOP)?.run().await?;
         self.paused = true;
         Ok(())
     }
 
     async fn resume(&mut self, endpoint: &str) -> Result<()> {
-        run(&self.cure(endpoint, self.kill.as_ref(), Signal::SIGCONT)?).await?;
+        self.cure(endpoint, self.kill.as_ref(), Signal::SIGCONT)?.run().await?;
         self.paused = false;
         self.healed()
     }
@@ -566,8 +577,8 @@ fn state(process: u32) -> Option<char> {
 }
 
 /// Waits until an external member stops responding. Returns the evidence.
-async fn falls_silent(endpoint: &str, security: &Security, limit: Duration) -> Result<String> {
-    let (client, deadline) = (Client::new(endpoint, security)?, clock::now() + limit);
+async fn falls_silent(endpoint: &str, client: &Client, limit: Duration) -> Result<String> {
+    let deadline = clock::now() + limit;
     while client.status(SILENT).await.is_ok() {
         if clock::now() > deadline {
             bail!("{endpoint} still answers {} s after the command that should stop that", limit.as_secs());
@@ -575,14 +586,4 @@ async fn falls_silent(endpoint: &str, security: &Security, limit: Duration) -> R
         clock::sleep(Duration::from_millis(20)).await;
     }
     Ok(format!("{endpoint} does not answer"))
-}
-
-/// Runs a command of the user's for one member.
-async fn run(cure: &Cure) -> Result<()> {
-    let output = tokio::process::Command::from(cure.shell()).kill_on_drop(true).output().await.context("run sh")?;
-    if !output.status.success() {
-        let (said, Cure { command, member, .. }) = (String::from_utf8_lossy(&output.stderr), cure);
-        bail!("`{command}` for m{member} failed ({}): {}", output.status, said.trim());
-    }
-    Ok(())
 }

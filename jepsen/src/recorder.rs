@@ -79,7 +79,7 @@ impl Recorder {
         Duration::from_micros(self.inner.lock().summary.gap_of(fault))
     }
 
-    /// The violations since the last call.
+    /// The violations since the last call that are the first of their rule.
     ///
     /// # Errors
     /// If the history could not be written.
@@ -90,7 +90,9 @@ impl Recorder {
         }
         inner.writer.flush()?;
         let all = inner.checker.violations();
-        let new = all[inner.reported..].iter().map(|violation| violation.text.clone()).collect();
+        let is_first = |at: &usize| all[..*at].iter().all(|earlier| earlier.rule != all[*at].rule);
+        let new = (inner.reported..all.len()).filter(is_first);
+        let new = new.map(|at| format!("{}: {}", all[at].rule.name(), all[at].text)).collect();
         inner.reported = all.len();
         Ok(new)
     }

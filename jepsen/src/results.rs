@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::check::{Checker, Rule};
+use crate::check::{Checker, Rule, Violation};
 use crate::evaluation::{Evaluation, Expectations, Outcome, evaluate};
 use crate::history::Reader;
-use crate::page::{Part, escape, page};
+use crate::page::{Part, escape, page_with_proofs};
 use crate::run::Ran;
 use crate::story;
 use crate::summary::Summary;
@@ -41,19 +41,26 @@ pub fn read(path: &Path) -> Result<Ran> {
 /// If a file cannot be written.
 pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Result<Vec<Evaluation>> {
     let judgements: Vec<Evaluation> = runs.iter().map(|(ran, _)| evaluate(ran, expected)).collect();
-    let stories = runs.iter().map(|(ran, history)| story::tell(history, &ran.verdict.violations));
-    let stories = stories.collect::<Result<Vec<_>>>()?;
-    let parts = runs.iter().zip(&judgements).zip(&stories);
-    let parts: Vec<Part<'_>> = parts.map(|(((ran, _), judgement), stories)| Part { ran, judgement, stories }).collect();
-    let save = |name: &str, text: String| {
-        let path = dir.join(name);
-        std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
-    };
-    save("report.html", page(&parts))?;
+    let mut proofs = Vec::new();
+    for (ran, history) in runs {
+        let prove = |violation: &Violation| {
+            eprintln!("shrinking the history for the rule `{}`", violation.rule.name());
+            story::prove(history, violation)
+        };
+        proofs.push(ran.verdict.examples().map(prove).collect::<Result<Vec<_>>>()?);
+    }
+    let parts = runs.iter().zip(&judgements);
+    let parts: Vec<Part<'_>> = parts.map(|((ran, _), judgement)| Part { ran, judgement, stories: &[] }).collect();
+    save(dir, "report.html", &page_with_proofs(&parts, &proofs))?;
     let verdicts: Vec<_> = parts.iter().map(verdict).collect();
-    save("verdict.json", serde_json::to_string_pretty(&verdicts)?)?;
-    save("junit.xml", junit(&parts))?;
+    save(dir, "verdict.json", &serde_json::to_string_pretty(&verdicts)?)?;
+    save(dir, "junit.xml", &junit(&parts))?;
     Ok(judgements)
+}
+
+pub(crate) fn save(dir: &Path, name: &str, text: &str) -> Result<()> {
+    let path = dir.join(name);
+    std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
 }
 
 fn verdict(part: &Part<'_>) -> serde_json::Value {
@@ -66,6 +73,7 @@ fn verdict(part: &Part<'_>) -> serde_json::Value {
         "checked": ran.verdict.checked,
         "violations": ran.verdict.by_rule,
         "faults": ran.summary.faults.values().collect::<Vec<_>>(),
+        "not_reached": ran.summary.not_reached(),
         "longest_gap_us": ran.summary.longest_gap().map(|(_, length)| length),
         "commands": ran.summary.commands,
         "seed": ran.opening.seed,
@@ -81,16 +89,7 @@ fn junit(parts: &[Part<'_>]) -> String {
         let (name, cases) = (escape(&ran.opening.system), Rule::ALL.len() + 1);
         let _ =
             writeln!(text, "<testsuite name=\"{name}\" tests=\"{cases}\" failures=\"{broken}\" skipped=\"{skipped}\">");
-        let sentence = escape(&judgement.sentence);
-        let _ = match judgement.outcome {
-            Outcome::Passed => writeln!(text, "<testcase name=\"verdict\"/>"),
-            Outcome::Violated => {
-                writeln!(text, "<testcase name=\"verdict\"><failure message=\"{sentence}\"/></testcase>")
-            }
-            Outcome::Unknown => {
-                writeln!(text, "<testcase name=\"verdict\"><skipped message=\"{sentence}\"/></testcase>")
-            }
-        };
+        text.push_str(&verdict_case(judgement.outcome, &judgement.sentence));
         for (rule, name) in Rule::ALL {
             let first = ran.verdict.violations.iter().find(|violation| violation.rule == rule);
             let _ = match first {
@@ -105,4 +104,14 @@ fn junit(parts: &[Part<'_>]) -> String {
     }
     text.push_str("</testsuites>\n");
     text
+}
+
+/// The test case for a run as a whole.
+pub(crate) fn verdict_case(outcome: Outcome, sentence: &str) -> String {
+    let element = match outcome {
+        Outcome::Passed => return "<testcase name=\"verdict\"/>\n".to_owned(),
+        Outcome::Violated => "failure",
+        Outcome::Unknown => "skipped",
+    };
+    format!("<testcase name=\"verdict\"><{element} message=\"{}\"/></testcase>\n", escape(sentence))
 }

@@ -18,12 +18,13 @@ use crate::faults::{Fault, JUMP, Made, PAIRS, Schedule};
 use crate::guard::Guard;
 use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Writer};
 use crate::load;
+use crate::login::Login;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
 use crate::objects::Objects;
 use crate::port::Port;
 use crate::recorder::Recorder;
 use crate::session::{Load, Session, WHOLE};
-use crate::summary::Summary;
+use crate::summary::{INTERRUPTED, MORE_TIME, Summary};
 use crate::wire::Client;
 
 /// Fault-free time before the first fault and after each.
@@ -87,6 +88,23 @@ pub struct Plan {
     pub own: Vec<String>,
 }
 
+/// Further parameters of a run.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The user that clients of an external store authenticate as.
+    pub login: Option<Login>,
+    /// Injects this number of faults, instead of as many as fit into [`Plan::time`].
+    fault_count: Option<usize>,
+}
+
+impl Options {
+    /// Makes a run with the seed of `earlier` inject the same faults, however long they take.
+    pub fn repeat_faults_of(&mut self, earlier: &Ran) {
+        self.fault_count = Some(earlier.summary.attempted().count());
+    }
+}
+
 #[derive(Default)]
 pub struct Ran {
     pub opening: Opening,
@@ -103,6 +121,7 @@ struct Run {
     objects: Option<Objects>,
     /// Failures that the injected faults do not explain.
     troubles: Vec<String>,
+    fault_count: Option<usize>,
     stop: CancellationToken,
 }
 
@@ -112,6 +131,20 @@ struct Run {
 /// # Errors
 /// If the harness itself fails: no ports, no binary, a full disk.
 pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationToken) -> Result<Vec<(Ran, PathBuf)>> {
+    run_with(plan, &Options::default(), history, guard, stop).await
+}
+
+/// Like [`run`], with options.
+///
+/// # Errors
+/// The same as for [`run`].
+pub async fn run_with(
+    plan: &Plan,
+    options: &Options,
+    history: &Path,
+    guard: &Guard,
+    stop: CancellationToken,
+) -> Result<Vec<(Ran, PathBuf)>> {
     let schedule = Schedule::new(plan.seed, plan.system.able(plan.members), &plan.faults)?;
     let links = Group::new("links");
     let dir = guard.dir().join(plan.system.name());
@@ -126,7 +159,8 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
         }
         System::Elsewhere(elsewhere) => {
             prefix = format!("{prefix}{:08x}/", rng::below(u64::from(u32::MAX)));
-            (Nodes::elsewhere(elsewhere, Some(guard)), format!("store at {}", elsewhere.endpoints.join(", ")))
+            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(options.login.clone());
+            (nodes, format!("store at {}", elsewhere.endpoints.join(", ")))
         }
     };
     let opening = Opening {
@@ -148,7 +182,7 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
         _ => None,
     };
     let session = Session::new(nodes.clients()?, Recorder::new(Writer::create(history, &opening)?), prefix);
-    let mut run = Run { nodes, session, objects, troubles: Vec::new(), stop };
+    let mut run = Run { nodes, session, objects, troubles: Vec::new(), fault_count: options.fault_count, stop };
     let [load, watches] = ["load", "watches"].map(Group::new);
     let worked = run.work(plan, schedule, &load, &watches).await;
     // Stop the clients after an error too: nothing may write while the keys are removed.
@@ -224,34 +258,44 @@ impl Run {
         let begin = clock::now();
         let mut number = 0;
         for (fault, needs) in schedule.skipped() {
-            number += 1;
-            let (state, kind, evidence) = (FaultState::Skipped, fault.name.to_owned(), needs.clone());
-            self.record(&Event::Fault { fault: number, state, kind, members: Vec::new(), evidence, began: 0 });
+            self.record_omission(&mut number, FaultState::Skipped, fault.name, needs);
             println!("          {:<16} skipped, needs {needs}", fault.name);
         }
+        println!("{:>8}  {:<16} {:<9} evidence", "start", "fault", "members");
         self.pause(CALM).await;
-        // Each fault that was requested by name runs once, however long that takes. No faults are skipped in that case.
-        let planned = u32::try_from(plan.faults.len())?;
-        while (begin.elapsed() < plan.time || number < planned) && !self.stop.is_cancelled() {
+        for injected in 0.. {
+            // Each fault that was requested by name runs once, however long that takes.
+            let is_due = begin.elapsed() < plan.time || injected < plan.faults.len();
+            if !self.fault_count.map_or(is_due, |count| injected < count) || self.stop.is_cancelled() {
+                break;
+            }
             let Some((fault, lasts)) = schedule.next_fault() else { break };
             number += 1;
             let which: Vec<&Fault> = schedule.during().into_iter().chain([fault]).collect();
-            self.one_fault(number, &which, lasts, begin, &mut random).await?;
+            self.one_fault(number, &which, lasts, &mut random).await?;
         }
         if schedule.faults().is_empty() {
             self.pause(plan.time).await;
         }
+        if self.stop.is_cancelled() {
+            self.record_omission(&mut number, FaultState::Failed, INTERRUPTED, "Ctrl-C");
+        }
+        let missed: Vec<&str> = schedule.not_reached().iter().map(|fault| fault.name).collect();
+        missed.iter().for_each(|name| self.record_omission(&mut number, FaultState::Skipped, name, MORE_TIME));
+        if !missed.is_empty() {
+            println!("          not reached: {}", missed.join(", "));
+        }
         Ok(())
     }
 
-    async fn one_fault(
-        &mut self,
-        fault: u32,
-        which: &[&Fault],
-        lasts: Duration,
-        begin: clock::Instant,
-        random: &mut SmallRng,
-    ) -> Result<()> {
+    /// Records a fault that is not injected, under the next `number`.
+    fn record_omission(&self, number: &mut u32, state: FaultState, kind: &str, reason: &str) {
+        *number += 1;
+        let (kind, evidence) = (kind.to_owned(), reason.to_owned());
+        self.record(&Event::Fault { fault: *number, state, kind, members: Vec::new(), evidence, began: 0 });
+    }
+
+    async fn one_fault(&mut self, fault: u32, which: &[&Fault], lasts: Duration, random: &mut SmallRng) -> Result<()> {
         let began = self.session.recorder.now();
         let name = which.iter().map(|fault| fault.name).collect::<Vec<_>>().join("+");
         let made = self.make(which, random).await;
@@ -276,11 +320,11 @@ impl Run {
         let word = if state == FaultState::Confirmed { "confirmed" } else { "FAILED" };
         println!(
             "{:>6.1} s  {name:<16} {whom:<9} {word}: {evidence}; no write for {}",
-            begin.elapsed().as_secs_f64(),
+            Duration::from_micros(began).as_secs_f64(),
             self.recorders().map(|recorder| seconds(recorder.gap_of(fault))).collect::<Vec<_>>().join(", by the API "),
         );
         for recorder in self.recorders() {
-            recorder.new_violations()?.iter().for_each(|text| println!("          VIOLATION: {text}"));
+            recorder.new_violations()?.iter().for_each(|text| println!("          VIOLATION, {text}"));
         }
         Ok(())
     }

@@ -16,6 +16,10 @@ use crate::history::{
 
 /// Time limit. By then the history is short enough, or will not get shorter soon.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
+/// The same for each rule in a report.
+const PROOF_TIME_LIMIT: Duration = Duration::from_secs(5);
+/// Microseconds after a violation that a proof may use. With fewer keys, watches confirm a revision later.
+const PROOF_MARGIN: u64 = 5_000_000;
 
 /// The result of shrinking a history.
 pub struct Shrunk {
@@ -43,38 +47,50 @@ pub fn shrink(from: &Path, to: &Path) -> Result<Option<Shrunk>> {
     // Some violations need all keys, or the create revision and version of a key.
     for (keys, objects) in [(Some(&keys), true), (None, true), (None, opening.objects)] {
         let opening = Opening { objects, ..opening.clone() };
-        let mut records = restrict(Reader::open(from)?, keys)?;
-        if objects {
-            records.iter_mut().for_each(forget_age);
-        }
-        let found = violations(&opening, &records);
-        if let Some(wanted) = found.iter().find(|(rule, _)| *rule == violation.rule).cloned() {
-            let known = found.into_iter().collect();
-            let requests = keep(&opening, records, &wanted, &known, to)?;
+        let records = restrict(Reader::open(from)?, keys, u64::MAX)?;
+        if let Some((_, records)) = minimize(&opening, records, violation.rule, TIME_LIMIT) {
+            let mut writer = Writer::create(to, &opening)?;
+            records.iter().try_for_each(|record| writer.append(record))?;
+            writer.flush()?;
+            let requests = records.iter().filter(|record| matches!(record.event, Event::Begin { .. })).count();
             return Ok(Some(Shrunk { violation, requests, before }));
         }
     }
     bail!("the violation is gone when its history is read again")
 }
 
-/// Writes the shortest history found that shows `wanted`, and only `known` violations. Returns its number of requests.
-fn keep(
+/// A quick shrink for a report: a violation of the same rule on the same keys, and the records that it needs. `None` if
+/// these keys alone show none.
+pub(crate) fn proof(history: &Path, violation: &Violation) -> Result<Option<(Violation, Vec<Record>)>> {
+    let (keys, reader) = (keys_of(violation, Reader::open(history)?)?, Reader::open(history)?);
+    let opening = Opening { objects: true, ..reader.opening.clone() };
+    Ok(minimize(
+        &opening,
+        restrict(reader, Some(&keys), violation.at + PROOF_MARGIN)?,
+        violation.rule,
+        PROOF_TIME_LIMIT,
+    ))
+}
+
+/// The first violation of `rule`, and the shortest history found that shows it without causing new ones.
+fn minimize(
     opening: &Opening,
-    records: Vec<Record>,
-    wanted: &(Rule, String),
-    known: &HashSet<(Rule, String)>,
-    to: &Path,
-) -> Result<usize> {
+    mut records: Vec<Record>,
+    rule: Rule,
+    limit: Duration,
+) -> Option<(Violation, Vec<Record>)> {
+    if opening.objects {
+        records.iter_mut().for_each(forget_age);
+    }
+    let found = violations(opening, &records);
+    let wanted = found.iter().find(|one| one.rule == rule)?.clone();
+    let known: HashSet<String> = found.into_iter().map(|one| one.text).collect();
     let shows = |records: &[Record]| {
         let found = violations(opening, records);
-        found.contains(wanted) && found.iter().all(|one| known.contains(one))
+        found.iter().any(|one| one.text == wanted.text) && found.iter().all(|one| known.contains(&one.text))
     };
-    let records = leave_out(records, shows);
-
-    let mut writer = Writer::create(to, opening)?;
-    records.iter().try_for_each(|record| writer.append(record))?;
-    writer.flush()?;
-    Ok(records.iter().filter(|record| matches!(record.event, Event::Begin { .. })).count())
+    let records = leave_out(records, shows, limit);
+    Some((wanted, records))
 }
 
 /// Clears the create revision and version of keys, so that their earlier writes can be removed.
@@ -99,10 +115,10 @@ fn forget_age(record: &mut Record) {
     }
 }
 
-fn violations(opening: &Opening, records: &[Record]) -> Vec<(Rule, String)> {
+fn violations(opening: &Opening, records: &[Record]) -> Vec<Violation> {
     let mut checker = Checker::of(opening);
     records.iter().for_each(|record| checker.take(record));
-    checker.finish().violations.into_iter().map(|violation| (violation.rule, violation.text)).collect()
+    checker.finish().violations
 }
 
 /// The keys that a violation is about: those of its requests and of its revisions.
@@ -135,11 +151,11 @@ fn touched(request: &Request, keys: &mut BTreeSet<String>) {
     }
 }
 
-/// The history as clients would have seen it if there were only some keys. All of it without `keys`.
-fn restrict(mut reader: Reader, keys: Option<&BTreeSet<String>>) -> Result<Vec<Record>> {
+/// The history up to the time `until`, as clients would have seen it if there were only `keys`, or all keys.
+fn restrict(mut reader: Reader, keys: Option<&BTreeSet<String>>, until: u64) -> Result<Vec<Record>> {
     let (mut records, mut begun) = (Vec::<Option<Record>>::new(), HashMap::<u64, usize>::new());
     let has = |key: &str| keys.is_none_or(|keys| keys.contains(key));
-    while let Some(mut record) = reader.next_record()? {
+    while let Some(mut record) = reader.next_record()?.filter(|record| record.at <= until) {
         match &mut record.event {
             Event::Status { .. } | Event::Command { .. } | Event::Fault { state: FaultState::Skipped, .. } => continue,
             Event::Hash { .. } if keys.is_some() => continue,
@@ -213,8 +229,8 @@ fn narrow(request: &mut Request, mut response: Option<&mut Response>, has: &impl
 }
 
 /// Removes unneeded records: whole watches, then half of the requests, then ever smaller parts.
-fn leave_out(mut records: Vec<Record>, shows: impl Fn(&[Record]) -> bool) -> Vec<Record> {
-    let deadline = Instant::now() + TIME_LIMIT;
+fn leave_out(mut records: Vec<Record>, shows: impl Fn(&[Record]) -> bool, limit: Duration) -> Vec<Record> {
+    let deadline = Instant::now() + limit;
     for watch in records.iter().filter_map(watch_of).collect::<BTreeSet<_>>() {
         let without: Vec<Record> = records.iter().filter(|record| watch_of(record) != Some(watch)).cloned().collect();
         if shows(&without) {
@@ -362,6 +378,8 @@ mod tests {
         );
         // The read, and what it should have answered.
         assert!(shrunk.requests <= 3, "{}", std::fs::read_to_string(&to).expect("read"));
+        let (violation, records) = proof(&path, &shrunk.violation).expect("read").expect("a proof");
+        assert_eq!((violation.ops, records.len() <= 10), (vec![201], true), "{records:#?}");
         assert!(shrink(&to, &path).expect("read").is_some());
     }
 }

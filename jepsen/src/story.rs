@@ -10,8 +10,10 @@ use anyhow::Result;
 use jiff::Timestamp;
 
 use crate::check::Violation;
+use crate::describe;
 use crate::evaluation::seconds;
 use crate::history::{Event, Outcome, Reader, Record};
+use crate::shrink;
 
 /// Number of violations that get their context.
 const STORIES: usize = 20;
@@ -22,6 +24,33 @@ const LOG_LINES: usize = 8;
 const AROUND: u64 = 1_500_000;
 const LOG_AROUND: u64 = 300_000;
 const LINE_CHARS: usize = 400;
+
+/// A violation with the evidence for it.
+pub(crate) struct Proof {
+    pub violation: Violation,
+    pub records: Vec<Record>,
+    /// Whether the records alone violate the rule. Otherwise they are only those that the violation names.
+    pub is_shrunk: bool,
+    /// What the members logged at that time.
+    pub logs: Vec<String>,
+}
+
+/// Finds the few records of the history at `path` that show a violation.
+pub(crate) fn prove(path: &Path, violation: &Violation) -> Result<Proof> {
+    let mut reader = Reader::open(path)?;
+    let is_fault = |record: &&Record| matches!(record.event, Event::Fault { .. });
+    let is_short = |records: &[Record]| records.len() - records.iter().filter(is_fault).count() <= LINES;
+    let shrunk = shrink::proof(path, violation)?.filter(|(_, records)| is_short(records));
+    let is_shrunk = shrunk.is_some();
+    let (violation, mut records) = shrunk.unwrap_or_else(|| (violation.clone(), Vec::new()));
+    while !is_shrunk && records.len() < LINES {
+        let Some(record) = reader.next_record()? else { break };
+        records.extend(belongs(&record, &violation).then_some(record));
+    }
+    let begun = reader.opening.begun.parse::<Timestamp>();
+    let logs = begun.map(|begun| logs(path, begun, violation.at)).unwrap_or_default();
+    Ok(Proof { violation, records, is_shrunk, logs })
+}
 
 /// Collects the context of the first violations, from the history at `path` and the logs beside it.
 ///
@@ -77,20 +106,7 @@ fn belongs(record: &Record, violation: &Violation) -> bool {
 }
 
 fn line(record: &Record) -> String {
-    let at = seconds(Duration::from_micros(record.at));
-    let text = match &record.event {
-        Event::Begin { op, member, request } => format!("request {op} goes to m{member}: {}", json(request)),
-        Event::End { op, outcome } => format!("request {op} ends: {}", json(outcome)),
-        Event::Shown { watch, revision, changes } => {
-            format!("watch {watch} shows revision {revision}: {}", json(changes))
-        }
-        other => json(other),
-    };
-    format!("{at:>10}  {text}")
-}
-
-fn json(value: &impl serde::Serialize) -> String {
-    short(&serde_json::to_string(value).unwrap_or_default())
+    format!("{:>10}  {}", seconds(Duration::from_micros(record.at)), short(&describe::event(&record.event)))
 }
 
 fn short(text: &str) -> String {
@@ -167,7 +183,7 @@ mod tests {
         let stories = tell(&path, &[violation]).expect("a story");
         let lines = &stories[0].1;
         assert_eq!(lines.len(), 5, "{lines:#?}");
-        assert!(lines[0].contains("2.00 s  request 2 goes to m2: {\"put\":{\"key\":\"k\""), "{}", lines[0]);
+        assert!(lines[0].contains("2.00 s  request 2 goes to m2: put k = 1"), "{}", lines[0]);
         assert!(
             lines[2].contains("request 3 ends")
                 && lines[3].starts_with("pintle-m0.log: 2026")

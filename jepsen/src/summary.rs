@@ -16,6 +16,11 @@ const GAP: u64 = 50_000;
 /// Time after a fault that still counts towards it, because healing may cost writes too.
 const AFTERMATH: u64 = 3_000_000;
 
+/// The missing prerequisite of a skipped fault that was possible, but that the run ended before.
+pub(crate) const MORE_TIME: &str = "a longer --time";
+/// The kind of the failed fault that marks a run as ended by Ctrl-C.
+pub(crate) const INTERRUPTED: &str = "interrupted";
+
 /// Largest latency that the histograms distinguish, in microseconds.
 const LONGEST: u64 = 60_000_000;
 
@@ -179,6 +184,17 @@ impl Summary {
     /// The longest time without an acknowledged write: when it began and how long it was.
     pub fn longest_gap(&self) -> Option<(u64, u64)> {
         self.gaps.iter().map(|(begin, end)| (*begin, end - begin)).max_by_key(|(_, length)| *length)
+    }
+
+    /// The faults that were injected, with or without success.
+    pub(crate) fn attempted(&self) -> impl Iterator<Item = &FaultSeen> {
+        self.faults.values().filter(|fault| fault.state != FaultState::Skipped && fault.kind != INTERRUPTED)
+    }
+
+    /// The kinds of faults that the run had no time for.
+    pub(crate) fn not_reached(&self) -> Vec<&str> {
+        let is_late = |fault: &&FaultSeen| fault.state == FaultState::Skipped && fault.evidence == MORE_TIME;
+        self.faults.values().filter(is_late).map(|fault| fault.kind.as_str()).collect()
     }
 
     /// Acknowledged requests per second, without the first and the last second.

@@ -28,10 +28,12 @@ use pintle_proto::mvccpb::{Event as WatchEvent, KeyValue};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::history::{self, Change, Condition, Item, Keys, Outcome, Request, Response};
+use crate::login::{self, Authorized, Login, LoginSession, Token};
 use crate::mix::{KEYS, Shares, after};
 use crate::port::{Port, Watch};
 
@@ -43,6 +45,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Client {
     channel: Channel,
+    session: Option<Arc<LoginSession>>,
 }
 
 /// TLS settings for external members; `None` means plain text.
@@ -57,7 +60,7 @@ impl Client {
         let endpoint = endpoint.with_context(|| format!("{address} is no address"))?;
         let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true).http2_keep_alive_interval(SILENCE / 2);
         let endpoint = endpoint.keep_alive_timeout(SILENCE / 2).keep_alive_while_idle(true);
-        let Some(config) = &security.0 else { return Ok(Self { channel: endpoint.connect_lazy() }) };
+        let Some(config) = &security.0 else { return Ok(Self::over(endpoint.connect_lazy())) };
         let (host, _) = address.rsplit_once(':').with_context(|| format!("{address} has no port"))?;
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
         let name = name.with_context(|| format!("{host} is no host name"))?;
@@ -70,20 +73,39 @@ impl Client {
                 Ok::<_, std::io::Error>(TokioIo::new(tls.connect(name, stream).await?))
             }
         });
-        Ok(Self { channel: endpoint.connect_with_connector_lazy(connect) })
+        Ok(Self::over(endpoint.connect_with_connector_lazy(connect)))
     }
 
     /// A client over a connection that is made elsewhere.
     pub fn over(channel: Channel) -> Self {
-        Self { channel }
+        Self { channel, session: None }
+    }
+
+    pub(crate) fn with_login(self, login: Option<Login>) -> Self {
+        Self { session: login.map(|login| Arc::new(LoginSession::new(login))), ..self }
     }
 
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
-    async fn send(&self, request: &Request) -> Result<(Option<ResponseHeader>, Response), Status> {
-        let (mut kv, mut leases) = (KvClient::new(self.channel()), LeaseClient::new(self.channel()));
+    /// Makes a call with the user's token, if there is a user. If the token has expired, it logs in and calls again,
+    /// which is safe because the first call was rejected.
+    pub(crate) async fn call<T, F>(&self, call: impl Fn(Authorized) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let with = |token| call(Authorized::new(self.channel(), token));
+        let Some(session) = &self.session else { return with(Token::default()).await };
+        let token = session.token(&self.channel, None).await?;
+        match with(token.clone()).await {
+            Err(status) if login::has_expired(&status) => with(session.token(&self.channel, Some(&token)).await?).await,
+            result => result,
+        }
+    }
+
+    async fn send(channel: Authorized, request: &Request) -> Result<(Option<ResponseHeader>, Response), Status> {
+        let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
         Ok(match request {
             Request::Put { key, value, lease } => {
                 (kv.put(put(key, value, *lease)).await?.into_inner().header, Response::Put)
@@ -128,8 +150,8 @@ impl Client {
     /// # Errors
     /// If it does not respond.
     pub async fn status(&self, limit: Duration) -> Result<Member> {
-        let mut client = MaintenanceClient::new(self.channel());
-        let response = pintle_base::clock::timeout(limit, client.status(StatusRequest::default())).await??.into_inner();
+        let call = |channel| async { MaintenanceClient::new(channel).status(StatusRequest::default()).await };
+        let response = pintle_base::clock::timeout(limit, self.call(call)).await??.into_inner();
         let header = response.header.context("a status has a header")?;
         let leads = response.leader != 0 && response.leader == header.member_id;
         let status = history::Status { up: true, leads, term: response.raft_term, revision: header.revision };
@@ -141,9 +163,8 @@ impl Client {
     /// # Errors
     /// If it does not respond.
     pub async fn hash(&self, revision: i64, limit: Duration) -> Result<u32> {
-        let mut client = MaintenanceClient::new(self.channel());
-        let request = client.hash_kv(HashKvRequest { revision });
-        Ok(pintle_base::clock::timeout(limit, request).await??.into_inner().hash)
+        let call = |channel| async move { MaintenanceClient::new(channel).hash_kv(HashKvRequest { revision }).await };
+        Ok(pintle_base::clock::timeout(limit, self.call(call)).await??.into_inner().hash)
     }
 
     /// Removes a member from the cluster.
@@ -172,9 +193,9 @@ impl Client {
     /// # Errors
     /// If the request fails or times out.
     pub async fn move_leader(&self, to: u64, limit: Duration) -> Result<()> {
-        let mut client = MaintenanceClient::new(self.channel());
-        let request = client.move_leader(MoveLeaderRequest { target_id: to });
-        pintle_base::clock::timeout(limit, request).await??;
+        let request = MoveLeaderRequest { target_id: to };
+        let call = |channel| async move { MaintenanceClient::new(channel).move_leader(request).await };
+        pintle_base::clock::timeout(limit, self.call(call)).await??;
         Ok(())
     }
 }
@@ -183,7 +204,7 @@ impl Port for Client {
     const SHARES: Shares = &KEYS;
 
     async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
-        match pintle_base::clock::timeout(limit, self.send(request)).await {
+        match pintle_base::clock::timeout(limit, self.call(|channel| Self::send(channel, request))).await {
             Err(_) => Outcome::Unknown(format!("no response within {} ms", limit.as_millis())),
             Ok(Ok((header, answer))) => {
                 Outcome::Done { revision: header.map_or(0, |header: ResponseHeader| header.revision), answer }
@@ -201,12 +222,15 @@ impl Port for Client {
             ..WatchCreateRequest::default()
         };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The stream of requests stays open as long as the watch.
-        let requests = futures::StreamExt::chain(tokio_stream::once(create), tokio_stream::pending());
-        // Without a leader a member would keep the watch silent for ever.
-        let mut request = tonic::Request::new(requests);
-        request.metadata_mut().insert("hasleader", "true".parse()?);
-        let mut responses = WatchClient::new(self.channel()).watch(request).await?.into_inner();
+        let open = |channel| {
+            // The stream of requests stays open as long as the watch.
+            let requests = futures::StreamExt::chain(tokio_stream::once(create.clone()), tokio_stream::pending());
+            let mut request = tonic::Request::new(requests);
+            // Without a leader a member would keep the watch silent for ever.
+            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+            async { WatchClient::new(channel).watch(request).await }
+        };
+        let mut responses = self.call(open).await?.into_inner();
         while let Some(response) = responses.message().await? {
             if response.canceled {
                 if response.compact_revision > 0 {

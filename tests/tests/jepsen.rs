@@ -225,3 +225,24 @@ fn a_store_of_ones_own_is_tested_by_its_address() {
     assert!(output.code == 0 && output.stdout.contains(&format!("{endpoint} does not answer")), "{output:?}");
     assert_eq!(keys.stdout.trim(), "", "its keys are gone");
 }
+
+#[test]
+fn a_store_with_authentication_needs_a_login_that_stays_out_of_the_report() {
+    let (home, mut store) = (home(), Store::new(3));
+    store.start_all();
+    store.enable_auth();
+    let endpoints: Vec<_> = store.members.iter().map(|member| format!("127.0.0.1:{}", member.client)).collect();
+    let out = home.path().join("out");
+    let run = |user: &str| {
+        let mut command = jepsen(home.path(), &["--endpoints", &endpoints.join(","), "--time", "5s", "--out"]);
+        ran(command.arg(&out).env("ETCDCTL_USER", user))
+    };
+    for (user, text) in [("", "pass --user"), ("root", "has no password"), ("root:wrong", "refuses user root")] {
+        let output = run(user);
+        assert!(output.code == 2 && output.stderr.contains(text), "{user}: {output:?}");
+    }
+    let output = run("root:secret");
+    assert!(output.code == 0 && output.stdout.contains("move-leader"), "{output:?}");
+    let page = std::fs::read_to_string(out.join("report.html")).expect("a page");
+    assert!(page.contains("--user root") && !page.contains("secret"));
+}

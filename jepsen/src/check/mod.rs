@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Serialize;
 
+use crate::describe;
 use crate::history::{Change, Event, Opening, Outcome, Record, Request, Response};
 use crate::model::{Effect, Model};
 use leases::Leases;
@@ -31,7 +32,7 @@ use tail::Tail;
 use terms::Terms;
 use watches::Watches;
 
-/// Number of violations that are reported in detail. The rest are only counted.
+/// Number of violations that are reported in detail, besides the first of each rule. The rest are only counted.
 const MAX_REPORTED: usize = 100;
 
 /// Number of past revisions whose state is retained, for members that lag.
@@ -88,6 +89,10 @@ impl Rule {
         (Self::Leaders, "leaders"),
     ];
 
+    /// The worst first: lost data, then contradicting data, then wrong responses.
+    pub(crate) const BY_SEVERITY: [Self; 8] =
+        [Self::Lost, Self::Diverged, Self::Doubled, Self::Leaders, Self::Wrong, Self::Stale, Self::Lease, Self::Watch];
+
     pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(rule, _)| *rule == self).map_or("", |(_, name)| name)
     }
@@ -114,6 +119,13 @@ pub struct Verdict {
     /// Counts by rule, including the violations that are not in the list.
     pub by_rule: BTreeMap<&'static str, u64>,
     pub checked: Checked,
+}
+
+impl Verdict {
+    /// The first violation of each rule, the worst rule first.
+    pub(crate) fn examples(&self) -> impl Iterator<Item = &Violation> {
+        Rule::BY_SEVERITY.into_iter().filter_map(|rule| self.violations.iter().find(|one| one.rule == rule))
+    }
 }
 
 /// A request that has begun and is not checked yet.
@@ -201,8 +213,9 @@ impl Checker {
     }
 
     fn violate_after(&mut self, seen: i64, rule: Rule, revision: i64, ops: &[u64], text: String) {
-        *self.by_rule.entry(rule.name()).or_default() += 1;
-        if self.violations.len() < MAX_REPORTED {
+        let count = self.by_rule.entry(rule.name()).or_default();
+        *count += 1;
+        if *count == 1 || self.violations.len() < MAX_REPORTED {
             self.violations.push(Violation { rule, text, ops: ops.to_vec(), revision, seen, at: self.now });
         }
     }
@@ -278,6 +291,14 @@ impl Checker {
             }
             return self.check_real_time(op, revision, open.floor);
         }
+        if revision < open.floor && has_written(response) {
+            // Two writes got the same revision, and the store can keep only one of them.
+            let floor = open.floor;
+            let text = format!(
+                "request {op} wrote revision {revision} after the store had reached revision {floor}: writes were rolled back"
+            );
+            return self.violate_after(floor, Rule::Lost, revision, &[op], text);
+        }
         let stale_allowed = matches!(open.request, Request::Get { serializable: true, .. });
         if revision < open.floor && !stale_allowed {
             let floor = open.floor;
@@ -294,8 +315,8 @@ impl Checker {
             let text = format!("request {op} was acknowledged at revision {revision}, which does not have its changes");
             self.violate(Rule::Lost, revision, &[op], text);
         } else if right.answer != *response {
-            let (response, right) = (abbreviated(response), abbreviated(&right.answer));
-            let text = format!("request {op} answered {response} at revision {revision}, where {right} is right");
+            let (response, right) = describe::difference(response, &right.answer);
+            let text = format!("request {op} returned {response} at revision {revision}, instead of {right}");
             self.violate(Rule::Wrong, revision, &[op], text);
         }
     }
@@ -517,10 +538,12 @@ fn asked(request: &Request, revision: i64) -> i64 {
     }
 }
 
-fn abbreviated(response: &Response) -> String {
-    let text = serde_json::to_string(response).unwrap_or_default();
-    match text.char_indices().nth(300) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
+/// Whether a response says that its request made a revision.
+fn has_written(response: &Response) -> bool {
+    match response {
+        Response::Put => true,
+        Response::Deleted(count) => *count > 0,
+        Response::Txn { answers, .. } => answers.iter().any(has_written),
+        Response::Items(_) | Response::Lease(_) | Response::Revoked | Response::Compacted => false,
     }
 }

@@ -210,6 +210,27 @@ fn a_lost_write_is_found() {
 }
 
 #[test]
+fn writes_that_a_rollback_removed_are_lost_however_many_stale_reads_come_first() {
+    let mut history = World::history(1, 600);
+    let mut append = |op, request, answer| {
+        let at = history.last().map_or(0, |last| last.at);
+        let outcome = Outcome::Done { revision: 10, answer };
+        history.extend(
+            [Event::Begin { op, member: 0, request }, Event::End { op, outcome }].map(|event| Record { at, event }),
+        );
+    };
+    for op in 1000..1200 {
+        let keys = Keys { key: "a".into(), end: None };
+        append(op, Request::Get { keys, revision: 0, serializable: false }, Response::Items(Vec::new()));
+    }
+    append(1200, Request::Put { key: "a".into(), value: "1200 x".into(), lease: 0 }, Response::Put);
+    let verdict = check(&history);
+    assert_eq!(verdict.by_rule, BTreeMap::from([("lost", 1), ("stale", 200)]));
+    let examples: Vec<_> = verdict.examples().map(|violation| (violation.rule, violation.ops[0])).collect();
+    assert_eq!(examples, [(Rule::Lost, 1200), (Rule::Stale, 1000)]);
+}
+
+#[test]
 fn a_changed_value_is_found() {
     always(&[Rule::Wrong], |history, at| {
         let found = done(&mut history[at], |response| matches!(response, Response::Items(_)));

@@ -29,7 +29,8 @@ pub struct Schedule {
     turns: Vec<Turn>,
     left: Vec<Turn>,
     during: Option<&'static Fault>,
-    again: bool,
+    /// Number of turns so far.
+    drawn: usize,
     /// Faults that are impossible here, with their missing prerequisites.
     skipped: Vec<(&'static Fault, String)>,
 }
@@ -49,6 +50,10 @@ impl Schedule {
             alone.filter(|turn| named.contains(turn) || names.is_empty() && is_usual(turn.fault)).collect();
         turns.extend(named.iter().filter(|turn| turn.during.is_some()));
         let mut random = SmallRng::seed_from_u64(seed);
+        if names.is_empty() {
+            // Short runs with different seeds then cover different faults.
+            turns.shuffle(&mut random);
+        }
         if names.iter().any(|name| name == PAIRS) {
             let with = |first| {
                 possible().filter(|fault| fault.comes_second()).map(move |fault| Turn { during: Some(first), fault })
@@ -65,7 +70,7 @@ impl Schedule {
         let faults = possible().filter(comes).collect();
         let missing = |fault: &'static Fault| Some((fault, fault.missing_prerequisite(able)?));
         let skipped = if names.is_empty() { FAULTS.iter().filter_map(missing).collect() } else { Vec::new() };
-        Ok(Self { random, faults, turns, left: Vec::new(), during: None, again: false, skipped })
+        Ok(Self { random, faults, turns, left: Vec::new(), during: None, drawn: 0, skipped })
     }
 
     pub fn faults(&self) -> &[&'static Fault] {
@@ -79,17 +84,23 @@ impl Schedule {
     /// The next fault, and how long it lasts.
     pub fn next_fault(&mut self) -> Option<(&'static Fault, Duration)> {
         if self.left.is_empty() {
-            // The first round follows the table, so that a short run gets the most important faults.
+            // The first round has named faults before the pairs that were drawn.
             self.left = self.turns.iter().rev().copied().collect();
-            if std::mem::replace(&mut self.again, true) {
+            if self.drawn > 0 {
                 self.left.shuffle(&mut self.random);
             }
         }
         let Turn { during, fault } = self.left.pop()?;
-        self.during = during;
+        (self.during, self.drawn) = (during, self.drawn + 1);
         let lasts = Duration::from_millis(self.random.random_range(2000..5000));
         // For a fault that stops all members, the measurement is how soon the whole cluster is back.
         Some((fault, if fault.ends_all() { Duration::ZERO } else { lasts }))
+    }
+
+    /// The single faults that have not had their first turn.
+    pub(crate) fn not_reached(&self) -> Vec<&'static Fault> {
+        let alone = self.turns.iter().skip(self.drawn).filter(|turn| turn.during.is_none());
+        alone.map(|turn| turn.fault).collect()
     }
 
     /// The fault that has to begin before the one that [`Self::next_fault`] has named.
@@ -168,6 +179,20 @@ mod tests {
         );
         assert!(error(&["storm+"], 3).starts_with("there is no fault ;"));
         assert_eq!(error(&[PAIRS], 1), "pairs need 3 members that can be killed");
+    }
+
+    #[test]
+    fn the_seed_decides_the_order_and_the_rest_is_listed() {
+        let first = |seed| {
+            let mut schedule = Schedule::new(seed, able(3), &[]).expect("a schedule");
+            let names: Vec<_> = (0..4).filter_map(|_| Some(schedule.next_fault()?.0.name)).collect();
+            let rest = schedule.not_reached();
+            assert_eq!(names.len() + rest.len(), schedule.faults().len());
+            assert!(rest.iter().all(|fault| !names.contains(&fault.name)));
+            names
+        };
+        assert_eq!(first(1), first(1));
+        assert_ne!(first(1), first(2));
     }
 
     #[test]

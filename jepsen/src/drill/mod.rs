@@ -1,0 +1,179 @@
+//! A failover drill on an installed Kubernetes control plane of any distribution. It uses only the Kubernetes API and
+//! the user's own commands.
+//!
+//! ```text
+//! plan ─► preflight ─► rounds: inject, hold, heal ─► record (drill.json) ─► evaluation, report
+//!                         ▲ probes, ledger ──────────────┘
+//! ```
+//!
+//! Always holds: a fault begins only while all servers are healthy, and hits one of them. Its remedy is recorded with
+//! the [guard](crate::guard) first. The drill ends at its first finding, and changes nothing outside its namespace.
+
+mod api;
+mod ledger;
+mod plan;
+mod preflight;
+mod probes;
+mod record;
+mod report;
+mod rounds;
+mod service;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use http::Method;
+use pintle_base::task::Group;
+use pintle_base::{clock, rng};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use self::api::{Api, Failure};
+use self::plan::Step;
+pub use self::plan::{Access, Plan};
+use self::probes::Probes;
+use self::record::Record;
+pub use self::report::write_report;
+use self::rounds::Rounds;
+use crate::evaluation::Evaluation;
+use crate::guard::{Cure, Guard};
+use crate::results;
+use crate::shell::quoted;
+
+/// The file that holds everything that a drill observed.
+const RECORD: &str = "drill.json";
+const NAMESPACE_PREFIX: &str = "pintle-jepsen-";
+/// Time for the namespace controller to remove the namespace.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(120);
+const REMOVAL_POLL: Duration = Duration::from_millis(500);
+
+/// Why a drill does not start. The cluster is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PrepareError {
+    /// The plan, the kubeconfig or its permissions must be changed.
+    #[error("{0}")]
+    Usage(String),
+    #[error("the cluster is not healthy, so no fault was injected: {0}")]
+    Unhealthy(String),
+}
+
+/// A drill whose plan and cluster have been checked.
+pub struct Drill {
+    plan: Plan,
+    steps: Vec<Step>,
+    /// The kubeconfig's address.
+    front: Api,
+    servers: Vec<Api>,
+    system: String,
+    namespace: String,
+}
+
+impl Drill {
+    /// Checks the plan, the user's permissions and the cluster's health. Changes nothing.
+    ///
+    /// # Errors
+    /// The first problem.
+    pub async fn prepare(plan: Plan) -> Result<Self, PrepareError> {
+        let usage = |error: anyhow::Error| PrepareError::Usage(format!("{error:#}"));
+        let steps = plan.steps().map_err(usage)?;
+        let config = api::config(&plan.access).await.map_err(usage)?;
+        let front = Api::new(&config).map_err(usage)?;
+        let servers = plan.servers.iter().map(|address| Api::of_server(&config, address));
+        let servers = servers.collect::<anyhow::Result<Vec<_>>>().map_err(usage)?;
+        let namespace = format!("{NAMESPACE_PREFIX}{:08x}", rng::below(u64::from(u32::MAX)));
+        let system = preflight::check(&front, &servers, &namespace).await?;
+        Ok(Self { plan, steps, front, servers, system, namespace })
+    }
+
+    /// What the drill will do, for the user to confirm.
+    pub fn describe(&self) -> String {
+        self.plan.describe(&self.system, &self.namespace, &self.steps)
+    }
+
+    /// Runs the drill, and writes its record and report into `out`. If `stop` is cancelled, it heals the current fault
+    /// and ends.
+    ///
+    /// # Errors
+    /// If the harness itself fails. The cluster is healed then, too.
+    pub async fn run(self, out: &Path, guard: &Guard, stop: CancellationToken) -> anyhow::Result<Evaluation> {
+        let mut record = Record::new(&self.plan, &self.system);
+        guard.harm(&self.namespace_cure()?)?;
+        let probes = Arc::new(Probes::new(self.front.clone(), self.servers.clone(), &self.namespace));
+        let tasks = Group::new("probes");
+        let started = tokio::select! {
+            started = self.start(&probes, &tasks, &mut record) => started,
+            () = stop.cancelled() => Err(anyhow!("it was interrupted")),
+        };
+        let mut worked = Ok(());
+        match started {
+            Ok(()) => {
+                let rounds = Rounds { plan: &self.plan, probes: &probes, guard, stop: &stop, record: &mut record };
+                worked = rounds.run(&self.steps).await;
+            }
+            Err(error) => record.doubts.push(format!("no fault was injected, because {error:#}")),
+        }
+        probes.finish(&mut record);
+        let stopped = tasks.stop(api::REQUEST_TIMEOUT * 2).await.context("stop the probes");
+        println!("removing the namespace {}", self.namespace);
+        let apis: Vec<Api> = self.servers.iter().chain([&self.front]).cloned().collect();
+        record.doubts.extend(delete_namespace(&apis, &self.namespace).await.err().map(|error| error.to_string()));
+        worked.and(stopped)?;
+        results::save(out, RECORD, &serde_json::to_string(&record)?)?;
+        write_report(&out.join(RECORD), None)
+    }
+
+    /// Creates the namespace, and starts the probes. Returns once each has succeeded.
+    async fn start(&self, probes: &Arc<Probes>, tasks: &Group, record: &mut Record) -> anyhow::Result<()> {
+        println!("creating the namespace {}", self.namespace);
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.namespace}});
+        self.front.create("/api/v1/namespaces", &namespace).await.context("the namespace was not created")?;
+        let targets = match &self.plan.image {
+            Some(image) => service::deploy(&self.front, &self.namespace, image).await,
+            None => Err(anyhow!("--no-service-traffic is set")),
+        };
+        let targets = targets.unwrap_or_else(|error| {
+            println!("Service traffic is not measured: {error:#}");
+            record.notes.push(format!("Service traffic was not measured: {error:#}."));
+            Vec::new()
+        });
+        println!("waiting for the API, the controllers and the scheduler to respond to the probes");
+        probes.start(targets, tasks).await
+    }
+
+    /// The command with which the guard removes the namespace if this process is killed.
+    fn namespace_cure(&self) -> anyhow::Result<Cure> {
+        let Access { kubeconfig, context } = &self.plan.access;
+        let path = |path: std::path::PathBuf| quoted(&path.display().to_string());
+        let (program, kubeconfig) = (path(std::env::current_exe()?), path(std::path::absolute(kubeconfig)?));
+        let context = context.as_ref().map(|name| format!(" --context={}", quoted(name))).unwrap_or_default();
+        let command = format!("{program} remove-namespace --kubeconfig={kubeconfig}{context} {}", self.namespace);
+        Ok(Cure { member: self.servers.len(), endpoint: String::new(), signal: String::new(), command })
+    }
+}
+
+/// Removes the namespace of a drill that was killed.
+///
+/// # Errors
+/// If it is not the namespace of a drill, or is still there after the timeout.
+pub async fn remove_namespace(access: &Access, namespace: &str) -> anyhow::Result<()> {
+    let number = namespace.strip_prefix(NAMESPACE_PREFIX);
+    if number.is_none_or(|number| u32::from_str_radix(number, 16).is_err()) {
+        bail!("{namespace} is not the namespace of a drill");
+    }
+    delete_namespace(&[Api::new(&api::config(access).await?)?], namespace).await
+}
+
+/// Deletes a namespace through any of `apis`, and waits until it is gone.
+async fn delete_namespace(apis: &[Api], namespace: &str) -> anyhow::Result<()> {
+    let (path, deadline) = (format!("/api/v1/namespaces/{namespace}"), clock::now() + REMOVAL_TIMEOUT);
+    for api in apis.iter().cycle().take_while(|_| clock::now() < deadline) {
+        if let Err(Failure::Rejected { code: 404, .. }) = api.send(Method::DELETE, &path, &Value::Null).await {
+            return Ok(());
+        }
+        clock::sleep(REMOVAL_POLL).await;
+    }
+    bail!("the drill's namespace is still there; remove it with `kubectl delete namespace {namespace}`")
+}

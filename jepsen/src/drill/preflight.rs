@@ -1,0 +1,73 @@
+//! The checks before a drill: the user's permissions, and the health of every server. They change nothing.
+
+use futures::future::join_all;
+use serde_json::json;
+
+use super::PrepareError;
+use super::api::{Api, Failure};
+
+/// Group, resource and verbs. The Service's objects are not listed, because a drill can do without them.
+const PERMISSIONS: [(&str, &str, &[&str]); 4] = [
+    ("", "namespaces", &["create", "get", "delete"]),
+    ("", "podtemplates", &["create", "patch", "list"]),
+    ("", "pods", &["create", "get", "delete"]),
+    ("apps", "replicasets", &["create", "patch", "get"]),
+];
+
+/// Returns the name of the system under test.
+pub(super) async fn check(front: &Api, servers: &[Api], namespace: &str) -> Result<String, PrepareError> {
+    let version = front.get("/version").await.map_err(|failure| refusal(front, &failure))?;
+    check_permissions(front, namespace).await?;
+    let identity = cluster_identity(front).await?;
+    for (server, health) in servers.iter().zip(join_all(servers.iter().map(Api::check_health)).await) {
+        health.map_err(|failure| refusal(server, &failure))?;
+        if cluster_identity(server).await? != identity {
+            let (server, front) = (&server.address, &front.address);
+            return Err(PrepareError::Usage(format!(
+                "{server} belongs to another cluster than {front}; check --servers"
+            )));
+        }
+    }
+    Ok(format!("Kubernetes {} at {}", version["gitVersion"].as_str().unwrap_or("of unknown version"), front.address))
+}
+
+async fn check_permissions(api: &Api, namespace: &str) -> Result<(), PrepareError> {
+    let mut missing = Vec::new();
+    for (group, resource, verbs) in PERMISSIONS {
+        let namespace = if resource == "namespaces" { "" } else { namespace };
+        let mut denied = Vec::new();
+        for verb in verbs {
+            let attributes = json!({"group": group, "resource": resource, "verb": verb, "namespace": namespace});
+            let review = json!({
+                "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+                "spec": {"resourceAttributes": attributes}});
+            let review = api.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
+            if review.map_err(|failure| refusal(api, &failure))?["status"]["allowed"] != true {
+                denied.push(*verb);
+            }
+        }
+        missing.extend((!denied.is_empty()).then(|| format!("{} {resource}", denied.join("/"))));
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let missing = missing.join(", ");
+    Err(PrepareError::Usage(format!(
+        "the kubeconfig's user may not {missing}; use one that may, such as an administrator's"
+    )))
+}
+
+/// The UID of kube-system, which is the usual identifier of a cluster.
+async fn cluster_identity(api: &Api) -> Result<String, PrepareError> {
+    let namespace = api.get("/api/v1/namespaces/kube-system").await.map_err(|failure| refusal(api, &failure))?;
+    Ok(namespace["metadata"]["uid"].to_string())
+}
+
+fn refusal(Api { address, .. }: &Api, failure: &Failure) -> PrepareError {
+    match failure {
+        Failure::Rejected { code: 401 | 403, .. } => {
+            PrepareError::Usage(format!("{address} rejects the kubeconfig's user: {failure}"))
+        }
+        _ => PrepareError::Unhealthy(format!("{address}: {failure}")),
+    }
+}

@@ -1,0 +1,177 @@
+//! Everything that a drill observed, and the outages and the verdict that follow from it. Pure.
+//!
+//! Times are microseconds since the drill began.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::Plan;
+use crate::describe::count;
+use crate::evaluation::{Evaluation, Outcome};
+use crate::page::duration;
+
+pub(super) const FORMAT: u32 = 1;
+
+/// A part of the cluster whose availability is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Probe {
+    Api,
+    Controllers,
+    Scheduler,
+    Service,
+    /// The kubeconfig's address, which is usually a load balancer.
+    Address,
+}
+
+impl Probe {
+    /// The parts that must fail over. The others depend on nodes and load balancers, and are only reported.
+    pub const CONTROL_PLANE: [Self; 3] = [Self::Api, Self::Controllers, Self::Scheduler];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Api => "API",
+            Self::Controllers => "controllers",
+            Self::Scheduler => "scheduler",
+            Self::Service => "Service traffic",
+            Self::Address => "kubeconfig address",
+        }
+    }
+}
+
+/// One fault on one server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Injection {
+    pub round: u32,
+    pub fault: String,
+    pub server: String,
+    pub from: u64,
+    pub healed_at: u64,
+    /// When the cluster had recovered.
+    pub to: u64,
+    pub is_confirmed: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    #[serde(rename = "pintle-jepsen-drill")]
+    pub format: u32,
+    pub system: String,
+    /// Wall-clock time, RFC 3339.
+    pub begun: String,
+    pub command: String,
+    pub end: u64,
+    /// The times of each probe's successes, ascending.
+    pub successes: BTreeMap<Probe, Vec<u64>>,
+    pub injections: Vec<Injection>,
+    pub acknowledged_writes: u64,
+    /// Broken guarantees, the worst first.
+    pub violations: Vec<String>,
+    /// Reasons why the drill is inconclusive.
+    pub doubts: Vec<String>,
+    /// Sentences about what was left out.
+    pub notes: Vec<String>,
+}
+
+impl Record {
+    pub fn new(plan: &Plan, system: &str) -> Self {
+        let (begun, command) = (jiff::Timestamp::now().to_string(), plan.command.clone());
+        Self { format: FORMAT, system: system.to_owned(), begun, command, notes: plan.skipped(), ..Self::default() }
+    }
+
+    pub fn confirmed(&self) -> impl Iterator<Item = &Injection> {
+        self.injections.iter().filter(|injection| injection.is_confirmed)
+    }
+
+    /// The intervals between a probe's successes, and from the last one to the end.
+    pub fn gaps(&self, probe: Probe) -> impl Iterator<Item = (u64, u64)> {
+        let times = self.successes.get(&probe).map_or(&[][..], Vec::as_slice);
+        times.iter().copied().zip(times.iter().copied().skip(1).chain([self.end]))
+    }
+
+    /// The longest gap that overlaps a fault or its recovery.
+    pub fn outage(&self, probe: Probe, injection: &Injection) -> Option<u64> {
+        let during = self.gaps(probe).filter(|(from, to)| *to > injection.from && *from < injection.to);
+        during.map(|(from, to)| to.saturating_sub(from)).max()
+    }
+
+    /// The longest outage of each round of a fault, ascending. It is usually the one in which the leader was hit.
+    pub fn outages_by_round(&self, probe: Probe, fault: &str) -> Vec<u64> {
+        let mut rounds: BTreeMap<u32, u64> = BTreeMap::new();
+        for injection in self.confirmed().filter(|injection| injection.fault == fault) {
+            if let Some(outage) = self.outage(probe, injection) {
+                let longest = rounds.entry(injection.round).or_default();
+                *longest = outage.max(*longest);
+            }
+        }
+        let mut outages: Vec<u64> = rounds.into_values().collect();
+        outages.sort_unstable();
+        outages
+    }
+
+    /// The longest outage of each probe during `injections`.
+    pub fn describe_outages(&self, injections: &[&Injection]) -> String {
+        let describe = |probe: &Probe| {
+            let longest = injections.iter().filter_map(|injection| self.outage(*probe, injection)).max()?;
+            Some(format!("{} {}", probe.name(), duration(longest)))
+        };
+        self.successes.keys().filter_map(describe).collect::<Vec<_>>().join(", ")
+    }
+
+    pub fn evaluate(&self) -> Evaluation {
+        let confirmed: Vec<&Injection> = self.confirmed().collect();
+        let faults = count(confirmed.len() as u64, "fault");
+        let seen = format!("{} and {faults}", count(self.acknowledged_writes, "acknowledged write"));
+        let mut reasons = [&self.violations[..], &self.doubts].concat();
+        if reasons.is_empty() && confirmed.is_empty() {
+            reasons.push("no fault was injected".to_owned());
+        }
+        let (outcome, sentence) = match reasons.first() {
+            Some(first) if self.violations.is_empty() => (Outcome::Unknown, format!("Unknown after {seen}: {first}.")),
+            Some(first) => (Outcome::Violated, format!("Violated in {seen}: {first}.")),
+            None => {
+                let outages = self.describe_outages(&confirmed);
+                (Outcome::Passed, format!("Passed: nothing was lost or doubled in {seen}; longest outages: {outages}."))
+            }
+        };
+        Evaluation { outcome, sentence, reasons }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn injection(round: u32, from: u64, to: u64) -> Injection {
+        Injection { round, fault: "kill".into(), server: "a:1".into(), from, healed_at: to, to, is_confirmed: true }
+    }
+
+    fn record() -> Record {
+        Record {
+            end: 100,
+            successes: BTreeMap::from([(Probe::Api, vec![0, 9, 14, 15, 21, 22, 30, 31, 41, 42, 60])]),
+            injections: vec![injection(1, 10, 15), injection(1, 21, 31), injection(2, 41, 42), injection(3, 70, 80)],
+            ..Record::default()
+        }
+    }
+
+    #[test]
+    fn an_outage_reaches_from_the_last_success_to_the_next_or_the_end() {
+        let record = record();
+        let outages: Vec<_> = record.injections.iter().map(|one| record.outage(Probe::Api, one)).collect();
+        assert_eq!(outages, [5, 8, 1, 40].map(Some));
+        assert_eq!(record.outages_by_round(Probe::Api, "kill"), [1, 8, 40]);
+        assert_eq!(record.outage(Probe::Service, &record.injections[0]), None);
+    }
+
+    #[test]
+    fn only_a_drill_with_faults_and_without_findings_passes() {
+        let outcome = |record: Record| record.evaluate().outcome;
+        let some = || vec!["something".to_owned()];
+        assert_eq!(outcome(record()), Outcome::Passed);
+        assert_eq!(outcome(Record { injections: Vec::new(), ..record() }), Outcome::Unknown);
+        assert_eq!(outcome(Record { doubts: some(), ..record() }), Outcome::Unknown);
+        assert_eq!(outcome(Record { doubts: some(), violations: some(), ..record() }), Outcome::Violated);
+    }
+}

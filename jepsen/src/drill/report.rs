@@ -1,0 +1,153 @@
+//! The report of a drill, or of two side by side: HTML, JSON and JUnit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use serde_json::{Value, json};
+
+use super::record::{FORMAT, Injection, Probe, Record};
+use crate::evaluation::{Evaluation, Outcome};
+use crate::page::chart::{Band, Chart, LANE};
+use crate::page::{self, duration, escape};
+use crate::results::{save, verdict_case};
+
+/// Gaps of at least this many microseconds are drawn as outages. Shorter ones come from the probes' period.
+const VISIBLE_GAP: u64 = 400_000;
+
+/// Writes `report.html`, `verdict.json` and `junit.xml` beside the record at `path`, and returns its verdict. The page
+/// also compares it with the record `beside`.
+///
+/// # Errors
+/// If a record cannot be read, or a file cannot be written.
+pub fn write_report(path: &Path, beside: Option<&Path>) -> Result<Evaluation> {
+    let records = std::iter::once(path).chain(beside).map(read).collect::<Result<Vec<_>>>()?;
+    let (dir, evaluation) = (path.parent().unwrap_or(Path::new("")), records[0].evaluate());
+    save(dir, "report.html", &html(&records))?;
+    save(dir, "verdict.json", &serde_json::to_string_pretty(&records.iter().map(verdict).collect::<Vec<_>>())?)?;
+    save(dir, "junit.xml", &junit(&records[0].system, &evaluation))?;
+    Ok(evaluation)
+}
+
+fn read(path: &Path) -> Result<Record> {
+    let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
+    let invalid = || format!("{} is not the record of a drill", path.display());
+    let record: Value = serde_json::from_slice(&text).with_context(invalid)?;
+    let format = record["pintle-jepsen-drill"].as_u64().with_context(invalid)?;
+    if format != u64::from(FORMAT) {
+        bail!(
+            "{} has format {format}, this program reads format {FORMAT}: use the version that wrote it",
+            path.display()
+        );
+    }
+    serde_json::from_value(record).with_context(invalid)
+}
+
+fn html(records: &[Record]) -> String {
+    let mut body = if records.len() > 1 { outages(records) } else { String::new() };
+    for record in records {
+        if records.len() > 1 {
+            body.push_str(&format!("<h2>{}</h2>\n", escape(&record.system)));
+        }
+        body.push_str(&page::verdict(&record.evaluate()));
+        let notes = escape(&format!("Started {}. {}", record.begun, record.notes.join(" ")));
+        let command = escape(&record.command);
+        body.push_str(&format!("<p class=\"note\">{notes}</p>\n<p class=\"note\">Again: <code>{command}</code></p>\n"));
+        if records.len() == 1 {
+            body.push_str(&outages(records));
+        }
+        body.push_str(&figure(record));
+        body.push_str(&injections(record));
+    }
+    let systems: Vec<&str> = records.iter().map(|record| record.system.as_str()).collect();
+    page::document(&format!("Failover drill: {}", systems.join(" beside ")), &body)
+}
+
+/// The outages by fault and probe, with one column for each record.
+fn outages(records: &[Record]) -> String {
+    let faults: BTreeSet<&str> = records.iter().flat_map(Record::confirmed).map(|one| one.fault.as_str()).collect();
+    let probes: BTreeSet<Probe> = records.iter().flat_map(|record| record.successes.keys().copied()).collect();
+    let median = |outages: &[u64]| outages.get(outages.len() / 2).copied();
+    let row = |(fault, probe): (&str, Probe)| {
+        let all: Vec<Vec<u64>> = records.iter().map(|record| record.outages_by_round(probe, fault)).collect();
+        let mut row = vec![fault.to_owned(), probe.name().to_owned()];
+        row.extend(all.iter().map(|outages| match outages[..] {
+            [] => "-".to_owned(),
+            [only] => duration(only),
+            [.., longest] => format!("{} (longest {})", duration(outages[outages.len() / 2]), duration(longest)),
+        }));
+        if let [first, second] = &all[..] {
+            let ratio = median(second).zip(median(first)).map(|(second, first)| second as f64 / first.max(1) as f64);
+            row.push(ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.1}")));
+        }
+        row
+    };
+    let mut head = vec!["fault", "part"];
+    match records {
+        [first, second] => head.extend([first.system.as_str(), second.system.as_str(), "second / first"]),
+        _ => head.push("outage"),
+    }
+    let rows = faults.iter().flat_map(|fault| probes.iter().map(move |probe| (*fault, *probe))).map(row);
+    let note = "<h3>Outages</h3>\n<p class=\"note\">In a round, a fault hits each server once, and the longest outage \
+        counts. These are the medians of the rounds. Probes run every 0.1 s, so 0.1 to 0.3 s means no outage.</p>\n";
+    note.to_owned() + &page::table(&head, &[2, 3, 4], rows)
+}
+
+fn figure(record: &Record) -> String {
+    let band = |one: &Injection| Band { name: one.fault.clone(), from: one.from, to: one.healed_at };
+    let mut chart = Chart::new(record.end, record.confirmed().map(band).collect(), Vec::new());
+    chart.panel("Availability", &[("green", "works"), ("red", "outage")], LANE * record.successes.len() as f64);
+    for (lane, (probe, successes)) in record.successes.iter().enumerate() {
+        chart.lane(lane, probe.name());
+        chart.bar(lane, "green", (successes.first().copied().unwrap_or(record.end), record.end), "");
+        for (from, to) in record.gaps(*probe).filter(|(from, to)| to.saturating_sub(*from) >= VISIBLE_GAP) {
+            chart.bar(lane, "red", (from, to), &format!("{:.1} s", (to - from) as f64 / 1e6));
+        }
+    }
+    let servers: BTreeSet<&str> = record.confirmed().map(|injection| injection.server.as_str()).collect();
+    chart.panel("Servers", &[("amber", "under the fault"), ("pale", "recovering")], LANE * servers.len() as f64);
+    for (lane, server) in servers.into_iter().enumerate() {
+        chart.lane(lane, server);
+        for injection in record.confirmed().filter(|injection| injection.server == server) {
+            chart.bar(lane, "amber", (injection.from, injection.healed_at), "");
+            chart.bar(lane, "pale", (injection.healed_at, injection.to), "");
+        }
+    }
+    chart.finish("Availability of each part of the cluster during the faults")
+}
+
+fn injections(record: &Record) -> String {
+    let mut head = vec!["start", "round", "fault", "server"];
+    head.extend(record.successes.keys().map(|probe| probe.name()));
+    let rows = record.injections.iter().map(|one| {
+        let fault = if one.is_confirmed { one.fault.clone() } else { format!("{}, not confirmed", one.fault) };
+        let mut row = vec![duration(one.from), one.round.to_string(), fault, one.server.clone()];
+        row.extend(record.successes.keys().map(|probe| record.outage(*probe, one).map(duration).unwrap_or_default()));
+        row
+    });
+    "<h3>Faults</h3>\n".to_owned() + &page::table(&head, &[0, 1, 4, 5, 6, 7, 8], rows)
+}
+
+fn verdict(record: &Record) -> Value {
+    let fault = |one: &Injection| {
+        let outages = record.successes.keys().map(|probe| (*probe, record.outage(*probe, one)));
+        let outages: BTreeMap<_, _> = outages.collect();
+        json!({"round": one.round, "kind": one.fault, "server": one.server, "confirmed": one.is_confirmed, "outages_us": outages})
+    };
+    let Evaluation { outcome, sentence, reasons } = record.evaluate();
+    json!({
+        "system": record.system, "outcome": outcome, "sentence": sentence, "reasons": reasons, "notes": record.notes,
+        "acknowledged_writes": record.acknowledged_writes,
+        "faults": record.injections.iter().map(fault).collect::<Vec<_>>(),
+    })
+}
+
+fn junit(system: &str, Evaluation { outcome, sentence, .. }: &Evaluation) -> String {
+    let (failures, skipped) = (u8::from(*outcome == Outcome::Violated), u8::from(*outcome == Outcome::Unknown));
+    format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
+         <testsuite name=\"{}\" tests=\"1\" failures=\"{failures}\" skipped=\"{skipped}\">\n{}</testsuite>\n</testsuites>\n",
+        escape(system),
+        verdict_case(*outcome, sentence),
+    )
+}
