@@ -17,7 +17,7 @@ DEB = $(shell scripts/package --deb-path)
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus \
-	tenants ingress bench-ingress etcd-versions migration drill
+	tenants ingress bench-ingress etcd-versions migration drill unpacked
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -38,6 +38,9 @@ build: setup-build link ## Build target/release/pintle and pintle-jepsen
 
 package: setup-build ## Build a Debian package and a tar archive in dist/, with RocksDB compiled in
 	@scripts/package
+
+unpacked: package link # The packaged binaries in target/unpacked, for measurements
+	@mkdir -p target/unpacked && tar -xzf $$(scripts/package --archive-path) -C target/unpacked --strip-components=2 usr/bin
 
 up: setup-run build ## Start three servers and two nodes, and point kubectl at them
 	$(PINTLE) cluster up
@@ -167,5 +170,5 @@ bench-scale: setup-run setup-tools build ## Benchmark 5,000 simulated nodes with
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_ETCD ?= $(if $(filter file,$(origin ETCD)),$(shell scripts/build-etcd 3.7)/etcd,$(ETCD))
 BENCH_STORE ?=
-bench-store: setup-tools build ## Benchmark the store against etcd 3.7 (BENCH_ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
-	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store $(PINTLE) bench store --against $(BENCH_ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md
+bench-store: setup-tools unpacked ## Benchmark the packaged store against etcd 3.7 (BENCH_ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
+	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store target/unpacked/pintle bench store --against $(BENCH_ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md
