@@ -121,7 +121,7 @@ operations: setup-run setup-test build ## Run the long operations tests: 200 kil
 jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)
 	ETCD=$(ETCD) scripts/jepsen
 
-drill: setup-migration build ## Compare the failover of three servers with that of upstream's control plane (ROUNDS=10, 90 minutes); needs root and Go
+drill: setup-migration build ## Compare the failover of three servers with that of upstream's control plane (ROUNDS=10, an hour); needs root and Go
 	tests/drill/run
 
 conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance suite (FOCUS=regex), and write docs/reference/conformance.md

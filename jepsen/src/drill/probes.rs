@@ -225,7 +225,7 @@ impl Probes {
         loop {
             match self.server().send(method.clone(), path, body).await {
                 Ok(object) if is_done(&object) => return object,
-                Ok(_) => (),
+                Ok(_) => self.observed.lock().entry(probe).or_default().error = None,
                 Err(Failure::Rejected { code, .. }) if code == done_before => return Value::Null,
                 Err(failure) => self.observe(probe, Err(failure)),
             }

@@ -50,7 +50,7 @@ fn html(records: &[Record]) -> String {
             body.push_str(&format!("<h2>{}</h2>\n", escape(&record.system)));
         }
         body.push_str(&page::verdict(&record.evaluate()));
-        let notes = escape(&format!("Started {}. {}", record.begun, record.notes.join(" ")));
+        let notes = escape(&format!("Started {}. {}", page::start_time(&record.begun), record.notes.join(" ")));
         let command = escape(&record.command);
         body.push_str(&format!("<p class=\"note\">{notes}</p>\n<p class=\"note\">Again: <code>{command}</code></p>\n"));
         if records.len() == 1 {

@@ -369,7 +369,14 @@ async fn replace(
     said: &[Option<Member>],
 ) -> Result<String> {
     let old = said[member].as_ref().with_context(|| format!("m{member} does not answer"))?.id;
-    clients[leader].remove_member(old, END).await.context("remove it")?;
+    let deadline = clock::now() + END;
+    while let Err(error) = clients[leader].remove_member(old, END).await {
+        // An etcd refuses for five seconds after a member has reconnected, as one has after most faults.
+        if !format!("{error:#}").contains("unhealthy cluster") || clock::now() > deadline {
+            return Err(error).context("remove it");
+        }
+        clock::sleep(Duration::from_millis(200)).await;
+    }
     // Once it hears of that it ends by itself.
     if nodes.has_ended(member)?.is_some() {
         nodes.forget(member);

@@ -133,7 +133,7 @@ fn statistics(Ran { opening, verdict, summary, .. }: &Ran) -> String {
         count(checked.events, "watch event"),
         count(checked.hashes, "data checksum"),
         count(summary.leaders, "leader"),
-        escape(begun),
+        escape(&start_time(begun)),
         escape(command),
     );
     let own = &summary.commands;
@@ -174,7 +174,8 @@ fn faults(summary: &Summary) -> String {
 /// Compares the write gaps of two systems, fault by fault.
 fn comparison(first: &Ran, second: &Ran) -> String {
     let gaps = |ran: &Ran, kind: &str| {
-        let mut gaps: Vec<u64> = ran.summary.attempted().filter(|one| one.kind == kind).map(|one| one.gap).collect();
+        let confirmed = ran.summary.attempted().filter(|one| one.kind == kind && one.state == FaultState::Confirmed);
+        let mut gaps: Vec<u64> = confirmed.map(|one| one.gap).collect();
         gaps.sort_unstable();
         match gaps[..] {
             [] => "-".to_owned(),
@@ -193,4 +194,9 @@ fn comparison(first: &Ran, second: &Ran) -> String {
 
 pub(crate) fn duration(micros: u64) -> String {
     seconds(Duration::from_micros(micros))
+}
+
+/// An RFC 3339 time to the second, or the text itself if it is none.
+pub(crate) fn start_time(begun: &str) -> String {
+    begun.parse::<jiff::Timestamp>().map_or_else(|_| begun.to_owned(), |time| time.strftime("%F %T UTC").to_string())
 }

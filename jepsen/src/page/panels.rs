@@ -56,9 +56,12 @@ fn latencies(chart: &mut Chart, summary: &Summary) {
         chart.scale(value(10_u64.pow(power)), label);
     }
     for (quantile, colour) in [(0.5, "blue"), (0.99, "amber")] {
-        let slots = summary.slots.iter().zip(0_u64..);
         let point = |(slot, number): (&Slot, u64)| Some((number * SLOT + SLOT / 2, value(slot.latency(quantile)?)));
-        chart.curve(colour, slots.filter_map(point));
+        let points: Vec<_> = summary.slots.iter().zip(0_u64..).map(point).collect();
+        // The line is broken where no request succeeded.
+        for part in points.split(Option::is_none).filter(|part| !part.is_empty()) {
+            chart.curve(colour, part.iter().flatten().copied());
+        }
     }
 }
 

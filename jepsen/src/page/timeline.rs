@@ -4,6 +4,7 @@
 //! on which one ended before another began.
 
 use super::escape;
+use crate::check::Rule;
 use crate::describe;
 use crate::history::{Event, FaultState, Record};
 use crate::story::Proof;
@@ -58,6 +59,7 @@ fn rows(Proof { violation, records, .. }: &Proof, summary: &Summary) -> Vec<Row>
         }
         Event::End { op, .. } if has_begun(*op) => None,
         Event::Fault { .. } => None,
+        Event::Watch { .. } if violation.rule != Rule::Watch => None,
         _ => {
             let class = if violation.ops.is_empty() && *at == violation.at { "culprit" } else { "observation" };
             Some(Row { class, from: *at, to: *at, text: describe::event(event), result: String::new() })
