@@ -1,5 +1,6 @@
 //! Authentication of the etcd client with a name and a password.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -18,7 +19,7 @@ use crate::nodes::Elsewhere;
 use crate::wire::Client;
 
 /// Time for a member to check a password and serve a read.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A user of the store. Has no `Debug`, so that the password is never printed.
 #[derive(Clone)]
@@ -42,6 +43,10 @@ impl Login {
     pub fn name(&self) -> &str {
         &self.name
     }
+
+    pub(crate) fn session(&self) -> Arc<LoginSession> {
+        Arc::new(LoginSession { login: self.clone(), token: Mutex::default() })
+    }
 }
 
 /// Checks that a store lets the run in, so that a wrong login is not taken for an outage. Members that do not respond
@@ -51,11 +56,11 @@ impl Login {
 /// The reason why the store refuses, and what to change.
 pub async fn check(store: &Elsewhere, login: Option<&Login>) -> Result<()> {
     for endpoint in &store.endpoints {
-        let client = Client::new(endpoint, &store.security)?.with_login(login.cloned());
-        // Only the role root may read all keys by default. The run needs that role for hashes and leadership transfers.
+        let client = Client::new(endpoint, &store.security)?.with_session(login.map(Login::session));
+        // The run needs the role root, for hashes and leadership transfers. That role may read all keys.
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
         let read = client.call(|channel| async { KvClient::new(channel).range(all.clone()).await });
-        let Ok(Err(status)) = clock::timeout(CHECK_TIMEOUT, read).await else { continue };
+        let Ok(Err(status)) = clock::timeout(LOGIN_TIMEOUT, read).await else { continue };
         if !matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition) {
             continue;
         }
@@ -85,7 +90,7 @@ impl Interceptor for Token {
     }
 }
 
-/// The current token of a client and its clones.
+/// The current token of a member's clients.
 pub(crate) struct LoginSession {
     login: Login,
     /// Locked during a login, so that concurrent requests share one.
@@ -93,10 +98,6 @@ pub(crate) struct LoginSession {
 }
 
 impl LoginSession {
-    pub fn new(login: Login) -> Self {
-        Self { login, token: Mutex::default() }
-    }
-
     /// The token. Logs in if there is none yet, or if it is the `expired` one.
     pub async fn token(&self, channel: &Channel, expired: Option<&Token>) -> Result<Token, Status> {
         let mut token = self.token.lock().await;

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -22,7 +23,7 @@ use crate::disks::Disk;
 use crate::guard::{Cure, Guard};
 use crate::hosts::{self, Host, Hosts};
 use crate::links::Links;
-use crate::login::Login;
+use crate::login::{LOGIN_TIMEOUT, Login, LoginSession};
 use crate::objects::Access;
 use crate::wire::{Client, Security};
 
@@ -104,7 +105,8 @@ pub struct Nodes {
     members: Vec<Node>,
     pub links: Links,
     security: Security,
-    login: Option<Login>,
+    /// One for each member, which all its clients share. Empty without a login.
+    sessions: Vec<Arc<LoginSession>>,
     pub able: Capabilities,
 }
 
@@ -173,7 +175,7 @@ impl Nodes {
             (0..members).map(|member| format!("m{member}=http://{}", advertised(member))).collect();
         let able =
             Capabilities { members, ends: true, signals: true, own: true, hosts: hosts.is_some(), disks, clocks };
-        let mut nodes = Self { members: Vec::new(), links, security: Security::default(), login: None, able };
+        let mut nodes = Self { members: Vec::new(), links, security: Security::default(), sessions: Vec::new(), able };
         for member in 0..members {
             let (mut peer, client) = (at(ports[3 * member + 1]), at(ports[3 * member + 2]));
             let mut serves = client;
@@ -228,13 +230,14 @@ impl Nodes {
             members: members.endpoints.iter().enumerate().map(node).collect(),
             links: Links::new(count),
             security: members.security.clone(),
-            login: None,
+            sessions: Vec::new(),
             able: Capabilities { members: count, ends, signals: members.signals, ..Capabilities::default() },
         }
     }
 
-    pub(crate) fn with_login(self, login: Option<Login>) -> Self {
-        Self { login, ..self }
+    pub(crate) fn with_login(self, login: Option<&Login>) -> Self {
+        let sessions = self.members.iter().filter_map(|_| login.map(Login::session)).collect();
+        Self { sessions, ..self }
     }
 
     /// # Errors
@@ -245,7 +248,7 @@ impl Nodes {
 
     /// A client with a new connection.
     fn client(&self, member: usize) -> Result<Client> {
-        Ok(Client::new(&self.members[member].client, &self.security)?.with_login(self.login.clone()))
+        Ok(Client::new(&self.members[member].client, &self.security)?.with_session(self.sessions.get(member).cloned()))
     }
 
     pub fn addresses(&self) -> Vec<String> {
@@ -432,7 +435,7 @@ impl Nodes {
             if let Some(status) = self.has_ended(member)? {
                 bail!("m{member} ended ({status}): {}", self.last_words(member));
             }
-            let status = client.status(Duration::from_secs(1)).await;
+            let status = client.status(if self.sessions.is_empty() { SILENT } else { LOGIN_TIMEOUT }).await;
             if status.as_ref().is_ok_and(|member| member.leader != 0) {
                 return Ok(());
             }

@@ -159,7 +159,7 @@ pub async fn run_with(
         }
         System::Elsewhere(elsewhere) => {
             prefix = format!("{prefix}{:08x}/", rng::below(u64::from(u32::MAX)));
-            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(options.login.clone());
+            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(options.login.as_ref());
             (nodes, format!("store at {}", elsewhere.endpoints.join(", ")))
         }
     };

@@ -33,7 +33,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::history::{self, Change, Condition, Item, Keys, Outcome, Request, Response};
-use crate::login::{self, Authorized, Login, LoginSession, Token};
+use crate::login::{self, Authorized, LoginSession, Token};
 use crate::mix::{KEYS, Shares, after};
 use crate::port::{Port, Watch};
 
@@ -81,8 +81,8 @@ impl Client {
         Self { channel, session: None }
     }
 
-    pub(crate) fn with_login(self, login: Option<Login>) -> Self {
-        Self { session: login.map(|login| Arc::new(LoginSession::new(login))), ..self }
+    pub(crate) fn with_session(self, session: Option<Arc<LoginSession>>) -> Self {
+        Self { session, ..self }
     }
 
     pub fn channel(&self) -> Channel {

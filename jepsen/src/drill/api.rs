@@ -18,7 +18,9 @@ use tower::BoxError;
 use super::plan::Access;
 
 /// Short, because a probe that waits for a lost request would overstate an outage.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// For all other requests. They may wait for admission webhooks or a credential plugin.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
@@ -33,6 +35,7 @@ pub(super) enum Failure {
 #[derive(Clone)]
 pub(super) struct Api {
     client: kube::Client,
+    timeout: Duration,
     pub address: String,
 }
 
@@ -58,7 +61,12 @@ impl Api {
             .layer(config.extra_headers_layer().context("read the kubeconfig's user")?)
             .service(send);
         let address = config.cluster_url.authority().map(ToString::to_string).unwrap_or_default();
-        Ok(Self { client: kube::Client::new(service, "default"), address })
+        Ok(Self { client: kube::Client::new(service, "default"), timeout: REQUEST_TIMEOUT, address })
+    }
+
+    /// This client with the timeout of probes.
+    pub fn for_probes(&self) -> Self {
+        Self { timeout: PROBE_TIMEOUT, ..self.clone() }
     }
 
     /// A client for the server at `host:port`, as with kubectl's `--server`.
@@ -87,10 +95,10 @@ impl Api {
             let response = self.client.send(request.body(body.into())?).await?;
             anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
         };
-        let (status, body) = match clock::timeout(REQUEST_TIMEOUT, exchange).await {
+        let (status, body) = match clock::timeout(self.timeout, exchange).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return Err(Failure::Unknown(error.root_cause().to_string())),
-            Err(_) => return Err(Failure::Unknown(format!("no response within {REQUEST_TIMEOUT:?}"))),
+            Err(_) => return Err(Failure::Unknown(format!("no response within {:?}", self.timeout))),
         };
         let object: Value = serde_json::from_slice(&body).unwrap_or_default();
         if status.is_success() {

@@ -101,7 +101,7 @@ impl Drill {
     pub async fn run(self, out: &Path, guard: &Guard, stop: CancellationToken) -> anyhow::Result<Evaluation> {
         let mut record = Record::new(&self.plan, &self.system);
         guard.harm(&self.namespace_cure()?)?;
-        let probes = Arc::new(Probes::new(self.front.clone(), self.servers.clone(), &self.namespace));
+        let probes = Arc::new(Probes::new(self.front.clone(), &self.servers, &self.namespace));
         let tasks = Group::new("probes");
         let started = tokio::select! {
             started = self.start(&probes, &tasks, &mut record) => started,
@@ -110,13 +110,14 @@ impl Drill {
         let mut worked = Ok(());
         match started {
             Ok(()) => {
-                let rounds = Rounds { plan: &self.plan, probes: &probes, guard, stop: &stop, record: &mut record };
+                let rounds =
+                    Rounds { servers: &self.servers, probes: &probes, guard, stop: &stop, record: &mut record };
                 worked = rounds.run(&self.steps).await;
             }
             Err(error) => record.doubts.push(format!("no fault was injected, because {error:#}")),
         }
         probes.finish(&mut record);
-        let stopped = tasks.stop(api::REQUEST_TIMEOUT * 2).await.context("stop the probes");
+        let stopped = tasks.stop(api::PROBE_TIMEOUT * 2).await.context("stop the probes");
         println!("removing the namespace {}", self.namespace);
         let apis: Vec<Api> = self.servers.iter().chain([&self.front]).cloned().collect();
         record.doubts.extend(delete_namespace(&apis, &self.namespace).await.err().map(|error| error.to_string()));

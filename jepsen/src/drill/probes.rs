@@ -35,7 +35,7 @@ const NO_NODE: &str = "pintle-jepsen-no-node";
 
 pub(super) struct Probes {
     front: Api,
-    pub servers: Vec<Api>,
+    servers: Vec<Api>,
     namespace: String,
     began: Instant,
     /// The server under a fault.
@@ -53,10 +53,10 @@ struct Observed {
 }
 
 impl Probes {
-    pub fn new(front: Api, servers: Vec<Api>, namespace: &str) -> Self {
+    pub fn new(front: Api, servers: &[Api], namespace: &str) -> Self {
         Self {
             front,
-            servers,
+            servers: servers.iter().map(Api::for_probes).collect(),
             namespace: namespace.to_owned(),
             began: clock::now(),
             avoided: Mutex::default(),
@@ -81,7 +81,7 @@ impl Probes {
         self.create_objects().await.context("the probes' objects were not created")?;
         self.at_fixed_rate(tasks, |probes, _| async move { probes.append().await });
         self.at_fixed_rate(tasks, |probes, _| async move {
-            let read = probes.front.get(&format!("/api/v1/namespaces/{}", probes.namespace)).await;
+            let read = probes.front.for_probes().get(&format!("/api/v1/namespaces/{}", probes.namespace)).await;
             probes.observe(Probe::Address, read.map(drop));
         });
         if !node_ports.is_empty() {

@@ -9,7 +9,7 @@ use pintle_base::clock;
 use tokio_util::sync::CancellationToken;
 
 use super::api::Api;
-use super::plan::{Plan, Step};
+use super::plan::Step;
 use super::probes::Probes;
 use super::record::{Injection, Record};
 use crate::guard::{Cure, Guard};
@@ -17,6 +17,8 @@ use crate::shell::quoted;
 
 /// Time for which all servers must be healthy before a fault.
 const STABLE: Duration = Duration::from_secs(3);
+/// Time for the cluster to become stable before the first fault.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a server to become unavailable after the user's command has ended.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 /// A fault lasts at least this long, so that it outlasts etcd's election timeout.
@@ -32,7 +34,7 @@ const POLL: Duration = Duration::from_millis(200);
 const PROGRESS: Duration = Duration::from_secs(10);
 
 pub(super) struct Rounds<'a> {
-    pub plan: &'a Plan,
+    pub servers: &'a [Api],
     pub probes: &'a Probes,
     pub guard: &'a Guard,
     pub stop: &'a CancellationToken,
@@ -48,7 +50,7 @@ enum Finding {
 impl Rounds<'_> {
     /// Runs the steps until the first finding, which goes into the record.
     pub async fn run(mut self, steps: &[Step]) -> Result<()> {
-        if let Err(reason) = wait(CONFIRM_TIMEOUT, async || self.check_stable().await).await {
+        if let Err(reason) = wait(START_TIMEOUT, async || self.check_stable().await).await {
             self.record.doubts.push(format!("no fault was injected, because {reason}"));
             return Ok(());
         }
@@ -66,7 +68,7 @@ impl Rounds<'_> {
     }
 
     async fn step(&mut self, step: &Step) -> Result<()> {
-        let (server, address) = (step.inject.member, &self.plan.servers[step.inject.member]);
+        let (server, address) = (step.inject.member, &step.inject.endpoint);
         self.probes.avoid(Some(server));
         clock::sleep(DRAIN).await;
         self.guard.harm(&step.heal)?;
@@ -107,11 +109,12 @@ impl Rounds<'_> {
     }
 
     async fn hold(&self, step: &Step) -> Result<(), Finding> {
-        let (server, name) = (&self.probes.servers[step.inject.member], step.fault.name());
+        let (server, name) = (self.servers[step.inject.member].for_probes(), step.fault.name());
         let (address, command) = (&server.address, &step.inject.command);
-        let is_down = async || match server.check_health().await {
-            Ok(()) => Err(format!("{address} is still healthy")),
-            Err(_) => Ok(()),
+        let is_down = async || {
+            // Twice, because one slow response of a busy server is no evidence.
+            let is_healthy = server.check_health().await.is_ok() || server.check_health().await.is_ok();
+            if is_healthy { Err(format!("{address} is still healthy")) } else { Ok(()) }
         };
         let no_effect =
             |reason| Finding::Doubt(format!("{name} had no effect: {reason} {CONFIRM_TIMEOUT:?} after `{command}`"));
@@ -154,7 +157,7 @@ impl Rounds<'_> {
 
     /// Checks that all servers stay healthy for [`STABLE`], and that all probes succeed in that time.
     async fn check_stable(&self) -> Result<(), String> {
-        let (began, since, servers) = (clock::now(), self.probes.now(), &self.probes.servers);
+        let (began, since, servers) = (clock::now(), self.probes.now(), self.servers);
         while began.elapsed() < STABLE {
             for (server, health) in servers.iter().zip(join_all(servers.iter().map(Api::check_health)).await) {
                 health.map_err(|failure| format!("{} is not healthy: {failure}", server.address))?;
@@ -166,7 +169,7 @@ impl Rounds<'_> {
 
     /// Verifies the writes on every server, because each may have a store of its own that has diverged.
     async fn verify_writes(&mut self, step: &Step) {
-        for server in &self.probes.servers {
+        for server in self.servers {
             let read = async || self.probes.verify_writes(server).await.map_err(|failure| failure.to_string());
             let place = format!("on {} after {} on {}", server.address, step.fault.name(), step.inject.endpoint);
             match wait(CONFIRM_TIMEOUT, read).await {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::api::{Api, REQUEST_TIMEOUT};
+use super::api::{Api, PROBE_TIMEOUT};
 
 const NAME: &str = "web";
 const PORT: u16 = 8080;
@@ -69,7 +69,7 @@ pub(super) async fn request(address: SocketAddr) -> io::Result<()> {
         stream.read_exact(&mut start).await?;
         if &start == b"HTTP/" { Ok(()) } else { Err(io::Error::other("the response is not HTTP")) }
     };
-    clock::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    clock::timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 async fn reachable(addresses: &[SocketAddr]) -> Result<Vec<SocketAddr>> {
