@@ -13,6 +13,7 @@ use crate::check::{Checker, Rule, Violation, writer_of};
 use crate::history::{
     Change, Condition, Event, FaultState, Keys, Opening, Outcome, Reader, Record, Request, Response, Writer,
 };
+use crate::model::{Effect, Model};
 
 /// Time limit. By then the history is short enough, or will not get shorter soon.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
@@ -121,17 +122,39 @@ fn violations(opening: &Opening, records: &[Record]) -> Vec<Violation> {
     checker.finish().violations
 }
 
-/// The keys that a violation is about: those of its requests and of its revisions.
+/// The keys that a violation is about: those of its requests and of its revisions, and those that a wrong list has
+/// wrong.
 fn keys_of(violation: &Violation, mut reader: Reader) -> Result<BTreeSet<String>> {
-    let mut keys = BTreeSet::new();
+    let (mut keys, mut list, mut listed) = (BTreeSet::new(), None, Vec::new());
+    // Follows the watches up to the violation's revision.
+    let mut model = Model::empty(0);
     while let Some(record) = reader.next_record()? {
         match record.event {
-            Event::Begin { op, request, .. } if violation.ops.contains(&op) => touched(&request, &mut keys),
-            Event::Shown { revision, changes, .. } if [violation.revision, violation.seen].contains(&revision) => {
-                keys.extend(changes.iter().map(|change| change.key().to_owned()));
+            Event::Begin { op, request, .. } if violation.ops.contains(&op) => {
+                touched(&request, &mut keys);
+                list = matches!(request, Request::Get { keys: Keys { end: Some(_), .. }, .. }).then_some(request);
+            }
+            Event::End { op, outcome: Outcome::Done { answer: Response::Items(items), .. } }
+                if violation.ops.contains(&op) =>
+            {
+                listed = items;
+            }
+            Event::Shown { revision, changes, .. } => {
+                if [violation.revision, violation.seen].contains(&revision) {
+                    keys.extend(changes.iter().map(|change| change.key().to_owned()));
+                }
+                if model.newest() < revision && revision <= violation.revision {
+                    model.apply(revision, &changes);
+                    model.forget(revision);
+                }
             }
             _ => (),
         }
+    }
+    let right = list.filter(|_| violation.rule == Rule::Wrong).map(|list| model.effect(&list, violation.revision, 0));
+    if let Some(Effect { answer: Response::Items(right), .. }) = right {
+        let differing = listed.iter().chain(&right).filter(|item| !listed.contains(item) || !right.contains(item));
+        keys.extend(differing.map(|item| item.key.clone()));
     }
     Ok(keys)
 }
@@ -356,6 +379,35 @@ mod tests {
             records.push(Event::End { op, outcome: Outcome::Done { revision: at, answer } });
         }
         records.into_iter().zip(1..).map(|(event, at)| Record { at, event }).collect()
+    }
+
+    #[test]
+    fn a_wrong_list_shrinks_to_the_key_that_is_wrong() {
+        let (mut events, mut items) = (vec![Event::Watch { watch: 0, member: 0, from: 2 }], Vec::new());
+        for (op, revision) in (1..=30_u64).zip(2..) {
+            let (key, value) = (format!("k{op:02}"), op.to_string());
+            let request = Request::Put { key: key.clone(), value: value.clone(), lease: 0 };
+            let item = Item { key, value, created: revision, modified: revision, version: 1, lease: 0 };
+            events.push(Event::Begin { op, member: 0, request });
+            events.push(Event::Shown { watch: 0, revision, changes: vec![Change::Put(item.clone())] });
+            events.push(Event::End { op, outcome: Outcome::Done { revision, answer: Response::Put } });
+            items.push(item);
+        }
+        items[4].value.push('!');
+        let keys = Keys { key: "k".into(), end: Some("l".into()) };
+        events.push(Event::Begin {
+            op: 31,
+            member: 0,
+            request: Request::Get { keys, revision: 0, serializable: false },
+        });
+        events.push(Event::End { op: 31, outcome: Outcome::Done { revision: 31, answer: Response::Items(items) } });
+        let dir = tempfile::tempdir().expect("directory");
+        let path = dir.path().join("history.jsonl");
+        let mut writer = Writer::create(&path, &Opening { format: FORMAT, ..Opening::default() }).expect("create");
+        events.into_iter().zip(1..).for_each(|(event, at)| writer.append(&Record { at, event }).expect("append"));
+        writer.flush().expect("flush");
+        let shrunk = shrink(&path, &dir.path().join("short.jsonl")).expect("read").expect("a violation");
+        assert!(shrunk.violation.text.contains("k05 = 5!") && shrunk.requests <= 3, "{}", shrunk.requests);
     }
 
     #[test]
