@@ -108,6 +108,8 @@ fn a_device_has_one_user_at_a_time() {
     let _entered = runtime.enter();
     let cluster = Cluster::up("devices", &["--port", "0", "--servers", "1", "--agents", "1"]);
     let directory = cluster.path("w1/data/device-plugins");
+    // A node can be Ready before its agent serves plugins, and the agent removes older sockets when it begins to.
+    cluster.until("the agent serves plugins", 20, || directory.join("kubelet.sock").exists().then_some(()));
     let (devices, list) = watch::channel(vec![("a", true), ("b", true), ("c", false)]);
     let (_open, socket) = short(&directory, "probe.sock");
     let serve = || {
