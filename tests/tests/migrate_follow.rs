@@ -73,6 +73,15 @@ impl Migration {
         contents(&self.source).is_some_and(|source| Some(source) == contents(&self.target))
     }
 
+    #[track_caller]
+    fn until_caught_up(&self, follower: &Follower) {
+        self.target.until("the target has caught up", || {
+            let log = follower.log();
+            assert!(!log.contains("Error: "), "the follower has failed: {log}");
+            self.is_same(&[])
+        });
+    }
+
     fn revision(&self) -> i64 {
         self.source.json(&["get", "a"])["header"]["revision"].as_i64().expect("a revision")
     }
@@ -118,7 +127,7 @@ fn a_store_under_load_moves_with_its_revisions_and_leases_through_a_failover_of_
     migration.source.etcdctl(&["del", "a", "c"]).ok();
     migration.source.etcdctl(&["compact", &(migration.revision() - 1).to_string()]).ok();
     migration.source.until("the lease expires", || migration.source.etcdctl(&["get", "expires"]).ok().is_empty());
-    migration.target.until("the target has caught up", || migration.is_same(&[]));
+    migration.until_caught_up(&follower);
     migration.target.start(leader, &[]);
     migration.target.until("the member is back", || migration.target.etcdctl_of(&[leader], &["get", "a"]).code == 0);
 
@@ -152,6 +161,20 @@ fn a_store_under_load_moves_with_its_revisions_and_leases_through_a_failover_of_
 }
 
 #[test]
+fn a_target_that_misses_a_compaction_right_after_it_has_caught_up_loads_again() {
+    let Some(mut migration) = Migration::start(1) else { return };
+    let follower = migration.follow(&[]);
+    migration.target.kill_all();
+    migration.source.etcdctl(&["put", "b", "2"]).ok();
+    migration.target.until("the follower has closed its watch", || follower.log().contains("retrying"));
+    migration.source.etcdctl(&["put", "b", "3"]).ok();
+    migration.source.etcdctl(&["compact", &migration.revision().to_string()]).ok();
+    migration.target.start_all();
+    migration.until_caught_up(&follower);
+    assert_has(&follower.log(), "loading a new snapshot");
+}
+
+#[test]
 fn users_move_with_their_passwords_also_if_they_change_meanwhile() {
     let Some(migration) = Migration::start(1) else { return };
     let Migration { source, target } = &migration;
@@ -182,7 +205,7 @@ fn the_same_command_continues_after_a_kill_a_compaction_and_a_dead_source() {
     migration.source.etcdctl(&["put", "c", "1"]).ok();
     migration.source.etcdctl(&["compact", &migration.revision().to_string()]).ok();
     let follower = migration.follow(&["--command-timeout=1s"]);
-    migration.target.until("the target has caught up", || migration.is_same(&[]));
+    migration.until_caught_up(&follower);
     assert_has(&follower.log(), "loading a new snapshot");
 
     migration.source.kill_all();

@@ -162,7 +162,8 @@ impl Run {
             metadata::copy(session).await?;
             let (source, target) = (session.source_header().await?.revision, session.revision());
             self.last_success.set(clock::now());
-            if target >= earlier {
+            // Under load the target never equals the source, so reaching the previous poll's revision counts too.
+            if target >= earlier.min(source) {
                 self.is_behind_its_load.set(false);
             }
             earlier = source;
