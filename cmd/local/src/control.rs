@@ -48,6 +48,9 @@ pub struct KillArgs {
     /// KILL ends it at once, TERM shuts it down gracefully, STOP freezes it, CONT resumes it
     #[arg(long, value_enum, default_value_t = SignalName::Kill)]
     pub signal: SignalName,
+    /// For a node: also kill its containerd and its containers, as a power failure does
+    #[arg(long, conflicts_with = "signal")]
+    pub containers: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -232,10 +235,15 @@ pub async fn kill(args: KillArgs) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let state = layout.existing()?;
     let member = if args.member == "leader" { leader(&layout, &state).await? } else { args.member.clone() };
-    let known = state.servers.iter().any(|server| server.name == member)
-        || state.agents.iter().any(|agent| agent.name == member);
-    if !known {
+    let agent = state.agents.iter().find(|agent| agent.name == member);
+    if agent.is_none() && state.servers.iter().all(|server| server.name != member) {
         return Err(state.no_member(&member));
+    }
+    if args.containers {
+        let agent = agent.ok_or_else(|| exit::with(Exit::Usage, format!("--containers: {member} is not a node")))?;
+        nodes::power_off(&layout, agent).await?;
+        println!("{member}");
+        return Ok(());
     }
     let process = Process::of(&layout, &member);
     let signal = match args.signal {

@@ -143,6 +143,19 @@ pub async fn stop(layout: &Layout, agent: &AgentState, grace: Duration) -> Resul
     Ok(())
 }
 
+/// Kills a node with its containers, and removes the runtime state that would not survive a reboot. Idempotent.
+pub(crate) async fn power_off(layout: &Layout, agent: &AgentState) -> Result<()> {
+    for process in [Process::of(layout, &agent.name), containerd_process(layout, &agent.name)] {
+        process.signal(Signal::SIGKILL)?;
+    }
+    stop(layout, agent, KILL_TIMEOUT).await?;
+    let run = layout.run.join(&agent.name);
+    if run.exists() {
+        fs::remove_dir_all(&run).with_context(|| format!("remove {}", run.display()))?;
+    }
+    Ok(())
+}
+
 /// The leftovers of killed containers: their cgroups, and the inodes of their network namespaces.
 #[derive(Default)]
 struct Ended {
