@@ -76,9 +76,17 @@ impl Clock {
 /// # Errors
 /// On timeout.
 pub async fn tells(address: &str, seconds: i64) -> Result<String> {
+    reports(address, seconds, || date(address)).await
+}
+
+/// Like [`tells`], with another way to read the member's time.
+pub(crate) async fn reports<F>(address: &str, seconds: i64, read: impl Fn() -> F) -> Result<String>
+where
+    F: Future<Output = Result<Timestamp>>,
+{
     let deadline = clock::now() + SEEN;
     loop {
-        let reported = clock::timeout(ASK, date(address)).await;
+        let reported = clock::timeout(ASK, read()).await;
         if let Ok(Ok(reported)) = &reported
             && reported.duration_since(Timestamp::now()).as_secs().abs_diff(seconds) < 60
         {

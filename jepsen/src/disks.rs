@@ -22,7 +22,10 @@ my $now = pack("L", $flag); defined(ioctl($dir, 0x8004587d, $now)) or die "shut 
 const FLUSHED: &str = "0";
 const AT_ONCE: &str = "2";
 
-const BYTES: u64 = 512 << 20;
+/// The image is sparse. A server takes no backup with less than 256 MiB free.
+const BYTES: u64 = 1 << 30;
+/// Time for the child processes of a killed member to exit.
+const RELEASED: Duration = Duration::from_secs(10);
 /// Written before a cut and not synced.
 const UNSYNCED: usize = 8192;
 const FILLER: &str = "filler";
@@ -90,7 +93,13 @@ impl Disk {
     /// # Errors
     /// If it cannot be mounted, or the cut lost nothing.
     pub fn power_up(&self) -> Result<()> {
-        must(Command::new("umount").arg(&self.at))?;
+        let began = std::time::Instant::now();
+        while let Err(error) = must(Command::new("umount").arg(&self.at)) {
+            if began.elapsed() > RELEASED {
+                return Err(error);
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
         // Every mount namespace created meanwhile, such as that of a node or a container, has a copy of the mount. That
         // keeps the shut-down file system and its cache alive, and `mount` would reuse it. Removing the directory
         // detaches the copies.

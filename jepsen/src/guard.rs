@@ -251,7 +251,7 @@ pub fn clean(parent: &Path) -> Result<Vec<String>> {
 }
 
 /// The start time of a process in kernel ticks. Together with the id it identifies the process uniquely.
-fn start_of(id: u32) -> Option<String> {
+pub(crate) fn start_of(id: u32) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
     let after_name = text.rsplit(')').next()?;
     let mut fields = after_name.split_whitespace();

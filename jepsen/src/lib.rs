@@ -10,6 +10,7 @@
 //! `check`, `model`, `mix`, `summary` and `evaluation` are pure, so a history can be checked again from its file alone.
 //! `objects` is the client for a cluster's Kubernetes API, as `wire` is for its store. `cluster`, `failover` and
 //! `writers` measure how long a cluster is unavailable; tests use them too. `results` writes HTML, JSON and JUnit.
+//! `operator` has operators' procedures and mistakes. `whole` starts a cluster with nodes and workloads.
 //! `drill` tests an installed control plane of any distribution, through the Kubernetes API alone.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 // Floats are used only for charts and rates.
@@ -38,6 +39,7 @@ pub mod mix;
 pub mod model;
 pub mod nodes;
 pub mod objects;
+mod operator;
 pub mod page;
 pub mod port;
 pub mod recorder;
@@ -49,6 +51,7 @@ pub mod shrink;
 pub mod sim;
 pub mod story;
 pub mod summary;
+mod whole;
 pub mod wire;
 pub mod writers;
 

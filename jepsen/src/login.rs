@@ -56,14 +56,7 @@ impl Login {
 /// The reason why the store refuses, and what to change.
 pub async fn check(store: &Elsewhere, login: Option<&Login>) -> Result<()> {
     for endpoint in &store.endpoints {
-        let client = Client::new(endpoint, &store.security)?.with_session(login.map(Login::session));
-        // The run needs the role root, for hashes and leadership transfers. That role may read all keys.
-        let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
-        let read = client.call(|channel| async { KvClient::new(channel).range(all.clone()).await });
-        let Ok(Err(status)) = clock::timeout(LOGIN_TIMEOUT, read).await else { continue };
-        if !matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition) {
-            continue;
-        }
+        let Some(Err(status)) = admission(store, endpoint, login).await? else { continue };
         let reason = status.message();
         match login {
             None => bail!("{endpoint} refuses the run ({reason}); pass --user with a user that has the role root"),
@@ -73,6 +66,33 @@ pub async fn check(store: &Elsewhere, login: Option<&Login>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether a member lets the run in without a login.
+///
+/// # Errors
+/// If an address is invalid.
+pub async fn is_admitted_without(store: &Elsewhere) -> Result<bool> {
+    for endpoint in &store.endpoints {
+        if let Some(admission) = admission(store, endpoint, None).await? {
+            return Ok(admission.is_ok());
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a member admits or refuses a client. `None` if it does not say, as when it is down or a learner.
+async fn admission(store: &Elsewhere, endpoint: &str, login: Option<&Login>) -> Result<Option<Result<(), Status>>> {
+    let client = Client::new(endpoint, &store.security)?.with_session(login.map(Login::session));
+    // The run needs the role root, for hashes and leadership transfers. That role may read all keys.
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
+    let read = client.call(|channel| async { KvClient::new(channel).range(all.clone()).await });
+    let is_refusal = |status: &Status| {
+        matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied)
+            || status.message().ends_with("authentication is not enabled")
+    };
+    let response = clock::timeout(LOGIN_TIMEOUT, read).await.ok();
+    Ok(response.map(|response| response.map(drop)).filter(|response| response.as_ref().err().is_none_or(is_refusal)))
 }
 
 /// A channel whose requests carry a token.

@@ -14,24 +14,23 @@ use tokio_util::sync::CancellationToken;
 use crate::check::Verdict;
 use crate::clocks;
 use crate::evaluation::seconds;
-use crate::faults::{Fault, JUMP, Made, PAIRS, Schedule};
+use crate::faults::{Fault, JUMP, Made, Schedule, Setup, Stage, UPGRADE, is_group};
 use crate::guard::Guard;
 use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Writer};
 use crate::load;
 use crate::login::Login;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
-use crate::objects::Objects;
+use crate::objects::{Access, Objects};
 use crate::port::Port;
 use crate::recorder::Recorder;
 use crate::session::{Load, Session, WHOLE};
 use crate::summary::{INTERRUPTED, MORE_TIME, Summary};
+use crate::whole::workloads::{ROLLOUT_INTERVAL, Workloads};
+use crate::whole::{Shape, WholeCluster};
 use crate::wire::Client;
 
 /// Fault-free time before the first fault and after each.
 const CALM: Duration = Duration::from_secs(2);
-/// Time within which a restarted external member must open its port, and how often it is started again if it does not.
-const OPENS: Duration = Duration::from_secs(8);
-const STARTS: u32 = 4;
 
 /// The system under test.
 #[derive(Clone, Debug)]
@@ -94,6 +93,12 @@ pub struct Plan {
 pub struct Options {
     /// The user that clients of an external store authenticate as.
     pub login: Option<Login>,
+    /// Starts a whole cluster with this many nodes, whose servers are the members. Needs root.
+    pub nodes: Option<usize>,
+    /// The members start with this earlier binary, and the first fault is their upgrade.
+    pub previous: Option<PathBuf>,
+    /// Leaves out the faults that only pintle's members support, so that etcd can get the same ones.
+    pub is_comparison: bool,
     /// Injects this number of faults, instead of as many as fit into [`Plan::time`].
     fault_count: Option<usize>,
 }
@@ -102,6 +107,18 @@ impl Options {
     /// Makes a run with the seed of `earlier` inject the same faults, however long they take.
     pub fn repeat_faults_of(&mut self, earlier: &Ran) {
         self.fault_count = Some(earlier.summary.attempted().count());
+    }
+
+    /// The order of the faults of a run.
+    ///
+    /// # Errors
+    /// If a fault of the plan does not exist, or is not possible.
+    pub fn schedule(&self, plan: &Plan) -> Result<Schedule> {
+        let is_pintle = matches!(&plan.system, System::Here { program, .. } if program.name == "pintle");
+        let (is_whole, upgrades) = (self.nodes.is_some(), self.previous.is_some());
+        anyhow::ensure!(is_pintle || !is_whole && !upgrades, "nodes and upgrades need pintle's own members");
+        let setup = Setup { is_pintle: is_pintle && !self.is_comparison, is_whole, upgrades };
+        Schedule::with(plan.seed, plan.system.able(plan.members), setup, &plan.faults)
     }
 }
 
@@ -114,8 +131,21 @@ pub struct Ran {
     pub unhealed: Vec<String>,
 }
 
+/// The members of a run, before they are started.
+struct Placed {
+    nodes: Nodes,
+    /// After the members, so that its servers are stopped before it is removed.
+    cluster: Option<WholeCluster>,
+    api: Option<Access>,
+    /// Name and version.
+    system: String,
+}
+
 struct Run {
     nodes: Nodes,
+    cluster: Option<WholeCluster>,
+    upgrade_to: Option<PathBuf>,
+    random: SmallRng,
     session: Session<Client>,
     /// The Kubernetes API on top, if it is tested, too.
     objects: Option<Objects>,
@@ -145,23 +175,13 @@ pub async fn run_with(
     guard: &Guard,
     stop: CancellationToken,
 ) -> Result<Vec<(Ran, PathBuf)>> {
-    let schedule = Schedule::new(plan.seed, plan.system.able(plan.members), &plan.faults)?;
+    let schedule = options.schedule(plan)?;
     let links = Group::new("links");
-    let dir = guard.dir().join(plan.system.name());
-    let mut prefix = "/pintle-jepsen/".to_owned();
-    let (nodes, system) = match &plan.system {
-        System::Here { program, hosts, disks } => {
-            let timing = (plan.heartbeat, plan.election);
-            let clocks = plan.faults.iter().any(|name| name == JUMP);
-            let hosts = hosts.then_some(plan.seed);
-            let layout = Layout { members: plan.members, timing, dir: &dir, hosts, disks: *disks, clocks };
-            (Nodes::place(program, &layout, guard, &links).await?, program.version()?)
-        }
-        System::Elsewhere(elsewhere) => {
-            prefix = format!("{prefix}{:08x}/", rng::below(u64::from(u32::MAX)));
-            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(options.login.as_ref());
-            (nodes, format!("store at {}", elsewhere.endpoints.join(", ")))
-        }
+    let clocks = schedule.faults().iter().any(|fault| fault.name == JUMP);
+    let Placed { nodes, cluster, api, system } = place(plan, options, clocks, guard, &links).await?;
+    let prefix = match nodes.able.own {
+        true => "/pintle-jepsen/".to_owned(),
+        false => format!("/pintle-jepsen/{:08x}/", rng::below(u64::from(u32::MAX))),
     };
     let opening = Opening {
         format: FORMAT,
@@ -171,20 +191,29 @@ pub async fn run_with(
         seed: plan.seed,
         prefix: prefix.clone(),
         command: plan.command.clone(),
-        promised: plan.faults.iter().filter(|name| *name != PAIRS).cloned().collect(),
+        promised: plan.faults.iter().filter(|name| !is_group(name)).cloned().collect(),
         objects: false,
     };
     let connections = Group::new("connections");
-    let objects = match &plan.system {
-        System::Elsewhere(Elsewhere { api: Some(api), .. }) => {
-            Some(Objects::new(api.connect(&connections)?, nodes.clients()?, &opening, history)?)
-        }
-        _ => None,
-    };
+    let objects = api.map(|api| Objects::new(api.connect(&connections)?, nodes.clients()?, &opening, history));
+    let objects = objects.transpose()?;
     let session = Session::new(nodes.clients()?, Recorder::new(Writer::create(history, &opening)?), prefix);
-    let mut run = Run { nodes, session, objects, troubles: Vec::new(), fault_count: options.fault_count, stop };
+    let mut run = Run {
+        upgrade_to: match &plan.system {
+            System::Here { program, .. } if options.previous.is_some() => Some(program.path.clone()),
+            _ => None,
+        },
+        random: SmallRng::seed_from_u64(plan.seed.rotate_left(17)),
+        troubles: Vec::new(),
+        fault_count: options.fault_count,
+        nodes,
+        cluster,
+        session,
+        objects,
+        stop,
+    };
     let [load, watches] = ["load", "watches"].map(Group::new);
-    let worked = run.work(plan, schedule, &load, &watches).await;
+    let worked = run.work(plan, schedule, history, [&load, &watches]).await;
     // Stop the clients after an error too: nothing may write while the keys are removed.
     let mut stopped = Ok(());
     for group in [&load, &watches] {
@@ -201,8 +230,8 @@ pub async fn run_with(
     stopped?;
     let mut unhealed = worked?;
     unhealed.extend(ended?);
-    let Run { session: Session { recorder, .. }, nodes, objects, .. } = run;
-    drop(nodes);
+    let Run { session: Session { recorder, .. }, nodes, cluster, objects, .. } = run;
+    drop((nodes, cluster));
     links.stop(load::REQUEST_TIMEOUT).await.context("links do not end")?;
     let (verdict, summary) = recorder.finish()?;
     let mut runs = vec![(Ran { opening, verdict, summary, unhealed }, history.to_owned())];
@@ -213,24 +242,75 @@ pub async fn run_with(
     Ok(runs)
 }
 
+async fn place(plan: &Plan, options: &Options, clocks: bool, guard: &Guard, links: &Group) -> Result<Placed> {
+    let (program, hosts, disks) = match &plan.system {
+        System::Here { program, hosts, disks } => (program, hosts.then_some(plan.seed), *disks),
+        System::Elsewhere(elsewhere) => {
+            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(options.login.as_ref());
+            let system = format!("store at {}", elsewhere.endpoints.join(", "));
+            return Ok(Placed { nodes, cluster: None, api: elsewhere.api.clone(), system });
+        }
+    };
+    let (dir, system) = (guard.dir().join(plan.system.name()), program.version()?);
+    let timing = (plan.heartbeat, plan.election);
+    let layout = Layout { members: plan.members, timing, dir: &dir, hosts, disks, clocks };
+    let first = options.previous.clone().map_or_else(|| program.clone(), Program::pintle);
+    let Some(nodes) = options.nodes else {
+        return Ok(Placed {
+            nodes: Nodes::place(&first, &layout, guard, links).await?,
+            cluster: None,
+            api: None,
+            system,
+        });
+    };
+    println!("starting the cluster and its workloads");
+    let shape = Shape { pintle: &program.path, first: &first.path, nodes, layout: &layout };
+    let (cluster, nodes, api) = WholeCluster::up(&shape, guard, links).await?;
+    Ok(Placed { nodes, cluster: Some(cluster), api: Some(api), system })
+}
+
 impl Run {
     /// Runs the workload and the faults. Returns what did not recover.
-    async fn work(&mut self, plan: &Plan, schedule: Schedule, load: &Group, watches: &Group) -> Result<Vec<String>> {
+    async fn work(
+        &mut self,
+        plan: &Plan,
+        schedule: Schedule,
+        history: &Path,
+        [load, watches]: [&Group; 2],
+    ) -> Result<Vec<String>> {
         self.begin().await?;
-        let what =
-            Load { rate: plan.rate, value_bytes: plan.value_bytes, seed: plan.seed, compacts: self.nodes.able.own };
+        // Servers compact their store themselves.
+        let compacts = self.nodes.able.own && self.cluster.is_none();
+        let what = Load { rate: plan.rate, value_bytes: plan.value_bytes, seed: plan.seed, compacts };
+        let workloads = match (&self.cluster, &self.objects) {
+            (Some(cluster), Some(objects)) => {
+                Some(Workloads::begin(objects.servers(), cluster.home(), plan.seed, load, watches).await?)
+            }
+            _ => None,
+        };
         self.session.begin(&what, load, watches).await?;
         if let Some(objects) = &mut self.objects {
-            objects.roll(load, watches).await?;
+            match workloads {
+                Some(_) => objects.roll_every(ROLLOUT_INTERVAL, load, watches).await?,
+                None => objects.roll(load, watches).await?,
+            }
             objects.begin(&what, load, watches).await?;
         }
         load::command(&plan.own, &self.nodes.addresses(), &self.session.recorder, load);
-        self.faults(plan, schedule).await?;
+        let mut number = self.faults(plan, schedule).await?;
         load.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end")?;
         let mut unhealed = std::mem::take(&mut self.troubles);
         unhealed.extend(self.session.look_whether_all_works().await);
         if let Some(objects) = &mut self.objects {
             objects.look_whether_all_works().await;
+        }
+        if let Some((workloads, objects)) = workloads.zip(self.objects.as_mut()) {
+            let report = workloads.finish(history).await?;
+            println!("workloads: checked {}", report.checked);
+            objects.add_findings(report.violations);
+            if let Some(doubt) = report.doubt {
+                self.record_omission(&mut number, FaultState::Failed, "the workload", &doubt);
+            }
         }
         Ok(unhealed)
     }
@@ -253,8 +333,8 @@ impl Run {
         }
     }
 
-    async fn faults(&mut self, plan: &Plan, mut schedule: Schedule) -> Result<()> {
-        let mut random = SmallRng::seed_from_u64(plan.seed.rotate_left(17));
+    /// Injects the faults. Returns the number of the last one in the history.
+    async fn faults(&mut self, plan: &Plan, mut schedule: Schedule) -> Result<u32> {
         let begin = clock::now();
         let mut number = 0;
         for (fault, needs) in schedule.skipped() {
@@ -263,16 +343,20 @@ impl Run {
         }
         println!("{:>8}  {:<16} {:<9} evidence", "start", "fault", "members");
         self.pause(CALM).await;
+        // An upgrade and each fault that was requested by name run once, however long that takes.
+        let required = plan.faults.iter().filter(|name| *name != UPGRADE).count() + self.upgrade_to.iter().len();
         for injected in 0.. {
-            // Each fault that was requested by name runs once, however long that takes.
-            let is_due = begin.elapsed() < plan.time || injected < plan.faults.len();
+            let is_due = begin.elapsed() < plan.time || injected < required;
             if !self.fault_count.map_or(is_due, |count| injected < count) || self.stop.is_cancelled() {
                 break;
             }
             let Some((fault, lasts)) = schedule.next_fault() else { break };
             number += 1;
             let which: Vec<&Fault> = schedule.during().into_iter().chain([fault]).collect();
-            self.one_fault(number, &which, lasts, &mut random).await?;
+            if !self.one_fault(number, &which, lasts).await? {
+                println!("          no further faults, because the members have not recovered");
+                return Ok(number);
+            }
         }
         if schedule.faults().is_empty() {
             self.pause(plan.time).await;
@@ -285,7 +369,7 @@ impl Run {
         if !missed.is_empty() {
             println!("          not reached: {}", missed.join(", "));
         }
-        Ok(())
+        Ok(number)
     }
 
     /// Records a fault that is not injected, under the next `number`.
@@ -295,10 +379,22 @@ impl Run {
         self.record(&Event::Fault { fault: *number, state, kind, members: Vec::new(), evidence, began: 0 });
     }
 
-    async fn one_fault(&mut self, fault: u32, which: &[&Fault], lasts: Duration, random: &mut SmallRng) -> Result<()> {
-        let began = self.session.recorder.now();
+    fn stage(&mut self) -> Stage<'_> {
+        Stage {
+            nodes: &mut self.nodes,
+            clients: &self.session.clients,
+            random: &mut self.random,
+            cluster: self.cluster.as_mut(),
+            upgrade_to: self.upgrade_to.as_deref(),
+            findings: &mut self.troubles,
+        }
+    }
+
+    /// Injects and heals a fault. Returns whether everything has recovered.
+    async fn one_fault(&mut self, fault: u32, which: &[&Fault], lasts: Duration) -> Result<bool> {
+        let (began, known_troubles) = (self.session.recorder.now(), self.troubles.len());
         let name = which.iter().map(|fault| fault.name).collect::<Vec<_>>().join("+");
-        let made = self.make(which, random).await;
+        let made = self.make(which).await;
         let (state, members, evidence) = match made {
             Ok(made) => (FaultState::Confirmed, made.members, made.evidence),
             Err(error) => (FaultState::Failed, Vec::new(), format!("{error:#}")),
@@ -311,7 +407,7 @@ impl Run {
         if state == FaultState::Confirmed {
             self.pause(lasts).await;
         }
-        heal(&mut self.nodes, which.iter().any(|fault| fault.may_end()), &mut self.troubles).await?;
+        let has_recovered = self.stage().heal(which).await?;
         if state == FaultState::Confirmed {
             self.record(&event(FaultState::Healed, ""));
         }
@@ -326,17 +422,19 @@ impl Run {
         for recorder in self.recorders() {
             recorder.new_violations()?.iter().for_each(|text| println!("          VIOLATION, {text}"));
         }
-        Ok(())
+        self.troubles[known_troubles..].iter().for_each(|text| println!("          VIOLATION, {text}"));
+        Ok(has_recovered)
     }
 
     /// Injects faults in order, each while the earlier ones last.
-    async fn make(&mut self, faults: &[&Fault], random: &mut SmallRng) -> Result<Made> {
+    async fn make(&mut self, faults: &[&Fault]) -> Result<Made> {
         let (mut members, mut evidence) = (Vec::new(), Vec::new());
         for fault in faults {
             if !evidence.is_empty() {
-                self.pause(Duration::from_millis(random.random_range(0..1500))).await;
+                let delay = Duration::from_millis(self.random.random_range(0..1500));
+                self.pause(delay).await;
             }
-            let made = fault.make(&mut self.nodes, &self.session.clients, random).await?;
+            let made = fault.inject(&mut self.stage()).await?;
             members.extend(made.members);
             evidence.push(made.evidence);
         }
@@ -382,66 +480,7 @@ impl Run {
                 std::fs::copy(log, saved).context("keep a log")?;
             }
         }
+        self.cluster.iter().try_for_each(|cluster| cluster.save_logs(history))?;
         Ok(ended)
     }
-}
-
-/// Heals every fault and waits until all members serve. Unexpected failures are added to `troubles`.
-async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> Result<()> {
-    nodes.links.heal();
-    nodes.set_clocks_right()?;
-    let foreign: Vec<usize> = (0..nodes.count()).filter(|member| !nodes.able.own && nodes.is_down(*member)).collect();
-    for member in 0..nodes.count() {
-        if nodes.able.disks {
-            nodes.disk(member)?.free();
-        }
-        if let Some(status) = nodes.has_ended(member)? {
-            if !may_end {
-                troubles.push(format!("m{member} ended by itself ({status}): {}", nodes.last_words(member)));
-            }
-            nodes.forget(member);
-        }
-        if nodes.able.disks && nodes.disk(member)?.failure().is_some() {
-            // A disk can be remounted only while it is not in use.
-            if !nodes.is_down(member) {
-                nodes.end(member, Signal::SIGKILL, WHOLE).await?;
-            }
-            nodes.disk(member)?.power_up()?;
-        }
-        nodes.resume(member).await?;
-        if nodes.is_down(member) {
-            nodes.start(member).await?;
-        }
-    }
-    for member in foreign {
-        start_until_open(nodes, member).await?;
-    }
-    for member in 0..nodes.count() {
-        let mut served = nodes.serves(member, WHOLE).await;
-        // It may have been about to end when its disk was well again.
-        if may_end && nodes.has_ended(member)?.is_some() {
-            nodes.forget(member);
-            nodes.start(member).await?;
-            served = nodes.serves(member, WHOLE).await;
-        }
-        troubles.extend(served.err().map(|error| format!("{error:#}")));
-    }
-    Ok(())
-}
-
-/// Repeats the start command until an external member opens its port. Its old process, which is invisible from here,
-/// may have been silent but still alive, and have kept the new one from starting.
-async fn start_until_open(nodes: &mut Nodes, member: usize) -> Result<()> {
-    for _ in 0..STARTS {
-        if nodes.serves(member, OPENS).await.is_ok() {
-            break;
-        }
-        let connected = clock::timeout(OPENS, tokio::net::TcpStream::connect(nodes.addresses().remove(member))).await;
-        if !matches!(connected, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused) {
-            break;
-        }
-        println!("          the port of m{member} is still closed; --start is run again");
-        nodes.start(member).await?;
-    }
-    Ok(())
 }

@@ -128,7 +128,8 @@ impl<P: Port> Session<P> {
         }
         self.recorder.record(Event::Healed {});
         for (member, client) in self.clients.iter().enumerate() {
-            match client.store().hash(newest, limit).await {
+            // Members hash with a low priority, which takes long on a busy machine.
+            match client.store().hash(newest, WHOLE).await {
                 Ok(hash) => self.recorder.record(Event::Hash { member, revision: newest, hash }),
                 Err(error) => unhealed.push(format!("m{member} does not report the hash of its data: {error:#}")),
             }

@@ -1,4 +1,47 @@
-//! Command lines for a POSIX shell.
+//! Command lines for a POSIX shell, and commands that run to completion.
+
+use std::io::{Read, Seek};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use pintle_base::clock;
+
+use crate::hosts;
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Runs a command with normal priority, and returns its output. An error has the last line of its standard error.
+pub(crate) async fn output(command: &mut Command) -> Result<String> {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let line = words.map(|word| quoted(&word.to_string_lossy())).collect::<Vec<_>>().join(" ");
+    // Files, because a process that the command leaves running would keep a pipe open.
+    let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    // A separate process group, so that Ctrl-C does not leave the command's work half done.
+    command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).process_group(0);
+    let mut child = hosts::start(command, || Ok(())).with_context(|| format!("run {line}"))?;
+    let deadline = clock::now() + TIMEOUT;
+    let status = loop {
+        match child.try_wait()? {
+            Some(status) => break status,
+            None if clock::now() > deadline => {
+                child.kill().and_then(|()| child.wait())?;
+                bail!("`{line}` did not end within {} s", TIMEOUT.as_secs());
+            }
+            None => clock::sleep(Duration::from_millis(10)).await,
+        }
+    };
+    let read = |mut file: std::fs::File| {
+        let mut bytes = Vec::new();
+        file.rewind().and_then(|()| file.read_to_end(&mut bytes))?;
+        anyhow::Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+    };
+    if !status.success() {
+        bail!("`{line}` failed ({status}): {}", read(stderr)?.lines().last().unwrap_or_default());
+    }
+    read(stdout)
+}
 
 /// Quotes text as one shell word, unless it is one already.
 pub fn quoted(text: &str) -> String {

@@ -102,7 +102,8 @@ pub struct Summary {
     open: HashMap<u64, (u64, bool)>,
     last_write: Option<u64>,
     gaps: Vec<(u64, u64)>,
-    term: u64,
+    /// The last term in which each member led.
+    led: HashMap<usize, u64>,
 }
 
 impl Summary {
@@ -128,8 +129,9 @@ impl Summary {
                 }
             }
             Event::Status { member, status } => {
-                if status.leads && status.term > self.term {
-                    (self.term, self.leaders) = (status.term, self.leaders + 1);
+                // By member, because terms begin again after a restore.
+                if status.leads && self.led.insert(*member, status.term) != Some(status.term) {
+                    self.leaders += 1;
                 }
                 self.statuses.entry(*member).or_default().push((at, *status));
             }

@@ -143,6 +143,16 @@ fn simulated_members_keep_their_promises() {
 }
 
 #[test]
+fn simulated_members_survive_their_operators() {
+    let home = home();
+    for fault in ["many-leases", "lose-majority", "remove-leader", "restore", "wipe-founder"] {
+        let arguments = ["sim", "--seed", "1", "--time", "30s", "--faults", fault, "--out"];
+        let output = ran(Command::new(program()).args(arguments).arg(home.path().join(fault)));
+        assert!(output.code == 0 && !output.stdout.contains(" 0 faults"), "{fault}: {output:?}");
+    }
+}
+
+#[test]
 fn what_cannot_be_done_is_said_in_a_sentence() {
     let home = home();
     let out = home.path().join("out").display().to_string();
@@ -155,6 +165,8 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     check(&["--expect", "losses=0"], 2, "nothing is called losses");
     check(&["--members", "0"], 2, "0 is not in 1..=7");
     check(&["--faults", "earthquake"], 2, "there is no fault earthquake; there are kill-leader,");
+    check(&["--faults", "kill-node"], 2, "kill-node needs --nodes");
+    check(&["--endpoints", "127.0.0.1:1", "--password", "secret"], 2, "--password needs --user");
     check(&["--members", "1", "--faults", "cut-leader"], 2, "cut-leader needs 3 members");
     let output =
         ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/nowhere/pintle", "--out", &out]));
@@ -230,13 +242,16 @@ fn a_store_of_ones_own_is_tested_by_its_address() {
 fn a_store_with_authentication_needs_a_login_that_stays_out_of_the_report() {
     let (home, mut store) = (home(), Store::new(3));
     store.start_all();
-    store.enable_auth();
     let endpoints: Vec<_> = store.members.iter().map(|member| format!("127.0.0.1:{}", member.client)).collect();
     let out = home.path().join("out");
     let run = |user: &str| {
         let mut command = jepsen(home.path(), &["--endpoints", &endpoints.join(","), "--time", "5s", "--out"]);
         ran(command.arg(&out).env("ETCDCTL_USER", user))
     };
+    // The variable may be meant for another store.
+    let output = run("other");
+    assert!(output.code == 0 && output.stderr.contains("ETCDCTL_USER is not used"), "{output:?}");
+    store.enable_auth();
     for (user, text) in [("", "pass --user"), ("root", "has no password"), ("root:wrong", "refuses user root")] {
         let output = run(user);
         assert!(output.code == 2 && output.stderr.contains(text), "{user}: {output:?}");

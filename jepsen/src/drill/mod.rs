@@ -18,6 +18,7 @@ mod record;
 mod report;
 mod rounds;
 mod service;
+mod ssh;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -129,7 +129,7 @@ impl Plan {
         let is_wanted = |fault: &Fault| self.faults.is_empty() || self.faults.iter().any(|name| name == fault.name());
         let faults: Vec<Fault> = Fault::ALL.into_iter().filter(is_possible).filter(is_wanted).collect();
         if faults.is_empty() {
-            bail!("a drill needs --kill and --start, or --cut and --heal");
+            bail!("a drill needs --kill and --start, --cut and --heal, or --unit");
         }
         Ok(faults)
     }
@@ -182,7 +182,7 @@ impl Plan {
         let pods = self.image.as_ref().map(|image| format!(", and two pods of {image} behind a NodePort Service"));
         let pods = pods.unwrap_or_default();
         lines.push(format!(
-            "The namespace {namespace} gets about 40 writes per second{pods}. It is removed at the end."
+            "The namespace {namespace} gets up to 40 writes per second{pods}. It is removed at the end."
         ));
         lines.push("Users of this cluster will notice its failovers.".to_owned());
         lines.join("\n")

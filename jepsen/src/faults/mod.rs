@@ -1,10 +1,12 @@
-//! The table of faults (the nemesis, in Jepsen's terms): what each does, to which members, and the evidence that it
-//! took effect.
+//! Injects faults (the nemesis, in Jepsen's terms), and collects the evidence that they took effect.
 //!
 //! Always holds: a fault is "confirmed" only with independent evidence: the kernel's state of a process, or the
 //! counters of the links.
 
+mod heal;
 mod schedule;
+mod stage;
+mod table;
 
 use std::time::Duration;
 
@@ -18,15 +20,19 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use crate::clocks;
 use crate::disks::Disk;
 use crate::links::NetworkConditions;
-use crate::nodes::{Capabilities, Nodes};
+use crate::nodes::Nodes;
+use crate::operator::admin::leader;
+use crate::operator::{self, Performed};
 use crate::wire::{Client, Member};
-pub use schedule::{PAIRS, Schedule};
+pub(crate) use schedule::is_group;
+pub use schedule::{ALL, PAIRS, Schedule};
+pub(crate) use stage::Stage;
+use table::{Act, Whom};
+pub use table::{FAULTS, Fault, JUMP, all};
+pub(crate) use table::{Setup, UPGRADE};
 
 /// A process that was told to end may take this long.
 const END: Duration = Duration::from_secs(30);
-const ASK: Duration = Duration::from_millis(500);
-/// A busy machine may take some elections until somebody leads.
-const ELECTED: Duration = Duration::from_secs(10);
 /// Members talk to each other several times in this time, so a cut link has held something back.
 const NOTICED: Duration = Duration::from_secs(3);
 /// Delay of a slow link, in each direction.
@@ -45,182 +51,34 @@ const LARGE: usize = 300;
 /// How often slow disks stand still, each time for as long as it takes to see that they do.
 const STUTTERS: u32 = 8;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whom {
-    Leader,
-    Follower,
-    All,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
-    Kill,
-    Terminate,
-    Pause,
-    /// Blocks the member's incoming traffic, outgoing traffic, or both.
-    Cut {
-        inward: bool,
-        outward: bool,
-    },
-    /// Followers do not reach each other, only the leader.
-    Bridge,
-    /// The largest minority that has the leader is cut off from the others.
-    Split,
-    /// Each member reaches a majority, and no two reach the same one.
-    Ring,
-    /// Repeatedly partitioned and healed.
-    Flap,
-    Slow,
-    /// Packets are lost, late and doubled.
-    Storm,
-    /// Packets that are large do not arrive, as behind a misconfigured router.
-    DropLarge,
-    MoveLeader,
-    /// What was not synced is lost.
-    CutPower,
-    FillDisk,
-    /// All writes block.
-    HangDisk,
-    /// Writes wait for a moment, again and again.
-    SlowDisk,
-    /// Reads and writes end with an error, while the member runs on.
-    FailDisk,
-    /// An hour ahead.
-    JumpClock,
-    /// Restarted, one after the other, as for an upgrade.
-    Roll,
-    /// Removed from the cluster, and added with an empty disk.
-    Replace,
-}
-
-#[derive(Debug, PartialEq)]
-pub struct Fault {
-    /// The name by which `--faults` selects it.
-    pub name: &'static str,
-    /// A description that follows "with" in a sentence.
-    pub what: &'static str,
-    whom: Whom,
-    act: Act,
-    /// Minimum cluster size.
-    members: usize,
-}
-
-const fn fault(name: &'static str, what: &'static str, whom: Whom, act: Act, members: usize) -> Fault {
-    Fault { name, what, whom, act, members }
-}
-
-/// The only fault for which members need their own clocks.
-pub const JUMP: &str = "jump-clock-leader";
-
-pub static FAULTS: [Fault; 26] = [
-    fault("kill-leader", "the leader killed", Whom::Leader, Act::Kill, 1),
-    fault("terminate-leader", "the leader terminated", Whom::Leader, Act::Terminate, 1),
-    fault("pause-leader", "the leader paused", Whom::Leader, Act::Pause, 1),
-    fault("cut-leader", "the leader cut off", Whom::Leader, Act::Cut { inward: true, outward: true }, 3),
-    fault("kill-follower", "a follower killed", Whom::Follower, Act::Kill, 3),
-    fault("deafen-leader", "nothing reaching the leader", Whom::Leader, Act::Cut { inward: true, outward: false }, 3),
-    fault("mute-leader", "nothing of the leader arriving", Whom::Leader, Act::Cut { inward: false, outward: true }, 3),
-    fault("kill-all", "all members killed", Whom::All, Act::Kill, 1),
-    fault("move-leader", "the leadership moved", Whom::Leader, Act::MoveLeader, 3),
-    fault("cut-follower", "a follower cut off", Whom::Follower, Act::Cut { inward: true, outward: true }, 3),
-    fault("bridge", "followers that reach only the leader", Whom::Leader, Act::Bridge, 3),
-    fault("flap-leader", "the leader's links flapping", Whom::Leader, Act::Flap, 3),
-    fault("slow-links", "slow links", Whom::All, Act::Slow, 3),
-    fault("roll-members", "all members restarted, one after the other", Whom::All, Act::Roll, 3),
-    fault("replace-follower", "a follower replaced by an empty one", Whom::Follower, Act::Replace, 3),
-    fault("storm", "packets lost, late and doubled (as root)", Whom::All, Act::Storm, 3),
-    fault("drop-large-leader", "no large packets of the leader arriving (as root)", Whom::Leader, Act::DropLarge, 3),
-    fault("cut-power-all", "the power of all members cut (as root)", Whom::All, Act::CutPower, 1),
-    fault("cut-power-leader", "the power of the leader cut (as root)", Whom::Leader, Act::CutPower, 1),
-    fault("fill-disk-leader", "the disk of the leader full (as root)", Whom::Leader, Act::FillDisk, 3),
-    fault("hang-disk-leader", "the disk of the leader hanging (as root)", Whom::Leader, Act::HangDisk, 3),
-    fault("fail-disk-leader", "the disk of the leader failing (as root)", Whom::Leader, Act::FailDisk, 3),
-    fault("slow-disks", "slow disks (as root)", Whom::All, Act::SlowDisk, 3),
-    fault("split", "the leader in a minority that is cut off", Whom::Leader, Act::Split, 5),
-    fault("ring", "each member reaching another majority", Whom::All, Act::Ring, 5),
-    fault(JUMP, "the clock of the leader an hour ahead, and back (if named)", Whom::Leader, Act::JumpClock, 1),
-];
-
 /// The members that a fault hit, and its evidence.
 pub struct Made {
     pub members: Vec<usize>,
     pub evidence: String,
 }
 
-/// Returns the leader and the status of all members. Waits if there is no leader.
-async fn leader(clients: &[Client]) -> Result<(usize, Vec<Option<Member>>)> {
-    let deadline = clock::now() + ELECTED;
-    loop {
-        match look(clients).await {
-            Err(_) if clock::now() < deadline => clock::sleep(Duration::from_millis(50)).await,
-            found => return found,
-        }
-    }
-}
-
-async fn look(clients: &[Client]) -> Result<(usize, Vec<Option<Member>>)> {
-    let said = futures::future::join_all(clients.iter().map(|client| client.status(ASK))).await;
-    let said: Vec<Option<Member>> = said.into_iter().map(Result::ok).collect();
-    let leads = |at: &usize| said[*at].as_ref().is_some_and(|member| member.status.leads);
-    let leader = (0..said.len()).filter(leads).max_by_key(|at| said[*at].as_ref().map(|member| member.status.term));
-    Ok((leader.context("no member leads")?, said))
-}
-
 impl Fault {
-    /// Whether the fault stops all members.
-    fn ends_all(&self) -> bool {
-        self.whom == Whom::All && matches!(self.act, Act::Kill | Act::CutPower)
-    }
-
-    /// Whether it can be the first of a pair: it lasts, and leaves a leader for the second.
-    fn comes_first(&self) -> bool {
-        matches!(
-            (self.whom, self.act),
-            (_, Act::Slow | Act::Storm | Act::Bridge) | (Whom::Follower, Act::Kill | Act::Cut { .. })
-        )
-    }
-
-    /// Whether it can be the second of a pair: it is made without the help of the members.
-    fn comes_second(&self) -> bool {
-        use Act::{Cut, CutPower, FailDisk, HangDisk, Kill, Pause, Terminate};
-        self.whom != Whom::Follower
-            && matches!(self.act, Kill | Terminate | Pause | Cut { .. } | CutPower | HangDisk | FailDisk)
-    }
-
-    /// The prerequisite that is missing for this fault, if any.
-    fn missing_prerequisite(&self, able: Capabilities) -> Option<String> {
-        let process = || "members that this program has started".to_owned();
-        match self.act {
-            _ if self.members > able.members => Some(format!("{} members", self.members)),
-            Act::Kill if !able.ends => Some("--kill and --start".to_owned()),
-            Act::Kill | Act::MoveLeader => None,
-            Act::Terminate | Act::Pause | Act::Roll if able.ends && able.signals => None,
-            _ if !able.own => Some(process()),
-            Act::JumpClock if !able.clocks => Some("a C compiler, and members that are no Go programs".to_owned()),
-            Act::Storm | Act::DropLarge if !able.hosts => Some("root, /dev/net/tun and ip".to_owned()),
-            Act::CutPower | Act::FillDisk | Act::HangDisk | Act::SlowDisk | Act::FailDisk if !able.disks => {
-                Some("root, loop devices, mkfs.ext4 and perl".to_owned())
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether a member may end by itself meanwhile, as it should if its disk fails.
-    pub fn may_end(&self) -> bool {
-        matches!(self.act, Act::CutPower | Act::FillDisk | Act::HangDisk | Act::FailDisk)
-    }
-
     /// Injects the fault, and waits for evidence that it took effect.
     ///
     /// # Errors
     /// If it could not be injected, or there is no evidence.
     pub async fn make(&self, nodes: &mut Nodes, clients: &[Client], random: &mut SmallRng) -> Result<Made> {
+        let mut findings = Vec::new();
+        let mut stage = Stage { nodes, clients, random, cluster: None, upgrade_to: None, findings: &mut findings };
+        let made = self.inject(&mut stage).await?;
+        findings.pop().map_or(Ok(made), |finding| Err(anyhow::Error::msg(finding)))
+    }
+
+    pub(crate) async fn inject(&self, stage: &mut Stage<'_>) -> Result<Made> {
+        let clients = stage.clients;
         let (leader, said) = leader(clients).await?;
+        let (nodes, random) = (&mut *stage.nodes, &mut *stage.random);
         let others: Vec<usize> = (0..nodes.count()).filter(|member| *member != leader).collect();
         let members = match self.whom {
             Whom::Leader => vec![leader],
             Whom::Follower => vec![*others.choose(random).context("there is no follower")?],
             Whom::All => (0..nodes.count()).filter(|member| !nodes.is_down(*member)).collect(),
+            Whom::Any => Vec::new(),
         };
         let evidence = match self.act {
             Act::Kill => end(nodes, &members, Signal::SIGKILL).await?,
@@ -276,10 +134,33 @@ impl Fault {
             Act::SlowDisk => stutter(nodes, &members, random).await?,
             Act::FailDisk => format!("a write to it fails: {}", nodes.disk(members[0])?.fail()?),
             // It goes back when the fault is over.
-            Act::JumpClock => nodes.set_clock(members[0], clocks::HOUR).await?,
+            Act::JumpClock => match &stage.cluster {
+                Some(cluster) => {
+                    nodes.clock(leader)?.set(clocks::HOUR)?;
+                    cluster.confirm_clock(leader, clocks::HOUR).await?
+                }
+                None => nodes.set_clock(leader, clocks::HOUR).await?,
+            },
             Act::Roll => roll(nodes, &others, leader).await?,
+            Act::Replace if stage.cluster.is_some() => {
+                operator::replace(stage, members[0], leader).await?;
+                "it votes again, as a new member".to_owned()
+            }
             Act::Replace => replace(nodes, clients, leader, members[0], &said).await?,
             Act::FillDisk => format!("its last {} MB are taken", nodes.disk(members[0])?.fill()? / 1_000_000),
+            Act::Operate(operation) => {
+                let Performed { members, evidence, finding } = operation.perform(stage, clients).await?;
+                stage.findings.extend(finding);
+                return Ok(Made { members, evidence });
+            }
+            Act::BackUp => stage.back_up(leader).await?,
+            Act::Upgrade => stage.upgrade(leader).await?,
+            Act::RotateKeys => stage.whole()?.rotate_keys(leader).await?,
+            Act::Node(fault) => {
+                let number = random.random_range(0..usize::from(u8::MAX));
+                let cluster = stage.whole()?;
+                cluster.fail_node(number % cluster.node_count(), fault).await?
+            }
         };
         Ok(Made { members, evidence })
     }
@@ -340,11 +221,7 @@ async fn cut_power(nodes: &mut Nodes, members: &[usize]) -> Result<String> {
     Disk::cut(&disks)?;
     for member in members {
         // It may have ended by itself, as its disk failed.
-        if nodes.has_ended(*member)?.is_some() {
-            nodes.forget(*member);
-        } else {
-            nodes.end(*member, Signal::SIGKILL, END).await?;
-        }
+        nodes.retire(*member, END).await?;
         nodes.disk(*member)?.power_up()?;
     }
     Ok("what was not synced is lost".to_owned())
@@ -378,11 +255,7 @@ async fn replace(
         clock::sleep(Duration::from_millis(200)).await;
     }
     // Once it hears of that it ends by itself.
-    if nodes.has_ended(member)?.is_some() {
-        nodes.forget(member);
-    } else {
-        nodes.end(member, Signal::SIGKILL, END).await?;
-    }
+    nodes.retire(member, END).await?;
     let peer = nodes.renew(member)?;
     let deadline = clock::now() + END;
     let new = loop {

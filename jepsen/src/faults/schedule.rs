@@ -10,11 +10,13 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{Act, FAULTS, Fault};
+use super::table::{Act, Fault, Setup, all};
 use crate::nodes::Capabilities;
 
 /// In place of a name: all pairs that are possible.
 pub const PAIRS: &str = "pairs";
+/// In place of a name: all single faults that are possible, also those that otherwise run only if they are named.
+pub const ALL: &str = "all";
 
 /// A fault, and the one during which it is made.
 #[derive(Clone, Copy, PartialEq)]
@@ -26,6 +28,8 @@ struct Turn {
 pub struct Schedule {
     random: SmallRng,
     faults: Vec<&'static Fault>,
+    /// Comes before all turns, and only once.
+    upgrade: Option<&'static Fault>,
     turns: Vec<Turn>,
     left: Vec<Turn>,
     during: Option<&'static Fault>,
@@ -39,18 +43,22 @@ impl Schedule {
     /// # Errors
     /// If there is no such fault, it is not possible, or two cannot come together.
     pub fn new(seed: u64, able: Capabilities, names: &[String]) -> Result<Self> {
-        let named = names.iter().filter(|name| *name != PAIRS).map(|name| Turn::named(name, able));
+        Self::with(seed, able, Setup::default(), names)
+    }
+
+    pub(crate) fn with(seed: u64, able: Capabilities, setup: Setup, names: &[String]) -> Result<Self> {
+        let named = names.iter().filter(|name| !is_group(name)).map(|name| Turn::named(name, able, setup));
         let named = named.collect::<Result<Vec<_>>>()?;
-        // External members may be in use, so they are never all stopped unless that is requested. A shifted clock slows
-        // down every clock read of a member.
-        let is_usual = |fault: &Fault| fault.act != Act::JumpClock && (able.own || !fault.ends_all());
-        let possible = || FAULTS.iter().filter(|fault| fault.missing_prerequisite(able).is_none());
-        let alone = possible().map(|fault| Turn { during: None, fault });
-        let mut turns: Vec<Turn> =
-            alone.filter(|turn| named.contains(turn) || names.is_empty() && is_usual(turn.fault)).collect();
+        let wants_all = names.iter().any(|name| name == ALL);
+        let is_wanted =
+            |turn: &Turn| wants_all || named.contains(turn) || names.is_empty() && turn.fault.is_default(able, setup);
+        let possible = || all().filter(|fault| fault.missing_prerequisite(able, setup).is_none());
+        let upgrade = possible().find(|fault| fault.act == Act::Upgrade);
+        let alone = possible().filter(|fault| Some(*fault) != upgrade).map(|fault| Turn { during: None, fault });
+        let mut turns: Vec<Turn> = alone.filter(is_wanted).collect();
         turns.extend(named.iter().filter(|turn| turn.during.is_some()));
         let mut random = SmallRng::seed_from_u64(seed);
-        if names.is_empty() {
+        if names.is_empty() || wants_all {
             // Short runs with different seeds then cover different faults.
             turns.shuffle(&mut random);
         }
@@ -67,10 +75,10 @@ impl Schedule {
             turns.extend(pairs);
         }
         let comes = |fault: &&Fault| turns.iter().any(|turn| turn.fault == *fault || turn.during == Some(*fault));
-        let faults = possible().filter(comes).collect();
-        let missing = |fault: &'static Fault| Some((fault, fault.missing_prerequisite(able)?));
-        let skipped = if names.is_empty() { FAULTS.iter().filter_map(missing).collect() } else { Vec::new() };
-        Ok(Self { random, faults, turns, left: Vec::new(), during: None, drawn: 0, skipped })
+        let faults = possible().filter(comes).chain(upgrade).collect();
+        let missing = |fault: &'static Fault| Some((fault, fault.missing_prerequisite(able, setup)?));
+        let skipped = all().filter(|_| names.is_empty() || wants_all).filter_map(missing).collect();
+        Ok(Self { random, faults, upgrade, turns, left: Vec::new(), during: None, drawn: 0, skipped })
     }
 
     pub fn faults(&self) -> &[&'static Fault] {
@@ -83,6 +91,9 @@ impl Schedule {
 
     /// The next fault, and how long it lasts.
     pub fn next_fault(&mut self) -> Option<(&'static Fault, Duration)> {
+        if let Some(upgrade) = self.upgrade.take() {
+            return Some((upgrade, Duration::ZERO));
+        }
         if self.left.is_empty() {
             // The first round has named faults before the pairs that were drawn.
             self.left = self.turns.iter().rev().copied().collect();
@@ -93,8 +104,7 @@ impl Schedule {
         let Turn { during, fault } = self.left.pop()?;
         (self.during, self.drawn) = (during, self.drawn + 1);
         let lasts = Duration::from_millis(self.random.random_range(2000..5000));
-        // For a fault that stops all members, the measurement is how soon the whole cluster is back.
-        Some((fault, if fault.ends_all() { Duration::ZERO } else { lasts }))
+        Some((fault, if fault.is_momentary() { Duration::ZERO } else { lasts }))
     }
 
     /// The single faults that have not had their first turn.
@@ -111,11 +121,11 @@ impl Schedule {
 
 impl Turn {
     /// Reads `kill-leader` or `storm+kill-leader`.
-    fn named(name: &str, able: Capabilities) -> Result<Self> {
+    fn named(name: &str, able: Capabilities, setup: Setup) -> Result<Self> {
         let Some((first, second)) = name.split_once('+') else {
-            return Ok(Self { during: None, fault: find(name, able)? });
+            return Ok(Self { during: None, fault: find(name, able, setup)? });
         };
-        let (first, fault) = (find(first, able)?, find(second, able)?);
+        let (first, fault) = (find(first, able, setup)?, find(second, able, setup)?);
         if !first.comes_first() || !fault.comes_second() {
             bail!(
                 "{name} is no pair: the first is one of {}; the second one of {}",
@@ -127,22 +137,28 @@ impl Turn {
     }
 }
 
-fn find(name: &str, able: Capabilities) -> Result<&'static Fault> {
-    let fault = FAULTS.iter().find(|fault| fault.name == name);
+/// Whether a name stands for several faults.
+pub(crate) fn is_group(name: &str) -> bool {
+    [PAIRS, ALL].contains(&name)
+}
+
+fn find(name: &str, able: Capabilities, setup: Setup) -> Result<&'static Fault> {
+    let fault = all().find(|fault| fault.name == name);
     let fault = fault.with_context(|| format!("there is no fault {name}; there are {}", list(|_| true)))?;
-    match fault.missing_prerequisite(able) {
+    match fault.missing_prerequisite(able, setup) {
         Some(why) => bail!("{name} needs {why}"),
         None => Ok(fault),
     }
 }
 
 fn list(wanted: fn(&Fault) -> bool) -> String {
-    FAULTS.iter().filter(|fault| wanted(fault)).map(|fault| fault.name).collect::<Vec<_>>().join(", ")
+    all().filter(|fault| wanted(fault)).map(|fault| fault.name).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::FAULTS;
 
     fn able(members: usize) -> Capabilities {
         Capabilities { members, ends: true, signals: true, own: true, hosts: true, disks: true, clocks: true }
@@ -166,8 +182,8 @@ mod tests {
             .expect("a schedule");
         let names: Vec<_> = elsewhere.faults().iter().map(|fault| fault.name).collect();
         assert_eq!(names, ["kill-leader", "kill-follower", "move-leader"]);
-        // All members at once are not killed there, though that is possible.
-        assert_eq!(elsewhere.skipped().len(), FAULTS.len() - names.len() - 1);
+        // kill-all, many-leases and lose-majority are possible there, but run only if they are named.
+        assert_eq!(elsewhere.skipped().len(), super::all().count() - names.len() - 3);
         let error = |names: &[&str], members| {
             let names: Vec<String> = names.iter().map(ToString::to_string).collect();
             Schedule::new(5, able(members), &names).err().map(|error| error.to_string()).unwrap_or_default()
@@ -179,6 +195,22 @@ mod tests {
         );
         assert!(error(&["storm+"], 3).starts_with("there is no fault ;"));
         assert_eq!(error(&[PAIRS], 1), "pairs need 3 members that can be killed");
+    }
+
+    #[test]
+    fn operators_faults_come_by_default_and_an_upgrade_first_and_once() {
+        let names = |setup, names: &[&str]| {
+            let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+            let mut schedule = Schedule::with(1, able(3), setup, &names).expect("a schedule");
+            (0..100).filter_map(|_| Some(schedule.next_fault()?.0.name)).collect::<Vec<_>>()
+        };
+        let store = Setup { is_pintle: true, ..Setup::default() };
+        let has = |names: &[&str], wanted: [&str; 4]| wanted.map(|name| names.contains(&name));
+        let wanted = ["restore", "remove-leader", "kill-node", "jump-clock-leader"];
+        assert_eq!(has(&names(store, &[]), wanted), [true, true, false, false]);
+        assert_eq!(has(&names(Setup { is_whole: true, ..store }, &[ALL]), wanted), [false, true, true, true]);
+        let upgrading = names(Setup { upgrades: true, ..store }, &["kill-leader"]);
+        assert!(upgrading[0] == "upgrade" && upgrading[1..].iter().all(|name| *name == "kill-leader"));
     }
 
     #[test]

@@ -4,24 +4,27 @@
 //! Always holds: every process started here is recorded ([`crate::guard`]), so that it ends even if the harness is
 //! killed. Only processes started here are signalled, by id.
 
-use std::fs::{self, File};
+mod foreign;
+mod process;
+
+use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use pintle_base::task::Group;
 use pintle_base::{clock, ports};
 
+use self::foreign::Foreign;
+use self::process::Process;
 use crate::clocks::{self, Clock};
 use crate::disks::Disk;
-use crate::guard::{Cure, Guard};
-use crate::hosts::{self, Host, Hosts};
+use crate::guard::Guard;
+use crate::hosts::Hosts;
 use crate::links::Links;
 use crate::login::{LOGIN_TIMEOUT, Login, LoginSession};
 use crate::objects::Access;
@@ -120,28 +123,6 @@ enum Runs {
     Elsewhere(Box<Foreign>),
 }
 
-/// An external member.
-struct Foreign {
-    member: usize,
-    kill: Option<String>,
-    start: Option<String>,
-    down: bool,
-    paused: bool,
-    guard: Option<Guard>,
-}
-
-struct Process {
-    program: Program,
-    flags: Vec<String>,
-    log: PathBuf,
-    host: Option<Host>,
-    disk: Option<Disk>,
-    clock: Option<Clock>,
-    guard: Guard,
-    child: Option<Child>,
-    paused: bool,
-}
-
 /// How members are placed on this machine.
 pub struct Layout<'a> {
     pub members: usize,
@@ -162,7 +143,7 @@ impl Nodes {
     /// # Errors
     /// If there are no free ports, or their directories cannot be created.
     pub async fn place(program: &Program, layout: &Layout<'_>, guard: &Guard, group: &Group) -> Result<Self> {
-        let Layout { members, timing, dir, hosts, disks, clocks } = *layout;
+        let Layout { members, timing, hosts, disks, clocks, .. } = *layout;
         let ports = ports::several(3 * members).context("no free ports")?;
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let links = Links::new(members);
@@ -185,17 +166,11 @@ impl Nodes {
             } else {
                 nodes.links.serve(member, advertised(member), peer, group).await?;
             }
-            let home = dir.join(format!("m{member}"));
-            fs::create_dir_all(&home).with_context(|| format!("create {}", home.display()))?;
-            let disk = if disks {
-                guard.mount(&home)?;
-                Some(Disk::make(dir.join(format!("m{member}.img")), home.clone())?)
-            } else {
-                None
-            };
-            let flags = vec![
+            let mut process = Process::new(member, program, layout, guard)?;
+            process.host = hosts.as_ref().map(|hosts| hosts.of(member).clone());
+            process.flags = vec![
                 format!("--name=m{member}"),
-                format!("--data-dir={}", home.join("data").display()),
+                format!("--data-dir={}", process.data.display()),
                 format!("--listen-peer-urls=http://{peer}"),
                 format!("--initial-advertise-peer-urls=http://{}", advertised(member)),
                 format!("--listen-client-urls=http://{serves}"),
@@ -206,15 +181,34 @@ impl Nodes {
                 // Low, so that snapshots happen during a run.
                 "--snapshot-count=1000".to_owned(),
             ];
-            // Not on the member's disk, because the log must record that disk's failures.
-            let log = dir.join(format!("m{member}.log"));
-            let clock = clocks.then(|| Clock::new(&dir.join(format!("m{member}-clock")))).transpose()?;
-            let (program, guard) = (program.clone(), guard.clone());
-            let host = hosts.as_ref().map(|hosts| hosts.of(member).clone());
-            let process = Process { program, flags, log, host, disk, clock, guard, child: None, paused: false };
             nodes.members.push(Node { client: client.to_string(), runs: Runs::Here(Box::new(process)) });
         }
         Ok(nodes)
+    }
+
+    /// Sets up the stopped servers of a Kubernetes cluster, without starting them. Each has the address of its etcd API
+    /// and its configuration file.
+    pub(crate) fn servers(
+        pintle: &Path,
+        servers: &[(String, PathBuf)],
+        security: Security,
+        layout: &Layout<'_>,
+        guard: &Guard,
+    ) -> Result<Self> {
+        let program = Program { name: "pintle", path: pintle.to_owned(), arguments: &["server"] };
+        let node = |(member, (client, config)): (usize, &(String, PathBuf))| {
+            let mut process = Process::new(member, &program, layout, guard)?;
+            process.set_flag("--config", &config.display().to_string());
+            Ok(Node { client: client.clone(), runs: Runs::Here(Box::new(process)) })
+        };
+        let Layout { members, disks, clocks, .. } = *layout;
+        Ok(Self {
+            members: servers.iter().enumerate().map(node).collect::<Result<_>>()?,
+            links: Links::new(members),
+            security,
+            sessions: Vec::new(),
+            able: Capabilities { members, ends: true, signals: true, own: true, hosts: false, disks, clocks },
+        })
     }
 
     /// Uses external members that are already running. If the harness is killed, `guard` restores them.
@@ -334,16 +328,72 @@ impl Nodes {
     /// # Errors
     /// If its data cannot be removed.
     pub fn renew(&mut self, member: usize) -> Result<String> {
-        let process = self.here_mut(member)?;
-        let flag = |name: &str| process.flags.iter().find_map(|flag| flag.strip_prefix(name)).map(str::to_owned);
-        let (data, peer) = (flag("--data-dir="), flag("--initial-advertise-peer-urls="));
-        let (data, peer) = (data.context("a member has a directory")?, peer.context("a member has an address")?);
-        fs::remove_dir_all(&data).with_context(|| format!("remove {data}"))?;
-        let joins = "--initial-cluster-state=existing";
-        if !process.flags.iter().any(|flag| flag == joins) {
-            process.flags.push(joins.to_owned());
+        self.wipe(member)?;
+        self.set_initial_cluster(member, &(0..self.count()).collect::<Vec<_>>(), "existing")?;
+        self.peer_url(member)
+    }
+
+    fn process(&self, member: usize) -> Result<&Process> {
+        self.here(member).with_context(|| format!("m{member} is no process of this program"))
+    }
+
+    pub(crate) fn data_dir(&self, member: usize) -> Result<&Path> {
+        Ok(&self.process(member)?.data)
+    }
+
+    pub(crate) fn binary(&self, member: usize) -> Result<&Path> {
+        Ok(&self.process(member)?.program.path)
+    }
+
+    /// Replaces the member's binary for its next start.
+    pub(crate) fn set_binary(&mut self, member: usize, path: &Path) -> Result<()> {
+        path.clone_into(&mut self.here_mut(member)?.program.path);
+        Ok(())
+    }
+
+    /// Removes the data of a stopped member.
+    pub(crate) fn wipe(&mut self, member: usize) -> Result<()> {
+        let data = self.data_dir(member)?;
+        if data.exists() {
+            fs::remove_dir_all(data).with_context(|| format!("remove {}", data.display()))?;
         }
-        Ok(peer)
+        // Otherwise a power cut would bring the data back.
+        let home = data.parent().context("a data directory has a parent")?;
+        fs::File::open(home).and_then(|home| home.sync_all()).with_context(|| format!("sync {}", home.display()))
+    }
+
+    pub(crate) fn peer_url(&self, member: usize) -> Result<String> {
+        let url = self.process(member)?.flag("--initial-advertise-peer-urls");
+        url.map(str::to_owned).with_context(|| format!("m{member} has no peer URL"))
+    }
+
+    /// Sets `--initial-cluster` and `--initial-cluster-state` for the member's next start.
+    pub(crate) fn set_initial_cluster(&mut self, member: usize, members: &[usize], state: &str) -> Result<()> {
+        let entry = |member: &usize| Ok(format!("m{member}={}", self.peer_url(*member)?));
+        let entries = members.iter().map(entry).collect::<Result<Vec<_>>>()?;
+        let process = self.here_mut(member)?;
+        process.set_flag("--initial-cluster", &entries.join(","));
+        process.set_flag("--initial-cluster-state", state);
+        Ok(())
+    }
+
+    /// The flags that `snapshot restore` shares with the member.
+    pub(crate) fn restore_flags(&self, member: usize) -> Result<Vec<String>> {
+        let process = self.process(member)?;
+        let names = ["--name", "--data-dir", "--initial-advertise-peer-urls", "--initial-cluster"];
+        Ok(names.iter().filter_map(|name| Some(format!("{name}={}", process.flag(name)?))).collect())
+    }
+
+    /// Kills a member that may have exited by itself. If it has, returns the last line of its log.
+    pub(crate) async fn retire(&mut self, member: usize, limit: Duration) -> Result<Option<String>> {
+        if self.has_ended(member)?.is_some() {
+            self.forget(member);
+            return Ok(Some(self.last_words(member)));
+        }
+        if !self.is_down(member) {
+            self.end(member, Signal::SIGKILL, limit).await?;
+        }
+        Ok(None)
     }
 
     /// Forgets the process of a member that exited by itself, so that it can be started again.
@@ -410,9 +460,12 @@ impl Nodes {
     /// # Errors
     /// If it has no clock of its own, or does not report the shifted time.
     pub async fn set_clock(&self, member: usize, seconds: i64) -> Result<String> {
-        let clock = self.here(member).and_then(|process| process.clock.as_ref());
-        clock.with_context(|| format!("m{member} has no clock of its own"))?.set(seconds)?;
+        self.clock(member)?.set(seconds)?;
         clocks::tells(&self.members[member].client, seconds).await
+    }
+
+    pub(crate) fn clock(&self, member: usize) -> Result<&Clock> {
+        self.process(member)?.clock.as_ref().with_context(|| format!("m{member} has no clock of its own"))
     }
 
     /// Resets all clocks.
@@ -420,8 +473,7 @@ impl Nodes {
     /// # Errors
     /// If a clock file cannot be written.
     pub fn set_clocks_right(&self) -> Result<()> {
-        let clocks = (0..self.count()).filter_map(|member| self.here(member)?.clock.as_ref());
-        clocks.into_iter().try_for_each(|clock| clock.set(0))
+        (0..self.count()).filter_map(|member| self.clock(member).ok()).try_for_each(|clock| clock.set(0))
     }
 
     /// Waits until a member responds and knows a leader.
@@ -450,133 +502,19 @@ impl Nodes {
     pub fn last_words(&self, member: usize) -> String {
         let log = self.log(member).and_then(|log| fs::read(log).ok()).unwrap_or_default();
         let end = String::from_utf8_lossy(&log[log.len().saturating_sub(4000)..]).into_owned();
-        end.trim().lines().last().unwrap_or_default().chars().take(300).collect()
+        last_message(&end).chars().take(300).collect()
     }
 }
 
-impl Process {
-    fn start(&mut self) -> Result<u32> {
-        let log = File::options().create(true).append(true).open(&self.log);
-        let log = log.with_context(|| format!("open {}", self.log.display()))?;
-        let mut command = Command::new(&self.program.path);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
-            command.env_remove(name);
-        }
-        command.envs(self.clock.iter().flat_map(Clock::environment));
-        command.args(self.program.arguments).args(&self.flags).stdin(Stdio::null());
-        command.stdout(log.try_clone().context("share a log")?).stderr(log);
-        // Ctrl-C must reach only the harness, which stops its members cleanly.
-        command.process_group(0);
-        let child = match &self.host {
-            Some(host) => host.spawn(&mut command),
-            None => hosts::start(&mut command, || Ok(())),
-        };
-        let child = child.with_context(|| format!("start {}", self.program.path.display()))?;
-        let process = child.id();
-        (self.child, self.paused) = (Some(child), false);
-        self.guard.process(process)?;
-        Ok(process)
-    }
-
-    fn has_ended(&mut self) -> Result<Option<ExitStatus>> {
-        let Some(child) = &mut self.child else { return Ok(None) };
-        child.try_wait().context("look at a member")
-    }
-
-    fn signal(&self, signal: Signal) -> Result<u32> {
-        let process = self.child.as_ref().map(Child::id).context("it does not run")?;
-        kill(Pid::from_raw(i32::try_from(process)?), signal).with_context(|| format!("send {signal}"))?;
-        Ok(process)
-    }
-
-    async fn pause(&mut self, limit: Duration) -> Result<String> {
-        let process = self.signal(Signal::SIGSTOP)?;
-        self.paused = true;
-        let deadline = clock::now() + limit;
-        // Its threads stop one after the other.
-        while state(process) != Some('T') {
-            if clock::now() > deadline {
-                bail!("pid {process} is not stopped");
-            }
-            clock::sleep(Duration::from_millis(1)).await;
-        }
-        Ok(format!("pid {process} is stopped"))
-    }
-
-    async fn end(&mut self, signal: Signal, limit: Duration) -> Result<u32> {
-        let process = self.signal(signal)?;
-        if self.paused {
-            self.signal(Signal::SIGCONT)?;
-        }
-        let deadline = clock::now() + limit;
-        while self.has_ended()?.is_none() {
-            if clock::now() > deadline {
-                bail!("pid {process} does not end within {} s", limit.as_secs());
-            }
-            clock::sleep(Duration::from_millis(2)).await;
-        }
-        (self.child, self.paused) = (None, false);
-        Ok(process)
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            // It may have ended by itself; what matters is that it is gone.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-impl Foreign {
-    /// Binds the user's command to this member and a signal.
-    fn cure(&self, endpoint: &str, command: Option<&String>, signal: Signal) -> Result<Cure> {
-        let command = command.context("--kill and --start are missing")?.clone();
-        let signal = signal.as_str().trim_start_matches("SIG").to_owned();
-        Ok(Cure { member: self.member, endpoint: endpoint.to_owned(), signal, command })
-    }
-
-    fn harm(&self, cure: &Cure) -> Result<()> {
-        self.guard.iter().try_for_each(|guard| guard.harm(cure))
-    }
-
-    fn healed(&self) -> Result<()> {
-        self.guard.iter().try_for_each(|guard| guard.healed(self.member))
-    }
-
-    async fn start(&mut self, endpoint: &str) -> Result<()> {
-        self.cure(endpoint, self.start.as_ref(), Signal::SIGCONT)?.run().await?;
-        self.down = false;
-        self.healed()
-    }
-
-    async fn end(&mut self, endpoint: &str, signal: Signal) -> Result<()> {
-        self.harm(&self.cure(endpoint, self.start.as_ref(), Signal::SIGCONT)?)?;
-        self.cure(endpoint, self.kill.as_ref(), signal)?.run().await?;
-        self.down = true;
-        Ok(())
-    }
-
-    async fn pause(&mut self, endpoint: &str) -> Result<()> {
-        self.harm(&self.cure(endpoint, self.kill.as_ref(), Signal::SIGCONT)?)?;
-        self.cure(endpoint, self.kill.as_ref(), Signal::SIGSTOP)?.run().await?;
-        self.paused = true;
-        Ok(())
-    }
-
-    async fn resume(&mut self, endpoint: &str) -> Result<()> {
-        self.cure(endpoint, self.kill.as_ref(), Signal::SIGCONT)?.run().await?;
-        self.paused = false;
-        self.healed()
-    }
-}
-
-/// The state of a process as Linux has it: `T` is stopped.
-fn state(process: u32) -> Option<char> {
-    let text = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    text.rsplit(')').next()?.trim_start().chars().next()
+/// The last line of a log, or the message of an error just before it: an orderly exit logs a few more lines.
+fn last_message(log: &str) -> String {
+    let error = |line: &str| {
+        let entry: serde_json::Value = serde_json::from_str(line).ok()?;
+        entry["message"].as_str().filter(|_| entry["level"] == "ERROR").map(str::to_owned)
+    };
+    let last = log.trim().lines().last().unwrap_or_default();
+    let error = log.trim().lines().rev().take(20).find_map(error).filter(|_| last.starts_with('{'));
+    error.unwrap_or_else(|| last.to_owned())
 }
 
 /// Waits until an external member stops responding. Returns the evidence.

@@ -3,6 +3,7 @@
 //!
 //! Objects have their own history, with the store's revisions, so the same checker verifies it.
 
+pub(crate) mod informer;
 mod rollouts;
 mod wire;
 
@@ -23,7 +24,7 @@ use crate::run::Ran;
 use crate::session::{Load, Session, WHOLE as LIMIT};
 use crate::wire::Client;
 pub use wire::{Api, Unanswered};
-use wire::{Server, WHOLE};
+pub(crate) use wire::{Server, WHOLE};
 
 /// The history beside that of the store.
 const HISTORY: &str = "kubernetes-api.jsonl";
@@ -80,6 +81,15 @@ impl Objects {
         &self.session.recorder
     }
 
+    pub(crate) fn servers(&self) -> &[Server] {
+        &self.session.clients
+    }
+
+    /// Adds violations that were found outside the history.
+    pub(crate) fn add_findings(&mut self, findings: Vec<String>) {
+        self.unhealed.extend(findings);
+    }
+
     fn namespace(&self) -> String {
         format!("/api/v1/namespaces/{}", self.session.clients[0].namespace)
     }
@@ -89,6 +99,10 @@ impl Objects {
     /// # Errors
     /// If the API does not respond.
     pub async fn roll(&mut self, load: &Group, watches: &Group) -> Result<()> {
+        self.roll_every(rollouts::PERIOD, load, watches).await
+    }
+
+    pub(crate) async fn roll_every(&mut self, period: Duration, load: &Group, watches: &Group) -> Result<()> {
         let servers = &self.session.clients;
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": servers[0].namespace}});
         if let Err(outcome) = servers[0].call(Method::POST, "/api/v1/namespaces", WHOLE, &namespace).await {
@@ -97,7 +111,7 @@ impl Objects {
         self.made = true;
         self.rolls = rollouts::is_possible(&servers[0]).await;
         match self.rolls {
-            true => rollouts::begin(servers, &self.session.recorder, load, watches).await?,
+            true => rollouts::begin(servers, period, &self.session.recorder, load, watches).await?,
             false => println!("          no rollouts: the cluster has no node"),
         }
         Ok(())

@@ -1,7 +1,6 @@
 //! A Deployment that gets new versions while faults are made. Its controllers must make no pod twice, and finish in the
 //! end.
 
-use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -10,14 +9,15 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use serde_json::{Value, json};
 
-use super::wire::{MERGE, Server, WHOLE, revision};
+use super::informer::{self, Seen, name};
+use super::wire::{MERGE, Server, WHOLE};
 use crate::history::Event;
 use crate::recorder::Recorder;
 
 const NAME: &str = "rollout";
 const REPLICAS: u64 = 4;
 /// Between two versions: about as long as a rollout takes, so that some are overtaken.
-const PERIOD: Duration = Duration::from_secs(6);
+pub const PERIOD: Duration = Duration::from_secs(6);
 const AGAIN: Duration = Duration::from_millis(200);
 
 /// Whether the cluster has a node that could run the pods.
@@ -34,12 +34,19 @@ fn path(namespace: &str) -> String {
 ///
 /// # Errors
 /// If the Deployment cannot be created.
-pub async fn begin(servers: &[Server], recorder: &Recorder, load: &Group, watches: &Group) -> Result<()> {
+pub async fn begin(
+    servers: &[Server],
+    period: Duration,
+    recorder: &Recorder,
+    load: &Group,
+    watches: &Group,
+) -> Result<()> {
     let namespace = servers[0].namespace.clone();
     for (path, seen) in [("/apis/apps/v1", "replicasets"), ("/api/v1", "pods")] {
         let path = format!("{path}/namespaces/{namespace}/{seen}");
-        let looking = Looking { servers: servers.to_vec(), path, recorder: recorder.clone(), known: HashMap::new() };
-        watches.spawn_until_stopped("look at pods", looking.run());
+        let recorder = recorder.clone();
+        let informer = informer::run(servers.to_vec(), path, move |seen| record(&recorder, seen));
+        watches.spawn_until_stopped("informer", informer);
     }
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": NAME},
@@ -54,7 +61,7 @@ pub async fn begin(servers: &[Server], recorder: &Recorder, load: &Group, watche
     let servers = servers.to_vec();
     load.spawn_until_stopped("rollouts", async move {
         for (version, server) in (1_u64..).zip(servers.iter().cycle()) {
-            clock::sleep(PERIOD).await;
+            clock::sleep(period).await;
             let annotations = json!({"version": version.to_string()});
             let change = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
             // The next one will do if this is not taken.
@@ -92,77 +99,17 @@ fn is_over(deployment: &Value) -> bool {
     status["observedGeneration"] == *generation && counts.iter().all(|count| status[count] == REPLICAS)
 }
 
-/// Watches ReplicaSets or pods through any server, and records their changes for the checker.
-struct Looking {
-    servers: Vec<Server>,
-    path: String,
-    recorder: Recorder,
-    /// The last state of each, by name.
-    known: HashMap<String, Value>,
-}
-
-impl Looking {
-    async fn run(mut self) {
-        let mut after = 0;
-        for server in self.servers.clone().iter().cycle() {
-            if after == 0 {
-                after = self.list(server).await.unwrap_or(0);
-            }
-            if after > 0 {
-                let (path, from) = (self.path.clone(), after);
-                let show = |kind: &str, object: &Value| {
-                    after = revision(object);
-                    if kind != "BOOKMARK" {
-                        self.take(object, kind == "DELETED");
-                    }
-                };
-                let is_too_old = server.events(&path, from, show).await.unwrap_or(false);
-                after = if is_too_old { 0 } else { after };
-            }
-            clock::sleep(AGAIN).await;
-        }
+/// Records a change of a ReplicaSet or a pod for the checker.
+fn record(recorder: &Recorder, Seen { object, revision, is_gone: gone }: Seen<'_>) {
+    let Some(name) = name(object) else { return };
+    if let Some(replicas) = object["spec"]["replicas"].as_u64() {
+        let replicas = if gone { 0 } else { usize::try_from(replicas).unwrap_or(usize::MAX) };
+        return recorder.record(Event::Set { set: name.to_owned(), revision, replicas });
     }
-
-    async fn list(&mut self, server: &Server) -> Option<i64> {
-        let list = server.call(Method::GET, &self.path, WHOLE, &Value::Null).await.ok()?;
-        let items = list["items"].as_array()?;
-        let there: HashSet<&str> = items.iter().filter_map(name).collect();
-        let mut gone: Vec<Value> = Vec::new();
-        self.known.retain(|name, object| {
-            let stays = there.contains(name.as_str());
-            gone.extend((!stays).then(|| object.take()));
-            stays
-        });
-        // The revision of the deletion is unknown, but later than the last one seen.
-        gone.iter().for_each(|object| self.record(object, revision(object) + 1, true));
-        items.iter().for_each(|object| self.take(object, false));
-        Some(revision(&list))
-    }
-
-    fn take(&mut self, object: &Value, gone: bool) {
-        let Some(name) = name(object) else { return };
-        self.record(object, revision(object), gone);
-        match gone {
-            true => drop(self.known.remove(name)),
-            false => drop(self.known.insert(name.to_owned(), object.clone())),
-        }
-    }
-
-    fn record(&self, object: &Value, revision: i64, gone: bool) {
-        let Some(name) = name(object) else { return };
-        if let Some(replicas) = object["spec"]["replicas"].as_u64() {
-            let replicas = if gone { 0 } else { usize::try_from(replicas).unwrap_or(usize::MAX) };
-            return self.recorder.record(Event::Set { set: name.to_owned(), revision, replicas });
-        }
-        let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-        let owner = owners.filter(|owner| owner["controller"] == true).find_map(|owner| owner["name"].as_str());
-        let Some(set) = owner.map(str::to_owned) else { return };
-        let has_ended = matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-        let lives = !gone && !has_ended && object["metadata"]["deletionTimestamp"].is_null();
-        self.recorder.record(Event::Pod { pod: name.to_owned(), set, revision, lives });
-    }
-}
-
-fn name(object: &Value) -> Option<&str> {
-    object["metadata"]["name"].as_str()
+    let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let owner = owners.filter(|owner| owner["controller"] == true).find_map(|owner| owner["name"].as_str());
+    let Some(set) = owner.map(str::to_owned) else { return };
+    let has_ended = matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    let lives = !gone && !has_ended && object["metadata"]["deletionTimestamp"].is_null();
+    recorder.record(Event::Pod { pod: name.to_owned(), set, revision, lives });
 }

@@ -12,6 +12,7 @@ use pintle_base::clock;
 use pintle_raft::simulated::{Dice, Weather};
 
 use super::cluster::Cluster;
+use crate::operator::Operation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Act {
@@ -33,6 +34,7 @@ enum Act {
     MoveLeader,
     /// A follower comes back with an empty disk.
     LoseDisk,
+    Operate(Operation),
 }
 
 /// The names of real faults where they mean the same.
@@ -51,6 +53,16 @@ const ACTS: [(&str, Act); 12] = [
     ("lose-disk", Act::LoseDisk),
 ];
 
+const OPERATIONS: [(&str, Act); 5] = [
+    ("many-leases", Act::Operate(Operation::HoldManyLeases)),
+    ("lose-majority", Act::Operate(Operation::LoseMajority)),
+    ("remove-leader", Act::Operate(Operation::RemoveLeader)),
+    ("restore", Act::Operate(Operation::Restore)),
+    ("wipe-founder", Act::Operate(Operation::WipeFounder)),
+];
+/// Operations take long, so only one in this many faults is one.
+const OPERATION_INTERVAL: u32 = 16;
+
 /// Faults that come together, one soon after the other: `cut-power-all+slow-disks`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults(Vec<(&'static str, Act)>);
@@ -66,7 +78,7 @@ impl Faults {
     fn draw(dice: &mut Dice) -> Self {
         let mut one = || ACTS[usize::try_from(dice.below(ACTS.len() as u64)).unwrap_or(0)];
         let mut acts = vec![one(), one()];
-        if dice.chance(400) || acts[0] == acts[1] || !can_come_together(&acts) {
+        if dice.chance(400) || acts[0] == acts[1] || solitary(&acts).is_some() {
             acts.truncate(1);
         }
         // A write that is acknowledged too early is lost only if it is still unsynced, and healthy disks sync too fast
@@ -78,21 +90,23 @@ impl Faults {
     }
 }
 
-/// With a disk that is lost, another fault may be more than three members can bear.
-fn can_come_together(acts: &[(&str, Act)]) -> bool {
-    acts.len() < 2 || acts.iter().all(|(_, act)| *act != Act::LoseDisk)
+/// The first of several faults that can only come alone: with another one, it may be more than three members can bear.
+fn solitary<'a>(acts: &[(&'a str, Act)]) -> Option<&'a str> {
+    let is_solitary = |(_, act): &&(&str, Act)| acts.len() > 1 && matches!(act, Act::LoseDisk | Act::Operate(_));
+    acts.iter().find(is_solitary).map(|(name, _)| *name)
 }
 
 impl FromStr for Faults {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = || ACTS.map(|(name, _)| name).join(", ");
-        let one = |name| ACTS.into_iter().find(|(known, _)| *known == name);
+        let all = || ACTS.into_iter().chain(OPERATIONS);
+        let known = || all().map(|(name, _)| name).collect::<Vec<_>>().join(", ");
+        let one = |name| all().find(|(known, _)| *known == name);
         let acts = text.split('+').map(|name| one(name).ok_or_else(|| format!("there are {}", known())));
         let acts = acts.collect::<Result<Vec<_>, _>>()?;
-        if !can_come_together(&acts) {
-            return Err("lose-disk only comes alone: with another fault it may be more than the store can bear".into());
+        if let Some(name) = solitary(&acts) {
+            return Err(format!("{name} only comes alone: with another fault it may be more than the store can bear"));
         }
         Ok(Self::new(acts))
     }
@@ -114,9 +128,12 @@ pub(super) struct Draw {
 }
 
 impl Draw {
-    /// One of `chosen`, or of all there are.
-    pub fn new(dice: &mut Dice, chosen: &[Faults]) -> Self {
+    /// The fault with this `number`: one of `chosen`, or of all that `members` members permit.
+    pub fn new(dice: &mut Dice, number: u32, members: usize, chosen: &[Faults]) -> Self {
         let faults = match chosen {
+            [] if members >= 3 && number.is_multiple_of(OPERATION_INTERVAL) => {
+                Faults(vec![OPERATIONS[usize::try_from(dice.below(OPERATIONS.len() as u64)).unwrap_or(0)]])
+            }
             [] => Faults::draw(dice),
             chosen => chosen[usize::try_from(dice.below(chosen.len() as u64)).unwrap_or(0)].clone(),
         };
@@ -124,7 +141,7 @@ impl Draw {
     }
 
     /// Injects the faults, and returns the affected members.
-    pub async fn make(&self, cluster: &Cluster, dice: &mut Dice) -> Result<Vec<usize>> {
+    pub async fn make(&self, cluster: &mut Cluster, dice: &mut Dice) -> Result<Vec<usize>> {
         let mut hurt = Vec::new();
         for (at, (_, act)) in self.faults.0.iter().enumerate() {
             if at > 0 {
@@ -138,7 +155,7 @@ impl Draw {
     }
 }
 
-async fn make(act: Act, cluster: &Cluster, dice: &mut Dice) -> Result<Vec<usize>> {
+async fn make(act: Act, cluster: &mut Cluster, dice: &mut Dice) -> Result<Vec<usize>> {
     let count = cluster.count();
     let mut any = |of: usize| usize::try_from(dice.below(of as u64)).unwrap_or(0);
     let leader = cluster.leader().unwrap_or_else(|| any(count));
@@ -195,8 +212,14 @@ async fn make(act: Act, cluster: &Cluster, dice: &mut Dice) -> Result<Vec<usize>
         }
         Act::LoseDisk => {
             cluster.crash(follower).await;
-            cluster.wipe(follower)?;
+            cluster.lose_disk(follower)?;
             vec![follower]
+        }
+        Act::Operate(operation) => {
+            let clients: Vec<_> = (0..count).map(|member| cluster.client(member)).collect();
+            let performed = operation.perform(cluster, &clients).await?;
+            cluster.troubles.lock().extend(performed.finding);
+            performed.members
         }
     })
 }

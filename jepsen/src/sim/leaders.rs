@@ -24,10 +24,9 @@ pub(super) struct Acting {
 }
 
 impl Acting {
-    /// Starts a controller at a member.
-    pub fn begin(&self, id: u64, store: &Store, group: &Group) {
-        let (acting, store) = (self.clone(), store.clone());
-        let member = usize::try_from(id - 1).unwrap_or(0);
+    /// Starts a controller at a member. Terms begin again after each restore, so each `history` has its own key.
+    pub fn begin(&self, member: usize, history: u32, store: &Store, group: &Group) {
+        let (acting, store) = (Self { key: format!("{}-{history}", self.key), ..self.clone() }, store.clone());
         group.spawn_until_stopped("leader", async move {
             let leadership = store.leadership();
             loop {

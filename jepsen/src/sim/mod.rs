@@ -143,11 +143,11 @@ async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Res
         if clock::now() >= deadline {
             break;
         }
-        let draw = Draw::new(&mut dice, &plan.faults);
-        let members = draw.make(cluster, &mut dice).await?;
+        let (draw, began) = (Draw::new(&mut dice, fault, plan.members, &plan.faults), recorders[0].now());
+        let members = draw.make(cluster, &mut dice).await.with_context(|| draw.faults.to_string())?;
         let tell = |state| {
             let (kind, members) = (draw.faults.to_string(), members.clone());
-            let event = Event::Fault { fault, state, kind, members, evidence: "simulated".to_owned(), began: 0 };
+            let event = Event::Fault { fault, state, kind, members, evidence: "simulated".to_owned(), began };
             recorders.iter().for_each(|recorder| recorder.record(event.clone()));
         };
         tell(FaultState::Confirmed);

@@ -8,7 +8,9 @@ use pintle_jepsen::evaluation::{Expectations, duration};
 use pintle_jepsen::shell::quoted;
 
 /// Flags that mean nothing to a drill.
-const STORE_ONLY: [&str; 11] = [
+const STORE_ONLY: [&str; 13] = [
+    "nodes",
+    "previous",
     "time",
     "members",
     "rate",
@@ -36,8 +38,8 @@ pub struct RunArgs {
     /// Bytes of a value
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub value_bytes: u32,
-    /// Comma-separated fault names; by default all that are possible (`pintle-jepsen faults` lists them). Two at once:
-    /// `storm+kill-leader`; any two: `pairs`
+    /// Comma-separated fault names (`pintle-jepsen faults` lists them); by default most that are possible, with `all`
+    /// every one. Two at once: `storm+kill-leader`; any two: `pairs`
     #[arg(long, value_delimiter = ',')]
     pub faults: Vec<String>,
     /// Seed of an earlier run, to repeat its requests and faults
@@ -49,6 +51,13 @@ pub struct RunArgs {
     /// As etcd's flag, in milliseconds
     #[arg(long, default_value_t = 1000)]
     pub election_timeout: u64,
+    /// Start a whole cluster with this many nodes and real containers, whose servers are the members; needs root
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=20))]
+    #[arg(conflicts_with_all = ["cluster", "endpoints", "beside", "heartbeat_interval", "election_timeout"])]
+    pub nodes: Option<u8>,
+    /// Start the members with this earlier pintle binary, and upgrade them as the first fault
+    #[arg(long, value_name = "PINTLE", conflicts_with_all = ["cluster", "endpoints", "beside"])]
+    pub previous: Option<PathBuf>,
     /// Test the store and the Kubernetes API of the local cluster with this name, instead of starting members
     #[arg(long, value_name = "NAME", conflicts_with_all = ["members", "beside", "endpoints"])]
     pub cluster: Option<String>,
@@ -96,7 +105,7 @@ pub struct RunArgs {
 #[derive(clap::Args)]
 #[command(next_help_heading = "Drill on an installed cluster")]
 pub struct DrillArgs {
-    /// Test the failover of the Kubernetes cluster in this file, with --kill and --start, or --cut and --heal
+    /// Test the failover of the Kubernetes cluster in this file, with --unit or with your own commands
     #[arg(long, value_name = "FILE", requires = "servers", conflicts_with_all = STORE_ONLY)]
     pub kubeconfig: Option<PathBuf>,
     /// Context of the kubeconfig; by default the current one
@@ -105,6 +114,17 @@ pub struct DrillArgs {
     /// The API addresses of all its servers, as comma-separated host:port
     #[arg(long, value_delimiter = ',', requires = "kubeconfig")]
     pub servers: Vec<String>,
+    /// The servers' systemd unit, such as pintle-server or k3s. All faults are then injected through ssh
+    #[arg(long, requires = "kubeconfig", conflicts_with_all = ["kill", "cut"])]
+    pub unit: Option<String>,
+    /// The ssh command for --unit, with its options. Its user must be root, or have sudo without a password
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "ssh -o BatchMode=yes -o ConnectTimeout=10",
+        requires = "unit"
+    )]
+    pub ssh: String,
     /// Shell command that cuts a server off from the others; it gets $MEMBER and $ENDPOINT
     #[arg(long, requires = "kubeconfig", requires = "heal")]
     pub cut: Option<String>,
@@ -135,6 +155,7 @@ impl RunArgs {
         if drill.kubeconfig.is_some() {
             line.flag("kubeconfig", path(&drill.kubeconfig)).flag("context", drill.context.as_ref());
             line.flag("servers", list(&drill.servers)).flag("rounds", Some(drill.rounds));
+            line.flag("unit", drill.unit.as_ref()).flag("ssh", drill.unit.as_ref().map(|_| &drill.ssh));
             line.flag("cut", drill.cut.as_ref()).flag("heal", drill.heal.as_ref());
             line.flag("image", Some(&drill.image).filter(|_| !drill.no_service_traffic));
             line.0.extend(drill.no_service_traffic.then(|| "--no-service-traffic".to_owned()));
@@ -144,8 +165,10 @@ impl RunArgs {
             line.flag("expect", Some(self.expect.to_string()).filter(|limits| !limits.is_empty()));
         }
         if drill.kubeconfig.is_none() && self.cluster.is_none() && self.endpoints.is_empty() {
-            line.flag("members", Some(self.members)).flag("heartbeat-interval", Some(self.heartbeat_interval));
-            line.flag("election-timeout", Some(self.election_timeout)).flag("beside", path(&self.beside));
+            line.flag("members", Some(self.members)).flag("nodes", self.nodes);
+            line.flag("heartbeat-interval", Some(self.heartbeat_interval).filter(|_| self.nodes.is_none()));
+            line.flag("election-timeout", Some(self.election_timeout).filter(|_| self.nodes.is_none()));
+            line.flag("beside", path(&self.beside)).flag("previous", path(&self.previous));
         }
         line.flag("cluster", self.cluster.as_ref()).flag("endpoints", list(&self.endpoints)).flag("user", user);
         line.flag("cacert", path(&self.cacert)).flag("cert", path(&self.cert)).flag("key", path(&self.key));
@@ -186,6 +209,8 @@ mod tests {
         for flags in [
             &["--beside /bin/etcd", "--members 5", "--expect 'gap=1.5s,lost=2'", "-- etcdctl put 'a b' c"][..],
             &["--endpoints a:1,b:1", "--kill 'ssh ${ENDPOINT%:*} stop'", "--start go", "--cacert ca", "--user root"],
+            &["--kubeconfig k", "--servers a:1", "--unit k3s", "--ssh 'ssh -l admin'"],
+            &["--nodes 2", "--previous /bin/old", "--faults all"],
             &["--cluster one", "--pintle /bin/pintle", "--faults storm+kill-leader"],
             &["--kubeconfig k", "--servers a:1", "--cut 'c $MEMBER'", "--heal h", "--rounds 3", "--no-service-traffic"],
         ] {

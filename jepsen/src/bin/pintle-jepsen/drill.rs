@@ -12,7 +12,12 @@ use crate::args::RunArgs;
 use crate::{MISUSED, out_dir, seed, stop_on_signal};
 
 pub async fn run(args: &RunArgs, kubeconfig: &Path, guard: &Guard) -> Result<u8> {
-    let drill = match Drill::prepare(plan(args, kubeconfig)).await {
+    let mut plan = plan(args, kubeconfig);
+    if let Some(Err(error)) = args.drill.unit.as_ref().map(|unit| plan.use_ssh(&args.drill.ssh, unit)) {
+        eprintln!("pintle-jepsen: {error:#}");
+        return Ok(MISUSED);
+    }
+    let drill = match Drill::prepare(plan).await {
         Ok(drill) => drill,
         Err(error) => {
             eprintln!("pintle-jepsen: {error}");

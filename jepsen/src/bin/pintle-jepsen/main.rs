@@ -22,10 +22,9 @@ use pintle_base::{priority, telemetry};
 use pintle_jepsen::cluster::Cluster;
 use pintle_jepsen::drill::{Access, remove_namespace, write_report};
 use pintle_jepsen::evaluation::{Expectations, Outcome, duration, evaluate};
-use pintle_jepsen::faults::FAULTS;
 use pintle_jepsen::guard::{self, Guard};
 use pintle_jepsen::sim::seeds;
-use pintle_jepsen::{export, failover, results, shrink, sim, story};
+use pintle_jepsen::{export, failover, faults, results, shrink, sim, story};
 use tokio_util::sync::CancellationToken;
 
 use crate::args::RunArgs;
@@ -157,7 +156,7 @@ fn dispatch(cli: Cli) -> Result<u8> {
             block_on_with(niceness, run(&cli.run, cli.pintle))
         }
         Some(Command::Faults) => {
-            FAULTS.iter().for_each(|fault| println!("{:<18}{}", fault.name, fault.what));
+            faults::all().for_each(|fault| println!("{:<18}{}", fault.name, fault.what));
             Ok(0)
         }
         Some(Command::Check { history, expect }) => check(&history, &expect),
@@ -221,6 +220,9 @@ fn find_pintle(named: Option<PathBuf>) -> Result<PathBuf> {
 }
 
 async fn run(args: &RunArgs, pintle: Option<PathBuf>) -> Result<u8> {
+    if pintle.is_some() && (args.drill.kubeconfig.is_some() || !args.endpoints.is_empty()) {
+        eprintln!("warning: --pintle has no effect, because this run starts no pintle");
+    }
     let guard = Guard::begin(&std::env::temp_dir())?;
     let code = match &args.drill.kubeconfig {
         Some(kubeconfig) => drill::run(args, kubeconfig, &guard).await,

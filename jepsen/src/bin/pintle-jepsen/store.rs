@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use pintle_client::remote::tls;
 use pintle_jepsen::cluster::Cluster;
 use pintle_jepsen::evaluation::{Outcome, seconds};
-use pintle_jepsen::faults::Schedule;
 use pintle_jepsen::guard::Guard;
 use pintle_jepsen::login::{self, Login};
 use pintle_jepsen::nodes::{Elsewhere, Program};
@@ -25,7 +24,9 @@ pub async fn run(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Resu
         _ => usize::from(args.members),
     };
     let mut options = Options::default();
-    match check_usage(args, &systems, members).await {
+    (options.nodes, options.previous) = (args.nodes.map(usize::from), args.previous.clone());
+    options.is_comparison = args.beside.is_some();
+    match check_usage(args, &options, &systems, members).await {
         Ok(login) => options.login = login,
         Err(error) => {
             eprintln!("pintle-jepsen: {error}");
@@ -73,14 +74,21 @@ pub async fn run(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Resu
 }
 
 /// Checks that the faults are possible, and that the user's store lets the run in. Returns the login for it.
-async fn check_usage(args: &RunArgs, systems: &[System], members: usize) -> Result<Option<Login>> {
+async fn check_usage(args: &RunArgs, options: &Options, systems: &[System], members: usize) -> Result<Option<Login>> {
+    ensure!(args.nodes.is_none() || nix::unistd::geteuid().is_root(), "--nodes needs root, for real containers");
     for system in systems {
-        Schedule::new(0, system.able(members), &args.faults)?;
+        options.schedule(&plan(args, system.clone(), members, 0, ""))?;
     }
     let ([System::Elsewhere(store)], false) = (systems, args.endpoints.is_empty()) else { return Ok(None) };
     let setting = |flag: &Option<String>, variable| flag.clone().or_else(|| std::env::var(variable).ok());
     let user = setting(&args.user, "ETCDCTL_USER").filter(|user| !user.is_empty());
     let password = setting(&args.password, "ETCDCTL_PASSWORD").filter(|password| !password.is_empty());
+    ensure!(user.is_some() || args.password.is_none(), "--password needs --user or ETCDCTL_USER");
+    // The variable may be meant for another store. This one may have no users, or know the client's certificate.
+    if user.is_some() && args.user.is_none() && login::is_admitted_without(store).await? {
+        eprintln!("warning: ETCDCTL_USER is not used, because the store needs no login");
+        return Ok(None);
+    }
     let login = user.map(|user| Login::new(&user, password.as_deref())).transpose()?;
     login::check(store, login.as_ref()).await?;
     Ok(login)
@@ -104,7 +112,8 @@ async fn systems(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Resu
     let able = |what: &str, tried: Result<()>| {
         tried.map_err(|error| println!("members have no {what} of their own: {error:#}")).is_ok()
     };
-    let (hosts, disks) = (able("hosts", hosts::check()), able("disks", disks::check(guard.dir())));
+    let hosts = args.nodes.is_none() && able("hosts", hosts::check());
+    let disks = able("disks", disks::check(guard.dir()));
     let programs = std::iter::once(Program::pintle(find_pintle(pintle)?)).chain(args.beside.clone().map(Program::etcd));
     Ok(programs.map(|program| System::Here { program, hosts, disks }).collect())
 }

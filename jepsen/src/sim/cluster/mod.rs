@@ -3,6 +3,8 @@
 //!
 //! Always holds: a crash preserves what was synced of the log and the state, and a crashed member refuses connections.
 
+mod operator;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -40,6 +42,10 @@ const OPENING: u32 = 200;
 pub(super) struct Cluster {
     pub net: Arc<Net>,
     members: Vec<Member>,
+    /// The initial members, as they were at the start.
+    peers: Vec<Peer>,
+    /// Counts the restores.
+    history: u32,
     seed: u64,
     /// Members have the Kubernetes API.
     serves_api: bool,
@@ -52,6 +58,8 @@ struct Member {
     disk: Arc<Disk>,
     running: Arc<Mutex<Option<Running>>>,
     starts: u64,
+    /// The restore that its data descends from.
+    history: u32,
     /// The simulated controller; `None` before the workload starts.
     acting: Option<Acting>,
 }
@@ -80,10 +88,10 @@ impl Cluster {
             (raft.snapshot_entries, raft.entries_kept) = (SNAPSHOT_ENTRIES, ENTRIES_KEPT);
             raft.log_file_bytes = LOG_FILE_BYTES;
             let (disk, running) = (Arc::default(), Arc::default());
-            Ok(Member { raft, disk, running, starts: 0, acting: None })
+            Ok(Member { raft, disk, running, starts: 0, history: 0, acting: None })
         };
         let members = peers.iter().map(member).collect::<Result<_>>()?;
-        Ok(Self { net: Net::new(seed), members, seed, serves_api, troubles: Arc::default() })
+        Ok(Self { net: Net::new(seed), members, peers, history: 0, seed, serves_api, troubles: Arc::default() })
     }
 
     pub fn count(&self) -> usize {
@@ -105,10 +113,10 @@ impl Cluster {
 
     /// Starts the simulated controller on every member.
     pub fn act(&mut self, acting: &Acting) {
-        for member in &mut self.members {
+        for (at, member) in self.members.iter_mut().enumerate() {
             member.acting = Some(acting.clone());
             if let Some(running) = member.running.lock().as_ref() {
-                acting.begin(member.raft.id, &running.store, &running.group);
+                acting.begin(at, member.history, &running.store, &running.group);
             }
         }
     }
@@ -141,7 +149,12 @@ impl Cluster {
     pub async fn start(&mut self, member: usize) -> Result<()> {
         let (seed, troubles) = (self.seed, Arc::clone(&self.troubles));
         let net = Arc::clone(&self.net);
+        let current = self.current_peers();
         let one = &mut self.members[member];
+        if one.raft.join {
+            // A real member asks the others for their ids.
+            one.raft.peers = current;
+        }
         one.starts += 1;
         let id = one.raft.id;
         let dir = one.raft.data_dir.with_file_name("state");
@@ -164,7 +177,7 @@ impl Cluster {
             troubles.lock().push(format!("m{member} ended by itself: {reason}"));
         });
         if let Some(acting) = &one.acting {
-            acting.begin(id, &store, &group);
+            acting.begin(member, one.history, &store, &group);
         }
         let alive = CancellationToken::new();
         let api = self.serves_api.then(|| api::serve(&store, &group, &alive)).flatten();
@@ -188,8 +201,21 @@ impl Cluster {
 
     /// Its disk is gone. Only while it does not run.
     pub fn wipe(&self, member: usize) -> Result<()> {
-        let dir = self.members[member].raft.data_dir.parent().context("a directory")?;
-        std::fs::remove_dir_all(dir).context("wipe a disk")
+        std::fs::remove_dir_all(self.dir(member)?).context("wipe a disk")
+    }
+
+    /// A stopped member loses its disk. Once the initial members have changed, it is told to join.
+    pub fn lose_disk(&mut self, member: usize) -> Result<()> {
+        self.members[member].raft.join |= self.members[member].raft.peers != self.current_peers();
+        self.wipe(member)
+    }
+
+    fn current_peers(&self) -> Vec<Peer> {
+        self.peers.iter().enumerate().map(|(member, peer)| Peer { id: self.id(member), ..peer.clone() }).collect()
+    }
+
+    fn dir(&self, member: usize) -> Result<&Path> {
+        self.members[member].raft.data_dir.parent().context("a directory")
     }
 
     /// The member that calls itself the leader of the newest term.
@@ -209,8 +235,11 @@ impl Cluster {
     /// Transfers leadership to another member.
     pub async fn move_leader(&self) -> Result<()> {
         let leader = self.leader().context("no member leads")?;
-        let handle = self.members[leader].running.lock().as_ref().map(|running| running.raft.handle.clone());
-        handle.context("the leader is down")?.transfer_leader(None).await.context("hand over")
+        self.raft(leader).context("the leader is down")?.transfer_leader(None).await.context("hand over")
+    }
+
+    fn raft(&self, member: usize) -> Option<pintle_raft::Handle> {
+        self.members[member].running.lock().as_ref().map(|running| running.raft.handle.clone())
     }
 
     /// Waits until all members follow one leader and vote.
@@ -235,15 +264,25 @@ impl Cluster {
     }
 }
 
-/// Opens the state, whose last user may just be closing it.
-async fn open(dir: &Path, id: u64) -> Result<(Store, pintle_store::StoreMachine)> {
-    let engine = EngineOptions {
+fn engine() -> EngineOptions {
+    EngineOptions {
         simulated: true,
         block_cache_bytes: 1 << 20,
         write_buffer_bytes: 1 << 20,
         ..EngineOptions::default()
+    }
+}
+
+/// Opens the state, whose last user may just be closing it.
+async fn open(dir: &Path, id: u64) -> Result<(Store, pintle_store::StoreMachine)> {
+    let options = StoreOptions {
+        cluster_id: CLUSTER,
+        member_id: id,
+        engine: engine(),
+
+        scheme: "http",
+        ..StoreOptions::default()
     };
-    let options = StoreOptions { cluster_id: CLUSTER, member_id: id, engine, ..StoreOptions::default() };
     let mut tried = 0;
     loop {
         match Store::open(dir, options.clone()) {

@@ -1,0 +1,77 @@
+//! Lists and watches a collection through any server, and passes on each change in revision order.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use http::Method;
+use pintle_base::clock;
+use serde_json::Value;
+
+use super::wire::{Server, WHOLE, revision};
+
+const RETRY: Duration = Duration::from_millis(200);
+
+/// A state of an object.
+#[derive(Clone, Copy)]
+pub struct Seen<'a> {
+    pub object: &'a Value,
+    pub revision: i64,
+    pub is_gone: bool,
+}
+
+struct Informer<F> {
+    path: String,
+    handler: F,
+    /// The last state of each object, by name.
+    known: HashMap<String, Value>,
+}
+
+/// Runs until it is dropped.
+pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(Seen<'_>) + Send) {
+    let mut informer = Informer { path: path.clone(), handler, known: HashMap::new() };
+    let mut after = 0;
+    for server in servers.iter().cycle() {
+        if after == 0 {
+            after = informer.list(server).await.unwrap_or(0);
+        }
+        if after > 0 {
+            let from = after;
+            let show = |kind: &str, object: &Value| {
+                after = revision(object);
+                if kind != "BOOKMARK" {
+                    informer.take(object, kind == "DELETED");
+                }
+            };
+            let is_too_old = server.events(&path, from, show).await.unwrap_or(false);
+            after = if is_too_old { 0 } else { after };
+        }
+        clock::sleep(RETRY).await;
+    }
+}
+
+impl<F: FnMut(Seen<'_>)> Informer<F> {
+    async fn list(&mut self, server: &Server) -> Option<i64> {
+        let list = server.call(Method::GET, &self.path, WHOLE, &Value::Null).await.ok()?;
+        let items = list["items"].as_array()?;
+        let listed: HashSet<Option<&str>> = items.iter().map(|item| item["metadata"]["uid"].as_str()).collect();
+        for (_, object) in self.known.extract_if(|_, object| !listed.contains(&object["metadata"]["uid"].as_str())) {
+            // The revision of the deletion is unknown, but later than the last one seen.
+            (self.handler)(Seen { object: &object, revision: revision(&object) + 1, is_gone: true });
+        }
+        items.iter().for_each(|object| self.take(object, false));
+        Some(revision(&list))
+    }
+
+    fn take(&mut self, object: &Value, is_gone: bool) {
+        let Some(name) = name(object) else { return };
+        (self.handler)(Seen { object, revision: revision(object), is_gone });
+        match is_gone {
+            true => self.known.remove(name),
+            false => self.known.insert(name.to_owned(), object.clone()),
+        };
+    }
+}
+
+pub fn name(object: &Value) -> Option<&str> {
+    object["metadata"]["name"].as_str()
+}

@@ -1,0 +1,131 @@
+//! A whole Kubernetes cluster that a run starts for itself: servers, and nodes with real containers.
+//!
+//! `pintle cluster up` creates it. The run then stops the servers and starts them again as its own [`Nodes`], behind
+//! its links and on its disks and clocks. So every fault of a store's member can hit a server.
+//!
+//! Always holds: the cluster is removed when this is dropped, or by the guard if the run is killed.
+
+mod machines;
+mod servers;
+pub mod workloads;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use pintle_base::task::Group;
+use serde_json::Value;
+
+pub use self::machines::NodeFault;
+use crate::cluster::Cluster;
+use crate::guard::{Cure, Guard};
+use crate::nodes::{Layout, Nodes};
+use crate::objects::{Access, Server};
+use crate::shell::{self, quoted};
+use crate::{local, wire};
+
+const NAME: &str = "jepsen";
+/// The number under which the guard knows the cluster's removal. No member has it.
+const REMOVAL: usize = usize::MAX;
+
+pub struct WholeCluster {
+    /// The binary under test, which also runs all administrative commands.
+    pintle: PathBuf,
+    home: PathBuf,
+    /// The entries of `members` in a server's configuration.
+    members: Vec<Value>,
+    node_count: usize,
+    /// The API of each server.
+    apis: Vec<Server>,
+    /// The nodes that are cut off, by the process id of their agent.
+    cut: Vec<u64>,
+    guard: Guard,
+}
+
+/// The parameters of a cluster.
+pub struct Shape<'a> {
+    pub pintle: &'a Path,
+    /// The binary that creates the cluster: `pintle`, or an earlier version.
+    pub first: &'a Path,
+    pub nodes: usize,
+    pub layout: &'a Layout<'a>,
+}
+
+impl WholeCluster {
+    /// Creates the cluster, and returns it with its stopped servers and their APIs.
+    pub async fn up(shape: &Shape<'_>, guard: &Guard, group: &Group) -> Result<(Self, Nodes, Access)> {
+        let home = shape.layout.dir.join("home");
+        std::fs::create_dir_all(&home).with_context(|| format!("create {}", home.display()))?;
+        let mut cluster = Self {
+            pintle: shape.pintle.to_owned(),
+            home,
+            members: Vec::new(),
+            node_count: shape.nodes,
+            apis: Vec::new(),
+            cut: Vec::new(),
+            guard: guard.clone(),
+        };
+        guard.harm(&cluster.removal())?;
+        let (servers, nodes) = (format!("--servers={}", shape.layout.members), format!("--agents={}", shape.nodes));
+        let up = ["up", &servers, &nodes, "--runtime=cri", "--port=0", "--no-kubeconfig", "--wait=180"];
+        cluster.manage_with(shape.first, &up).await?;
+        let local = Cluster { pintle: cluster.pintle.clone(), name: NAME.to_owned(), home: Some(cluster.home.clone()) };
+        let found = local::members(&local).await?;
+        let access = found.api.context("a local cluster has an API")?;
+        for (api, endpoint) in access.connect(group)?.into_iter().zip(&found.endpoints) {
+            let store = wire::Client::new(endpoint, &found.security)?;
+            cluster.apis.push(Server { api, store, namespace: String::new() });
+        }
+        let configs: Vec<_> = found.endpoints.into_iter().zip((0..).map(|server| cluster.config(server))).collect();
+        let nodes = Nodes::servers(shape.first, &configs, found.security, shape.layout, guard)?;
+        for server in 0..nodes.count() {
+            cluster.take_over(server, &nodes, group).await?;
+        }
+        Ok((cluster, nodes, access))
+    }
+
+    pub fn home(&self) -> &Path {
+        &self.home
+    }
+
+    /// A file or directory of the cluster.
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.join(NAME).join(name)
+    }
+
+    /// Runs `pintle cluster ...`.
+    async fn manage(&self, arguments: &[&str]) -> Result<String> {
+        self.manage_with(&self.pintle, arguments).await
+    }
+
+    async fn manage_with(&self, binary: &Path, arguments: &[&str]) -> Result<String> {
+        shell::output(&mut self.command(binary, arguments)).await
+    }
+
+    /// Under a lock, so that the guard removes the cluster only after a command that outlives the run has ended.
+    fn command(&self, binary: &Path, arguments: &[&str]) -> Command {
+        let mut command = Command::new("flock");
+        command.arg("--close").arg(&self.home).arg("env").arg(format!("PINTLE_HOME={}", self.home.display()));
+        command.arg(binary).arg("cluster").args(arguments).args(["--name", NAME]);
+        command
+    }
+
+    fn removal(&self) -> Cure {
+        let down = self.command(&self.pintle, &["down"]);
+        let words = std::iter::once(down.get_program()).chain(down.get_args());
+        let command = words.map(|word| quoted(&word.to_string_lossy())).collect::<Vec<_>>().join(" ");
+        Cure { member: REMOVAL, endpoint: NAME.to_owned(), signal: String::new(), command }
+    }
+}
+
+impl Drop for WholeCluster {
+    fn drop(&mut self) {
+        let removed = self.removal().shell().output().map_err(anyhow::Error::from).and_then(|output| {
+            anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+            self.guard.healed(REMOVAL)
+        });
+        if let Err(error) = removed {
+            eprintln!("pintle-jepsen: the cluster was not removed completely: {error:#}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! `pintle-jepsen` with operators' faults on real members, and on a whole cluster with real containers.
+
+use std::path::Path;
+use std::process::Command;
+
+use pintle_base::testing::skip;
+use pintle_tests::{Ran, can_run_containers, home, pintle, ran};
+
+/// Injects each fault once, and checks that the run passes and leaves only its output.
+fn passes(dir: &Path, faults: &str, more: &[&str]) -> Ran {
+    let mut command = Command::new("timeout");
+    command.args(["--kill-after=5", "900"]).arg(pintle().with_file_name("pintle-jepsen")).env("TMPDIR", dir);
+    command.arg("--pintle").arg(pintle()).arg("--out").arg(dir.join("out"));
+    let output = ran(command.args(["--seed", "1", "--time", "1s", "--rate", "90", "--faults", faults]).args(more));
+    assert_eq!(output.code, 0, "{output:?}");
+    let left: Vec<_> = std::fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.file_name()).collect();
+    assert_eq!(left, ["out"]);
+    output
+}
+
+#[test]
+fn a_store_survives_its_operators() {
+    let home = home();
+    let output = passes(home.path(), "lose-majority,remove-leader,restore,wipe-founder,back-up-leader", &[]);
+    for advice in ["belong to another history", "its old cluster still runs"] {
+        assert!(output.stdout.contains(advice), "{advice}: {output:?}");
+    }
+}
+
+#[test]
+fn a_whole_cluster_keeps_its_invariants() {
+    if let Err(reason) = can_run_containers() {
+        return skip(reason);
+    }
+    let home = home();
+    let output = passes(home.path(), "cut-leader,replace-follower,kill-node,cut-node", &["--nodes", "2"]);
+    assert!(output.stdout.contains("workloads: checked "), "{output:?}");
+}
