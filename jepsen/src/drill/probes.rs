@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use http::Method;
 use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
@@ -26,6 +28,9 @@ use super::service;
 const PERIOD: Duration = Duration::from_millis(100);
 /// Time between two looks at an object that is about to change, and between retries.
 const POLL: Duration = Duration::from_millis(25);
+/// A request without a response is repeated after this time. It may wait for a leader that is gone, long after the part
+/// that the probe measures works again.
+const HEDGE: Duration = Duration::from_millis(200);
 /// Time for the first success of each probe.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Objects that share the numbers of the writes, so that each stays at a few kilobytes.
@@ -222,8 +227,11 @@ impl Probes {
         done_before: u16,
         is_done: impl Fn(&Value) -> bool,
     ) -> Value {
+        let mut attempts = FuturesUnordered::new();
         loop {
-            match self.server().send(method.clone(), path, body).await {
+            attempts.push(self.server().send(method.clone(), path, body));
+            let Ok(Some(response)) = clock::timeout(HEDGE, attempts.next()).await else { continue };
+            match response {
                 Ok(object) if is_done(&object) => return object,
                 Ok(_) => self.observed.lock().entry(probe).or_default().error = None,
                 Err(Failure::Rejected { code, .. }) if code == done_before => return Value::Null,
