@@ -251,7 +251,7 @@ async fn place(plan: &Plan, options: &Options, clocks: bool, guard: &Guard, link
             return Ok(Placed { nodes, cluster: None, api: elsewhere.api.clone(), system });
         }
     };
-    let (dir, system) = (guard.dir().join(plan.system.name()), program.version()?);
+    let (dir, system) = (std::path::absolute(guard.dir().join(plan.system.name()))?, program.version()?);
     let timing = (plan.heartbeat, plan.election);
     let layout = Layout { members: plan.members, timing, dir: &dir, hosts, disks, clocks };
     let first = options.previous.clone().map_or_else(|| program.clone(), Program::pintle);

@@ -65,6 +65,8 @@ fn a_drill_measures_the_failover_of_api_controllers_and_scheduler() {
     let verdict = std::fs::read_to_string(target.cluster.path("out/verdict.json")).expect("a verdict");
     let verdict = serde_json::from_str::<Value>(&verdict).expect("JSON")[0].take();
     assert!(verdict["acknowledged_writes"].as_u64() > Some(100), "{verdict}");
+    let page = std::fs::read_to_string(target.cluster.path("out/report.html")).expect("a page");
+    assert_eq!(page.matches("<rect class=\"area blue\"").count(), 3, "an outage bar for each part");
     for fault in verdict["faults"].as_array().expect("faults") {
         assert!(["api", "controllers", "scheduler"].iter().all(|part| fault["outages_us"][part].is_u64()), "{fault}");
     }

@@ -14,6 +14,8 @@ use crate::results::{save, verdict_case};
 
 /// Gaps of at least this many microseconds are drawn as outages. Shorter ones come from the probes' period.
 const VISIBLE_GAP: u64 = 400_000;
+/// For the first record, and for the one beside it.
+const COLOURS: [&str; 2] = ["blue", "amber"];
 
 /// Writes `report.html`, `verdict.json` and `junit.xml` beside the record at `path`, and returns its verdict. The page
 /// also compares it with the record `beside`.
@@ -67,7 +69,6 @@ fn html(records: &[Record]) -> String {
 fn outages(records: &[Record]) -> String {
     let faults: BTreeSet<&str> = records.iter().flat_map(Record::confirmed).map(|one| one.fault.as_str()).collect();
     let probes: BTreeSet<Probe> = records.iter().flat_map(|record| record.successes.keys().copied()).collect();
-    let median = |outages: &[u64]| outages.get(outages.len() / 2).copied();
     let row = |(fault, probe): (&str, Probe)| {
         let all: Vec<Vec<u64>> = records.iter().map(|record| record.outages_by_round(probe, fault)).collect();
         let mut row = vec![fault.to_owned(), probe.name().to_owned()];
@@ -90,7 +91,33 @@ fn outages(records: &[Record]) -> String {
     let rows = faults.iter().flat_map(|fault| probes.iter().map(move |probe| (*fault, *probe))).map(row);
     let note = "<h3>Outages</h3>\n<p class=\"note\">In a round, a fault hits each server once, and the longest outage \
         counts. These are the medians of the rounds. Probes run every 0.1 s, so 0.1 to 0.3 s means no outage.</p>\n";
-    note.to_owned() + &page::table(&head, &[2, 3, 4], rows)
+    note.to_owned() + &outage_bars(records, &faults) + &page::table(&head, &[2, 3, 4], rows)
+}
+
+fn median(sorted: &[u64]) -> Option<u64> {
+    sorted.get(sorted.len() / 2).copied()
+}
+
+/// The median outages of the control plane: a panel for each part, and a bar for each fault and record.
+fn outage_bars(records: &[Record], faults: &BTreeSet<&str>) -> String {
+    let lanes = || faults.iter().flat_map(|fault| records.iter().enumerate().map(move |(at, one)| (*fault, at, one)));
+    let outage = |probe, (fault, _, record): (&str, usize, &Record)| median(&record.outages_by_round(probe, fault));
+    let all = Probe::CONTROL_PLANE.into_iter().flat_map(|probe| lanes().filter_map(move |lane| outage(probe, lane)));
+    let Some(longest) = all.max() else { return String::new() };
+    let mut chart = Chart::new(longest.max(1_000_000), Vec::new(), Vec::new());
+    let legend: Vec<_> = COLOURS.into_iter().zip(records.iter().map(|record| record.system.as_str())).collect();
+    for probe in Probe::CONTROL_PLANE {
+        chart.panel(probe.name(), &legend, LANE * lanes().count() as f64);
+        for (lane, (fault, at, record)) in lanes().enumerate() {
+            if at == 0 {
+                chart.lane(lane, fault);
+            }
+            if let Some(outage) = outage(probe, (fault, at, record)) {
+                chart.span(lane, COLOURS[at], outage, &duration(outage));
+            }
+        }
+    }
+    chart.finish("Median outage of each part of the control plane, by fault")
 }
 
 fn figure(record: &Record) -> String {

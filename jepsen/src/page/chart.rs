@@ -41,7 +41,8 @@ pub(crate) struct Chart {
 impl Chart {
     pub fn new(end: u64, bands: Vec<Band>, marks: Vec<(u64, &'static str)>) -> Self {
         let width = WIDTH.max(LEFT + RIGHT + NAME_WIDTH * 1.5 * bands.len() as f64);
-        let mut chart = Self { svg: String::new(), bands, marks, end: end.max(1), width, top: TOP - AXIS, height: 0.0 };
+        let top = if bands.is_empty() && marks.is_empty() { 0.0 } else { TOP } - AXIS;
+        let mut chart = Self { svg: String::new(), bands, marks, end: end.max(1), width, top, height: 0.0 };
         let names = chart.bands.iter().map(|band| (band.from.midpoint(band.to), "name", band.name.as_str()));
         let mut names: Vec<_> = names.chain(chart.marks.iter().map(|(at, rule)| (*at, "rule", *rule))).collect();
         names.sort_unstable();
@@ -115,6 +116,13 @@ impl Chart {
             let x = self.x(from) + 3.0;
             self.svg.push_str(&format!("<text class=\"term\" x=\"{x:.1}\" y=\"{:.0}\">{text}</text>", y + 12.0));
         }
+    }
+
+    /// Draws a duration as a bar from 0, with `text` after it.
+    pub fn span(&mut self, lane: usize, colour: &str, length: u64, text: &str) {
+        self.bar(lane, colour, (0, length), "");
+        let (x, y) = (self.x(length) + 5.0, self.top + LANE * lane as f64 + 12.0);
+        self.svg.push_str(&format!("<text x=\"{x:.1}\" y=\"{y:.0}\">{}</text>", escape(text)));
     }
 
     /// The figure as HTML. It scrolls if it is wider than the page.

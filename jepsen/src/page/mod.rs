@@ -71,6 +71,9 @@ pub(crate) fn document(title: &str, body: &str) -> String {
     )
 }
 
+/// A broken cluster gives dozens of reasons, most of which follow from the first ones.
+const SHOWN_REASONS: usize = 5;
+
 /// The verdict, and the further reasons for it.
 pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) -> String {
     let class = match outcome {
@@ -78,8 +81,14 @@ pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) ->
         Outcome::Violated => "violated",
         Outcome::Unknown => "unknown",
     };
-    let further: String = reasons.iter().skip(1).map(|reason| format!("<li>{}</li>", escape(reason))).collect();
-    let further = if further.is_empty() { further } else { format!("<ul>{further}</ul>\n") };
+    let mut items: Vec<String> = reasons.iter().skip(1).map(|reason| format!("<li>{}</li>", escape(reason))).collect();
+    items.dedup();
+    let (shown, folded) = items.split_at(items.len().min(SHOWN_REASONS));
+    let mut further = if shown.is_empty() { String::new() } else { format!("<ul>{}</ul>\n", shown.concat()) };
+    if !folded.is_empty() {
+        further +=
+            &format!("<details><summary>{} more</summary><ul>{}</ul></details>\n", folded.len(), folded.concat());
+    }
     format!("<p class=\"verdict {class}\">{}</p>\n{further}", escape(sentence))
 }
 
