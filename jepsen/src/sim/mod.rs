@@ -62,7 +62,7 @@ pub struct Plan {
 /// # Errors
 /// If the simulation itself fails: no memory for files, a history that cannot be written.
 pub fn run(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
-    rng::seed(plan.seed);
+    rng::seed(members_seed(plan.seed));
     // Without sockets: a runtime that has them asks the kernel at every step of the clock.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let ran = runtime.block_on(async {
@@ -71,6 +71,11 @@ pub fn run(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)
     });
     runtime.shutdown_timeout(Duration::from_secs(10));
     ran
+}
+
+/// Not the clients' seed: from the same numbers, the store would give out lease ids that a client has chosen too.
+fn members_seed(seed: u64) -> u64 {
+    !seed
 }
 
 async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
@@ -165,7 +170,7 @@ async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Res
 mod tests {
     use super::*;
     use crate::history::{Outcome, Request};
-    use crate::mix::Shares;
+    use crate::mix::{KEYS, Mix, Shares};
     use crate::port::{Port, Watch};
     use crate::wire::Client;
 
@@ -188,6 +193,18 @@ mod tests {
         fn store(&self) -> &Client {
             &self.0
         }
+    }
+
+    /// With seed 1042, a client renewed and revoked a lease of `many-leases`.
+    #[test]
+    fn members_and_clients_draw_different_lease_ids() {
+        let shares_an_id = |seed_of_members| {
+            rng::seed(seed_of_members);
+            let ids: Vec<i64> = (0..10_000).map(|_| (rng::u64() >> 1).cast_signed()).collect();
+            let mut mix = Mix::new(&KEYS, 1042, 0, PREFIX, 8);
+            (0..1000).any(|op| matches!(mix.next_request(op), Request::Grant { lease, .. } if ids.contains(&lease)))
+        };
+        assert_eq!([1042, members_seed(1042)].map(shares_an_id), [true, false]);
     }
 
     /// As seeds 320083 and 330016 had it, by chance.
