@@ -119,6 +119,7 @@ impl Chart {
     }
 
     /// Draws a duration as a bar from 0, with `text` after it.
+    #[cfg(feature = "drill")]
     pub fn span(&mut self, lane: usize, colour: &str, length: u64, text: &str) {
         self.bar(lane, colour, (0, length), "");
         let (x, y) = (self.x(length) + 5.0, self.top + LANE * lane as f64 + 12.0);
