@@ -63,6 +63,21 @@ fn a_cluster_remembers_and_raises_alerts() {
     assert!(["s1", "s2", "s3"].iter().all(|server| !cluster.log(server).contains("password")));
 }
 
+/// The servers poll a peer without a spool only every two minutes, which would delay its first event for that long.
+#[test]
+fn the_audit_spool_is_served_before_the_first_event() {
+    let cluster = Cluster::named("rare-audit");
+    let policy = POLICY.replace("level: Metadata", "level: Metadata, verbs: [delete], namespaces: [kube-public]");
+    let policy = cluster.file("policy.yaml", policy.as_bytes());
+    let settings = format!("tls-names: []\nsecurity: {{audit-policy-file: {policy:?}}}\n");
+    std::fs::create_dir_all(cluster.path("s1")).expect("a server's directory");
+    std::fs::write(cluster.path("s1").join("config.yaml"), settings).expect("its settings");
+    cluster.bring_up(&["--port", "0", "--servers", "1", "--agents", "0"]);
+    cluster.kubectl(&["get", "--raw", "/pintle/v1/records/audit"]).ok();
+    cluster.kubectl(&["delete", "-n", "kube-public", "configmap/absent"]).fails();
+    cluster.until("the event is retained", 30, || some(kept(&cluster, &["--audit", "-g", "configmaps/absent"])));
+}
+
 fn logs_outlive_their_pod(cluster: &Cluster) {
     let script = r"printf '<b>Last</b> \033[2Jwords\n'; head -c 600000 /dev/zero | tr '\0' x";
     let run =

@@ -153,6 +153,9 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
         };
         let mut key_users = None;
         if let Some(listener) = api_listener {
+            if parts.config.security.audit_policy_file.is_some() {
+                records.open_audit_spool();
+            }
             let api = start_api(&parts, guards, listener, &server)?;
             key_users = Some(KeyUsers { controllers: start_services(&parts, &api, &records, &server)?, api });
         }

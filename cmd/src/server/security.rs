@@ -34,7 +34,7 @@ pub struct Security {
     /// Audit policy file: which requests are recorded, and in how much detail
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    audit_policy_file: Option<PathBuf>,
+    pub(super) audit_policy_file: Option<PathBuf>,
     /// File that audit events are written to; - for standard output
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -148,7 +148,7 @@ pub struct Records {
 
 impl Records {
     /// Returns a collector whose databases are in this process, without a memory limit. Nothing is read or written
-    /// before [`Records::start`] or [`Records::keep_audit`].
+    /// yet.
     pub fn new(directory: PathBuf, options: Options) -> Arc<Self> {
         let location = Location::InProcess(Arc::new(Databases::new(&directory, &options)));
         Self::with(directory, options, location)
@@ -201,6 +201,16 @@ impl Records {
         loop {
             ticker.tick().await;
             failures.record(kind.name(), self.link.get::<()>(Call::Maintain(kind)).await);
+        }
+    }
+
+    /// Opens the audit spool of a server that has an audit policy. Otherwise the first event opens it, and until then
+    /// the servers poll this one only every few minutes, and do not get the events from before a restart. Blocks.
+    pub fn open_audit_spool(&self) {
+        if self.retains(Kind::Audit)
+            && let Err(error) = self.storage.open_audit_spool()
+        {
+            tracing::warn!(%error, "cannot open the audit spool, will retry with the next audit event");
         }
     }
 

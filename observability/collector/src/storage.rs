@@ -18,7 +18,7 @@ use crate::limits;
 
 pub(crate) struct Storage {
     directory: PathBuf,
-    /// Opened by the first audit event, because most servers have no audit policy.
+    /// `None` on a server without an audit policy, as most are.
     audit_spool: Mutex<Option<Arc<Spool>>>,
     is_full: AtomicBool,
 }
@@ -57,16 +57,20 @@ impl Storage {
         if !self.has_free_space() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let spool = match &mut *self.audit_spool.lock() {
-            Some(spool) => Arc::clone(spool),
-            none => {
-                let spool = Spool::open(&self.directory.join("audit-spool"), limits::AUDIT_SPOOL_BYTES)?;
-                Arc::clone(none.insert(Arc::new(spool)))
-            }
-        };
         let mut lines = Lines::default();
         events.iter().for_each(|(at, text)| lines.push(*at, text));
-        spool.append(&Batch { streams: vec![Stream { labels: Arc::default(), lines }] }, &[])
+        self.open_audit_spool()?.append(&Batch { streams: vec![Stream { labels: Arc::default(), lines }] }, &[])
+    }
+
+    /// Opens the spool, unless it is open.
+    pub fn open_audit_spool(&self) -> io::Result<Arc<Spool>> {
+        match &mut *self.audit_spool.lock() {
+            Some(spool) => Ok(Arc::clone(spool)),
+            none => {
+                let spool = Spool::open(&self.directory.join("audit-spool"), limits::AUDIT_SPOOL_BYTES)?;
+                Ok(Arc::clone(none.insert(Arc::new(spool))))
+            }
+        }
     }
 
     pub fn audit_spool(&self) -> Option<Arc<Spool>> {
