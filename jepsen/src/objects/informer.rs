@@ -11,9 +11,9 @@ use super::wire::{Server, WHOLE, revision};
 
 const RETRY: Duration = Duration::from_millis(200);
 
-/// A state of an object.
+/// The new state of an object, or its last one.
 #[derive(Clone, Copy)]
-pub struct Seen<'a> {
+pub struct WatchEvent<'a> {
     pub object: &'a Value,
     pub revision: i64,
     pub is_gone: bool,
@@ -27,7 +27,7 @@ struct Informer<F> {
 }
 
 /// Runs until it is dropped.
-pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(Seen<'_>) + Send) {
+pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(WatchEvent<'_>) + Send) {
     let mut informer = Informer { path: path.clone(), handler, known: HashMap::new() };
     let mut after = 0;
     for server in servers.iter().cycle() {
@@ -49,14 +49,14 @@ pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(Seen<'_
     }
 }
 
-impl<F: FnMut(Seen<'_>)> Informer<F> {
+impl<F: FnMut(WatchEvent<'_>)> Informer<F> {
     async fn list(&mut self, server: &Server) -> Option<i64> {
         let list = server.call(Method::GET, &self.path, WHOLE, &Value::Null).await.ok()?;
         let items = list["items"].as_array()?;
         let listed: HashSet<Option<&str>> = items.iter().map(|item| item["metadata"]["uid"].as_str()).collect();
         for (_, object) in self.known.extract_if(|_, object| !listed.contains(&object["metadata"]["uid"].as_str())) {
             // The revision of the deletion is unknown, but later than the last one seen.
-            (self.handler)(Seen { object: &object, revision: revision(&object) + 1, is_gone: true });
+            (self.handler)(WatchEvent { object: &object, revision: revision(&object) + 1, is_gone: true });
         }
         items.iter().for_each(|object| self.take(object, false));
         Some(revision(&list))
@@ -64,7 +64,7 @@ impl<F: FnMut(Seen<'_>)> Informer<F> {
 
     fn take(&mut self, object: &Value, is_gone: bool) {
         let Some(name) = name(object) else { return };
-        (self.handler)(Seen { object, revision: revision(object), is_gone });
+        (self.handler)(WatchEvent { object, revision: revision(object), is_gone });
         match is_gone {
             true => self.known.remove(name),
             false => self.known.insert(name.to_owned(), object.clone()),

@@ -9,7 +9,7 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use serde_json::{Value, json};
 
-use super::informer::{self, Seen, name};
+use super::informer::{self, WatchEvent, name};
 use super::wire::{MERGE, Server, WHOLE};
 use crate::history::Event;
 use crate::recorder::Recorder;
@@ -100,7 +100,7 @@ fn is_over(deployment: &Value) -> bool {
 }
 
 /// Records a change of a ReplicaSet or a pod for the checker.
-fn record(recorder: &Recorder, Seen { object, revision, is_gone: gone }: Seen<'_>) {
+fn record(recorder: &Recorder, WatchEvent { object, revision, is_gone: gone }: WatchEvent<'_>) {
     let Some(name) = name(object) else { return };
     if let Some(replicas) = object["spec"]["replicas"].as_u64() {
         let replicas = if gone { 0 } else { usize::try_from(replicas).unwrap_or(usize::MAX) };

@@ -2,20 +2,16 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use http::Method;
-use pintle_base::clock;
 use serde_json::Value;
 
-use super::WholeCluster;
+use super::{WholeCluster, workloads};
 use crate::objects::WHOLE;
 use crate::operator::admin::retry;
 use crate::shell;
 
-/// Time for the controllers to evict the pods of a lost node, and to replace them.
-const EVICTION: Duration = Duration::from_secs(4);
 /// Drops all traffic of a node and of its pods to other machines.
 const CUT: &str = "table inet pintle-jepsen { \
     chain in { type filter hook prerouting priority -400; iifname eth0 drop; }; \
@@ -59,8 +55,8 @@ impl WholeCluster {
             }
         }
         retry("wait for NotReady", || self.check_readiness(node, false)).await?;
-        clock::sleep(EVICTION).await;
-        Ok(format!("{name} is NotReady"))
+        retry("wait for the evictions", || self.check_evicted(&name)).await?;
+        Ok(format!("{name} is NotReady, and its pods are evicted"))
     }
 
     /// Undoes the faults of nodes, and waits until all are Ready. Returns the failures.
@@ -106,12 +102,25 @@ impl WholeCluster {
         (crate::guard::start_of(pid)? == started).then_some(pid.into())
     }
 
-    async fn check_readiness(&self, node: usize, want: bool) -> Result<()> {
-        let path = format!("/api/v1/nodes/{}", name(node));
-        // Another fault may have hit a server meanwhile.
-        let reads = self.apis.iter().map(|api| Box::pin(api.call(Method::GET, &path, WHOLE, &Value::Null)));
+    /// Asks all servers, because another fault may have hit one.
+    async fn get(&self, path: &str) -> Result<Value> {
+        let reads = self.apis.iter().map(|api| Box::pin(api.call(Method::GET, path, WHOLE, &Value::Null)));
         let (object, _) = futures::future::select_ok(reads).await.map_err(|outcome| anyhow!("{outcome:?}"))?;
-        let is_ready = super::workloads::has_condition(&object, "Ready");
+        Ok(object)
+    }
+
+    async fn check_evicted(&self, node: &str) -> Result<()> {
+        let pods = self.get(&workloads::pods_on(node)).await?;
+        let mut pods = pods["items"].as_array().context("the list has no items")?.iter();
+        let has_ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        match pods.find(|pod| pod["metadata"]["deletionTimestamp"].is_null() && !has_ended(pod)) {
+            Some(pod) => bail!("pod {} on {node} is not evicted", pod["metadata"]["name"]),
+            None => Ok(()),
+        }
+    }
+
+    async fn check_readiness(&self, node: usize, want: bool) -> Result<()> {
+        let is_ready = workloads::has_condition(&self.get(&format!("/api/v1/nodes/{}", name(node))).await?, "Ready");
         ensure!(is_ready == want, "{} is {}", name(node), if is_ready { "Ready" } else { "NotReady" });
         Ok(())
     }

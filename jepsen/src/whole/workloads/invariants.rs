@@ -8,7 +8,7 @@ use super::findings::Findings;
 use super::manifests::{COMPLETIONS, QUOTA, STATEFUL_SET};
 use super::{has_condition, journal};
 use crate::describe::count;
-use crate::objects::informer::{Seen, name};
+use crate::objects::informer::{WatchEvent, name};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
@@ -45,15 +45,15 @@ pub struct Invariants {
 }
 
 impl Invariants {
-    pub fn observe(&mut self, kind: Kind, seen: Seen<'_>) {
-        let Some(name) = name(seen.object) else { return };
+    pub fn observe(&mut self, kind: Kind, event: WatchEvent<'_>) {
+        let Some(name) = name(event.object) else { return };
         match kind {
-            Kind::Pod => self.pod(name, seen),
-            Kind::Job => self.job(name, seen),
-            Kind::Service => self.service(name, seen),
-            Kind::ConfigMap => self.config_map(name, seen),
-            Kind::Claim => self.volume(name, name, seen),
-            Kind::Volume => self.volume(name, seen.object["spec"]["claimRef"]["name"].as_str().unwrap_or(""), seen),
+            Kind::Pod => self.pod(name, event),
+            Kind::Job => self.job(name, event),
+            Kind::Service => self.service(name, event),
+            Kind::ConfigMap => self.config_map(name, event),
+            Kind::Claim => self.volume(name, name, event),
+            Kind::Volume => self.volume(name, event.object["spec"]["claimRef"]["name"].as_str().unwrap_or(""), event),
         }
     }
 
@@ -72,7 +72,7 @@ impl Invariants {
         }
     }
 
-    fn pod(&mut self, name: &str, Seen { object, revision, is_gone }: Seen<'_>) {
+    fn pod(&mut self, name: &str, WatchEvent { object, revision, is_gone }: WatchEvent<'_>) {
         // Other pods may still list an address that their node has released.
         let is_serving =
             !is_gone && object["metadata"]["deletionTimestamp"].is_null() && has_condition(object, "Ready");
@@ -89,7 +89,7 @@ impl Invariants {
         }
     }
 
-    fn job(&mut self, name: &str, Seen { object, revision, is_gone }: Seen<'_>) {
+    fn job(&mut self, name: &str, WatchEvent { object, revision, is_gone }: WatchEvent<'_>) {
         let succeeded = object["status"]["succeeded"].as_u64().unwrap_or(0);
         let is_complete = has_condition(object, "Complete");
         let wrong = if succeeded > COMPLETIONS || is_complete && succeeded < COMPLETIONS {
@@ -111,7 +111,7 @@ impl Invariants {
         };
     }
 
-    fn service(&mut self, name: &str, Seen { object, revision, is_gone }: Seen<'_>) {
+    fn service(&mut self, name: &str, WatchEvent { object, revision, is_gone }: WatchEvent<'_>) {
         let ports = object["spec"]["ports"].as_array().into_iter().flatten();
         let ports = ports.filter_map(|port| port["nodePort"].as_u64()).map(|port| format!("node port {port}"));
         let address = object["spec"]["clusterIP"].as_str().map(|ip| format!("the address {ip}"));
@@ -119,7 +119,7 @@ impl Invariants {
         self.services += u64::from(!is_gone);
     }
 
-    fn config_map(&mut self, name: &str, Seen { revision, is_gone, .. }: Seen<'_>) {
+    fn config_map(&mut self, name: &str, WatchEvent { revision, is_gone, .. }: WatchEvent<'_>) {
         if is_gone {
             self.config_maps.remove(name);
         } else if self.config_maps.insert(name.to_owned()) {
@@ -133,7 +133,7 @@ impl Invariants {
     }
 
     /// Checks a claim, or a volume that belongs to `claim`.
-    fn volume(&mut self, name: &str, claim: &str, Seen { object, revision, is_gone }: Seen<'_>) {
+    fn volume(&mut self, name: &str, claim: &str, WatchEvent { object, revision, is_gone }: WatchEvent<'_>) {
         let is_deleted = is_gone || !object["metadata"]["deletionTimestamp"].is_null();
         if !is_deleted && object["status"]["phase"] == "Bound" {
             self.bound.extend(claim.starts_with(&format!("data-{STATEFUL_SET}-")).then(|| name.to_owned()));
@@ -173,7 +173,7 @@ mod tests {
         for (revision, (name, object)) in (1..).zip(objects) {
             let mut object = (*object).clone();
             object["metadata"]["name"] = json!(name.trim_start_matches('-'));
-            invariants.observe(kind, Seen { object: &object, revision, is_gone: name.starts_with('-') });
+            invariants.observe(kind, WatchEvent { object: &object, revision, is_gone: name.starts_with('-') });
         }
         invariants.findings.sentences().join("; ")
     }

@@ -46,6 +46,11 @@ pub fn has_condition(object: &Value, kind: &str) -> bool {
     object["status"]["conditions"].as_array().is_some_and(|conditions| conditions.iter().any(is_true))
 }
 
+/// The path that lists the workloads' pods on a node.
+pub fn pods_on(node: &str) -> String {
+    format!("{CORE}/pods?fieldSelector=spec.nodeName%3D{node}")
+}
+
 #[derive(Clone)]
 pub struct Workloads {
     servers: Vec<Server>,
@@ -75,7 +80,7 @@ impl Workloads {
             (Kind::Volume, "/api/v1/persistentvolumes".to_owned()),
         ] {
             let invariants = Arc::clone(&workloads.invariants);
-            let informer = informer::run(servers.to_vec(), path, move |seen| invariants.lock().observe(kind, seen));
+            let informer = informer::run(servers.to_vec(), path, move |event| invariants.lock().observe(kind, event));
             watches.spawn_until_stopped("informer", informer);
         }
         for (server, number) in servers.iter().zip(1..) {
