@@ -2,6 +2,7 @@
 
 use std::io::{Read, Seek};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -41,6 +42,15 @@ pub(crate) async fn output(command: &mut Command) -> Result<String> {
         bail!("`{line}` failed ({status}): {}", read(stderr)?.lines().last().unwrap_or_default());
     }
     read(stdout)
+}
+
+/// Returns a command for a store's binary. Inherited `ETCD*` variables would change its settings.
+pub(crate) fn store_command(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
+        command.env_remove(name);
+    }
+    command
 }
 
 /// Quotes text as one shell word, unless it is one already.

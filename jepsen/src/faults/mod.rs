@@ -21,7 +21,7 @@ use crate::clocks;
 use crate::disks::Disk;
 use crate::links::NetworkConditions;
 use crate::nodes::Nodes;
-use crate::operator::admin::leader;
+use crate::operator::admin::{self, leader};
 use crate::operator::{self, Performed};
 use crate::wire::{Client, Member};
 pub(crate) use schedule::is_group;
@@ -238,6 +238,7 @@ async fn roll(nodes: &mut Nodes, others: &[usize], leader: usize) -> Result<Stri
     Ok(gone.join(", "))
 }
 
+/// Replaces a store's member with a new voter. [`operator::replace`] adds a learner first.
 async fn replace(
     nodes: &mut Nodes,
     clients: &[Client],
@@ -246,26 +247,11 @@ async fn replace(
     said: &[Option<Member>],
 ) -> Result<String> {
     let old = said[member].as_ref().with_context(|| format!("m{member} does not answer"))?.id;
-    let deadline = clock::now() + END;
-    while let Err(error) = clients[leader].remove_member(old, END).await {
-        // An etcd refuses for five seconds after a member has reconnected, as one has after most faults.
-        if !format!("{error:#}").contains("unhealthy cluster") || clock::now() > deadline {
-            return Err(error).context("remove it");
-        }
-        clock::sleep(Duration::from_millis(200)).await;
-    }
-    // Once it hears of that it ends by itself.
+    admin::remove(&clients[leader], &nodes.peer_url(member)?).await?;
     nodes.retire(member, END).await?;
     let peer = nodes.renew(member)?;
-    let deadline = clock::now() + END;
-    let new = loop {
-        // An etcd refuses while it has not heard from all others for a while.
-        match clients[leader].add_member(&peer, END).await {
-            Ok(id) => break id,
-            Err(error) if clock::now() > deadline => return Err(error).context("add it again"),
-            Err(_) => clock::sleep(Duration::from_millis(200)).await,
-        }
-    };
+    // etcd refuses for five seconds after a member has reconnected, as one has after most faults.
+    let new = admin::retry("add it again", || clients[leader].add_member(&peer, END)).await?;
     nodes.start(member).await?;
     nodes.serves(member, END).await?;
     Ok(format!("member {old:x} is gone, {new:x} is there"))

@@ -1,7 +1,6 @@
 //! Everything that a fault can act on, and the operators' faults on real processes.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
@@ -36,10 +35,7 @@ impl Stage<'_> {
 
     /// Runs `pintle store ...` with a member's binary.
     async fn store_command(&self, member: usize, arguments: &[&str], more: &[String]) -> Result<String> {
-        let mut command = Command::new(self.nodes.binary(member)?);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
-            command.env_remove(name);
-        }
+        let mut command = shell::store_command(self.nodes.binary(member)?);
         shell::output(command.arg("store").args(arguments).args(more)).await
     }
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -16,6 +16,7 @@ use crate::clocks::Clock;
 use crate::disks::Disk;
 use crate::guard::Guard;
 use crate::hosts::{self, Host};
+use crate::shell;
 
 pub(super) struct Process {
     pub program: Program,
@@ -67,10 +68,7 @@ impl Process {
     pub fn start(&mut self) -> Result<u32> {
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("open {}", self.log.display()))?;
-        let mut command = Command::new(&self.program.path);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
-            command.env_remove(name);
-        }
+        let mut command = shell::store_command(&self.program.path);
         command.envs(self.clock.iter().flat_map(Clock::environment));
         command.args(self.program.arguments).args(&self.flags).stdin(Stdio::null());
         command.stdout(log.try_clone().context("share a log")?).stderr(log);
