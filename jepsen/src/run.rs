@@ -20,7 +20,7 @@ use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Write
 use crate::load;
 use crate::login::Login;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
-use crate::objects::{Access, Objects};
+use crate::objects::{Access, Objects, check_recovery};
 use crate::port::Port;
 use crate::recorder::Recorder;
 use crate::session::{Load, Session, WHOLE};
@@ -300,10 +300,7 @@ impl Run {
         let mut number = self.faults(plan, schedule).await?;
         load.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end")?;
         let mut unhealed = std::mem::take(&mut self.troubles);
-        unhealed.extend(self.session.look_whether_all_works().await);
-        if let Some(objects) = &mut self.objects {
-            objects.look_whether_all_works().await;
-        }
+        unhealed.extend(check_recovery(&self.session, self.objects.as_mut()).await);
         if let Some((workloads, objects)) = workloads.zip(self.objects.as_mut()) {
             let report = workloads.finish(history).await?;
             println!("workloads: checked {}", report.checked);

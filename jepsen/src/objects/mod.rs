@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use futures::future::OptionFuture;
 use http::Method;
 use pintle_base::clock;
 use pintle_base::task::Group;
@@ -19,6 +20,7 @@ use pintle_client::remote::{Connection, Endpoint, Options};
 use serde_json::{Value, json};
 
 use crate::history::{Opening, Outcome, Writer};
+use crate::port::Port;
 use crate::recorder::Recorder;
 use crate::run::Ran;
 use crate::session::{Load, Session, WHOLE as LIMIT};
@@ -167,4 +169,11 @@ impl Objects {
         }
         None
     }
+}
+
+/// Checks the recovery of the store and of the API, and returns the store's failures. The checks run concurrently,
+/// because the load has stopped: one that waited for the other would record that time as an outage.
+pub(crate) async fn check_recovery(store: &Session<impl Port>, api: Option<&mut Objects>) -> Vec<String> {
+    let api = OptionFuture::from(api.map(Objects::look_whether_all_works));
+    tokio::join!(store.look_whether_all_works(), api).0
 }

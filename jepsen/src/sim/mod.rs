@@ -28,7 +28,7 @@ use pintle_raft::simulated::Dice;
 
 use crate::history::{Event, FORMAT, FaultState, Opening, Writer};
 use crate::load;
-use crate::objects::Objects;
+use crate::objects::{Objects, check_recovery};
 use crate::recorder::Recorder;
 use crate::run::Ran;
 use crate::session::{Load, Session};
@@ -123,10 +123,7 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
     }
     drop(recorders);
     load.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end")?;
-    if let Some(objects) = &mut objects {
-        objects.look_whether_all_works().await;
-    }
-    unhealed.extend(session.look_whether_all_works().await);
+    unhealed.extend(check_recovery(&session, objects.as_mut()).await);
     watches.stop(load::REQUEST_TIMEOUT * 2).await.context("watches do not end")?;
     let Session { recorder, clients, .. } = session;
     drop(clients);
@@ -174,14 +171,15 @@ mod tests {
     use crate::port::{Port, Watch};
     use crate::wire::Client;
 
-    /// A store in which somebody else writes a key of their own before each of our requests.
+    /// A store in which somebody else writes a key of their own before each of our requests, which are delayed.
     #[derive(Clone)]
-    struct Busy(Client);
+    struct Busy(Client, Duration);
 
     impl Port for Busy {
         const SHARES: Shares = Client::SHARES;
 
         async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
+            clock::sleep(self.1).await;
             self.0.ask(&Request::Put { key: "/theirs".into(), value: String::new(), lease: 0 }, limit).await;
             self.0.ask(request, limit).await
         }
@@ -207,6 +205,28 @@ mod tests {
         assert_eq!([1042, members_seed(1042)].map(shares_an_id), [true, false]);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_recovery_check_of_the_store_is_no_outage_of_the_api() -> Result<()> {
+        let (dir, delay) = (tempfile::tempdir()?, Duration::from_secs(5));
+        let mut cluster = Cluster::new(1, 1, dir.path(), true)?;
+        cluster.start(0).await?;
+        let (opening, history) = (Opening::default(), dir.path().join("history"));
+        let recorder = Recorder::new(Writer::create(&history, &opening)?);
+        let session = Session::new(vec![Busy(cluster.client(0), delay)], recorder, PREFIX.to_owned());
+        let mut objects = Objects::new(vec![cluster.api(0)], vec![cluster.client(0)], &opening, &history)?;
+        let [load, watches] = ["load", "watches"].map(Group::new);
+        objects.begin(&Load { rate: 20, value_bytes: 8, seed: 1, compacts: false }, &load, &watches).await?;
+        clock::sleep(delay).await;
+        load.stop(load::REQUEST_TIMEOUT * 2).await?;
+        assert_eq!(check_recovery(&session, Some(&mut objects)).await, [""; 0]);
+        watches.stop(load::REQUEST_TIMEOUT).await?;
+        let (api, _) = objects.finish()?;
+        let longest = Duration::from_micros(api.summary.longest_gap().map_or(0, |(_, length)| length));
+        assert!(api.verdict.checked.acknowledged_writes > 1 && longest < delay, "{longest:?}");
+        cluster.crash(0).await;
+        Ok(())
+    }
+
     /// As seeds 320083 and 330016 had it, by chance.
     #[tokio::test(start_paused = true)]
     async fn watches_need_not_show_the_writes_of_others() -> Result<()> {
@@ -214,7 +234,7 @@ mod tests {
         let mut cluster = Cluster::new(1, 1, dir.path(), false)?;
         cluster.start(0).await?;
         let recorder = Recorder::new(Writer::create(&dir.path().join("history"), &Opening::default())?);
-        let mut session = Session::new(vec![Busy(cluster.client(0))], recorder, PREFIX.to_owned());
+        let mut session = Session::new(vec![Busy(cluster.client(0), Duration::ZERO)], recorder, PREFIX.to_owned());
         let [load, watches] = ["load", "watches"].map(Group::new);
         session.begin(&Load { rate: 1, value_bytes: 8, seed: 1, compacts: false }, &load, &watches).await?;
         load.stop(load::REQUEST_TIMEOUT * 2).await?;
