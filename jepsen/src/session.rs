@@ -17,6 +17,7 @@ use crate::recorder::Recorder;
 
 /// Timeout for recovery after faults.
 pub const WHOLE: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_millis(100);
 
 /// Parameters of the workload.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +63,7 @@ impl<P: Port> Session<P> {
             match self.clients[0].ask(&self.all(), WHOLE).await {
                 Outcome::Done { revision, answer: Response::Items(items) } => break (revision, items),
                 other if clock::now() > deadline => bail!("the store does not respond to the first read: {other:?}"),
-                _ => clock::sleep(Duration::from_millis(100)).await,
+                _ => clock::sleep(RETRY).await,
             }
         };
         if !items.is_empty() {
@@ -98,19 +99,31 @@ impl<P: Port> Session<P> {
         Ok(())
     }
 
+    /// Sends a request, and repeats it after a 429 as Kubernetes clients do. An API server that has just started
+    /// responds so until its watch cache is filled.
+    async fn send_with_retry(&self, member: usize, request: impl Fn(u64) -> Request) -> Outcome {
+        let deadline = clock::now() + WHOLE;
+        loop {
+            let op = self.recorder.number();
+            match self.recorder.send(op, &self.clients[member], member, &request(op), load::REQUEST_TIMEOUT).await {
+                Outcome::Refused(why) if why.starts_with("429") && clock::now() < deadline => clock::sleep(RETRY).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// Checks recovery after all faults: every member must serve, and every watch catch up. Also records each member's
     /// data hash for the checker. Returns the failures.
     pub async fn look_whether_all_works(&self) -> Vec<String> {
         let mut unhealed = Vec::new();
-        let limit = load::REQUEST_TIMEOUT;
         let mut newest = 0;
-        for (member, client) in self.clients.iter().enumerate() {
-            let [read, op] = [(); 2].map(|()| self.recorder.number());
-            let put = Request::Put { key: format!("{}end", self.prefix), value: format!("{op} end"), lease: 0 };
+        for member in 0..self.clients.len() {
+            let read = |_| self.all();
+            let put = |op| Request::Put { key: format!("{}end", self.prefix), value: format!("{op} end"), lease: 0 };
             // The put comes last: a read may name the revision of somebody else's key, which no watch of ours has to
             // show.
-            for (number, request) in [(read, self.all()), (op, put)] {
-                match self.recorder.send(number, client, member, &request, limit).await {
+            for outcome in [self.send_with_retry(member, read).await, self.send_with_retry(member, put).await] {
+                match outcome {
                     Outcome::Done { revision, .. } => newest = revision.max(newest),
                     other => unhealed.push(format!("m{member} does not serve again after the faults: {other:?}")),
                 }

@@ -193,6 +193,44 @@ mod tests {
         }
     }
 
+    /// A server that responds with 429 until the given time.
+    #[derive(Clone)]
+    struct Starting(Client, clock::Instant);
+
+    impl Port for Starting {
+        const SHARES: Shares = Client::SHARES;
+
+        async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
+            if clock::now() < self.1 {
+                return Outcome::Refused("429 Too Many Requests: storage is (re)initializing".to_owned());
+            }
+            self.0.ask(request, limit).await
+        }
+
+        async fn follow(&self, prefix: &str, watch: &Watch) -> Result<()> {
+            self.0.follow(prefix, watch).await
+        }
+
+        fn store(&self) -> &Client {
+            &self.0
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_recovery_check_waits_for_a_starting_server_but_not_forever() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let mut cluster = Cluster::new(1, 1, dir.path(), false)?;
+        cluster.start(0).await?;
+        for (seconds, has_recovered) in [(2, true), (3600, false)] {
+            let recorder = Recorder::new(Writer::create(&dir.path().join(seconds.to_string()), &Opening::default())?);
+            let server = Starting(cluster.client(0), clock::now() + Duration::from_secs(seconds));
+            let failures = Session::new(vec![server], recorder, PREFIX.to_owned()).look_whether_all_works().await;
+            assert_eq!(failures.is_empty(), has_recovered, "{failures:?}");
+        }
+        cluster.crash(0).await;
+        Ok(())
+    }
+
     /// With seed 1042, a client renewed and revoked a lease of `many-leases`.
     #[test]
     fn members_and_clients_draw_different_lease_ids() {
