@@ -10,7 +10,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use pintle_proto::etcdserverpb::request_op::Request;
-use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse};
+use pintle_proto::etcdserverpb::{
+    HashKvResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+};
 use pintle_proto::store_v1::Failure;
 use prost::Message;
 use tokio::task::coop::consume_budget;
@@ -145,12 +147,19 @@ impl Store {
     /// The CRC-32C of the key space up to `revision`, computed as etcd does, with the revision it was computed at.
     /// Revision 0 means now; a negative one hashes nothing.
     pub async fn hash_kv(&self, revision: i64) -> Result<(u32, i64), StoreError> {
-        self.read(Extent::Many, move |view| {
+        self.hash_kv_response(revision).await.map(|response| (response.hash, response.hash_revision))
+    }
+
+    /// [`Self::hash_kv`] with the compact revision of the same view: hashes can be compared only if that is equal.
+    pub(crate) async fn hash_kv_response(&self, revision: i64) -> Result<HashKvResponse, StoreError> {
+        let read = move |view: &Reading<'_>| {
             let at = if revision < 0 { revision } else { readable(view, revision)? };
-            let hash = hash::hash_kv(view.view(), at, |bytes| view.spend(bytes));
-            hash.map(|hash| (hash, at)).map_err(StoreError::storage)
-        })
-        .await
+            let hash = hash::hash_kv(view.view(), at, |bytes| view.spend(bytes)).map_err(StoreError::storage)?;
+            Ok((hash, at, view.compacted()))
+        };
+        let (hash, hash_revision, compacted) = self.read(Extent::Many, read).await?;
+        let compact_revision = if compacted == 0 { -1 } else { compacted };
+        Ok(HashKvResponse { header: self.header(self.revision()), hash, compact_revision, hash_revision })
     }
 
     pub(crate) async fn read_txn(&self, request: TxnRequest) -> Result<TxnResponse, StoreError> {

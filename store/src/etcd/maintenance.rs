@@ -94,15 +94,9 @@ impl MaintenanceService for Maintenance {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         let began = metrics::begin();
-        let (hash, hash_revision) = self.store.hash_kv(request.get_ref().revision).await?;
+        let response = self.store.hash_kv_response(request.get_ref().revision).await?;
         self.store.metrics().counters.hashes_at.observe(began.elapsed().as_secs_f64());
-        let compacted = self.store.compact_revision();
-        Ok(Response::new(HashKvResponse {
-            header: self.store.header(self.store.revision()),
-            hash,
-            compact_revision: if compacted == 0 { -1 } else { compacted },
-            hash_revision,
-        }))
+        Ok(Response::new(response))
     }
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
