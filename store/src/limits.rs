@@ -56,10 +56,12 @@ pub const LEASE_CLOCK_GAP: Duration = Duration::from_secs(2);
 /// Time after a logged renewal in which the leader renews that lease in memory. A dead holder's lease can last this much
 /// longer while leaders keep changing.
 pub const LEASE_WINDOW: Duration = Duration::from_secs(60);
-/// Renewals in one call to the leader, and unanswered renewals of one stream.
-pub const LEASE_RENEWALS_BATCH: usize = 1024;
-/// Calls with renewals that a member has under way. With more than one, a logged renewal does not hold up all others.
+/// Renewals at which a batch is full. A batch takes one round trip to a quorum.
+pub const LEASE_RENEWALS_BATCH: usize = 4096;
+/// Unanswered batches of a stream, and of a member. With more than one, a logged renewal does not hold up all others.
 pub const LEASE_BATCHES_IN_FLIGHT: usize = 4;
+/// Renewals of one batch that are proposed at once: one log entry's worth.
+pub(crate) const LEASE_RENEWALS_LOGGED: usize = 1024;
 /// Time after which a lease expiry is proposed again, if it was not applied.
 pub const LEASE_EXPIRY_RETRY: Duration = Duration::from_secs(3);
 /// Time between comparisons of the members' data, unless set otherwise. Each costs a log entry.

@@ -47,8 +47,8 @@ pub struct Leadership {
     pub leader: Option<u64>,
 }
 
-/// A lease id, and where to send its TTL, or `None` if the renewal has to be logged.
-pub(crate) type QueuedRenewal = (i64, oneshot::Sender<Option<i64>>);
+/// Lease ids, and where to send their TTLs, or `None` if the renewals have to be logged.
+pub(crate) type QueuedRenewals = (Vec<i64>, oneshot::Sender<Option<Vec<i64>>>);
 
 /// The state of an open store. The handle, the machine and the tasks each hold it.
 pub(crate) struct Shared {
@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     pub watches: Arc<Watches>,
     pub leases: LeaseTimes,
     /// Renewals that wait to be sent to the leader.
-    pub renewals: OnceLock<mpsc::Sender<QueuedRenewal>>,
+    pub renewals: OnceLock<mpsc::Sender<QueuedRenewals>>,
     pub import: ArcSwap<ImportRecord>,
     pub cluster_info: ClusterInfo,
     pub corruption: Corruption,

@@ -48,8 +48,10 @@ pub(super) fn begin(clients: &[Client], prefix: &str, recorder: &Recorder, group
 #[cfg(test)]
 mod tests {
     use anyhow::{Context, Result};
-    use pintle_proto::etcdserverpb::LeaseTimeToLiveRequest;
+    use futures::{TryStreamExt, future, stream};
     use pintle_proto::etcdserverpb::lease_client::LeaseClient;
+    use pintle_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseTimeToLiveRequest};
+    use pintle_raft::simulated::Weather;
     use pintle_store::limits::LEASE_WINDOW;
     use tempfile::TempDir;
 
@@ -115,6 +117,27 @@ mod tests {
         assert_eq!(renew(&cluster, follower, 1).await, Some(20));
         clock::sleep(SECOND * 6).await;
         assert_eq!(left(&cluster, follower, 2).await?, -1);
+        stop(cluster).await
+    }
+
+    /// With seed 4303, a cluster on busy cores lost 3,183 of 5,000 leases, because it renewed some 500 per round trip.
+    #[tokio::test(start_paused = true)]
+    async fn thousands_of_renewals_share_a_few_round_trips() -> Result<()> {
+        let (cluster, _dir) = cluster(20).await?;
+        let (leader, latency) = (cluster.leader().context("a leader")?, Duration::from_millis(50));
+        cluster.net.set_weather(Weather { slowest: u64::try_from(latency.as_micros())?, ..Weather::FAIR });
+        let renew = async |ids: Vec<i64>| {
+            let requests = stream::iter(ids.into_iter().map(|id| LeaseKeepAliveRequest { id }));
+            let responses = LeaseClient::new(cluster.client(leader).channel()).lease_keep_alive(requests).await?;
+            responses.into_inner().map_ok(|response| (response.id, response.ttl)).try_collect::<Vec<_>>().await
+        };
+        for (streams, renewals) in [(1, 12_000), (3_000, 1)] {
+            let (ids, began) = ([1, 3, 2].into_iter().cycle().take(renewals), clock::now());
+            let responses = future::try_join_all((0..streams).map(|_| renew(ids.clone().collect()))).await?;
+            let expected: Vec<_> = ids.map(|id| (id, if id == 3 { 0 } else { 20 })).collect();
+            assert!(responses.iter().all(|responses| *responses == expected));
+            assert!(began.elapsed() < latency * 2 * 3, "{streams} streams took {:?}", began.elapsed());
+        }
         stop(cluster).await
     }
 

@@ -1,6 +1,7 @@
 //! The lease calls. Grants and revocations go through the log; most renewals only reach the leader
 //! ([`super::renewal`]).
 
+use futures::{StreamExt, TryStreamExt, stream};
 use pintle_base::rng;
 use pintle_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
@@ -48,20 +49,41 @@ impl Store {
 
     /// Renews a lease to its full time. A TTL of 0 says that there is no such lease.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, StoreError> {
-        self.metrics().counters.leases_renewed.inc();
-        let header = self.header(self.revision());
-        let renewed = if self.may_skip_log(id).await { self.renew_at_leader(id).await? } else { None };
-        let ttl = match renewed {
-            Some(ttl) => ttl,
-            // Boxed, because a stream holds a future for each of its pending renewals.
-            None => Box::pin(self.log_renewal(id, None)).await?,
-        };
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        self.lease_keep_alive_batch(vec![id]).await.next().unwrap_or(Err(StoreError::Malformed))
+    }
+
+    /// Renews leases together. The responses are in the order of `ids`, and end with the first error.
+    pub(crate) async fn lease_keep_alive_batch(
+        &self,
+        ids: Vec<i64>,
+    ) -> impl Iterator<Item = Result<LeaseKeepAliveResponse, StoreError>> + use<> {
+        self.metrics().counters.leases_renewed.inc_by(ids.len() as u64);
+        let (header, mut ttls) = (self.header(self.revision()), Vec::new());
+        let error = self.renew(&ids, &mut ttls).await.err();
+        let responses = ids.into_iter().zip(ttls).map(move |(id, ttl)| LeaseKeepAliveResponse { header, id, ttl });
+        responses.map(Ok).chain(error.map(Err))
+    }
+
+    /// Appends the TTL of each lease to `ttls`, until a renewal fails.
+    async fn renew(&self, ids: &[i64], ttls: &mut Vec<i64>) -> Result<(), StoreError> {
+        if !ids.is_empty()
+            && self.may_skip_log(ids).await
+            && let Some(mut renewed) = self.renew_at_leader(ids.to_vec()).await?
+        {
+            ttls.append(&mut renewed);
+            return Ok(());
+        }
+        let logged = stream::iter(ids.to_vec()).map(|id| self.log_renewal(id, None));
+        let mut logged = logged.buffered(limits::LEASE_RENEWALS_LOGGED);
+        while let Some(ttl) = logged.try_next().await? {
+            ttls.push(ttl);
+        }
+        Ok(())
     }
 
     /// Every rejection is left to the log, because this member's users and keys may be stale. The member's own leases
     /// open no window, so that they do not outlast a dead leader.
-    async fn may_skip_log(&self, id: i64) -> bool {
+    async fn may_skip_log(&self, ids: &[i64]) -> bool {
         let is_legacy = self.shared().consensus().is_ok_and(|consensus| consensus.admits_legacy_releases());
         if is_legacy || self.is_importing() || matches!(self.actor(), Actor::Member) {
             return false;
@@ -72,9 +94,16 @@ impl Store {
             Ok(())
         });
         let Some(grant) = restricted else { return is_known.is_ok() };
+        let ids = ids.to_vec();
         let may_write_keys = move |view: &Reading<'_>| {
-            let keys = view.lease_keys(id).map_err(StoreError::storage)?;
-            Ok(keys.into_iter().try_for_each(|key| grant.write(&Interval::Key(key)))?)
+            for id in &ids {
+                let keys = view.lease_keys(*id).map_err(StoreError::storage)?;
+                keys.into_iter().try_for_each(|key| grant.write(&Interval::Key(key)))?;
+                if view.spend(0).is_break() {
+                    break;
+                }
+            }
+            Ok(())
         };
         Box::pin(self.read(Extent::Many, may_write_keys)).await.is_ok()
     }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use pintle_base::backoff::Backoff;
 use pintle_base::planted::{self, Bug};
 use pintle_base::{clock, task};
@@ -15,12 +14,11 @@ use pintle_proto::store_v1::reply::Outcome;
 use pintle_raft::LeaderCallError;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
 
 use crate::error::StoreError;
 use crate::lease::Renewal;
 use crate::limits;
-use crate::shared::QueuedRenewal;
+use crate::shared::QueuedRenewals;
 use crate::store::Store;
 
 /// A call to the leader. These bytes cross members and versions.
@@ -50,21 +48,21 @@ impl Store {
             let store = shared.upgrade().map(Self::own);
             async move { store?.serve_lease_call(term, call).await }.boxed()
         }));
-        let (sender, queue) = mpsc::channel(limits::LEASE_RENEWALS_BATCH);
+        let (sender, mut queue) = mpsc::channel(limits::LEASE_RENEWALS_BATCH);
         self.shared().renewals.get_or_init(|| sender);
         let store = self.clone();
         group.spawn_until_stopped("store-lease-renewals", async move {
-            let batches = ReceiverStream::new(queue).ready_chunks(limits::LEASE_RENEWALS_BATCH);
+            let batches = stream::poll_fn(|cx| queue.poll_recv(cx).map(|first| Some(fill_batch(first?, &mut queue))));
             batches.for_each_concurrent(limits::LEASE_BATCHES_IN_FLIGHT, |batch| store.renew_batch(batch)).await;
         });
     }
 
-    /// Renews a lease at the leader, and returns its TTL or 0. `None` means that the caller must log the renewal.
-    pub(super) async fn renew_at_leader(&self, id: i64) -> Result<Option<i64>, StoreError> {
+    /// Renews leases at the leader, and returns the TTL of each, or 0. `None` means that the caller must log them.
+    pub(super) async fn renew_at_leader(&self, ids: Vec<i64>) -> Result<Option<Vec<i64>>, StoreError> {
         let queue = self.shared().renewals.get().ok_or(StoreError::NoLeader)?;
         let (reply, replied) = oneshot::channel();
         let renewed = async {
-            queue.send((id, reply)).await.map_err(|_| StoreError::Stopped)?;
+            queue.send((ids, reply)).await.map_err(|_| StoreError::Stopped)?;
             replied.await.map_err(|_| StoreError::Unknown)
         };
         clock::timeout(self.options().request_timeout, renewed).await.unwrap_or(Err(StoreError::Unknown))
@@ -76,18 +74,18 @@ impl Store {
         Ok(seconds.and_then(|seconds| seconds.first().copied()))
     }
 
-    async fn renew_batch(&self, mut batch: Vec<QueuedRenewal>) {
+    async fn renew_batch(&self, mut batch: Vec<QueuedRenewals>) {
         batch.retain(|(_, reply)| !reply.is_closed());
         if batch.is_empty() {
             return;
         }
-        let call = LeaseCall { renew: batch.iter().map(|(id, _)| *id).collect(), ..LeaseCall::default() };
+        let renew = batch.iter().flat_map(|(ids, _)| ids).copied().collect();
         // Dropping the batch fails its renewals.
-        let Ok(seconds) = self.call_leader(&call).await else { return };
+        let Ok(seconds) = self.call_leader(&LeaseCall { renew, ..LeaseCall::default() }).await else { return };
         let mut seconds = seconds.into_iter().flatten();
-        for (id, reply) in batch {
-            if reply.send(seconds.next()).is_err() {
-                tracing::trace!(id, "the client left before its lease was renewed");
+        for (ids, reply) in batch {
+            if reply.send(ids.iter().map(|_| seconds.next()).collect()).is_err() {
+                tracing::trace!("a client left before its leases were renewed");
             }
         }
     }
@@ -117,12 +115,14 @@ impl Store {
                 Renewal::Done(ttl) => ttl,
                 Renewal::NotFound if !planted::is(Bug::LeaseRevived) => 0,
                 Renewal::NotFound | Renewal::MustBeLogged => {
-                    logging.push(self.open_window(id, term).map(move |ttl| ttl.map(|ttl| (position, ttl))));
+                    logging.push((position, id));
                     0
                 }
             });
         }
-        let logged = try_join_all(logging).await;
+        let log = |(position, id)| self.open_window(id, term).map(move |ttl| ttl.map(|ttl| (position, ttl)));
+        let logged = stream::iter(logging).map(log).buffer_unordered(limits::LEASE_RENEWALS_LOGGED);
+        let logged = logged.try_collect::<Vec<(usize, i64)>>().await;
         for (position, ttl) in logged.inspect_err(|error| tracing::debug!(%error, "a renewal was not logged")).ok()? {
             seconds[position] = ttl;
         }
@@ -148,4 +148,16 @@ impl Store {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Adds what is queued behind `first`. Not by polling the queue: tokio's cooperative budget would end the batch at 128.
+fn fill_batch(first: QueuedRenewals, queue: &mut mpsc::Receiver<QueuedRenewals>) -> Vec<QueuedRenewals> {
+    let (mut renewals, mut batch) = (first.0.len(), vec![first]);
+    while renewals < limits::LEASE_RENEWALS_BATCH
+        && let Ok(next) = queue.try_recv()
+    {
+        renewals += next.0.len();
+        batch.push(next);
+    }
+    batch
 }

@@ -2,7 +2,8 @@
 
 use std::pin::Pin;
 
-use futures::{Stream, StreamExt};
+use futures::stream::{self, TryReadyChunksError};
+use futures::{Stream, StreamExt, TryStreamExt};
 use pintle_proto::etcdserverpb::lease_server::Lease as LeaseService;
 use pintle_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -54,14 +55,21 @@ impl LeaseService for Lease {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         self.admit(&request)?;
         let (store, lost) = (acting(&self.store, &request), leader::lost(&self.store, request.metadata()));
-        let responses = request.into_inner().map(move |request| {
+        let ids = request.into_inner().map_ok(|request| request.id);
+        let responses = ids.try_ready_chunks(limits::LEASE_RENEWALS_BATCH).map(move |batch| {
+            let (mut ids, broken) = match batch {
+                Ok(ids) => (ids, None),
+                Err(TryReadyChunksError(ids, status)) => (ids, Some(status)),
+            };
+            ids.shrink_to_fit(); // it has the capacity of a full batch
             let store = store.clone();
             async move {
-                let request = request.inspect_err(|status| store.metrics().stream_broke("lease-keepalive", status))?;
-                Ok(store.lease_keep_alive(request.id).await?)
+                let broken = broken.inspect(|status| store.metrics().stream_broke("lease-keepalive", status));
+                let renewed = store.lease_keep_alive_batch(ids).await;
+                stream::iter(renewed.map(|response| response.map_err(Status::from)).chain(broken.map(Err)))
             }
         });
-        let responses = responses.buffered(limits::LEASE_RENEWALS_BATCH);
+        let responses = responses.buffered(limits::LEASE_BATCHES_IN_FLIGHT).flatten();
         Ok(Response::new(Box::pin(leader::until_lost(responses, lost))))
     }
 

@@ -122,12 +122,17 @@ impl LeaseTimes {
         let now = table.clock.now();
         let Table { leases, due, .. } = &mut *table;
         let Some(lease) = leases.get_mut(&id) else { return Renewal::NotFound };
-        if !lease.window.is_some_and(|window| window.term == term && pintle_base::clock::now() < window.closes) {
-            return Renewal::MustBeLogged;
+        // Also without a window, so that the lease does not expire while its renewal waits for a slow log.
+        if !lease.is_expiring {
+            lease.deadline = now + lease.ttl();
+            lease.schedule(id, lease.deadline, due);
         }
-        lease.deadline = now + lease.ttl();
-        lease.schedule(id, lease.deadline, due);
-        Renewal::Done(lease.record.ttl_seconds)
+        match lease.window {
+            Some(window) if window.term == term && pintle_base::clock::now() < window.closes => {
+                Renewal::Done(lease.record.ttl_seconds)
+            }
+            _ => Renewal::MustBeLogged,
+        }
     }
 
     /// Opens the window of a lease, after a renewal that was fenced by `term` and `proposed` then has been applied.

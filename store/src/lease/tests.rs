@@ -94,6 +94,17 @@ async fn only_an_open_window_of_the_same_term_spares_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lease_does_not_expire_while_its_renewal_waits_for_the_log() {
+    let leader = granted(&[10]);
+    pass(9, &[&leader]).await;
+    assert_eq!(leader.renew(1, 1), Renewal::MustBeLogged);
+    pass(9, &[&leader]).await;
+    assert_eq!(leader.take_due().len(), 0);
+    pass(1, &[&leader]).await;
+    assert_eq!(leader.take_due().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_proposed_expiry_closes_the_window_until_a_renewal_is_logged() {
     let leader = granted(&[10]);
     open_window(10, &[&leader]);

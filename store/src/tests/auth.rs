@@ -481,5 +481,8 @@ async fn a_lease_is_renewed_only_by_who_may_write_what_would_go_with_it() {
     assert_eq!(store.lease_keep_alive(78).await.unwrap_err().to_string(), DENIED);
     assert_eq!(store.lease_keep_alive(79).await.unwrap().ttl, 100);
     assert_eq!(store.lease_keep_alive(80).await.unwrap().ttl, 0);
+    let batch = store.lease_keep_alive_batch(vec![79, 78, 79]).await;
+    let batch: Vec<_> = batch.map(|it| it.map(|it| it.ttl).map_err(|error| error.to_string())).collect();
+    assert_eq!(batch, [Ok(100), Err(DENIED.to_owned())]);
     assert_eq!(local.store.lease_keep_alive(78).await.unwrap().ttl, 100);
 }
