@@ -1,10 +1,12 @@
 //! The clients' side of a run: workload, watches, and the final recovery check. It is the same for real and simulated
 //! members, and for the store and the Kubernetes API.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::task::Group;
@@ -140,13 +142,33 @@ impl<P: Port> Session<P> {
             }
         }
         self.recorder.record(Event::Healed {});
-        for (member, client) in self.clients.iter().enumerate() {
+        unhealed.extend(self.record_hashes(newest).await);
+        unhealed
+    }
+
+    /// Records each member's hash at `revision`, and returns the failures. A hash covers the history since the last
+    /// compaction, so all are requested again if the store compacts between them.
+    pub(crate) async fn record_hashes(&self, revision: i64) -> Vec<String> {
+        let deadline = clock::now() + WHOLE;
+        let responses = loop {
             // Members hash with a low priority, which takes long on a busy machine.
-            match client.store().hash(newest, WHOLE).await {
-                Ok(hash) => self.recorder.record(Event::Hash { member, revision: newest, hash }),
-                Err(error) => unhealed.push(format!("m{member} does not report the hash of its data: {error:#}")),
+            let responses = join_all(self.clients.iter().map(|client| client.store().hash_kv(revision, WHOLE))).await;
+            let compacted: BTreeSet<i64> = responses.iter().flatten().map(|it| it.compact_revision).collect();
+            if compacted.len() <= 1 {
+                break responses;
+            }
+            if clock::now() >= deadline {
+                return vec![format!("the members do not agree on the compact revision: {compacted:?}")];
+            }
+            clock::sleep(RETRY).await;
+        };
+        let mut failures = Vec::new();
+        for (member, response) in responses.into_iter().enumerate() {
+            match response {
+                Ok(response) => self.recorder.record(Event::Hash { member, revision, hash: response.hash }),
+                Err(error) => failures.push(format!("m{member} does not report the hash of its data: {error:#}")),
             }
         }
-        unhealed
+        failures
     }
 }

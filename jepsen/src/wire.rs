@@ -19,9 +19,10 @@ use pintle_proto::etcdserverpb::response_op::Response as Reply;
 use pintle_proto::etcdserverpb::watch_client::WatchClient;
 use pintle_proto::etcdserverpb::watch_request::RequestUnion;
 use pintle_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    LeaseRevokeRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseHeader, StatusRequest, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest,
+    LeaseKeepAliveRequest, LeaseRevokeRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, PutRequest,
+    RangeRequest, RequestOp, ResponseHeader, StatusRequest, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use pintle_proto::mvccpb::event::EventType;
 use pintle_proto::mvccpb::{Event as WatchEvent, KeyValue};
@@ -163,8 +164,12 @@ impl Client {
     /// # Errors
     /// If it does not respond.
     pub async fn hash(&self, revision: i64, limit: Duration) -> Result<u32> {
+        Ok(self.hash_kv(revision, limit).await?.hash)
+    }
+
+    pub(crate) async fn hash_kv(&self, revision: i64, limit: Duration) -> Result<HashKvResponse> {
         let call = |channel| async move { MaintenanceClient::new(channel).hash_kv(HashKvRequest { revision }).await };
-        Ok(pintle_base::clock::timeout(limit, self.call(call)).await??.into_inner().hash)
+        Ok(pintle_base::clock::timeout(limit, self.call(call)).await??.into_inner())
     }
 
     /// Removes a member from the cluster.

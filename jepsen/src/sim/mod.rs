@@ -166,54 +166,85 @@ async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Outcome, Request};
+    use crate::history::{Keys, Outcome, Request};
     use crate::mix::{KEYS, Mix, Shares};
     use crate::port::{Port, Watch};
     use crate::wire::Client;
 
-    /// A store in which somebody else writes a key of their own before each of our requests, which are delayed.
+    /// A store in which somebody else writes a key of their own before each of our requests.
     #[derive(Clone)]
-    struct Busy(Client, Duration);
+    struct Busy {
+        client: Client,
+        delay: Duration,
+        /// It responds with 429 until then.
+        ready: clock::Instant,
+    }
+
+    impl Busy {
+        fn new(client: Client) -> Self {
+            Self { client, delay: Duration::ZERO, ready: clock::now() }
+        }
+    }
 
     impl Port for Busy {
         const SHARES: Shares = Client::SHARES;
 
         async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
-            clock::sleep(self.1).await;
-            self.0.ask(&Request::Put { key: "/theirs".into(), value: String::new(), lease: 0 }, limit).await;
-            self.0.ask(request, limit).await
+            if clock::now() < self.ready {
+                return Outcome::Refused("429 Too Many Requests: storage is (re)initializing".to_owned());
+            }
+            clock::sleep(self.delay).await;
+            self.client.ask(&Request::Put { key: "/theirs".into(), value: String::new(), lease: 0 }, limit).await;
+            self.client.ask(request, limit).await
         }
 
         async fn follow(&self, prefix: &str, watch: &Watch) -> Result<()> {
-            self.0.follow(prefix, watch).await
+            self.client.follow(prefix, watch).await
         }
 
         fn store(&self) -> &Client {
-            &self.0
+            &self.client
         }
     }
 
-    /// A server that responds with 429 until the given time.
-    #[derive(Clone)]
-    struct Starting(Client, clock::Instant);
-
-    impl Port for Starting {
-        const SHARES: Shares = Client::SHARES;
-
-        async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
-            if clock::now() < self.1 {
-                return Outcome::Refused("429 Too Many Requests: storage is (re)initializing".to_owned());
-            }
-            self.0.ask(request, limit).await
+    /// With seed 4303, the servers compacted between two hashes.
+    #[tokio::test(start_paused = true)]
+    async fn a_compaction_between_two_hashes_is_no_divergence() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let mut cluster = Cluster::new(3, 1, dir.path(), false)?;
+        for member in 0..3 {
+            cluster.start(member).await?;
         }
-
-        async fn follow(&self, prefix: &str, watch: &Watch) -> Result<()> {
-            self.0.follow(prefix, watch).await
+        cluster.is_whole().await?;
+        let leader = cluster.leader().context("a leader")?;
+        let send = async |member, request| {
+            let outcome = cluster.client(member).ask(&request, load::REQUEST_TIMEOUT).await;
+            assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+        };
+        for member in 0..3 {
+            send(member, Request::Put { key: "a".into(), value: member.to_string(), lease: 0 }).await;
         }
-
-        fn store(&self) -> &Client {
-            &self.0
+        let (behind, keys) = ((leader + 1) % 3, Keys { key: "a".into(), end: None });
+        for member in 0..3 {
+            send(member, Request::Get { keys: keys.clone(), revision: 4, serializable: false }).await;
         }
+        cluster.net.isolate(cluster.id(behind), (0..3).map(|other| cluster.id(other)));
+        send(leader, Request::Compact { revision: 3 }).await;
+        let hash = async |member| cluster.client(member).hash(4, load::REQUEST_TIMEOUT).await;
+        assert_ne!(hash(leader).await?, hash(behind).await?);
+
+        let recorder = Recorder::new(Writer::create(&dir.path().join("history"), &Opening::default())?);
+        let session = Session::new((0..3).map(|member| cluster.client(member)).collect(), recorder, PREFIX.to_owned());
+        let (failures, ()) = tokio::join!(session.record_hashes(4), async {
+            clock::sleep(Duration::from_secs(1)).await;
+            cluster.net.heal();
+        });
+        let (verdict, _) = session.recorder.finish()?;
+        assert_eq!((failures, verdict.checked.hashes, verdict.violations.len()), (Vec::new(), 3, 0));
+        for member in 0..3 {
+            cluster.crash(member).await;
+        }
+        Ok(())
     }
 
     #[tokio::test(start_paused = true)]
@@ -223,7 +254,7 @@ mod tests {
         cluster.start(0).await?;
         for (seconds, has_recovered) in [(2, true), (3600, false)] {
             let recorder = Recorder::new(Writer::create(&dir.path().join(seconds.to_string()), &Opening::default())?);
-            let server = Starting(cluster.client(0), clock::now() + Duration::from_secs(seconds));
+            let server = Busy { ready: clock::now() + Duration::from_secs(seconds), ..Busy::new(cluster.client(0)) };
             let failures = Session::new(vec![server], recorder, PREFIX.to_owned()).look_whether_all_works().await;
             assert_eq!(failures.is_empty(), has_recovered, "{failures:?}");
         }
@@ -250,7 +281,7 @@ mod tests {
         cluster.start(0).await?;
         let (opening, history) = (Opening::default(), dir.path().join("history"));
         let recorder = Recorder::new(Writer::create(&history, &opening)?);
-        let session = Session::new(vec![Busy(cluster.client(0), delay)], recorder, PREFIX.to_owned());
+        let session = Session::new(vec![Busy { delay, ..Busy::new(cluster.client(0)) }], recorder, PREFIX.to_owned());
         let mut objects = Objects::new(vec![cluster.api(0)], vec![cluster.client(0)], &opening, &history)?;
         let [load, watches] = ["load", "watches"].map(Group::new);
         objects.begin(&Load { rate: 20, value_bytes: 8, seed: 1, compacts: false }, &load, &watches).await?;
@@ -272,7 +303,7 @@ mod tests {
         let mut cluster = Cluster::new(1, 1, dir.path(), false)?;
         cluster.start(0).await?;
         let recorder = Recorder::new(Writer::create(&dir.path().join("history"), &Opening::default())?);
-        let mut session = Session::new(vec![Busy(cluster.client(0), Duration::ZERO)], recorder, PREFIX.to_owned());
+        let mut session = Session::new(vec![Busy::new(cluster.client(0))], recorder, PREFIX.to_owned());
         let [load, watches] = ["load", "watches"].map(Group::new);
         session.begin(&Load { rate: 1, value_bytes: 8, seed: 1, compacts: false }, &load, &watches).await?;
         load.stop(load::REQUEST_TIMEOUT * 2).await?;
