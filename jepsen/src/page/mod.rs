@@ -209,3 +209,17 @@ pub(crate) fn duration(micros: u64) -> String {
 pub(crate) fn start_time(begun: &str) -> String {
     begun.parse::<jiff::Timestamp>().map_or_else(|_| begun.to_owned(), |time| time.strftime("%F %T UTC").to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_of_reasons_is_folded_without_repetitions() {
+        let reasons = ["first", "a", "a", "b", "c", "d", "e", "f", "<g>"].map(str::to_owned).to_vec();
+        let html = verdict(&Evaluation { outcome: Outcome::Unknown, sentence: "first".to_owned(), reasons });
+        let shown = "<ul><li>a</li><li>b</li><li>c</li><li>d</li><li>e</li></ul>";
+        let folded = "<details><summary>2 more</summary><ul><li>f</li><li>&lt;g&gt;</li></ul></details>";
+        assert_eq!(html, format!("<p class=\"verdict unknown\">first</p>\n{shown}\n{folded}\n"));
+    }
+}
