@@ -304,7 +304,7 @@ impl Run {
         if let Some((workloads, objects)) = workloads.zip(self.objects.as_mut()) {
             let report = workloads.finish(history).await?;
             println!("workloads: checked {}", report.checked);
-            objects.add_findings(report.violations);
+            objects.add_workloads(report.checked, report.violations);
             if let Some(doubt) = report.doubt {
                 self.record_omission(&mut number, FaultState::Failed, "the workload", &doubt);
             }

@@ -98,6 +98,8 @@ pub struct Summary {
     pub leaders: u64,
     pub commands: Commands,
     pub end: u64,
+    /// How many objects of a whole cluster had their invariants checked.
+    pub(crate) checked_workloads: Option<String>,
     /// Requests in flight: when they began, and whether they write.
     open: HashMap<u64, (u64, bool)>,
     last_write: Option<u64>,

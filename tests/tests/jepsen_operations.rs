@@ -34,5 +34,7 @@ fn a_whole_cluster_keeps_its_invariants() {
     }
     let home = home();
     let output = passes(home.path(), "cut-leader,replace-follower,kill-node,cut-node", &["--nodes", "2"]);
-    assert!(output.stdout.contains("workloads: checked "), "{output:?}");
+    let checked = output.stdout.lines().find_map(|line| line.strip_prefix("workloads: checked "));
+    let report = std::fs::read_to_string(home.path().join("out/report.html")).expect("a report");
+    assert!(checked.is_some_and(|checked| report.contains(checked)), "{output:?}");
 }

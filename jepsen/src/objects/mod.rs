@@ -60,6 +60,7 @@ pub struct Objects {
     made: bool,
     rolls: bool,
     unhealed: Vec<String>,
+    checked_workloads: Option<String>,
 }
 
 impl Objects {
@@ -76,7 +77,7 @@ impl Objects {
         let (system, prefix) = ("Kubernetes API".to_owned(), Server::prefix(&namespace));
         let opening = Opening { system, prefix: prefix.clone(), objects: true, ..opening.clone() };
         let session = Session::new(servers, Recorder::new(Writer::create(&history, &opening)?), prefix);
-        Ok(Self { session, opening, history, made: false, rolls: false, unhealed: Vec::new() })
+        Ok(Self { session, opening, history, made: false, rolls: false, unhealed: Vec::new(), checked_workloads: None })
     }
 
     pub fn recorder(&self) -> &Recorder {
@@ -87,9 +88,10 @@ impl Objects {
         &self.session.clients
     }
 
-    /// Adds violations that were found outside the history.
-    pub(crate) fn add_findings(&mut self, findings: Vec<String>) {
-        self.unhealed.extend(findings);
+    /// Adds the result of checking the workloads' invariants, which is not in the history.
+    pub(crate) fn add_workloads(&mut self, checked: String, violations: Vec<String>) {
+        self.checked_workloads = Some(checked);
+        self.unhealed.extend(violations);
     }
 
     fn namespace(&self) -> String {
@@ -141,9 +143,11 @@ impl Objects {
     /// # Errors
     /// If it could not be written.
     pub fn finish(self) -> Result<(Ran, PathBuf)> {
-        let Self { session: Session { recorder, clients, .. }, opening, history, unhealed, .. } = self;
+        let Self { session: Session { recorder, clients, .. }, opening, history, unhealed, checked_workloads, .. } =
+            self;
         drop(clients);
-        let (verdict, summary) = recorder.finish()?;
+        let (verdict, mut summary) = recorder.finish()?;
+        summary.checked_workloads = checked_workloads;
         Ok((Ran { opening, verdict, summary, unhealed }, history))
     }
 

@@ -145,6 +145,9 @@ fn statistics(Ran { opening, verdict, summary, .. }: &Ran) -> String {
         escape(&start_time(begun)),
         escape(command),
     );
+    if let Some(workloads) = &summary.checked_workloads {
+        html.push_str(&format!("<p>Workloads checked: {}.</p>\n", escape(workloads)));
+    }
     let own = &summary.commands;
     if own.runs > 0 {
         let (runs, failed, outage) = (count(own.runs, "run"), own.failed, duration(own.longest_outage));
