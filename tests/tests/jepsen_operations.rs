@@ -37,4 +37,6 @@ fn a_whole_cluster_keeps_its_invariants() {
     let checked = output.stdout.lines().find_map(|line| line.strip_prefix("workloads: checked "));
     let report = std::fs::read_to_string(home.path().join("out/report.html")).expect("a report");
     assert!(checked.is_some_and(|checked| report.contains(checked)), "{output:?}");
+    let (top, _) = report.split_once("<table>").expect("a table");
+    assert_eq!(top.matches("class=\"verdict passed\"").count(), 2, "the verdicts of store and API come first: {top}");
 }

@@ -51,6 +51,9 @@ pub(crate) fn page_with_proofs(parts: &[Part<'_>], proofs: &[Vec<Proof>]) -> Str
     let title = parts.iter().map(|part| part.ran.opening.system.as_str()).collect::<Vec<_>>().join(" beside ");
     let mut body = String::new();
     if let [first, second] = parts {
+        for Part { ran, judgement, .. } in parts {
+            body.push_str(&headline(judgement.outcome, &format!("{}: {}", ran.opening.system, judgement.sentence)));
+        }
         body.push_str(&comparison(first.ran, second.ran));
     }
     for (at, part) in parts.iter().enumerate() {
@@ -74,13 +77,20 @@ pub(crate) fn document(title: &str, body: &str) -> String {
 /// A broken cluster gives dozens of reasons, most of which follow from the first ones.
 const SHOWN_REASONS: usize = 5;
 
-/// The verdict, and the further reasons for it.
-pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) -> String {
+/// Pairs of faults give a hundred rows, which would push the violations and charts out of sight.
+const SHOWN_COMPARISON_ROWS: usize = 25;
+
+fn headline(outcome: Outcome, sentence: &str) -> String {
     let class = match outcome {
         Outcome::Passed => "passed",
         Outcome::Violated => "violated",
         Outcome::Unknown => "unknown",
     };
+    format!("<p class=\"verdict {class}\">{}</p>\n", escape(sentence))
+}
+
+/// The verdict, and the further reasons for it.
+pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) -> String {
     let mut items: Vec<String> = reasons.iter().skip(1).map(|reason| format!("<li>{}</li>", escape(reason))).collect();
     items.dedup();
     let (shown, folded) = items.split_at(items.len().min(SHOWN_REASONS));
@@ -89,7 +99,7 @@ pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) ->
         further +=
             &format!("<details><summary>{} more</summary><ul>{}</ul></details>\n", folded.len(), folded.concat());
     }
-    format!("<p class=\"verdict {class}\">{}</p>\n{further}", escape(sentence))
+    headline(*outcome, sentence) + &further
 }
 
 /// A table of text. The columns in `numbers` are aligned right.
@@ -200,8 +210,10 @@ fn comparison(first: &Ran, second: &Ran) -> String {
     let mut kinds: Vec<&str> = first.summary.attempted().map(|fault| fault.kind.as_str()).collect();
     kinds.sort_unstable();
     kinds.dedup();
+    let open = if kinds.len() <= SHOWN_COMPARISON_ROWS { " open" } else { "" };
     let rows = kinds.into_iter().map(|kind| vec![kind.to_owned(), gaps(first, kind), gaps(second, kind)]);
-    table(&["no write for (median, longest)", &first.opening.system, &second.opening.system], &[1, 2], rows)
+    let table = table(&["fault", &first.opening.system, &second.opening.system], &[1, 2], rows);
+    format!("<details{open}><summary>Time without a write (median, longest)</summary>{table}</details>\n")
 }
 
 pub(crate) fn duration(micros: u64) -> String {
