@@ -6,6 +6,8 @@ use super::escape;
 const WIDTH: f64 = 1000.0;
 /// Pixels that the name of a fault needs.
 const NAME_WIDTH: f64 = 18.0;
+/// Pixels by which each character of a slanted name reaches up, and at most to the right.
+const CHARACTER_RISE: f64 = 5.0;
 /// Margins for the scales on the left, and for slanted names on the right and at the top.
 const LEFT: f64 = 120.0;
 const RIGHT: f64 = 70.0;
@@ -128,11 +130,15 @@ impl Chart {
 
     /// The figure as HTML. It scrolls if it is wider than the page.
     pub fn finish(self, description: &str) -> String {
-        let (width, bottom) = (self.width, self.top + self.height);
+        let bottom = self.top + self.height;
         let mark = |(at, _): &(u64, &str)| line("mark", (self.x(*at), TOP), (self.x(*at), bottom));
+        // The names of pairs of faults outgrow the margins.
+        let longest = self.bands.iter().map(|band| band.name.chars().count()).max().unwrap_or(0);
+        let overhang = (longest as f64 * CHARACTER_RISE - TOP).max(0.0);
+        let (top, width) = (0.0 - overhang, self.width + overhang);
         format!(
-            "<div class=\"wide\"><svg viewBox=\"0 0 {width:.0} {:.0}\" style=\"min-width: {:.0}px\" role=\"img\" aria-label=\"{}\">{}{}</svg></div>\n",
-            bottom + AXIS,
+            "<div class=\"wide\"><svg viewBox=\"0 {top:.0} {width:.0} {:.0}\" style=\"min-width: {:.0}px\" role=\"img\" aria-label=\"{}\">{}{}</svg></div>\n",
+            bottom + AXIS + overhang,
             width * 0.85,
             escape(description),
             self.svg,
@@ -183,5 +189,12 @@ mod tests {
         assert_eq!([">0 s<", ">20 s<", ">180 s<", ">10 s<"].map(|tick| html.matches(tick).count()), [2, 2, 2, 0]);
         assert!(html.contains(">&lt;b&gt;kill</text>") && html.contains(">lost</text>") && html.contains("a &amp; b"));
         assert!(!html.contains("<b>") && html.contains("aria-label=\"&quot;\""));
+    }
+
+    #[test]
+    fn the_figure_grows_for_long_names() {
+        let html = |name: &str| Chart::new(9, vec![Band { name: name.into(), from: 1, to: 2 }], Vec::new()).finish("");
+        assert!(html("kill-leader m0").contains("viewBox=\"0 0 1000 120\""));
+        assert!(html("cut-follower+terminate-leader m0,m1").contains("viewBox=\"0 -55 1055 175\""));
     }
 }
