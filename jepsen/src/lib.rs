@@ -28,6 +28,7 @@ pub mod evaluation;
 pub mod export;
 pub mod failover;
 pub mod faults;
+mod findings;
 pub mod guard;
 pub mod history;
 pub mod hosts;

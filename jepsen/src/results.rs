@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::check::{Checker, Rule, Violation};
 use crate::evaluation::{Evaluation, Expectations, Outcome, evaluate};
+use crate::findings::Findings;
 use crate::history::Reader;
 use crate::page::{Part, escape, page_with_proofs};
 use crate::run::Ran;
@@ -20,7 +21,7 @@ pub fn new_dir(parent: &Path, begun: &str) -> PathBuf {
     parent.join(format!("pintle-jepsen-{name}"))
 }
 
-/// Checks a history again, from its file alone.
+/// Checks a history again, and adds the findings that its run saved next to it.
 ///
 /// # Errors
 /// If it cannot be read.
@@ -32,10 +33,13 @@ pub fn read(path: &Path) -> Result<Ran> {
         summary.take(&record);
     }
     summary.finish();
-    Ok(Ran { opening: reader.opening, verdict: checker.finish(), summary, unhealed: Vec::new() })
+    let Findings { violations, checked_workloads } = Findings::load(path)?;
+    summary.checked_workloads = checked_workloads;
+    Ok(Ran { opening: reader.opening, verdict: checker.finish(), summary, unhealed: violations })
 }
 
-/// Writes `report.html`, `verdict.json` and `junit.xml` for runs and their histories into `dir`.
+/// Writes `report.html`, `verdict.json` and `junit.xml` for runs and their histories into `dir`. Findings that are not
+/// in a history are saved next to it.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -43,6 +47,8 @@ pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Res
     let judgements: Vec<Evaluation> = runs.iter().map(|(ran, _)| evaluate(ran, expected)).collect();
     let mut proofs = Vec::new();
     for (ran, history) in runs {
+        let checked_workloads = ran.summary.checked_workloads.clone();
+        Findings { violations: ran.unhealed.clone(), checked_workloads }.save(history)?;
         let prove = |violation: &Violation| {
             eprintln!("shrinking the history for the rule `{}`", violation.rule.name());
             story::prove(history, violation)
@@ -114,4 +120,26 @@ pub(crate) fn verdict_case(outcome: Outcome, sentence: &str) -> String {
         Outcome::Unknown => "skipped",
     };
     format!("<testcase name=\"verdict\"><{element} message=\"{}\"/></testcase>\n", escape(sentence))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{FORMAT, Opening, Writer};
+
+    #[test]
+    fn a_violation_outside_the_history_survives_a_regenerated_report() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let history = dir.path().join("pintle.jsonl");
+        let opening = Opening { format: FORMAT, members: vec!["m0".into(), "m1".into()], ..Opening::default() };
+        Writer::create(&history, &opening).expect("a history").flush().expect("flush");
+        let mut ran = Ran { opening, unhealed: vec!["m1 exited".into()], ..Ran::default() };
+        ran.summary.checked_workloads = Some("2 complete Jobs".into());
+        write(dir.path(), &[(&ran, &history)], &Expectations::default()).expect("a report");
+
+        let again = read(&history).expect("the saved run");
+        let verdicts = write(dir.path(), &[(&again, &history)], &Expectations::default()).expect("a report");
+        assert!(verdicts[0].outcome == Outcome::Violated && verdicts[0].sentence.contains("m1 exited"), "{verdicts:?}");
+        assert_eq!(again.summary.checked_workloads, ran.summary.checked_workloads);
+    }
 }

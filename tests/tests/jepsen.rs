@@ -131,6 +131,8 @@ fn a_cluster_keeps_the_promises_of_its_api() {
     let output = ran(Command::new(program()).arg("shrink").arg(&history));
     assert!(output.code == 1 && output.stdout.contains("which asked for "), "{output:?}");
     assert!(output.stdout.contains("\n0 requests are left of "), "{output:?}");
+    let output = ran(Command::new(program()).arg("report").arg(out.join("store.jsonl")).arg("--beside").arg(&history));
+    assert!(output.code == 1 && output.stdout.contains("which asked for "), "{output:?}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use pintle_base::{priority, telemetry};
 use pintle_jepsen::cluster::Cluster;
@@ -321,10 +321,11 @@ fn report(history: &Path, beside: Option<&Path>) -> Result<u8> {
         let read = |path| Ok((results::read(path)?, path));
         let runs = std::iter::once(history).chain(beside).map(read).collect::<Result<Vec<_>>>()?;
         let runs: Vec<_> = runs.iter().map(|(ran, path)| (ran, *path)).collect();
-        let Some(first) = results::write(dir, &runs, &Expectations::default())?.into_iter().next() else {
-            bail!("the history has no verdict")
-        };
-        first
+        let mut verdicts = results::write(dir, &runs, &Expectations::default())?;
+        // As in the run itself: a cluster's API counts, and an etcd is only there for comparison.
+        let violated_api = std::iter::zip(&runs, &verdicts)
+            .position(|((ran, _), verdict)| ran.opening.objects && verdict.outcome == Outcome::Violated);
+        verdicts.swap_remove(violated_api.unwrap_or(0))
     };
     println!("{}\nreport: {}", evaluated.sentence, dir.join("report.html").display());
     Ok(if evaluated.outcome == Outcome::Violated { 1 } else { 0 })
