@@ -139,6 +139,18 @@ pub fn asked(pod: &Value, side: Side) -> Amounts {
     total(pod, side, false)
 }
 
+/// Like [`asked`], but without the pod-level resources of `spec`.
+pub(crate) fn of_containers(spec: &Value, side: Side) -> Amounts {
+    let containers =
+        serde_json::json!({"spec": {"containers": spec["containers"], "initContainers": spec["initContainers"]}});
+    asked(&containers, side)
+}
+
+/// Whether the resource can be given for a pod as a whole.
+pub(crate) fn is_pod_level(name: &str) -> bool {
+    matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
+}
+
 /// The resources that a pod holds: like [`asked`], plus overhead, plus what its containers still have during an
 /// in-place resize.
 pub fn held(pod: &Value, side: Side) -> Amounts {

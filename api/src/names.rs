@@ -273,6 +273,8 @@ impl Rule {
             // Upstream relaxed this from DNS-1035: a leading digit is allowed.
             ("", "Service") => Self::Label,
             ("rbac.authorization.k8s.io" | "apiregistration.k8s.io", _) => Self::PathSegment,
+            ("", "Event") | ("policy", "PodDisruptionBudget") => Self::PathSegment,
+            ("certificates.k8s.io", "CertificateSigningRequest") => Self::PathSegment,
             ("certificates.k8s.io", "ClusterTrustBundle") => Self::ColonSegments,
             ("networking.k8s.io", "IPAddress") => Self::Address,
             _ => Self::Subdomain,

@@ -120,6 +120,11 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
     same_as(left, right, false)
 }
 
+/// Like [`same`] for the field `key` of two objects, which may be a map such as `nodeSelector`.
+pub(crate) fn same_field(left: &Value, right: &Value, key: &str) -> bool {
+    same_as(left.get(key), right.get(key), MAPS.contains(&key))
+}
+
 fn same_as(left: Option<&Value>, right: Option<&Value>, is_map: bool) -> bool {
     match (left.filter(|v| !is_unset(v, is_map)), right.filter(|v| !is_unset(v, is_map))) {
         (None, None) => true,

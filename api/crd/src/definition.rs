@@ -168,7 +168,7 @@ fn schema(spec: &Value, version: &Value) -> Result<Schema, ParseError> {
 
 /// Prepares a new CRD for storage: resets its status, which the server owns.
 pub fn prepare_create(crd: &mut Value) {
-    tree::set(crd, "status", json!({}));
+    tree::set(crd, "status", json!({"acceptedNames": {"plural": "", "kind": ""}}));
     store_version(crd);
 }
 

@@ -86,7 +86,7 @@ pub(super) fn time_from_parts(seconds: i64, nanos: i32) -> Option<Timestamp> {
 
 fn quantity(value: &Value) -> Result<String, String> {
     let text = match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.trim().to_owned(),
         Value::Number(number) => number.to_string(),
         _ => {
             return Err(

@@ -306,7 +306,9 @@ fn check_kind(want: &Kind, api_version: &str, kind: &str) -> Result<(), Status> 
         if kind.is_empty() { want.kind() } else { kind },
         if api_version.is_empty() { &expected } else { api_version },
     );
-    if got_kind == want.kind() && got_version == expected {
+    // Old versions of `kubectl drain` send this version, which has the same fields.
+    let is_old_eviction = (got_kind, got_version) == ("Eviction", "policy/v1beta1");
+    if got_kind == want.kind() && (got_version == expected || is_old_eviction) {
         return Ok(());
     }
     let found = kinds::split_api_version(got_version)

@@ -3,6 +3,7 @@
 //! Most defaults are rows of a table ([`rules`]). Those that depend on other fields are code beside the table: [`pod`]
 //! for pods and pod templates, [`workload`], [`network`], [`other`]. Defaulting is idempotent.
 
+mod devices;
 mod network;
 mod other;
 mod pod;
@@ -10,9 +11,10 @@ mod quantities;
 mod rules;
 mod workload;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::kinds::Kind;
+use crate::tree;
 
 pub use pod::image_pull_policy;
 
@@ -45,11 +47,31 @@ pub fn apply(kind: &Kind, object: &mut Value) {
         ("autoscaling", "HorizontalPodAutoscaler") => other::autoscaler(kind.version(), object),
         ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration") => other::priority_level(object),
         ("apiextensions.k8s.io", "CustomResourceDefinition") => other::custom_resource_definition(object),
+        ("resource.k8s.io", "ResourceClaim") => devices::claim(object),
+        ("resource.k8s.io", "ResourceClaimTemplate") => devices::claim_template(object),
+        ("resource.k8s.io", "ResourceSlice") => devices::slice(object),
         (group, name) => {
             if let Some((.., table)) = other::TABLES.iter().find(|(g, k, _)| *g == group && *k == name) {
                 rules::apply(object, table);
             }
         }
+    }
+}
+
+/// Aligns a field with the list that dual stack added for it. An old client knows only the single field, so that wins.
+/// `member` is the key of the value in the list's elements, or empty if they are strings.
+fn first_of_list(holder: &mut Value, single: &str, list: &str, member: &str) {
+    let first = if member.is_empty() { &holder[list][0] } else { &holder[list][0][member] };
+    match (holder[single].as_str().filter(|text| !text.is_empty()), first.as_str().filter(|text| !text.is_empty())) {
+        (Some(own), first) if Some(own) != first => {
+            let elements = if member.is_empty() { json!([own]) } else { json!([{ member: own }]) };
+            tree::set(holder, list, elements);
+        }
+        (None, Some(first)) => {
+            let first = first.to_owned();
+            tree::set(holder, single, first);
+        }
+        _ => {}
     }
 }
 

@@ -12,17 +12,19 @@ static SERVICE: Rules = &[
     ("spec/ports/*/protocol", To::Text("TCP")),
 ];
 
-static SLICE: Rules = &[("ports/*/name", To::Text("")), ("ports/*/protocol", To::Text("TCP"))];
+static SLICE: Rules = &[("ports/*/name", To::OptionalText("")), ("ports/*/protocol", To::OptionalText("TCP"))];
 
-static POLICY: Rules =
-    &[("spec/ingress/*/ports/*/protocol", To::Text("TCP")), ("spec/egress/*/ports/*/protocol", To::Text("TCP"))];
+static POLICY: Rules = &[
+    ("spec/ingress/*/ports/*/protocol", To::OptionalText("TCP")),
+    ("spec/egress/*/ports/*/protocol", To::OptionalText("TCP")),
+];
 
 pub(super) fn service(object: &mut Value) {
     rules::apply(object, SERVICE);
     // Validation forbids `ipMode` on an entry that has only a hostname.
     for ingress in tree::list_mut(object, "/status/loadBalancer/ingress") {
         if tree::some_text(ingress, "/ip").is_some() {
-            rules::apply(ingress, &[("ipMode", To::Text("VIP"))]);
+            rules::apply(ingress, &[("ipMode", To::OptionalText("VIP"))]);
         }
     }
     let Some(spec) = object.get_mut("spec") else { return };
@@ -58,9 +60,6 @@ fn traffic_policies(spec: &mut Value) {
 
 pub(super) fn endpoint_slice(object: &mut Value) {
     rules::apply(object, SLICE);
-    for port in object.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
-        tree::set_default(port, "name", "");
-    }
 }
 
 pub(super) fn policy(object: &mut Value) {

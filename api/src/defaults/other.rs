@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use super::first_of_list;
 use super::rules::{self, Rules, To};
 use crate::meta::{Meta, MetaMut};
 use crate::tree::{self, Object};
@@ -16,15 +17,17 @@ pub(super) static TABLES: &[(&str, &str, Rules)] = &[
         "PersistentVolume",
         &[
             ("spec+/persistentVolumeReclaimPolicy", To::Text("Retain")),
-            ("spec+/volumeMode", To::Text("Filesystem")),
-            ("spec/hostPath/type", To::Text("")),
+            ("spec+/volumeMode", To::OptionalText("Filesystem")),
+            ("spec/hostPath/type", To::OptionalText("")),
             ("spec/rbd/pool", To::Text("rbd")),
             ("spec/rbd/user", To::Text("admin")),
             ("spec/rbd/keyring", To::Text("/etc/ceph/keyring")),
+            ("spec/scaleIO/storageMode", To::Text("ThinProvisioned")),
+            ("spec/scaleIO/fsType", To::Text("xfs")),
             ("spec/iscsi/iscsiInterface", To::Text("default")),
-            ("spec/azureDisk/cachingMode", To::Text("ReadWrite")),
-            ("spec/azureDisk/kind", To::Text("Shared")),
-            ("spec/azureDisk/fsType", To::Text("ext4")),
+            ("spec/azureDisk/cachingMode", To::OptionalText("ReadWrite")),
+            ("spec/azureDisk/kind", To::OptionalText("Shared")),
+            ("spec/azureDisk/fsType", To::OptionalText("ext4")),
             ("spec/azureDisk/readOnly", To::Flag(false)),
             ("status+/phase", To::Text("Pending")),
         ],
@@ -32,13 +35,13 @@ pub(super) static TABLES: &[(&str, &str, Rules)] = &[
     (
         "",
         "PersistentVolumeClaim",
-        &[("spec+/volumeMode", To::Text("Filesystem")), ("status+/phase", To::Text("Pending"))],
+        &[("spec+/volumeMode", To::OptionalText("Filesystem")), ("status+/phase", To::Text("Pending"))],
     ),
-    ("networking.k8s.io", "IngressClass", &[("spec/parameters/scope", To::Text("Cluster"))]),
+    ("networking.k8s.io", "IngressClass", &[("spec/parameters/scope", To::OptionalText("Cluster"))]),
     (
         "storage.k8s.io",
         "StorageClass",
-        &[("reclaimPolicy", To::Text("Delete")), ("volumeBindingMode", To::Text("Immediate"))],
+        &[("reclaimPolicy", To::OptionalText("Delete")), ("volumeBindingMode", To::OptionalText("Immediate"))],
     ),
     (
         "storage.k8s.io",
@@ -47,96 +50,83 @@ pub(super) static TABLES: &[(&str, &str, Rules)] = &[
             ("spec+/attachRequired", To::Flag(true)),
             ("spec+/podInfoOnMount", To::Flag(false)),
             ("spec+/storageCapacity", To::Flag(false)),
-            ("spec+/fsGroupPolicy", To::Text("ReadWriteOnceWithFSType")),
+            ("spec+/fsGroupPolicy", To::OptionalText("ReadWriteOnceWithFSType")),
             ("spec+/requiresRepublish", To::Flag(false)),
             ("spec+/seLinuxMount", To::Flag(false)),
+            ("spec+/volumeLifecycleModes", To::One("Persistent")),
         ],
     ),
-    ("scheduling.k8s.io", "PriorityClass", &[("preemptionPolicy", To::Text("PreemptLowerPriority"))]),
+    ("scheduling.k8s.io", "PriorityClass", &[("preemptionPolicy", To::OptionalText("PreemptLowerPriority"))]),
     ("admissionregistration.k8s.io", "MutatingWebhookConfiguration", WEBHOOKS_MUTATING),
     ("admissionregistration.k8s.io", "ValidatingWebhookConfiguration", WEBHOOKS),
     (
         "admissionregistration.k8s.io",
         "ValidatingAdmissionPolicy",
         &[
-            ("spec+/failurePolicy", To::Text("Fail")),
-            ("spec/matchConstraints/matchPolicy", To::Text("Equivalent")),
+            ("spec+/failurePolicy", To::OptionalText("Fail")),
+            ("spec/matchConstraints/matchPolicy", To::OptionalText("Equivalent")),
             ("spec/matchConstraints/namespaceSelector", To::Empty),
             ("spec/matchConstraints/objectSelector", To::Empty),
-            ("spec/matchConstraints/resourceRules/*/scope", To::Text("*")),
-            ("spec/matchConstraints/excludeResourceRules/*/scope", To::Text("*")),
+            ("spec/matchConstraints/resourceRules/*/scope", To::OptionalText("*")),
+            ("spec/matchConstraints/excludeResourceRules/*/scope", To::OptionalText("*")),
         ],
     ),
     (
         "admissionregistration.k8s.io",
         "MutatingAdmissionPolicy",
         &[
-            ("spec+/failurePolicy", To::Text("Fail")),
-            ("spec/matchConstraints/matchPolicy", To::Text("Equivalent")),
+            ("spec+/failurePolicy", To::OptionalText("Fail")),
+            ("spec/matchConstraints/matchPolicy", To::OptionalText("Equivalent")),
             ("spec/matchConstraints/namespaceSelector", To::Empty),
             ("spec/matchConstraints/objectSelector", To::Empty),
-            ("spec/matchConstraints/resourceRules/*/scope", To::Text("*")),
-            ("spec/matchConstraints/excludeResourceRules/*/scope", To::Text("*")),
+            ("spec/matchConstraints/resourceRules/*/scope", To::OptionalText("*")),
+            ("spec/matchConstraints/excludeResourceRules/*/scope", To::OptionalText("*")),
         ],
     ),
     (
         "admissionregistration.k8s.io",
         "ValidatingAdmissionPolicyBinding",
         &[
-            ("spec/matchResources/matchPolicy", To::Text("Equivalent")),
+            ("spec/matchResources/matchPolicy", To::OptionalText("Equivalent")),
             ("spec/matchResources/namespaceSelector", To::Empty),
             ("spec/matchResources/objectSelector", To::Empty),
+            ("spec/matchResources/resourceRules/*/scope", To::OptionalText("*")),
+            ("spec/matchResources/excludeResourceRules/*/scope", To::OptionalText("*")),
         ],
     ),
     (
         "admissionregistration.k8s.io",
         "MutatingAdmissionPolicyBinding",
         &[
-            ("spec/matchResources/matchPolicy", To::Text("Equivalent")),
+            ("spec/matchResources/matchPolicy", To::OptionalText("Equivalent")),
             ("spec/matchResources/namespaceSelector", To::Empty),
             ("spec/matchResources/objectSelector", To::Empty),
+            ("spec/matchResources/resourceRules/*/scope", To::OptionalText("*")),
+            ("spec/matchResources/excludeResourceRules/*/scope", To::OptionalText("*")),
         ],
     ),
-    ("flowcontrol.apiserver.k8s.io", "FlowSchema", &[("spec+/matchingPrecedence", To::Int(1000))]),
-    (
-        "resource.k8s.io",
-        "ResourceClaim",
-        &[
-            ("spec/devices/requests/*/exactly/allocationMode", To::Text("ExactCount")),
-            ("spec/devices/requests/*/exactly/tolerations/*/operator", To::Text("Equal")),
-            ("spec/devices/requests/*/firstAvailable/*/allocationMode", To::Text("ExactCount")),
-        ],
-    ),
-    (
-        "resource.k8s.io",
-        "ResourceClaimTemplate",
-        &[
-            ("spec/spec/devices/requests/*/exactly/allocationMode", To::Text("ExactCount")),
-            ("spec/spec/devices/requests/*/exactly/tolerations/*/operator", To::Text("Equal")),
-            ("spec/spec/devices/requests/*/firstAvailable/*/allocationMode", To::Text("ExactCount")),
-        ],
-    ),
+    ("flowcontrol.apiserver.k8s.io", "FlowSchema", &[("spec+/matchingPrecedence", To::NonZero(1000))]),
     ("apiregistration.k8s.io", "APIService", &[("spec/service/port", To::Int(443))]),
 ];
 
 static WEBHOOKS: Rules = &[
-    ("webhooks/*/failurePolicy", To::Text("Fail")),
-    ("webhooks/*/matchPolicy", To::Text("Equivalent")),
+    ("webhooks/*/failurePolicy", To::OptionalText("Fail")),
+    ("webhooks/*/matchPolicy", To::OptionalText("Equivalent")),
     ("webhooks/*/namespaceSelector", To::Empty),
     ("webhooks/*/objectSelector", To::Empty),
     ("webhooks/*/timeoutSeconds", To::Int(10)),
-    ("webhooks/*/rules/*/scope", To::Text("*")),
+    ("webhooks/*/rules/*/scope", To::OptionalText("*")),
     ("webhooks/*/clientConfig/service/port", To::Int(443)),
 ];
 
 static WEBHOOKS_MUTATING: Rules = &[
-    ("webhooks/*/failurePolicy", To::Text("Fail")),
-    ("webhooks/*/matchPolicy", To::Text("Equivalent")),
+    ("webhooks/*/failurePolicy", To::OptionalText("Fail")),
+    ("webhooks/*/matchPolicy", To::OptionalText("Equivalent")),
     ("webhooks/*/namespaceSelector", To::Empty),
     ("webhooks/*/objectSelector", To::Empty),
     ("webhooks/*/timeoutSeconds", To::Int(10)),
-    ("webhooks/*/reinvocationPolicy", To::Text("Never")),
-    ("webhooks/*/rules/*/scope", To::Text("*")),
+    ("webhooks/*/reinvocationPolicy", To::OptionalText("Never")),
+    ("webhooks/*/rules/*/scope", To::OptionalText("*")),
     ("webhooks/*/clientConfig/service/port", To::Int(443)),
 ];
 
@@ -159,10 +149,14 @@ pub(super) fn namespace(object: &mut Value) {
     if !name.is_empty() {
         MetaMut::of(object).set_label("kubernetes.io/metadata.name", &name);
     }
+    rules::apply(object, &[("status+/phase", To::Text("Active"))]);
 }
 
-/// `allocatable` defaults to `capacity`.
+/// `allocatable` defaults to `capacity`, and `podCIDR` is the first of `podCIDRs`.
 pub(super) fn node(object: &mut Value) {
+    if let Some(spec) = object.get_mut("spec") {
+        first_of_list(spec, "podCIDR", "podCIDRs", "");
+    }
     if let Some(status) = object.get_mut("status")
         && let Some(capacity) = tree::at(status, "/capacity").cloned()
     {
@@ -239,17 +233,14 @@ pub(super) fn priority_level(object: &mut Value) {
     static LIMITED: Rules = &[
         ("spec/limited/nominalConcurrencyShares", To::Int(30)),
         ("spec/limited/lendablePercent", To::Int(0)),
-        ("spec/limited/limitResponse/queuing/handSize", To::Int(8)),
-        ("spec/limited/limitResponse/queuing/queues", To::Int(64)),
-        ("spec/limited/limitResponse/queuing/queueLengthLimit", To::Int(50)),
+        ("spec/limited/limitResponse/queuing/handSize", To::NonZero(8)),
+        ("spec/limited/limitResponse/queuing/queues", To::NonZero(64)),
+        ("spec/limited/limitResponse/queuing/queueLengthLimit", To::NonZero(50)),
     ];
     static EXEMPT: Rules =
-        &[("spec/exempt+/nominalConcurrencyShares", To::Int(0)), ("spec/exempt+/lendablePercent", To::Int(0))];
-    match tree::text(object, "/spec/type") {
-        "Limited" => rules::apply(object, LIMITED),
-        "Exempt" => rules::apply(object, EXEMPT),
-        _ => {}
-    }
+        &[("spec/exempt/nominalConcurrencyShares", To::Int(0)), ("spec/exempt/lendablePercent", To::Int(0))];
+    rules::apply(object, LIMITED);
+    rules::apply(object, EXEMPT);
 }
 
 pub(super) fn custom_resource_definition(object: &mut Value) {

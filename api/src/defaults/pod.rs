@@ -1,12 +1,18 @@
 //! Defaults of pods and of the pod templates inside workloads.
 
+use std::sync::LazyLock;
+
+use regex::Regex;
 use serde_json::{Value, json};
 
-use super::quantities;
+use super::first_of_list;
 use super::rules::{self, Rules, To};
+use crate::amounts::{self, Amounts, Side};
 use crate::tree;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+/// Of a reference without its digest, as far as it matters for the pull policy.
+const REFERENCE_BYTES_MAX: usize = 255 + ":latest".len();
 
 static SPEC: Rules = &[
     ("dnsPolicy", To::Text("ClusterFirst")),
@@ -21,18 +27,18 @@ static SPEC: Rules = &[
     ("volumes/*/projected/defaultMode", To::Int(0o644)),
     ("volumes/*/projected/sources/*/serviceAccountToken/expirationSeconds", To::Int(3600)),
     ("volumes/*/projected/sources/*/downwardAPI/items/*/fieldRef/apiVersion", To::Text("v1")),
-    ("volumes/*/hostPath/type", To::Text("")),
+    ("volumes/*/hostPath/type", To::OptionalText("")),
     ("volumes/*/iscsi/iscsiInterface", To::Text("default")),
     ("volumes/*/rbd/pool", To::Text("rbd")),
     ("volumes/*/rbd/user", To::Text("admin")),
     ("volumes/*/rbd/keyring", To::Text("/etc/ceph/keyring")),
-    ("volumes/*/azureDisk/cachingMode", To::Text("ReadWrite")),
-    ("volumes/*/azureDisk/kind", To::Text("Shared")),
-    ("volumes/*/azureDisk/fsType", To::Text("ext4")),
+    ("volumes/*/azureDisk/cachingMode", To::OptionalText("ReadWrite")),
+    ("volumes/*/azureDisk/kind", To::OptionalText("Shared")),
+    ("volumes/*/azureDisk/fsType", To::OptionalText("ext4")),
     ("volumes/*/azureDisk/readOnly", To::Flag(false)),
     ("volumes/*/scaleIO/storageMode", To::Text("ThinProvisioned")),
     ("volumes/*/scaleIO/fsType", To::Text("xfs")),
-    ("volumes/*/ephemeral/volumeClaimTemplate/spec+/volumeMode", To::Text("Filesystem")),
+    ("volumes/*/ephemeral/volumeClaimTemplate/spec+/volumeMode", To::OptionalText("Filesystem")),
 ];
 
 static CONTAINER: Rules = &[
@@ -41,6 +47,7 @@ static CONTAINER: Rules = &[
     ("terminationMessagePolicy", To::Text("File")),
     ("ports/*/protocol", To::Text("TCP")),
     ("env/*/valueFrom/fieldRef/apiVersion", To::Text("v1")),
+    ("env/*/valueFrom/fileKeyRef/optional", To::Flag(false)),
     ("lifecycle/postStart/httpGet/path", To::Text("/")),
     ("lifecycle/postStart/httpGet/scheme", To::Text("HTTP")),
     ("lifecycle/preStop/httpGet/path", To::Text("/")),
@@ -54,11 +61,14 @@ static PROBE: Rules = &[
     ("failureThreshold", To::Int(3)),
     ("httpGet/path", To::Text("/")),
     ("httpGet/scheme", To::Text("HTTP")),
-    ("grpc/service", To::Text("")),
+    ("grpc/service", To::OptionalText("")),
 ];
 
 /// Defaults of a pod, with those that templates do not get: service links, requests from limits, host ports.
 pub(super) fn pod(object: &mut Value) {
+    if let Some(status) = object.get_mut("status") {
+        first_of_list(status, "podIP", "podIPs", "ip");
+    }
     let Some(spec) = tree::object(object, "spec") else { return };
     self::spec(spec);
     // Templates keep a negative grace period; a pod gets the shortest one in which it still receives the termination
@@ -76,8 +86,33 @@ pub(super) fn pod(object: &mut Value) {
             }
         }
     }
-    if tree::map(spec, "/resources/limits").is_some() {
-        requests_from_limits(spec);
+    if !tree::same(spec.get("resources"), None) {
+        pod_level_resources(spec);
+    }
+}
+
+/// A pod's limit of huge pages defaults to the sum of its containers'. If it has limits, its requests default to the
+/// sum of its containers', or else to its limits.
+fn pod_level_resources(spec: &mut Value) {
+    let is_huge = |name: &str| name.starts_with("hugepages-");
+    let own = |pointer| Amounts::at(spec, pointer);
+    let own_requests = own("/resources/requests");
+    let mut limits =
+        amounts::of_containers(spec, Side::Limits).only(|name| is_huge(name) && own_requests.get(name).is_none());
+    limits.extend(&own("/resources/limits"));
+    if limits.is_empty() {
+        return;
+    }
+    let mut requests = limits.only(amounts::is_pod_level);
+    requests.extend(
+        &amounts::of_containers(spec, Side::Requests).only(|name| amounts::is_pod_level(name) && !is_huge(name)),
+    );
+    requests.extend(&own_requests);
+    let Some(resources) = spec.get_mut("resources") else { return };
+    for (key, amounts) in
+        [("limits", limits), ("requests", requests)].into_iter().filter(|(_, amounts)| !amounts.is_empty())
+    {
+        tree::set(resources, key, amounts.to_value());
     }
 }
 
@@ -117,7 +152,7 @@ fn default_volume(volume: &mut Value) {
     if fields.iter().all(|(key, value)| key == "name" || value.is_null()) {
         tree::set(volume, "emptyDir", json!({}));
     }
-    let reference = tree::some_text(volume, "/image/reference").map(image_pull_policy);
+    let reference = volume.get("image").map(|image| image_pull_policy(tree::text(image, "/reference")));
     if let (Some(policy), Some(image)) = (reference, volume.get_mut("image")) {
         tree::set_default(image, "pullPolicy", policy);
     }
@@ -130,16 +165,17 @@ fn default_container(container: &mut Value) {
             rules::apply(probe, PROBE);
         }
     }
-    let policy = image_pull_policy(tree::text(container, "/image"));
     if tree::text(container, "/imagePullPolicy").is_empty() {
+        let policy = image_pull_policy(tree::text(container, "/image"));
         tree::set(container, "imagePullPolicy", policy);
     }
-    quantities::round_to_milli(container.pointer_mut("/resources/requests"));
-    quantities::round_to_milli(container.pointer_mut("/resources/limits"));
 }
 
-/// `Always` for images tagged `latest` or not tagged at all, `IfNotPresent` for all others.
+/// `Always` for images tagged `latest` or not tagged at all, `IfNotPresent` for all others and for invalid references.
 pub fn image_pull_policy(image: &str) -> &'static str {
+    if !is_reference(image) {
+        return "IfNotPresent";
+    }
     let name = image.rsplit('/').next().unwrap_or_default();
     let is_latest = match (name.contains('@'), name.split_once(':')) {
         (true, _) => name.split('@').next().is_some_and(|name| name.ends_with(":latest")),
@@ -147,6 +183,18 @@ pub fn image_pull_policy(image: &str) -> &'static str {
         (false, None) => true,
     };
     if is_latest { "Always" } else { "IfNotPresent" }
+}
+
+/// Whether `image` has the form `[host[:port]/]path[:tag][@digest]` of the distribution specification.
+fn is_reference(image: &str) -> bool {
+    static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
+        let label = "[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?";
+        let host = format!(r"({label}(\.{label})*|\[[a-fA-F0-9:]+\])(:[0-9]+)?");
+        let part = "[a-z0-9]+(([._]|__|-+)[a-z0-9]+)*";
+        let pattern = format!("^({host}/)?{part}(/{part})*(:[a-zA-Z0-9_][a-zA-Z0-9_.-]*)?(@.+)?$");
+        Regex::new(&pattern).expect("a fixed pattern compiles")
+    });
+    image.split('@').next().unwrap_or_default().len() <= REFERENCE_BYTES_MAX && REFERENCE.is_match(image)
 }
 
 /// A missing request defaults to the limit.

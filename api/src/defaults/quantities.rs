@@ -1,4 +1,4 @@
-//! Stores every quantity of the schema in canonical form (`0.5` is `500m`). Container requests and limits are rounded
+//! Stores every quantity of the schema in canonical form (`0.5` is `500m`). Resource lists are rounded
 //! up to milli-units, the finest that a node can account for.
 
 use serde_json::Value;
@@ -20,6 +20,11 @@ pub(super) fn canonicalize(value: &mut Value, schema: &'static Message) {
         let Some(message) = field.message() else { continue };
         match (field.cardinality, child) {
             (Cardinality::List, Value::Array(items)) => items.iter_mut().for_each(|item| canonicalize(item, message)),
+            (Cardinality::Map, Value::Object(entries))
+                if message.shape == Shape::Quantity && schema.package().short == "core.v1" =>
+            {
+                entries.values_mut().for_each(round_to_milli);
+            }
             (Cardinality::Map, Value::Object(entries)) => {
                 entries.values_mut().for_each(|entry| canonicalize(entry, message));
             }
@@ -29,12 +34,8 @@ pub(super) fn canonicalize(value: &mut Value, schema: &'static Message) {
     }
 }
 
-/// Rounds the amounts of a resource list up to milli-units.
-pub(super) fn round_to_milli(list: Option<&mut Value>) {
-    let Some(Value::Object(amounts)) = list else { return };
-    for amount in amounts.values_mut() {
-        if let Ok(quantity) = Quantity::from_value(amount) {
-            *amount = Value::from(quantity.rounded_to_milli().to_string());
-        }
+fn round_to_milli(amount: &mut Value) {
+    if let Ok(quantity) = Quantity::from_value(amount) {
+        *amount = Value::from(quantity.rounded_to_milli().to_string());
     }
 }

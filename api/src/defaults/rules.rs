@@ -10,9 +10,17 @@ use crate::tree;
 /// A default value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum To {
+    /// For a plain string, in which Go cannot distinguish empty from unset.
     Text(&'static str),
+    /// For a pointer to a string. An empty one stays, and validation rejects it.
+    OptionalText(&'static str),
+    /// For a plain number, in which Go cannot distinguish zero from unset.
+    NonZero(i64),
+    /// For a pointer to a number.
     Int(i64),
     Flag(bool),
+    /// A list of one string.
+    One(&'static str),
     /// `{}`
     Empty,
 }
@@ -20,9 +28,10 @@ pub(super) enum To {
 impl To {
     fn value(self) -> Value {
         match self {
-            Self::Text(text) => Value::from(text),
-            Self::Int(number) => Value::from(number),
+            Self::Text(text) | Self::OptionalText(text) => Value::from(text),
+            Self::Int(number) | Self::NonZero(number) => Value::from(number),
             Self::Flag(flag) => Value::from(flag),
+            Self::One(text) => json!([text]),
             Self::Empty => json!({}),
         }
     }
@@ -39,13 +48,11 @@ pub(super) fn apply(object: &mut Value, rules: Rules) {
 
 fn apply_one(value: &mut Value, path: &str, to: To) {
     let Some((head, rest)) = path.split_once('/') else {
-        // Upstream cannot distinguish an empty string from an absent field, so it counts as missing.
-        if let (To::Text(_), Some(Value::String(text))) = (to, value.get(path))
-            && text.is_empty()
-        {
-            tree::remove(value, path);
+        match (to, value.get(path)) {
+            (To::Text(_), Some(found)) if found == "" => tree::set(value, path, to.value()),
+            (To::NonZero(_), Some(found)) if found == 0 => tree::set(value, path, to.value()),
+            _ => tree::set_default(value, path, to.value()),
         }
-        tree::set_default(value, path, to.value());
         return;
     };
     if head == "*" {

@@ -33,14 +33,12 @@ static STATEFUL_SET: Rules = &[
     ("spec+/persistentVolumeClaimRetentionPolicy+/whenDeleted", To::Text("Retain")),
     ("spec+/persistentVolumeClaimRetentionPolicy+/whenScaled", To::Text("Retain")),
     ("spec+/revisionHistoryLimit", To::Int(10)),
-    ("spec+/volumeClaimTemplates/*/apiVersion", To::Text("v1")),
-    ("spec+/volumeClaimTemplates/*/kind", To::Text("PersistentVolumeClaim")),
-    ("spec+/volumeClaimTemplates/*/spec+/volumeMode", To::Text("Filesystem")),
+    ("spec+/volumeClaimTemplates/*/spec+/volumeMode", To::OptionalText("Filesystem")),
     ("spec+/volumeClaimTemplates/*/status+/phase", To::Text("Pending")),
 ];
 
 static JOB: Rules = &[
-    ("spec+/completionMode", To::Text("NonIndexed")),
+    ("spec+/completionMode", To::OptionalText("NonIndexed")),
     ("spec+/suspend", To::Flag(false)),
     ("spec+/manualSelector", To::Flag(false)),
     ("spec+/podFailurePolicy/rules/*/onPodConditions/*/status", To::Text("True")),
@@ -70,7 +68,10 @@ pub(super) fn replica_set(object: &mut Value) {
 /// The labels of the template stand in for a missing selector and for missing labels.
 pub(super) fn replication_controller(object: &mut Value) {
     rules::apply(object, &[("spec+/replicas", To::Int(1))]);
-    template(object);
+    // Only this kind can tell a missing template from an empty one.
+    if tree::at(object, "/spec/template").is_some() {
+        template(object);
+    }
     let labels = tree::map(object, "/spec/template/metadata/labels").filter(|labels| !labels.is_empty()).cloned();
     if let Some(labels) = labels {
         if tree::map(object, "/spec/selector").is_none_or(|selector| selector.is_empty())
@@ -95,9 +96,16 @@ pub(super) fn daemon_set(object: &mut Value) {
 }
 
 pub(super) fn stateful_set(object: &mut Value) {
+    if tree::text(object, "/spec/updateStrategy/type").is_empty() {
+        rules::apply(object, &[("spec+/updateStrategy+/rollingUpdate", To::Empty)]);
+    }
     rules::apply(object, STATEFUL_SET);
+    for claim in tree::list_mut(object, "/spec/volumeClaimTemplates") {
+        tree::set(claim, "apiVersion", "v1");
+        tree::set(claim, "kind", "PersistentVolumeClaim");
+    }
     if tree::text(object, "/spec/updateStrategy/type") == "RollingUpdate" {
-        rules::apply(object, &[("spec/updateStrategy/rollingUpdate+/partition", To::Int(0))]);
+        rules::apply(object, &[("spec/updateStrategy/rollingUpdate/partition", To::Int(0))]);
     }
     template(object);
 }

@@ -14,6 +14,15 @@ use crate::{
 /// Component of patch bodies; it has no message.
 pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
+/// Keywords that the schema table cannot express: message, field, keyword and value.
+const KEYWORDS: &[(&str, &str, &str, &str)] = &[
+    ("AzureDiskVolumeSource", "cachingMode", "default", "ReadWrite"),
+    ("AzureDiskVolumeSource", "kind", "default", "Shared"),
+    ("PersistentVolumeClaimStatus", "allocatedResourceStatuses", "x-kubernetes-map-type", "granular"),
+    ("PersistentVolumeSpec", "claimRef", "x-kubernetes-map-type", "granular"),
+    ("PodDisruptionBudgetSpec", "selector", "x-kubernetes-patch-strategy", "replace"),
+];
+
 /// Components by name. `described` holds schemas whose descriptions are taken over.
 pub(super) fn components(kinds: &[&Arc<Kind>], grammar: Grammar, described: &Map<String, Value>) -> Map<String, Value> {
     let mut todo: Vec<&'static Message> = Vec::new();
@@ -113,6 +122,8 @@ impl Writer<'_> {
         if let Some(extensions) = property.as_object_mut() {
             self.defaults(field, extensions);
             extend(field, extensions);
+            let keywords = KEYWORDS.iter().filter(|(message, name, ..)| (*message, *name) == (owner.name, field.json));
+            extensions.extend(keywords.map(|(.., keyword, value)| ((*keyword).to_owned(), json!(value))));
         }
         property
     }

@@ -46,6 +46,11 @@ impl Rule {
     }
 }
 
+/// The one map with the patch strategy `replace`.
+fn is_replaced(owner: &Message, field: &str) -> bool {
+    field == "selector" && owner.name == "PodDisruptionBudgetSpec"
+}
+
 fn inner(field: &Field) -> Schema {
     field.message()
 }
@@ -82,7 +87,9 @@ fn merge_field(original: &mut Object, key: String, value: Value, schema: Schema)
     }
     let rule = Rule::of(schema, &key);
     let merged = match (original.get_mut(&key).map(Value::take), value) {
-        (Some(Value::Object(old)), Value::Object(new)) => Value::Object(merge_map(old, new, rule.inner)?),
+        (Some(Value::Object(old)), Value::Object(new)) if !schema.is_some_and(|owner| is_replaced(owner, &key)) => {
+            Value::Object(merge_map(old, new, rule.inner)?)
+        }
         (Some(Value::Array(old)), Value::Array(new)) if rule.merge => Value::Array(merge_list(old, new, &key, rule)?),
         (_, Value::Array(new)) if !rule.merge => Value::Array(new),
         (_, mut new) => {

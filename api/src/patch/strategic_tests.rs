@@ -39,6 +39,12 @@ fn refused(document: Value, patch: Value, want: &str) {
 }
 
 #[test]
+fn the_selector_of_a_disruption_budget_is_replaced() {
+    let selects = |label: &str| json!({"selector": {"matchLabels": {label: "x"}}});
+    check_as("policy.v1.PodDisruptionBudgetSpec", selects("a"), selects("b"), selects("b"));
+}
+
+#[test]
 fn lists_with_a_merge_key_merge_by_it() {
     check_pod(
         json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "1"}]}),

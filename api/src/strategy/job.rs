@@ -7,11 +7,20 @@ use crate::tree;
 
 /// Makes the selector of a new job and labels its template to match. Call once the job has its uid.
 ///
-/// A job with `manualSelector` brings a selector of its own and is left as it is.
+/// A job with `manualSelector` brings a selector of its own. A job without labels gets those of its template.
 pub fn select_own_pods(job: &mut Value) {
-    if tree::flag(job, "/spec/manualSelector") {
-        return;
+    if !tree::flag(job, "/spec/manualSelector") {
+        generate_selector(job);
     }
+    if tree::map(job, "/metadata/labels").is_none_or(|labels| labels.is_empty())
+        && let Some(labels) = tree::at(job, "/spec/template/metadata/labels").cloned()
+        && let Some(metadata) = tree::object(job, "metadata")
+    {
+        tree::set(metadata, "labels", labels);
+    }
+}
+
+fn generate_selector(job: &mut Value) {
     let (name, uid) = (Meta::of(job).name().to_owned(), Meta::of(job).uid().to_owned());
     let Some(spec) = tree::object(job, "spec") else { return };
     let labels = tree::object(spec, "template")

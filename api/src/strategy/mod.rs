@@ -4,24 +4,31 @@
 //! Pure functions on trees. The order of a write is: decode, default, prepare (here), admission, validate, store.
 
 mod api_service;
+mod claim;
 mod daemon_set;
 mod deletion;
+mod devices;
 mod job;
 mod pod;
 mod rows;
 mod scale;
 mod service;
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use crate::kinds::Kind;
 use crate::meta::{Meta, MetaMut};
-use crate::{codec, tree};
+use crate::{codec, limits, tree};
 
 pub use api_service::local_condition;
 pub use deletion::{Deletion, begin_deletion};
+pub(crate) use devices::device_id;
+pub use devices::stamp_taints;
 pub use job::select_own_pods;
-pub use pod::{gated_condition, qos_class};
+pub(crate) use pod::APPARMOR_PREFIX;
+pub use pod::{apparmor_fields, gated_condition, qos_class};
 pub use rows::Dependents;
 pub use scale::{replicas, scale_of, set_scale};
 
@@ -48,11 +55,7 @@ pub fn dependents(kind: &Kind) -> Dependents {
 /// Prepares a decoded, defaulted body for creation: sets the initial status and generation, and clears deletion
 /// metadata. The registry sets name, uid and creation time.
 pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
-    MetaMut::of(object)
-        .clear("deletionTimestamp")
-        .clear("deletionGracePeriodSeconds")
-        .clear("selfLink")
-        .clear("generation");
+    MetaMut::of(object).clear("deletionTimestamp").clear("deletionGracePeriodSeconds").clear("selfLink");
     let generation = rows::of(kind).first_generation;
     if generation > 0 {
         MetaMut::of(object).set_generation(generation);
@@ -64,8 +67,10 @@ pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
     if kind.is("apps", "DaemonSet") {
         daemon_set::count_template(object, None);
     }
+    normalize(kind, object);
     match (kind.group(), kind.kind()) {
         ("", "Pod") => {
+            pod::merge_label_keys(object);
             let status = json!({"phase": "Pending", "qosClass": qos_class(object)});
             tree::set(object, "status", status);
         }
@@ -80,6 +85,7 @@ pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
         ("", "PersistentVolume" | "PersistentVolumeClaim") => {
             tree::set(object, "status", json!({"phase": "Pending"}));
         }
+        ("networking.k8s.io", "Ingress") => tree::set(object, "status", json!({"loadBalancer": {}})),
         _ if kind.rules().is_some() => {}
         _ if kind.has_status() && object.get("status").is_none() => {
             tree::set(object, "status", json!({}));
@@ -87,6 +93,42 @@ pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// Brings fields into the form in which they are stored, on every write of the object itself.
+pub(crate) fn normalize(kind: &Kind, object: &mut Value) {
+    match (kind.group(), kind.kind()) {
+        ("", "PersistentVolumeClaim") => claim::align_data_sources(object),
+        ("", "ServiceAccount") => {
+            let secrets = tree::list_mut(object, "/secrets").iter_mut().filter_map(Value::as_object_mut);
+            secrets.for_each(|secret| secret.retain(|key, _| key == "name"));
+        }
+        ("discovery.k8s.io", "EndpointSlice") => {
+            // Only v1beta1 could write this field.
+            tree::list_mut(object, "/endpoints")
+                .iter_mut()
+                .for_each(|one| drop(tree::remove(one, "deprecatedTopology")));
+        }
+        _ => {}
+    }
+}
+
+/// Removes repeated owner references, and returns a warning if there were any.
+pub fn drop_duplicate_owners(object: &mut Value) -> Option<String> {
+    let owners =
+        object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut().filter(|list| list.len() > 1)?;
+    let (mut seen, mut uids) = (HashSet::new(), Vec::new());
+    owners.retain(|owner| {
+        let is_first = seen.insert(owner.to_string());
+        uids.extend((!is_first).then(|| tree::text(owner, "/uid").to_owned()));
+        is_first
+    });
+    let mut uids = Some(uids).filter(|uids| !uids.is_empty())?.join(", ");
+    uids.truncate(uids.floor_char_boundary(limits::WARNING_BYTES_MAX));
+    Some(format!(
+        ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
+         reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {uids}"
+    ))
 }
 
 /// Adds the `kubernetes` finalizer, so that the namespace controller empties a namespace before it is removed.
@@ -109,6 +151,7 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
     if kind.has_status() {
         keep(new, old, "status");
     }
+    normalize(kind, new);
     match (kind.group(), kind.kind()) {
         ("", "Service") => service::normalize(new, Some(old)),
         // Finalizers of namespaces have a subresource of their own.
@@ -216,6 +259,7 @@ fn status_only(kind: &Kind, new: &mut Value, old: &Value) {
     }
     match (kind.group(), kind.kind()) {
         ("", "Pod") => pod::keep_status(new, old),
+        ("resource.k8s.io", "ResourceClaim") => devices::drop_deallocated(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest") => VERDICTS.into_iter().for_each(|verdict| {
             keep_conditions(new, old, verdict);
         }),

@@ -1,13 +1,16 @@
-//! Pods: the QoS class, and the restricted writes that their subresources allow.
+//! Pods: the QoS class, the fields that are derived on creation, and the restricted writes that their subresources allow.
 
 use std::collections::{HashMap, VecDeque};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::meta::format_time;
+use crate::meta::{Meta, format_time};
 use crate::quantity::Quantity;
 use crate::tree;
+
+/// Before the name of a container: the annotation that preceded `appArmorProfile`.
+pub(crate) const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// The QoS class (`Guaranteed`, `Burstable` or `BestEffort`), from the resources of the containers or of the pod as a
 /// whole.
@@ -71,12 +74,80 @@ pub fn gated_condition(pod: &mut Value, now: Timestamp) {
     tree::set(status, "conditions", conditions);
 }
 
-/// Preserves fields across a status write: the QoS class always, and `observedGeneration` of the status and of each
-/// condition if the write omits it.
+/// Adds the pod's own values of `matchLabelKeys` and `mismatchLabelKeys` to the selectors of its affinities and spread
+/// constraints, so that later changes of its labels do not change them.
+pub(super) fn merge_label_keys(pod: &mut Value) {
+    if pod["spec"].get("affinity").or(pod["spec"].get("topologySpreadConstraints")).is_none() {
+        return;
+    }
+    let labels = pod["metadata"]["labels"].clone();
+    let merge = |term: &mut Value| {
+        let mut added = Vec::new();
+        for (list, operator) in [("/matchLabelKeys", "In"), ("/mismatchLabelKeys", "NotIn")] {
+            let keys = tree::list(term, list).iter().filter_map(Value::as_str);
+            added.extend(
+                keys.filter_map(|key| Some(json!({"key": key, "operator": operator, "values": [labels.get(key)?]}))),
+            );
+        }
+        if let Some(selector) = term.get_mut("labelSelector").filter(|_| !added.is_empty()) {
+            let expressions = [tree::list(selector, "/matchExpressions"), &added].concat();
+            tree::set(selector, "matchExpressions", expressions);
+        }
+    };
+    tree::list_mut(pod, "/spec/topologySpreadConstraints").iter_mut().for_each(merge);
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        let list = |name: &str| format!("/spec/affinity/{kind}/{name}DuringSchedulingIgnoredDuringExecution");
+        tree::list_mut(pod, &list("required")).iter_mut().for_each(merge);
+        tree::list_mut(pod, &list("preferred"))
+            .iter_mut()
+            .filter_map(|one| one.get_mut("podAffinityTerm"))
+            .for_each(merge);
+    }
+}
+
+/// Gives a container the AppArmor profile of its annotation, unless it has or inherits that profile. Returns a
+/// deprecation warning for each annotation that was needed.
+pub fn apparmor_fields(pod: &mut Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !tree::entries(pod, "/metadata/annotations").any(|(key, _)| key.starts_with(APPARMOR_PREFIX))
+        || pod["spec"]["os"]["name"] == "windows"
+    {
+        return warnings;
+    }
+    let (metadata, inherited) =
+        (json!({"metadata": pod["metadata"]}), pod["spec"]["securityContext"]["appArmorProfile"].clone());
+    for list in ["/spec/containers", "/spec/initContainers"] {
+        for container in tree::list_mut(pod, list) {
+            let key = format!("{APPARMOR_PREFIX}{}", tree::text(container, "/name"));
+            let profile = match Meta::of(&metadata).annotation(&key).unwrap_or_default() {
+                "unconfined" => json!({"type": "Unconfined"}),
+                "runtime/default" => json!({"type": "RuntimeDefault"}),
+                other => match other.strip_prefix("localhost/").filter(|name| !name.is_empty() && name.trim() == *name)
+                {
+                    Some(name) => json!({"type": "Localhost", "localhostProfile": name}),
+                    None => continue,
+                },
+            };
+            if profile != inherited
+                && let Some(context) = tree::object(container, "securityContext")
+                && tree::at(context, "/appArmorProfile").is_none()
+            {
+                tree::set(context, "appArmorProfile", profile);
+                let advice = r#"deprecated since v1.30; use the "appArmorProfile" field instead"#;
+                warnings.push(format!("metadata.annotations[{key}]: {advice}"));
+            }
+        }
+    }
+    warnings.truncate(crate::limits::WARNINGS_MAX);
+    warnings
+}
+
+/// Preserves fields across a status write: the QoS class, and `observedGeneration` of the status and of each
+/// condition, if the write omits them.
 pub(super) fn keep_status(new: &mut Value, old: &Value) {
     let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else { return };
     if let Some(class) = tree::some_text(old, "/status/qosClass") {
-        tree::set(status, "qosClass", class);
+        tree::set_default(status, "qosClass", class);
     }
     let Some(before) = old.get("status") else { return };
     keep_observed(status, before);

@@ -20,7 +20,10 @@ pub(super) fn normalize(new: &mut Value, old: Option<&Value>) {
     if let Some(old) = old {
         drop_unneeded(new, old);
     }
-    drop_external_name_ip_fields(new);
+    // Older servers stored this default for ExternalName Services too, and manifests were exported with it.
+    if kind(new) == "ExternalName" && matches!(tree::text(new, "/spec/internalTrafficPolicy"), "Cluster" | "Local") {
+        tree::remove(&mut new["spec"], "internalTrafficPolicy");
+    }
 }
 
 fn kind(service: &Value) -> &str {
@@ -61,7 +64,8 @@ fn take_if_unset(new: &mut Value, old: &Value, keys: &[&str]) {
     for key in keys {
         let unset = match spec.get(*key) {
             None | Some(Value::Null) => true,
-            Some(Value::String(text)) => text.is_empty(),
+            // An empty policy is not the same as none, and is rejected.
+            Some(Value::String(text)) => text.is_empty() && *key != "ipFamilyPolicy",
             Some(Value::Array(items)) => items.is_empty(),
             Some(number) => number.as_i64() == Some(0),
         };
@@ -99,14 +103,12 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
 fn cluster_ips(new: &mut Value, old: Option<&Value>) {
     let single = tree::text(new, "/spec/clusterIP").to_owned();
     let many = tree::list(new, "/spec/clusterIPs");
-    let first = many.first().and_then(Value::as_str).unwrap_or_default().to_owned();
     let has_many = !many.is_empty();
     let before = old.map(|old| tree::list(old, "/spec/clusterIPs").to_vec()).unwrap_or_default();
     let changed = old.map(|old| (single != tree::text(old, "/spec/clusterIP"), many != before));
     let Some(spec) = new.get_mut("spec").filter(|spec| spec.is_object()) else { return };
     match changed {
         None if !single.is_empty() && !has_many => tree::set(spec, "clusterIPs", json!([single])),
-        None if single.is_empty() && !first.is_empty() => tree::set(spec, "clusterIP", first),
         Some((true, false)) if single.is_empty() => drop(tree::remove(spec, "clusterIPs")),
         Some((true, false)) => tree::set(spec, "clusterIPs", json!([single])),
         // A client that knows only the old field sent it back as it was.
@@ -149,17 +151,6 @@ fn drop_unneeded(new: &mut Value, old: &Value) {
     }
     if let Some(spec) = new.get_mut("spec") {
         for key in gone {
-            tree::remove(spec, key);
-        }
-    }
-}
-
-/// An ExternalName Service has no cluster IP, so its IP settings are dropped.
-fn drop_external_name_ip_fields(service: &mut Value) {
-    if kind(service) == "ExternalName"
-        && let Some(spec) = service.get_mut("spec")
-    {
-        for key in ["ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
             tree::remove(spec, key);
         }
     }

@@ -47,7 +47,7 @@ static CONFIG_MAP: &[Column] = &[NAME, text("Data", "How many entries there are.
 static SECRET: &[Column] =
     &[NAME, text("Type", "What the secret is for."), text("Data", "How many entries there are."), AGE];
 
-static SERVICE_ACCOUNT: &[Column] = &[NAME, text("Secrets", "How many secrets the account lists."), AGE];
+static SERVICE_ACCOUNT: &[Column] = &[NAME, AGE];
 
 static EVENT: &[Column] = &[
     text("Last Seen", "When this was seen last."),
@@ -155,7 +155,7 @@ fn secret(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn service_account(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cells::name(object), cells::length(object, "/secrets"), cells::age(object, now)]
+    vec![cells::name(object), cells::age(object, now)]
 }
 
 /// Events of both groups: the newer form calls the same things by other names.

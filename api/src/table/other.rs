@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::cells::{self, NONE, UNSET};
-use super::columns::{AGE, Column, NAME, flag, number, text, wide};
+use super::columns::{AGE, Column, NAME, flag, number, text};
 use super::{Table, duration, table_of};
 use crate::tree;
 
@@ -103,7 +103,7 @@ static PRIORITY_CLASS: &[Column] = &[
     number("Value", "Priority of pods of the class."),
     flag("Global-Default", "Whether pods without a class get it."),
     AGE,
-    wide("PreemptionPolicy", "Whether pods of the class preempt others."),
+    text("PreemptionPolicy", "Whether pods of the class preempt others."),
 ];
 
 static POD_GROUP: &[Column] = &[

@@ -1,10 +1,8 @@
 //! ServiceCIDRs and IPAddresses: the ranges of Service addresses, and the allocated addresses.
 
-use std::net::IpAddr;
-
 use serde_json::Value;
 
-use super::{Errors, checks, spec};
+use super::{Errors, checks, ip, spec};
 use crate::names;
 use crate::status::FieldError;
 use crate::tree;
@@ -17,32 +15,16 @@ pub(super) fn service_cidr(object: &Value, errors: &mut Errors) {
         1 | 2 => (),
         _ => return errors.push(FieldError::invalid(&path, cidrs, "may only hold up to 2 values")),
     }
-    let before = errors.0.len();
+    let mut valid = 0;
     for (index, cidr) in cidrs.iter().enumerate() {
-        let (at, valid) = (path.index(index), errors.0.len());
-        checks::cidr(errors, cidr, &at);
-        if errors.0.len() == valid && has_host_bits(cidr) {
-            errors.push(FieldError::invalid(&at, *cidr, "must not have bits set beyond the prefix length"));
+        if let Some(network) = ip::cidr(errors, cidr, &path.index(index)) {
+            ip::canonical(errors, cidr, network, &path.index(index));
+            valid += 1;
         }
     }
-    if let [first, second] = cidrs[..]
-        && errors.0.len() == before
-        && first.contains(':') == second.contains(':')
-    {
+    if valid == 2 && !ip::is_one_per_family(cidrs.iter().copied()) {
         let text = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         errors.push(FieldError::invalid(&path, cidrs, text));
-    }
-}
-
-/// Whether a valid CIDR has bits set beyond its prefix length.
-fn has_host_bits(cidr: &str) -> bool {
-    let Some((address, length)) = cidr.split_once('/') else { return false };
-    let length: u32 = length.parse().unwrap_or(0);
-    let host = |bits: u32| u128::MAX.checked_shr(128 - bits + length).unwrap_or(0);
-    match address.parse() {
-        Ok(IpAddr::V4(address)) => u128::from(u32::from(address)) & host(32) != 0,
-        Ok(IpAddr::V6(address)) => u128::from(address) & host(128) != 0,
-        Err(_) => false,
     }
 }
 
@@ -92,7 +74,7 @@ mod tests {
     fn check(rule: impl Fn(&mut Errors), want: &[&str]) {
         let mut errors = Errors::default();
         rule(&mut errors);
-        let texts: Vec<String> = errors.0.iter().map(ToString::to_string).collect();
+        let texts: Vec<String> = errors.found.iter().map(ToString::to_string).collect();
         assert_eq!(texts.len(), want.len(), "{texts:?}");
         texts.iter().zip(want).for_each(|(text, want)| assert!(text.contains(want), "{text} has no {want}"));
     }

@@ -1,6 +1,6 @@
 //! Where a pod may run: node selectors, affinity, tolerations, spreading.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ fn node_affinity(errors: &mut Errors, node: &Value, path: &Path) {
         let path = path.child(preferred).index(index);
         weight(errors, term, &path);
         if let Some(preference) = tree::at(term, "/preference") {
-            node_term(errors, preference, &path.child("preference"));
+            node_term(errors, preference, false, &path.child("preference"));
         }
     }
 }
@@ -56,16 +56,18 @@ pub(super) fn node_selector(errors: &mut Errors, selector: &Value, path: &Path) 
         errors.push(FieldError::required(&path, "must have at least one node selector term"));
     }
     for (index, term) in terms.iter().enumerate() {
-        node_term(errors, term, &path.index(index));
+        node_term(errors, term, true, &path.index(index));
     }
 }
 
-fn node_term(errors: &mut Errors, term: &Value, path: &Path) {
-    for (index, expression) in tree::list(term, "/matchExpressions").iter().enumerate() {
-        let path = path.child("matchExpressions").index(index);
+/// The values of a preferred term need not be valid label values.
+fn node_term(errors: &mut Errors, term: &Value, is_required: bool, path: &Path) {
+    for (expression, path) in checks::items(term, "matchExpressions", path) {
         node_requirement(errors, expression, &path);
-        let key = tree::text(expression, "/key");
-        checks::invalid(errors, &path.child("key"), key, names::qualified_name(key));
+        match is_required {
+            true => checks::label_requirement(errors, expression, &path),
+            false => checks::name(errors, expression, "key", &path, names::qualified_name),
+        }
     }
     for (index, field) in tree::list(term, "/matchFields").iter().enumerate() {
         let path = path.child("matchFields").index(index);
@@ -81,24 +83,20 @@ fn node_term(errors: &mut Errors, term: &Value, path: &Path) {
             let text = "not a valid field selector key";
             errors.push(FieldError::invalid(&path.child("key"), tree::text(field, "/key"), text));
         }
+        for (name, path) in checks::strings(field, "values", &path) {
+            checks::invalid(errors, &path, name, names::dns_subdomain(name));
+        }
     }
 }
 
 fn node_requirement(errors: &mut Errors, expression: &Value, path: &Path) {
-    let values = tree::list(expression, "/values");
-    let at = path.child("values");
     match tree::text(expression, "/operator") {
-        "In" | "NotIn" if values.is_empty() => {
-            errors.push(FieldError::required(&at, "must be specified when `operator` is 'In' or 'NotIn'"));
+        "Gt" | "Lt" if tree::list(expression, "/values").len() == 1 => {}
+        "Gt" | "Lt" => {
+            let text = "must be specified single value when `operator` is 'Lt' or 'Gt'";
+            errors.push(FieldError::required(&path.child("values"), text));
         }
-        "Exists" | "DoesNotExist" if !values.is_empty() => {
-            let text = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-            errors.push(FieldError::forbidden(&at, text));
-        }
-        "Gt" | "Lt" if values.len() != 1 => {
-            errors.push(FieldError::required(&at, "must be specified single value when `operator` is 'Lt' or 'Gt'"));
-        }
-        "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
+        _ if checks::selector_operator(errors, expression, path) => {}
         other => errors.push(FieldError::invalid(&path.child("operator"), other, "not a valid selector operator")),
     }
 }
@@ -116,19 +114,54 @@ fn pod_term(errors: &mut Errors, term: &Value, path: &Path) {
     for name in tree::list(term, "/namespaces").iter().filter_map(Value::as_str) {
         checks::invalid(errors, &path.child("namespace"), name, names::dns_label(name));
     }
+    label_keys(errors, term, path);
     topology_key(errors, term, path);
+    checks::name(errors, term, "topologyKey", path, names::qualified_name);
 }
 
 fn topology_key(errors: &mut Errors, term: &Value, path: &Path) {
-    match tree::some_text(term, "/topologyKey") {
-        None => errors.push(FieldError::required(&path.child("topologyKey"), "can not be empty")),
-        Some(key) => checks::invalid(errors, &path.child("topologyKey"), key, names::qualified_name(key)),
+    if tree::text(term, "/topologyKey").is_empty() {
+        errors.push(FieldError::required(&path.child("topologyKey"), "can not be empty"));
+    }
+}
+
+/// `matchLabelKeys` and `mismatchLabelKeys`. In a pod, the strategy has already added them to the selector.
+fn label_keys(errors: &mut Errors, term: &Value, path: &Path) {
+    let selector = checks::get(term, "labelSelector");
+    for list in ["matchLabelKeys", "mismatchLabelKeys"] {
+        if selector.is_none() {
+            checks::forbid(errors, term, &[list], path, "must not be specified when labelSelector is not set");
+        }
+        for (key, path) in checks::strings(term, list, path) {
+            checks::invalid(errors, &path, key, names::qualified_name(key));
+        }
+    }
+    let (Some(selector), false) = (selector, checks::list(term, "matchLabelKeys").is_empty()) else { return };
+    let mut selected: HashSet<&str> = tree::entries(selector, "/matchLabels").map(|(key, _)| key).collect();
+    let keys = checks::list(selector, "matchExpressions").iter().map(|expression| tree::text(expression, "/key"));
+    let repeated: HashSet<&str> = keys.filter(|key| !selected.insert(key)).collect();
+    let mismatched: HashSet<&str> = checks::list(term, "mismatchLabelKeys").iter().filter_map(Value::as_str).collect();
+    for (index, (key, at)) in checks::strings(term, "matchLabelKeys", path).enumerate() {
+        if repeated.contains(key) {
+            errors.push(FieldError::invalid(
+                &path.index(index),
+                key,
+                "exists in both matchLabelKeys and labelSelector",
+            ));
+        }
+        if mismatched.contains(key) {
+            errors.push(FieldError::invalid(&at, key, "exists in both matchLabelKeys and mismatchLabelKeys"));
+        }
     }
 }
 
 pub(super) fn tolerations(errors: &mut Errors, spec: &Value, path: &Path) {
-    for (index, toleration) in tree::list(spec, "/tolerations").iter().enumerate() {
-        let path = path.child("tolerations").index(index);
+    toleration_list(errors, tree::list(spec, "/tolerations"), &path.child("tolerations"));
+}
+
+pub(super) fn toleration_list(errors: &mut Errors, tolerations: &[Value], path: &Path) {
+    for (index, toleration) in tolerations.iter().enumerate() {
+        let path = path.index(index);
         let (key, operator) = (tree::text(toleration, "/key"), tree::text(toleration, "/operator"));
         let (value, effect) = (tree::text(toleration, "/value"), tree::text(toleration, "/effect"));
         if !key.is_empty() {
@@ -145,7 +178,14 @@ pub(super) fn tolerations(errors: &mut Errors, spec: &Value, path: &Path) {
             "" | "Equal" => checks::invalid(errors, &path.child("operator"), value, names::label_value(value)),
             "Exists" if !value.is_empty() => {
                 let text = "value must be empty when `operator` is 'Exists'";
-                errors.push(FieldError::invalid(&path.child("operator"), toleration.clone(), text));
+                errors.push(FieldError::invalid(&path.child("operator"), value, text));
+            }
+            "Lt" | "Gt" if !value.parse::<i64>().is_ok_and(|number| number.to_string() == value) => {
+                errors.push(FieldError::invalid(
+                    &path.child("value"),
+                    value,
+                    "must be a valid decimal integer in canonical form",
+                ));
             }
             "Exists" | "Lt" | "Gt" => {}
             other => errors.push(FieldError::not_supported(&path.child("operator"), other, &["Equal", "Exists"])),
@@ -180,18 +220,15 @@ pub(super) fn taints(errors: &mut Errors, spec: &Value, path: &Path) {
 }
 
 pub(super) fn spread(errors: &mut Errors, spec: &Value, path: &Path) {
-    let mut seen = HashSet::new();
-    for (index, constraint) in tree::list(spec, "/topologySpreadConstraints").iter().enumerate() {
-        let path = path.child("topologySpreadConstraints").index(index);
-        let skew = tree::int(constraint, "/maxSkew").unwrap_or(0);
-        if skew <= 0 {
-            errors.push(FieldError::invalid(&path.child("maxSkew"), skew, "must be greater than zero"));
-        }
+    let mut seen = HashMap::new();
+    for (constraint, path) in checks::items(spec, "topologySpreadConstraints", path) {
+        checks::positive(errors, constraint, "maxSkew", &path);
+        label_keys(errors, constraint, &path);
         topology_key(errors, constraint, &path);
         checks::choice(errors, constraint, "whenUnsatisfiable", &path, &["DoNotSchedule", "ScheduleAnyway"], false);
         let (key, action) = (tree::text(constraint, "/topologyKey"), tree::text(constraint, "/whenUnsatisfiable"));
-        if !seen.insert((key, action)) {
-            let path = path.child("{topologyKey, whenUnsatisfiable}");
+        if let Some(earlier) = seen.insert((key, action), path.clone()) {
+            let path = earlier.child("{topologyKey, whenUnsatisfiable}");
             errors.push(FieldError::duplicate(&path, format!("{{{key}, {action}}}")));
         }
         if let Some(domains) = tree::int(constraint, "/minDomains") {

@@ -1,6 +1,4 @@
 //! HorizontalPodAutoscalers (HPAs): target, metrics and scaling behaviour.
-//!
-//! Metrics and behaviour are checked only when they change, so that objects that predate a rule can still be updated.
 
 use std::borrow::Cow;
 
@@ -25,7 +23,8 @@ static SOURCES: [(&str, &str); 5] = [
 ];
 
 pub(super) fn object(object: &Value, errors: &mut Errors) {
-    let (spec, path) = (spec_of(object), spec());
+    let object = as_v2(object);
+    let (spec, path) = (spec_of(&object), spec());
     let min = tree::int(spec, "/minReplicas");
     let max = tree::int(spec, "/maxReplicas").unwrap_or(0);
     if let Some(min) = min.filter(|min| *min < 1) {
@@ -40,35 +39,16 @@ pub(super) fn object(object: &Value, errors: &mut Errors) {
     if min.is_some_and(|min| max < min) {
         errors.push(FieldError::invalid(&at, max, "must be greater than or equal to `minReplicas`"));
     }
-    reference(errors, tree::at(spec, "/scaleTargetRef").unwrap_or(&Value::Null), &path.child("scaleTargetRef"));
+    let (target, at) = (&spec["scaleTargetRef"], path.child("scaleTargetRef"));
+    reference(errors, target, &at);
+    group(errors, target, is_replication_controller(target), &at);
+    metrics(errors, spec);
+    behavior(errors, spec);
 }
 
-pub(super) fn create(object: &Value, errors: &mut Errors) {
-    let object = as_v2(object);
-    let spec_value = spec_of(&object);
-    let target = tree::at(spec_value, "/scaleTargetRef").unwrap_or(&Value::Null);
-    group(errors, target, is_replication_controller(target), &spec().child("scaleTargetRef"));
-    metrics(errors, spec_value, true);
-    behavior(errors, spec_value);
-}
-
-pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
-    let (new, old) = (as_v2(new), as_v2(old));
-    let (new, old) = (spec_of(&new), spec_of(&old));
-    let changed = |pointer: &str| !tree::same(tree::at(new, pointer), tree::at(old, pointer));
-    if changed("/scaleTargetRef/apiVersion") || changed("/scaleTargetRef/kind") {
-        let target = tree::at(new, "/scaleTargetRef").unwrap_or(&Value::Null);
-        group(errors, target, is_replication_controller(target), &spec().child("scaleTargetRef"));
-    }
-    if changed("/metrics") {
-        let mut before = Errors::default();
-        for metric in tree::list(old, "/metrics") {
-            group(&mut before, tree::at(metric, "/object/describedObject").unwrap_or(&Value::Null), true, &spec());
-        }
-        metrics(errors, new, before.0.is_empty());
-    }
-    if changed("/behavior") {
-        behavior(errors, new);
+pub(super) fn status(new: &Value, _: &Value, errors: &mut Errors) {
+    for key in ["currentReplicas", "desiredReplicas"] {
+        checks::not_negative(errors, &new["status"], key, &Path::new("status"));
     }
 }
 
@@ -110,8 +90,7 @@ fn group(errors: &mut Errors, value: &Value, core: bool, path: &Path) {
     errors.push(FieldError::invalid(&path.child("apiVersion"), version, complaint));
 }
 
-/// With `groups`, the objects that metrics describe must have a sound `apiVersion`.
-fn metrics(errors: &mut Errors, spec_value: &Value, groups: bool) {
+fn metrics(errors: &mut Errors, spec_value: &Value) {
     for (index, metric) in tree::list(spec_value, "/metrics").iter().enumerate() {
         let path = spec().child("metrics").index(index);
         let kind = tree::text(metric, "/type");
@@ -126,7 +105,7 @@ fn metrics(errors: &mut Errors, spec_value: &Value, groups: bool) {
         let present = SOURCES.iter().filter_map(|(_, field)| Some((*field, metric.get(*field)?)));
         let present: Vec<(&str, &Value)> = present.filter(|(_, source)| source.is_object()).collect();
         if let Some((field, found)) = present.first() {
-            source(errors, field, found, groups, &path.child(field));
+            source(errors, field, found, &path.child(field));
         }
         if let Some(own) = own.filter(|own| present.iter().all(|(field, _)| field != own)) {
             let text = "must populate information for the given metric source";
@@ -142,14 +121,12 @@ fn metrics(errors: &mut Errors, spec_value: &Value, groups: bool) {
 }
 
 /// Checks one metric's source and target value.
-fn source(errors: &mut Errors, field: &str, value: &Value, groups: bool, path: &Path) {
+fn source(errors: &mut Errors, field: &str, value: &Value, path: &Path) {
     if field == "object" {
         let (described, at) =
             (tree::at(value, "/describedObject").unwrap_or(&Value::Null), path.child("describedObject"));
         reference(errors, described, &at);
-        if groups {
-            group(errors, described, true, &at);
-        }
+        group(errors, described, true, &at);
     }
     match field {
         "resource" | "containerResource" => resource(errors, field, value, path),

@@ -1,7 +1,6 @@
-//! Checks that many kinds share: numbers, names, choices, selectors, addresses, quantities.
+//! Checks that many kinds share: lists, numbers, names, choices, selectors, quantities, paths.
 
 use std::collections::HashSet;
-use std::net::IpAddr;
 
 use serde_json::Value;
 
@@ -12,6 +11,96 @@ use crate::status::{FieldError, Path};
 use crate::tree;
 
 pub(super) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
+pub(super) const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
+pub(super) const NOT_POSITIVE: &str = "must be greater than zero";
+
+/// Validates a name and returns its errors.
+pub(super) type Format = fn(&str) -> Vec<String>;
+
+/// The field `key`, unless it is absent or null.
+pub(super) fn get<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
+    value.get(key).filter(|found| !found.is_null())
+}
+
+/// The string field `key`. Decoding drops an empty string unless the field distinguishes empty from unset.
+pub(super) fn string<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
+    value.get(key).and_then(Value::as_str)
+}
+
+/// The elements of the list field `key`.
+pub(super) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+    value.get(key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+}
+
+/// The elements of the list field `key`, with their paths.
+pub(super) fn items<'a, 'p>(
+    value: &'a Value,
+    key: &'p str,
+    path: &'p Path,
+) -> impl Iterator<Item = (&'a Value, Path)> + use<'a, 'p> {
+    list(value, key).iter().enumerate().map(move |(index, item)| (item, path.child(key).index(index)))
+}
+
+/// Like [`items`], for a list of strings.
+pub(super) fn strings<'a, 'p>(
+    value: &'a Value,
+    key: &'p str,
+    path: &'p Path,
+) -> impl Iterator<Item = (&'a str, Path)> + use<'a, 'p> {
+    items(value, key, path).map(|(item, path)| (item.as_str().unwrap_or_default(), path))
+}
+
+/// Like [`items`], but a list with more than `max` elements is an error, and its elements are not returned.
+pub(super) fn at_most<'a, 'p>(
+    errors: &mut Errors,
+    value: &'a Value,
+    key: &'p str,
+    path: &'p Path,
+    max: usize,
+) -> impl Iterator<Item = (&'a Value, Path)> + use<'a, 'p> {
+    let count = list(value, key).len();
+    if count > max {
+        errors.push(FieldError::too_many(&path.child(key), count, max));
+    }
+    items(value, key, path).take(if count > max { 0 } else { max })
+}
+
+/// The string field `key`, if set, must have the format.
+pub(super) fn name(errors: &mut Errors, value: &Value, key: &str, path: &Path, format: Format) {
+    let Some(name) = string(value, key) else { return };
+    errors.extend(format(name).into_iter().map(|text| FieldError::invalid(&path.child(key), name, text)));
+}
+
+/// The string field `key` must be set and have the format.
+pub(super) fn required_name(errors: &mut Errors, value: &Value, key: &str, path: &Path, format: Format) {
+    if required(errors, value, key, path).is_some() {
+        name(errors, value, key, path, format);
+    }
+}
+
+/// The string field `key` must name a CSI or DRA driver.
+pub(super) fn driver_name(errors: &mut Errors, value: &Value, key: &str, path: &Path) {
+    required_name(errors, value, key, path, |name| names::dns_subdomain(&name.to_lowercase()));
+    max_bytes(errors, value, key, path, names::LABEL_MAX);
+}
+
+pub(super) fn max_bytes(errors: &mut Errors, value: &Value, key: &str, path: &Path, max: usize) {
+    if string(value, key).is_some_and(|text| text.len() > max) {
+        errors.push(FieldError::too_long(&path.child(key), max));
+    }
+}
+
+pub(super) fn one_of(errors: &mut Errors, found: &str, path: &Path, allowed: &[&str]) {
+    if !allowed.contains(&found) {
+        errors.push(FieldError::not_supported(path, found, allowed));
+    }
+}
+
+/// Each of the fields `keys` that is set is an error.
+pub(super) fn forbid(errors: &mut Errors, value: &Value, keys: &[&str], path: &Path, why: &str) {
+    let set = keys.iter().filter(|key| get(value, key).is_some());
+    errors.extend(set.map(|key| FieldError::forbidden(&path.child(key), why)));
+}
 
 /// Reports each of `texts` as an error of `value`.
 pub(super) fn invalid(errors: &mut Errors, path: &Path, value: &str, texts: Vec<String>) {
@@ -27,14 +116,20 @@ pub(super) fn required<'a>(errors: &mut Errors, value: &'a Value, key: &str, pat
     found
 }
 
-/// The string field `key` must be one of `allowed`, or may be missing if `optional`.
+/// The string field `key` must be one of `allowed`. It may be absent if `optional`, but not empty.
 pub(super) fn choice(errors: &mut Errors, value: &Value, key: &str, path: &Path, allowed: &[&str], optional: bool) {
-    let found = value.get(key).and_then(Value::as_str).unwrap_or_default();
-    match found {
-        "" if optional => {}
-        "" => errors.push(FieldError::required(&path.child(key), "")),
-        _ if allowed.contains(&found) => {}
-        _ => errors.push(FieldError::not_supported(&path.child(key), found, allowed)),
+    match string(value, key) {
+        Some(found) if allowed.contains(&found) => {}
+        None if optional => {}
+        None | Some("") if !optional => errors.push(FieldError::required(&path.child(key), "")),
+        found => errors.push(FieldError::not_supported(&path.child(key), found.unwrap_or_default(), allowed)),
+    }
+}
+
+/// The number at `key` must be above zero. An absent one is zero.
+pub(super) fn positive(errors: &mut Errors, value: &Value, key: &str, path: &Path) {
+    if let number @ ..=0 = value.get(key).and_then(Value::as_i64).unwrap_or(0) {
+        errors.push(FieldError::invalid(&path.child(key), number, NOT_POSITIVE));
     }
 }
 
@@ -141,24 +236,38 @@ pub(super) fn label_selector(errors: &mut Errors, selector: Option<&Value>, path
     labels(errors, selector, "/matchLabels", &path.child("matchLabels"));
     for (index, expression) in tree::list(selector, "/matchExpressions").iter().enumerate() {
         let path = path.child("matchExpressions").index(index);
-        let values = tree::list(expression, "/values");
-        match tree::text(expression, "/operator") {
-            "In" | "NotIn" if values.is_empty() => errors.push(FieldError::required(
-                &path.child("values"),
-                "must be specified when `operator` is 'In' or 'NotIn'",
-            )),
-            "Exists" | "DoesNotExist" if !values.is_empty() => errors.push(FieldError::forbidden(
-                &path.child("values"),
-                "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-            )),
-            "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            other => errors.push(FieldError::invalid(&path.child("operator"), other, "not a valid selector operator")),
+        if !selector_operator(errors, expression, &path) {
+            let operator = tree::text(expression, "/operator");
+            errors.push(FieldError::invalid(&path.child("operator"), operator, "not a valid selector operator"));
         }
-        let key = tree::text(expression, "/key");
-        invalid(errors, &path.child("key"), key, names::qualified_name(key));
-        for (index, value) in values.iter().filter_map(Value::as_str).enumerate() {
-            invalid(errors, &path.child("values").index(index), value, names::label_value(value));
+        label_requirement(errors, expression, &path);
+    }
+}
+
+/// Checks that a selector requirement has values if and only if its operator takes them. Returns false if the operator
+/// is unknown.
+pub(super) fn selector_operator(errors: &mut Errors, requirement: &Value, path: &Path) -> bool {
+    match (tree::text(requirement, "/operator"), list(requirement, "values").is_empty()) {
+        ("In" | "NotIn", true) => {
+            let text = "must be specified when `operator` is 'In' or 'NotIn'";
+            errors.push(FieldError::required(&path.child("values"), text));
         }
+        ("Exists" | "DoesNotExist", false) => {
+            let text = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            errors.push(FieldError::forbidden(&path.child("values"), text));
+        }
+        ("In" | "NotIn" | "Exists" | "DoesNotExist", _) => {}
+        _ => return false,
+    }
+    true
+}
+
+/// The key and the values of a requirement on labels.
+pub(super) fn label_requirement(errors: &mut Errors, requirement: &Value, path: &Path) {
+    let key = tree::text(requirement, "/key");
+    invalid(errors, &path.child("key"), key, names::qualified_name(key));
+    for (value, path) in strings(requirement, "values", path) {
+        invalid(errors, &path, value, names::label_value(value));
     }
 }
 
@@ -169,52 +278,6 @@ pub(super) fn unique<'a>(errors: &mut Errors, names: impl Iterator<Item = &'a st
         if !name.is_empty() && !seen.insert(name) {
             errors.push(FieldError::duplicate(&at(index), name));
         }
-    }
-}
-
-/// Parses an address in the form new fields demand.
-pub(super) fn address(errors: &mut Errors, value: &str, path: &Path) -> Option<IpAddr> {
-    let parsed = value.parse().ok();
-    if parsed.is_none() {
-        errors.push(FieldError::invalid(path, value, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"));
-    }
-    parsed
-}
-
-/// Checks `10.0.0.0/24` and the like.
-pub(super) fn cidr(errors: &mut Errors, value: &str, path: &Path) {
-    let valid = value.split_once('/').is_some_and(|(address, length)| {
-        let bits = match address.parse::<IpAddr>() {
-            Ok(IpAddr::V4(_)) => 32,
-            Ok(IpAddr::V6(_)) => 128,
-            Err(_) => return false,
-        };
-        length.parse::<u8>().is_ok_and(|length| length <= bits)
-    });
-    if !valid {
-        errors.push(FieldError::invalid(
-            path,
-            value,
-            "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-        ));
-    }
-}
-
-/// Addresses that must not be the target of service traffic.
-pub(super) fn not_special(errors: &mut Errors, value: &str, path: &Path) {
-    let Some(address) = address(errors, value, path) else { return };
-    let (link_local, multicast) = match address {
-        IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
-        IpAddr::V6(v6) => (v6.segments()[0] & 0xffc0 == 0xfe80, v6.segments()[0] & 0xff0f == 0xff02),
-    };
-    let complaints = [
-        (address.is_unspecified(), format!("may not be unspecified ({value})")),
-        (address.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)".to_owned()),
-        (link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)".to_owned()),
-        (multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned()),
-    ];
-    for (_, text) in complaints.into_iter().filter(|(applies, _)| *applies) {
-        errors.push(FieldError::invalid(path, value, text));
     }
 }
 
@@ -241,8 +304,17 @@ pub(super) fn local_path(errors: &mut Errors, value: &str, path: &Path) {
     no_backsteps(errors, value, path);
 }
 
+/// The path of a file that the kubelet writes into a volume. Names that begin with `..` are the kubelet's own.
+pub(super) fn file_path(errors: &mut Errors, value: &Value, key: &str, path: &Path) {
+    let Some(file) = required(errors, value, key, path) else { return };
+    local_path(errors, file, &path.child(key));
+    if file.starts_with("..") && !file.starts_with("../") {
+        errors.push(FieldError::invalid(&path.child(key), file, "must not start with '..'"));
+    }
+}
+
 pub(super) fn no_backsteps(errors: &mut Errors, value: &str, path: &Path) {
-    if value.split(['/', '\\']).any(|part| part == "..") {
+    if value.split('/').any(|part| part == "..") {
         errors.push(FieldError::invalid(path, value, "must not contain '..'"));
     }
 }
@@ -261,4 +333,21 @@ pub(super) fn immutable(errors: &mut Errors, new: &Value, old: &Value, pointer: 
         let bad = tree::at(new, pointer).cloned().unwrap_or_default();
         errors.push(FieldError::immutable(path, bad));
     }
+}
+
+/// The lifetime of a service account token.
+pub(super) fn token_lifetime(errors: &mut Errors, request: &Value, path: &Path) {
+    let Some(seconds) = tree::int(request, "/expirationSeconds") else { return };
+    let text = match seconds {
+        ..600 => "may not specify a duration less than 10 minutes",
+        600..=0x1_0000_0000 => return,
+        _ => "may not specify a duration larger than 2^32 seconds",
+    };
+    errors.push(FieldError::invalid(&path.child("expirationSeconds"), seconds, text));
+}
+
+/// Whether two maps of strings at `pointer` differ. An entry with an empty value counts.
+pub(super) fn entries_differ(new: &Value, old: &Value, pointer: &str) -> bool {
+    let of = |object| tree::map(object, pointer).filter(|entries| !entries.is_empty());
+    of(new) != of(old)
 }

@@ -1,13 +1,16 @@
 //! Containers of a pod: app, init and ephemeral ones.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::{Errors, checks, env, probe, resources, security};
+use super::{Errors, checks, env, mount, probe, resources, security};
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
+
+const RESTART_RULES_MAX: usize = 20;
+const EXIT_CODES_MAX: usize = 255;
 
 /// The list of the pod that a container is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +21,8 @@ pub(super) enum Role {
 }
 
 impl Role {
+    pub(super) const ALL: [Self; 3] = [Self::App, Self::Init, Self::Ephemeral];
+
     pub(super) fn key(self) -> &'static str {
         match self {
             Self::App => "containers",
@@ -27,27 +32,45 @@ impl Role {
     }
 }
 
-/// Names that containers may refer to.
+/// The pod that containers belong to.
 pub(super) struct Context<'a> {
-    pub(super) volumes: &'a HashSet<&'a str>,
-    /// Volumes backed by a PVC, which may be a block device.
+    pub(super) spec: &'a Value,
+    pub(super) volumes: &'a HashMap<&'a str, &'a Value>,
+    /// The names in `spec.resourceClaims`.
     pub(super) claims: &'a HashSet<&'a str>,
-    pub(super) host_network: bool,
     /// The containers belong to a pod rather than a template, so pod-only defaults have been applied.
     pub(super) of_pod: bool,
 }
 
-/// All containers of `role` in `spec`. `names` are those used by the lists checked before.
+/// Every container of a pod's spec, with its path.
+pub(super) fn all<'a, 'p>(spec: &'a Value, path: &'p Path) -> impl Iterator<Item = (&'a Value, Path)> + use<'a, 'p> {
+    Role::ALL.into_iter().flat_map(move |role| checks::items(spec, role.key(), path))
+}
+
+pub(super) fn by_name(spec: &Value) -> HashMap<&str, &Value> {
+    let containers = Role::ALL.into_iter().flat_map(|role| checks::list(spec, role.key()));
+    containers.map(|container| (tree::text(container, "/name"), container)).collect()
+}
+
+/// All containers of `role`. `taken` has the names of the lists that were checked before.
 pub(super) fn list<'a>(
     errors: &mut Errors,
-    spec: &'a Value,
     role: Role,
     path: &Path,
-    context: &Context<'_>,
+    context: &Context<'a>,
     taken: &mut HashSet<&'a str>,
 ) {
     let path = path.child(role.key());
-    let containers = tree::list(spec, &format!("/{}", role.key()));
+    let containers = checks::list(context.spec, role.key());
+    if role == Role::Ephemeral {
+        for (index, container) in containers.iter().enumerate() {
+            if let Some(target) =
+                tree::some_text(container, "/targetContainerName").filter(|name| !taken.contains(name))
+            {
+                errors.push(FieldError::not_found(&path.index(index).child("targetContainerName"), target));
+            }
+        }
+    }
     if role == Role::App && containers.is_empty() {
         errors.push(FieldError::required(&path, ""));
     }
@@ -61,43 +84,56 @@ pub(super) fn list<'a>(
         }
         one(errors, container, role, &path, context);
     }
-    if role == Role::App {
-        host_port_conflicts(errors, containers, &path);
+    match role {
+        Role::App => host_port_conflicts(errors, containers, &path),
+        // Init containers run one after another.
+        Role::Init => containers.chunks(1).for_each(|one| host_port_conflicts(errors, one, &path)),
+        Role::Ephemeral => {}
     }
 }
 
 fn one(errors: &mut Errors, container: &Value, role: Role, path: &Path, context: &Context<'_>) {
-    image(errors, container, path);
+    match context.of_pod {
+        true => image(errors, container, path),
+        // Templates may have a blank image that a tool replaces.
+        false => drop(checks::required(errors, container, "image", path)),
+    }
     checks::choice(errors, container, "terminationMessagePolicy", path, &["FallbackToLogsOnError", "File"], false);
     checks::choice(errors, container, "imagePullPolicy", path, &["Always", "IfNotPresent", "Never"], false);
-    env::variables(errors, container, path);
-    mounts(errors, container, path, context);
+    env::variables(errors, container, path, context.volumes);
+    mount::all(errors, container, path, context.volumes);
     security::container(errors, container, path);
-    resize_policy(errors, container, path);
+    resize_policy(errors, container, role, path, context);
     if role == Role::Ephemeral {
         forbidden_for_ephemeral(errors, container, path);
         return;
     }
-    ports(errors, container, path, context);
+    ports(errors, container, role, path, context);
     if let Some(requirements) = tree::at(container, "/resources") {
-        resources::requirements(errors, requirements, &path.child("resources"));
+        resources::of_container(errors, requirements, context.claims, &path.child("resources"));
     }
-    let is_sidecar = role == Role::Init && tree::text(container, "/restartPolicy") == "Always";
-    if role == Role::App || is_sidecar {
+    if !runs_once(container, role) {
         probe::probes(errors, container, path);
-        probe::lifecycle(errors, container, path);
+        probe::lifecycle(errors, context.spec, container, path);
     } else {
         let text = "may not be set for init containers without restartPolicy=Always";
-        for key in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
-            if container.get(key).is_some_and(|value| !value.is_null()) {
-                errors.push(FieldError::forbidden(&path.child(key), text));
-            }
-        }
+        checks::forbid(
+            errors,
+            container,
+            &["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"],
+            path,
+            text,
+        );
     }
-    restart_policy(errors, container, role, path);
+    restart_policy(errors, container, path);
 }
 
-fn image(errors: &mut Errors, container: &Value, path: &Path) {
+/// Whether the container is an init container, and not a sidecar.
+pub(super) fn runs_once(container: &Value, role: Role) -> bool {
+    role == Role::Init && tree::text(container, "/restartPolicy") != "Always"
+}
+
+pub(super) fn image(errors: &mut Errors, container: &Value, path: &Path) {
     let Some(image) = checks::required(errors, container, "image", path) else { return };
     if image.trim() != image {
         let text = "must not have leading or trailing whitespace";
@@ -105,20 +141,50 @@ fn image(errors: &mut Errors, container: &Value, path: &Path) {
     }
 }
 
-fn restart_policy(errors: &mut Errors, container: &Value, role: Role, path: &Path) {
-    let Some(policy) = tree::some_text(container, "/restartPolicy") else { return };
-    let allowed: &[&str] =
-        if role == Role::Init { &["Always", "Never", "OnFailure"] } else { &["Always", "OnFailure", "Never"] };
-    if !allowed.contains(&policy) {
-        errors.push(FieldError::not_supported(&path.child("restartPolicy"), policy, allowed));
+fn restart_policy(errors: &mut Errors, container: &Value, path: &Path) {
+    checks::choice(errors, container, "restartPolicy", path, &["Always", "Never", "OnFailure"], true);
+    if checks::get(container, "restartPolicy").is_none() && !checks::list(container, "restartPolicyRules").is_empty() {
+        let text = "must specify restartPolicy when restart rules are used";
+        errors.push(FieldError::required(&path.child("restartPolicy"), text));
+    }
+    for (rule, path) in checks::at_most(errors, container, "restartPolicyRules", path, RESTART_RULES_MAX) {
+        checks::one_of(
+            errors,
+            tree::text(rule, "/action"),
+            &path.child("action"),
+            &["Restart", "RestartAllContainers"],
+        );
+        let path = path.child("exitCodes");
+        let Some(codes) = checks::get(rule, "exitCodes") else {
+            errors.push(FieldError::required(&path, "must be specified"));
+            continue;
+        };
+        checks::one_of(errors, tree::text(codes, "/operator"), &path.child("operator"), &["In", "NotIn"]);
+        drop(checks::at_most(errors, codes, "values", &path, EXIT_CODES_MAX));
     }
 }
 
-fn resize_policy(errors: &mut Errors, container: &Value, path: &Path) {
-    for (index, policy) in tree::list(container, "/resizePolicy").iter().enumerate() {
-        let path = path.child("resizePolicy").index(index);
-        checks::choice(errors, policy, "resourceName", &path, &["cpu", "memory"], false);
-        checks::choice(errors, policy, "restartPolicy", &path, &["NotRequired", "RestartContainer"], false);
+fn resize_policy(errors: &mut Errors, container: &Value, role: Role, path: &Path, context: &Context<'_>) {
+    let mut seen = HashSet::new();
+    for (policy, at) in checks::items(container, "resizePolicy", path) {
+        let list = path.child("resizePolicy");
+        let (resource, restart) = (tree::text(policy, "/resourceName"), tree::text(policy, "/restartPolicy"));
+        if !seen.insert(resource) {
+            errors.push(FieldError::duplicate(&at, resource));
+        }
+        checks::one_of(errors, resource, &list, &["cpu", "memory"]);
+        checks::one_of(errors, restart, &list, &["NotRequired", "RestartContainer"]);
+        if restart != "NotRequired" && context.spec["restartPolicy"] == "Never" {
+            errors.push(FieldError::invalid(
+                &list,
+                restart,
+                "must be 'NotRequired' when pod `restartPolicy` is 'Never'",
+            ));
+        }
+        if restart == "RestartContainer" && runs_once(container, role) {
+            let text = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+            errors.push(FieldError::invalid(&at.child("restartPolicy"), restart, text));
+        }
     }
 }
 
@@ -138,7 +204,7 @@ fn forbidden_for_ephemeral(errors: &mut Errors, container: &Value, path: &Path) 
     }
 }
 
-fn ports(errors: &mut Errors, container: &Value, path: &Path, context: &Context<'_>) {
+fn ports(errors: &mut Errors, container: &Value, role: Role, path: &Path, context: &Context<'_>) {
     let ports = tree::list(container, "/ports");
     checks::unique(errors, ports.iter().map(|port| tree::text(port, "/name")), |index| {
         path.child("ports").index(index).child("name")
@@ -157,14 +223,11 @@ fn ports(errors: &mut Errors, container: &Value, path: &Path, context: &Context<
         if host != 0 {
             checks::port(errors, host, &path.child("hostPort"));
         }
-        if context.host_network && host != number && (context.of_pod || host != 0) {
+        if role == Role::App && context.spec["hostNetwork"] == true && host != number && (context.of_pod || host != 0) {
             let text = "must match `containerPort` when `hostNetwork` is true";
             errors.push(FieldError::invalid(&path.child("hostPort"), host, text));
         }
-        checks::choice(errors, port, "protocol", &path, &["SCTP", "TCP", "UDP"], false);
-        if let Some(address) = tree::some_text(port, "/hostIP") {
-            checks::address(errors, address, &path.child("hostIP"));
-        }
+        checks::choice(errors, port, "protocol", &path, &checks::PROTOCOLS, false);
     }
 }
 
@@ -178,60 +241,6 @@ fn host_port_conflicts(errors: &mut Errors, containers: &[Value], path: &Path) {
             if !taken.insert(key.clone()) {
                 errors.push(FieldError::duplicate(&path.index(index).child("ports").index(at).child("hostPort"), key));
             }
-        }
-    }
-}
-
-fn mounts(errors: &mut Errors, container: &Value, path: &Path, context: &Context<'_>) {
-    let mut mount_points = HashSet::new();
-    for (index, mount) in tree::list(container, "/volumeMounts").iter().enumerate() {
-        let path = path.child("volumeMounts").index(index);
-        if let Some(name) = checks::required(errors, mount, "name", &path)
-            && !context.volumes.contains(name)
-        {
-            errors.push(FieldError::not_found(&path.child("name"), name));
-        }
-        if let Some(point) = checks::required(errors, mount, "mountPath", &path)
-            && !mount_points.insert(point)
-        {
-            errors.push(FieldError::invalid(&path.child("mountPath"), point, "must be unique"));
-        }
-        let (sub_path, expression) = (tree::text(mount, "/subPath"), tree::text(mount, "/subPathExpr"));
-        for (key, value) in [("subPath", sub_path), ("subPathExpr", expression)] {
-            if !value.is_empty() {
-                checks::local_path(errors, value, &path.child(key));
-            }
-        }
-        if !sub_path.is_empty() && !expression.is_empty() {
-            let text = "subPathExpr and subPath are mutually exclusive";
-            errors.push(FieldError::invalid(&path.child("subPathExpr"), expression, text));
-        }
-        checks::choice(errors, mount, "mountPropagation", &path, &["Bidirectional", "HostToContainer", "None"], true);
-        if tree::text(mount, "/mountPropagation") == "Bidirectional"
-            && !tree::flag(container, "/securityContext/privileged")
-        {
-            let text = "Bidirectional mount propagation is available only to privileged containers";
-            errors.push(FieldError::forbidden(&path.child("mountPropagation"), text));
-        }
-    }
-    devices(errors, container, path, context);
-}
-
-fn devices(errors: &mut Errors, container: &Value, path: &Path, context: &Context<'_>) {
-    for (index, device) in tree::list(container, "/volumeDevices").iter().enumerate() {
-        let path = path.child("volumeDevices").index(index);
-        if let Some(name) = checks::required(errors, device, "name", &path) {
-            if !context.volumes.contains(name) {
-                errors.push(FieldError::not_found(&path.child("name"), name));
-            } else if !context.claims.contains(name) {
-                let text = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
-                errors.push(FieldError::invalid(&path.child("name"), name, text));
-            }
-        }
-        if let Some(device_path) = tree::some_text(device, "/devicePath") {
-            checks::no_backsteps(errors, device_path, &path.child("devicePath"));
-        } else {
-            errors.push(FieldError::required(&path.child("devicePath"), ""));
         }
     }
 }

@@ -1,30 +1,37 @@
-//! Namespaces, configuration, accounts, events, leases, quotas and priorities.
+//! Namespaces, ConfigMaps, Secrets, Leases and PriorityClasses.
+
+use std::collections::HashMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use super::{Errors, checks, resources, spec};
+use super::{Errors, checks, meta, spec};
 use crate::meta::Meta;
 use crate::names;
-use crate::quantity::Quantity;
 use crate::status::{FieldError, Path};
 use crate::tokens::legacy;
 use crate::tree;
 
 /// Data of one ConfigMap or Secret, decoded.
 const DATA_MAX: usize = 1024 * 1024;
-const NOTE_MAX: usize = 1024;
 const SYSTEM_PRIORITY_MIN: i64 = 1_000_000_000;
 
 pub(super) fn namespace(object: &Value, errors: &mut Errors) {
     for finalizer in tree::list(object, "/spec/finalizers").iter().filter_map(Value::as_str) {
         let path = spec().child("finalizers");
         checks::invalid(errors, &path, finalizer, names::qualified_name(finalizer));
-        if !finalizer.contains('/') && finalizer != "kubernetes" {
-            let text = "name is neither a standard finalizer name nor is it fully qualified";
-            errors.push(FieldError::invalid(&path, finalizer, text));
-        }
+        meta::qualified_finalizer(errors, finalizer, &path);
+    }
+}
+
+pub(super) fn namespace_status(new: &Value, _: &Value, errors: &mut Errors) {
+    let (expected, when) = if Meta::of(new).is_deleting() { ("Terminating", "not empty") } else { ("Active", "empty") };
+    let phase = tree::text(new, "/status/phase");
+    if phase != expected {
+        let text = format!("may only be '{expected}' if `deletionTimestamp` is {when}");
+        errors.push(FieldError::invalid(&Path::new("status").child("Phase"), phase, text));
     }
 }
 
@@ -68,8 +75,7 @@ fn immutable_data(new: &Value, old: &Value, fields: &[&str], errors: &mut Errors
         errors.push(FieldError::forbidden(&Path::new("immutable"), text));
     }
     for field in fields {
-        let pointer = format!("/{field}");
-        if !tree::same(tree::at(new, &pointer), tree::at(old, &pointer)) {
+        if checks::entries_differ(new, old, &format!("/{field}")) {
             errors.push(FieldError::forbidden(&Path::new(*field), text));
         }
     }
@@ -124,51 +130,16 @@ fn docker_config(errors: &mut Errors, object: &Value, key: &str, data: &Path) {
         return;
     };
     let decoded = STANDARD.decode(encoded).unwrap_or_default();
-    if let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(&decoded) {
-        errors.push(FieldError::invalid(&data.key(key), "<secret contents redacted>", error.to_string()));
+    if let Err(error) = serde_json::from_slice::<Option<HashMap<String, IgnoredAny>>>(&decoded) {
+        // The parser's own message may quote the content.
+        let text = format!("must be a JSON object; error at line {}, column {}", error.line(), error.column());
+        errors.push(FieldError::invalid(&data.key(key), "<secret contents redacted>", text));
     }
 }
 
 pub(super) fn secret_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/type", &Path::new("type"));
     immutable_data(new, old, &["data"], errors);
-}
-
-/// Events of both groups are stored as one kind; the new form has more required fields.
-pub(super) fn event(object: &Value, errors: &mut Errors) {
-    let namespace = Meta::of(object).namespace();
-    let (key, pointer) = if object.get("regarding").is_some() {
-        ("regarding", "/regarding")
-    } else {
-        ("involvedObject", "/involvedObject")
-    };
-    let about = tree::text(object, &format!("{pointer}/namespace"));
-    let cluster_wide = about.is_empty() && matches!(namespace, "default" | "kube-system");
-    if about != namespace && !cluster_wide {
-        let path = Path::new(key).child("namespace");
-        errors.push(FieldError::invalid(&path, about, "does not match event.namespace"));
-    }
-    if tree::at(object, "/eventTime").is_none() {
-        return;
-    }
-    let root = Path::default();
-    let controller =
-        if object.get("reportingController").is_some() { "reportingController" } else { "reportingComponent" };
-    if let Some(name) = checks::required(errors, object, controller, &root) {
-        checks::invalid(errors, &Path::new(controller), name, names::qualified_name(name));
-    }
-    checks::required(errors, object, "reportingInstance", &root);
-    checks::required(errors, object, "action", &root);
-    checks::required(errors, object, "reason", &root);
-    let kind = tree::text(object, "/type");
-    if !matches!(kind, "Normal" | "Warning") {
-        errors.push(FieldError::invalid(&Path::new("type"), kind, format!("has invalid value: {kind}")));
-    }
-    for key in ["message", "note"] {
-        if tree::text(object, &format!("/{key}")).len() > NOTE_MAX {
-            errors.push(FieldError::invalid(&Path::new(key), "", format!("can have at most {NOTE_MAX} characters")));
-        }
-    }
 }
 
 pub(super) fn lease(object: &Value, errors: &mut Errors) {
@@ -179,41 +150,16 @@ pub(super) fn lease(object: &Value, errors: &mut Errors) {
     if let Some(count) = tree::int(object, "/spec/leaseTransitions").filter(|count| *count < 0) {
         errors.push(FieldError::invalid(&path.child("leaseTransitions"), count, checks::NOT_NEGATIVE));
     }
-}
-
-pub(super) fn limit_range(object: &Value, errors: &mut Errors) {
-    let path = spec().child("limits");
-    let limits = tree::list(object, "/spec/limits");
-    checks::unique(errors, limits.iter().map(|limit| tree::text(limit, "/type")), |index| {
-        path.index(index).child("type")
-    });
-    for (index, limit) in limits.iter().enumerate() {
-        let path = path.index(index);
-        checks::required(errors, limit, "type", &path);
-        let amount = |list: &str, resource: &str| {
-            tree::map(limit, list).and_then(|list| list.get(resource)).and_then(|v| Quantity::from_value(v).ok())
-        };
-        for list in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
-            for (resource, value) in tree::entries(limit, &format!("/{list}")) {
-                resources::amount(errors, resource, value, &path.child(list).key(resource));
-            }
+    match checks::string(&object["spec"], "strategy") {
+        Some(name) if name.contains('/') => {
+            checks::invalid(errors, &path.child("strategy.strategy"), name, names::qualified_name(name))
         }
-        for (resource, _) in tree::entries(limit, "/min") {
-            if let (Some(min), Some(max)) = (amount("/min", resource), amount("/max", resource))
-                && min > max
-            {
-                let text = format!("min value {min} is greater than max value {max}");
-                errors.push(FieldError::invalid(&path.child("min").key(resource), min.to_string(), text));
-            }
+        Some(name) => checks::one_of(errors, name, &path.child("strategy.strategy"), &["OldestEmulationVersion"]),
+        None if tree::some_text(object, "/spec/preferredHolder").is_some() => {
+            let text = "may only be specified if `strategy` is defined";
+            errors.push(FieldError::forbidden(&path.child("preferredHolder"), text));
         }
-    }
-}
-
-pub(super) fn resource_quota(object: &Value, errors: &mut Errors) {
-    for (resource, value) in tree::entries(object, "/spec/hard") {
-        let path = spec().child("hard").key(resource);
-        resources::name(errors, resource, &path);
-        resources::amount(errors, resource, value, &path);
+        None => {}
     }
 }
 

@@ -1,9 +1,12 @@
 //! Environment variables, where their values come from, and references to fields of the pod.
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 
 use super::{Errors, checks};
 use crate::names;
+use crate::quantity::Quantity;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
@@ -25,7 +28,7 @@ pub(super) static VOLUME_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
 /// Other valid pod fields, which get a different error than unknown ones.
-static POD_FIELDS: [&str; 4] = ["metadata.annotations", "metadata.labels", "spec.restartPolicy", "status.phase"];
+static POD_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 static CONTAINER_RESOURCES: [&str; 6] = [
     "limits.cpu",
@@ -38,7 +41,10 @@ static CONTAINER_RESOURCES: [&str; 6] = [
 
 static SOURCES: [&str; 5] = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
 
-pub(super) fn variables(errors: &mut Errors, container: &Value, path: &Path) {
+static BYTE_DIVISORS: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+
+/// `volumes` are those of the pod, by name.
+pub(super) fn variables(errors: &mut Errors, container: &Value, path: &Path, volumes: &HashMap<&str, &Value>) {
     for (index, variable) in tree::list(container, "/env").iter().enumerate() {
         let path = path.child("env").index(index);
         if let Some(name) = checks::required(errors, variable, "name", &path) {
@@ -47,9 +53,17 @@ pub(super) fn variables(errors: &mut Errors, container: &Value, path: &Path) {
         if let Some(source) = tree::at(variable, "/valueFrom") {
             value_from(errors, source, tree::text(variable, "/value"), &path.child("valueFrom"));
         }
+        if let Some(name) = tree::some_text(variable, "/valueFrom/fileKeyRef/volumeName") {
+            let path = path.child("valueFrom.fileKeyRef.volumeName");
+            match volumes.get(name) {
+                None => errors.push(FieldError::not_found(&path, name)),
+                Some(volume) if volume["emptyDir"].is_object() => {}
+                Some(_) => errors.push(FieldError::invalid(&path, name, "referenced volume must be of type emptyDir")),
+            }
+        }
     }
     for (index, source) in tree::list(container, "/envFrom").iter().enumerate() {
-        env_from(errors, source, &path.child("envFrom").index(index));
+        env_from(errors, source, &path.child("envFrom"), index);
     }
 }
 
@@ -63,9 +77,11 @@ fn value_from(errors: &mut Errors, source: &Value, value: &str, path: &Path) {
             "fieldRef" => field_reference(errors, reference, &ENV_FIELDS, &path),
             "resourceFieldRef" => resource_reference(errors, reference, false, &path),
             "fileKeyRef" => {
-                checks::required(errors, reference, "volumeName", &path);
-                checks::required(errors, reference, "path", &path);
-                checks::required(errors, reference, "key", &path);
+                checks::required_name(errors, reference, "key", &path, names::env_name);
+                checks::required_name(errors, reference, "volumeName", &path, names::dns_label);
+                if let Some(file) = checks::required(errors, reference, "path", &path) {
+                    checks::no_backsteps(errors, file, &path.child("path"));
+                }
             }
             _ => key_reference(errors, reference, &path),
         }
@@ -81,7 +97,8 @@ fn value_from(errors: &mut Errors, source: &Value, value: &str, path: &Path) {
     }
 }
 
-fn env_from(errors: &mut Errors, source: &Value, path: &Path) {
+fn env_from(errors: &mut Errors, source: &Value, list: &Path, index: usize) {
+    let path = list.index(index);
     if let Some(prefix) = tree::some_text(source, "/prefix") {
         checks::invalid(errors, &path.child("prefix"), prefix, names::env_name(prefix));
     }
@@ -89,19 +106,19 @@ fn env_from(errors: &mut Errors, source: &Value, path: &Path) {
     for name in ["configMapRef", "secretRef"] {
         let Some(reference) = source.get(name).filter(|reference| !reference.is_null()) else { continue };
         count += 1;
-        if let Some(target) = checks::required(errors, reference, "name", &path.child(name)) {
-            checks::invalid(errors, &path.child(name).child("name"), target, names::dns_subdomain(target));
-        }
+        checks::required_name(errors, reference, "name", &path.child(name), |name| {
+            names::Rule::Subdomain.check(name, true)
+        });
     }
     match count {
-        0 => errors.push(FieldError::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
+        0 => errors.push(FieldError::invalid(list, "", "must specify one of: `configMapRef` or `secretRef`")),
         1 => {}
-        _ => errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time")),
+        _ => errors.push(FieldError::invalid(list, "", "may not have more than one field specified at a time")),
     }
 }
 
 fn key_reference(errors: &mut Errors, reference: &Value, path: &Path) {
-    checks::required(errors, reference, "name", path);
+    checks::required_name(errors, reference, "name", path, names::dns_subdomain);
     if let Some(key) = checks::required(errors, reference, "key", path) {
         checks::invalid(errors, &path.child("key"), key, names::config_key(key));
     }
@@ -109,24 +126,20 @@ fn key_reference(errors: &mut Errors, reference: &Value, path: &Path) {
 
 /// A `fieldRef` to one of `allowed`, or to one label or annotation (`metadata.labels['x']`).
 pub(super) fn field_reference(errors: &mut Errors, reference: &Value, allowed: &[&str], path: &Path) {
-    checks::required(errors, reference, "apiVersion", path);
+    let Some(version) = checks::required(errors, reference, "apiVersion", path) else { return };
     let Some(field) = checks::required(errors, reference, "fieldPath", path) else { return };
-    let path = path.child("fieldPath");
-    if let Some((map, key)) = subscript(field) {
-        match map {
-            "metadata.annotations" => checks::invalid(errors, &path, key, names::qualified_name(&key.to_lowercase())),
-            "metadata.labels" => checks::invalid(errors, &path, key, names::qualified_name(key)),
-            _ => errors.push(FieldError::invalid(&path, map, "does not support subscript")),
+    let is_known = ENV_FIELDS.contains(&field) || VOLUME_FIELDS.contains(&field) || POD_FIELDS.contains(&field);
+    let problem = match subscript(field) {
+        _ if version != "v1" => format!("unsupported pod version: {version}"),
+        Some(("metadata.annotations", key)) => {
+            return checks::invalid(errors, path, key, names::qualified_name(&key.to_lowercase()));
         }
-    } else if !allowed.contains(&field) {
-        let known = ENV_FIELDS.contains(&field) || VOLUME_FIELDS.contains(&field) || POD_FIELDS.contains(&field);
-        if known {
-            errors.push(FieldError::not_supported(&path, field, allowed));
-        } else {
-            let text = format!("error converting fieldPath: field label not supported: {field}");
-            errors.push(FieldError::invalid(&path, field, text));
-        }
-    }
+        Some(("metadata.labels", key)) => return checks::invalid(errors, path, key, names::qualified_name(key)),
+        Some(_) => format!("field label does not support subscript: {field}"),
+        None if is_known => return checks::one_of(errors, field, &path.child("fieldPath"), allowed),
+        None => format!("field label not supported: {field}"),
+    };
+    errors.push(FieldError::invalid(&path.child("fieldPath"), field, format!("error converting fieldPath: {problem}")));
 }
 
 /// `metadata.labels['x']` as map and key.
@@ -145,7 +158,13 @@ pub(super) fn resource_reference(errors: &mut Errors, reference: &Value, in_volu
     if !CONTAINER_RESOURCES.contains(&resource) && !huge_pages {
         errors.push(FieldError::not_supported(&path.child("resource"), resource, &CONTAINER_RESOURCES));
     }
-    if let Some(divisor) = tree::at(reference, "/divisor") {
-        checks::quantity(errors, divisor, &path.child("divisor"));
-    }
+    let divisor = Quantity::from_value(&reference["divisor"]).ok().filter(|divisor| !divisor.is_zero());
+    let Some(divisor) = divisor.map(|divisor| divisor.to_string()) else { return };
+    let text = match resource.split_once('.').map_or("", |(_, name)| name) {
+        "cpu" if matches!(divisor.as_str(), "1m" | "1") => return,
+        "cpu" => "only divisor's values 1m and 1 are supported with the cpu resource".to_owned(),
+        _ if BYTE_DIVISORS.contains(&divisor.as_str()) => return,
+        name => format!("only divisor's values {} are supported with the {name} resource", BYTE_DIVISORS.join(", ")),
+    };
+    errors.push(FieldError::invalid(&path.child("divisor"), resource, text));
 }

@@ -34,6 +34,7 @@ pub(super) fn object(kind: &Kind, object: &Value, errors: &mut Errors) {
     checks::not_negative(errors, tree::at(object, "/metadata").unwrap_or(&Value::Null), "generation", &path);
     common(object, &path, errors);
     finalizers(meta, &path.child("finalizers"), errors);
+    qualified_finalizers(kind, meta, &HashSet::new(), errors);
 }
 
 fn namespace(kind: &Kind, meta: Meta<'_>, path: &Path, errors: &mut Errors) {
@@ -54,7 +55,7 @@ fn common(object: &Value, path: &Path, errors: &mut Errors) {
     managed_fields(object, &path.child("managedFields"), errors);
 }
 
-fn annotations(object: &Value, path: &Path, errors: &mut Errors) {
+pub(super) fn annotations(object: &Value, path: &Path, errors: &mut Errors) {
     let mut size = 0usize;
     for (key, value) in tree::entries(object, "/metadata/annotations") {
         checks::invalid(errors, path, key, names::qualified_name(&key.to_lowercase()));
@@ -65,12 +66,24 @@ fn annotations(object: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
+/// The metadata of a template for a PVC or a ResourceClaim, which has only labels and annotations.
+pub(super) fn template(errors: &mut Errors, template: &Value, path: &Path) {
+    let path = path.child("metadata");
+    annotations(template, &path.child("annotations"), errors);
+    checks::labels(errors, template, "/metadata/labels", &path.child("labels"));
+    for (key, value) in tree::entries(template, "/metadata") {
+        if !matches!(key, "labels" | "annotations") && !value.is_null() {
+            // Upstream lowers the first letter of the Go field's name.
+            errors.push(FieldError::forbidden(&path.child(if key == "uid" { "uID" } else { key }), "cannot be set"));
+        }
+    }
+}
+
 fn owners(object: &Value, path: &Path, errors: &mut Errors) {
     let owners = tree::list(object, "/metadata/ownerReferences");
     let mut controller: Option<String> = None;
-    for (index, owner) in owners.iter().enumerate() {
-        let at = path.index(index);
-        owner_reference(owner, &at, errors);
+    for owner in owners {
+        owner_reference(owner, path, errors);
         if !tree::flag(owner, "/controller") {
             continue;
         }
@@ -88,15 +101,12 @@ fn owners(object: &Value, path: &Path, errors: &mut Errors) {
 
 fn owner_reference(owner: &Value, path: &Path, errors: &mut Errors) {
     let version = tree::text(owner, "/apiVersion");
-    if version.is_empty() {
-        errors.push(FieldError::required(&path.child("apiVersion"), "must not be empty"));
-    } else if version.matches('/').count() > 1 || version.ends_with('/') {
-        let text = "must be <group>/<version> or <version>";
-        errors.push(FieldError::invalid(&path.child("apiVersion"), version, text));
+    if crate::kinds::split_api_version(version).is_none_or(|(_, version)| version.is_empty()) {
+        errors.push(FieldError::invalid(&path.child("apiVersion"), version, "version must not be empty"));
     }
     for key in ["kind", "name", "uid"] {
         if owner.get(key).and_then(Value::as_str).unwrap_or_default().is_empty() {
-            errors.push(FieldError::required(&path.child(key), "must not be empty"));
+            errors.push(FieldError::invalid(&path.child(key), "", "must not be empty"));
         }
     }
     if (version, tree::text(owner, "/kind")) == ("v1", "Event") {
@@ -133,7 +143,7 @@ fn finalizers(meta: Meta<'_>, path: &Path, errors: &mut Errors) {
 }
 
 /// Rules for a change.
-pub(super) fn update(_kind: &Kind, new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(kind: &Kind, new: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("metadata");
     let (now, before) = (Meta::of(new), Meta::of(old));
     if before.is_deleting() {
@@ -155,6 +165,31 @@ pub(super) fn update(_kind: &Kind, new: &Value, old: &Value, errors: &mut Errors
     }
     common(new, &path, errors);
     finalizers_format(now, before, &path.child("finalizers"), errors);
+    qualified_finalizers(kind, now, &before.finalizers().collect(), errors);
+}
+
+/// Most built-in kinds accept a finalizer without a domain only if it is one of Kubernetes' own.
+fn qualified_finalizers(kind: &Kind, meta: Meta<'_>, stored: &HashSet<&str>, errors: &mut Errors) {
+    let is_lenient = kind.rules().is_some()
+        || matches!(
+            (kind.group(), kind.kind()),
+            ("", "Event")
+                | ("policy" | "coordination.k8s.io" | "node.k8s.io", _)
+                | ("admissionregistration.k8s.io" | "apiregistration.k8s.io" | "apiextensions.k8s.io", _)
+        );
+    for (index, name) in meta.finalizers().enumerate().filter(|(_, name)| !is_lenient && !stored.contains(name)) {
+        qualified_finalizer(errors, name, &Path::new("metadata").child("finalizers").index(index));
+    }
+}
+
+pub(super) fn qualified_finalizer(errors: &mut Errors, name: &str, path: &Path) {
+    if !name.contains('/') && !matches!(name, "kubernetes" | FINALIZER_ORPHAN | FINALIZER_FOREGROUND) {
+        errors.push(FieldError::invalid(
+            path,
+            name,
+            "name is neither a standard finalizer name nor is it fully qualified",
+        ));
+    }
 }
 
 /// Checks the names of added finalizers only; existing ones may be invalid.
@@ -195,5 +230,5 @@ pub fn delete_options(options: &Value) -> Vec<FieldError> {
     for value in tree::list(options, "/dryRun").iter().filter(|value| value.as_str() != Some("All")) {
         errors.push(FieldError::not_supported(&Path::new("dryRun"), value.clone(), &["All"]));
     }
-    errors.0
+    errors.found
 }

@@ -1,36 +1,63 @@
-//! Nodes.
+//! Nodes and RuntimeClasses.
+
+use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Errors, affinity, checks, resources, spec};
+use super::{Errors, affinity, checks, ip, resources, spec};
+use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
-static EMPTY: Value = Value::Null;
-
 pub(super) fn object(object: &Value, errors: &mut Errors) {
-    let (spec, path) = (tree::at(object, "/spec").unwrap_or(&EMPTY), spec());
-    affinity::taints(errors, spec, &path);
-    let ranges = tree::list(spec, "/podCIDRs");
-    for (index, range) in ranges.iter().enumerate() {
-        checks::cidr(errors, range.as_str().unwrap_or_default(), &path.child("podCIDRs").index(index));
+    let (spec, path) = (&object["spec"], spec());
+    // Upstream reports taints as part of the metadata.
+    affinity::taints(errors, spec, &Path::new("metadata"));
+    for (range, path) in checks::strings(spec, "podCIDRs", &path) {
+        ip::cidr(errors, range, &path);
     }
-    if let Some(single) = tree::some_text(spec, "/podCIDR") {
-        let first = ranges.first().and_then(Value::as_str);
-        if first.is_some_and(|first| first != single) {
-            let text = "must match the first element of `podCIDRs`";
-            errors.push(FieldError::invalid(&path.child("podCIDR"), single, text));
-        }
+    if !ip::is_one_per_family(tree::list(spec, "/podCIDRs").iter().filter_map(Value::as_str)) {
+        let text = "may specify no more than one CIDR for each IP family";
+        errors.push(FieldError::invalid(&path.child("podCIDRs"), spec["podCIDRs"].clone(), text));
     }
-    amounts(errors, object);
+    reported(errors, &object["status"]);
 }
 
-fn amounts(errors: &mut Errors, object: &Value) {
+/// What a node reports about itself, when it registers and later.
+fn reported(errors: &mut Errors, status: &Value) {
+    let path = Path::new("status");
     for list in ["capacity", "allocatable"] {
-        for (resource, value) in tree::entries(object, &format!("/status/{list}")) {
-            let path = Path::new("status").child(list).key(resource);
-            resources::name(errors, resource, &path);
-            resources::amount(errors, resource, value, &path);
+        for (resource, value) in tree::entries(&status[list], "") {
+            resources::amount(errors, resource, value, &path.child(list).child(resource));
+        }
+    }
+    let mut previous = "";
+    for (feature, path) in checks::strings(status, "declaredFeatures", &path) {
+        let is_segment = |part: &str| {
+            part.starts_with(|c: char| c.is_ascii_alphabetic()) && part.bytes().all(|b| b.is_ascii_alphanumeric())
+        };
+        if feature.len() > names::SUBDOMAIN_MAX
+            || !feature.starts_with(|c: char| c.is_ascii_uppercase())
+            || !feature.split('/').all(is_segment)
+        {
+            errors.push(FieldError::invalid(
+                &path,
+                feature,
+                "must be a feature name such as MyFeature or MyFeature/mySubFeature",
+            ));
+        } else if feature <= previous {
+            errors.push(FieldError::invalid(&path, feature, "list must be sorted alphabetically, without duplicates"));
+        }
+        previous = feature;
+    }
+}
+
+pub(super) fn status(new: &Value, _: &Value, errors: &mut Errors) {
+    reported(errors, &new["status"]);
+    let mut seen = HashSet::new();
+    for (address, path) in checks::items(&new["status"], "addresses", &Path::new("status")) {
+        if !seen.insert((tree::text(address, "/type"), tree::text(address, "/address"))) {
+            errors.push(FieldError::duplicate(&path, address.clone()));
         }
     }
 }
@@ -49,12 +76,28 @@ pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
         let text = "node updates may not change providerID except from \"\" to valid";
         errors.push(FieldError::forbidden(&path.child("providerID"), text));
     }
-    let mut addresses = std::collections::HashSet::new();
-    for (index, address) in tree::list(new, "/status/addresses").iter().enumerate() {
-        let key = (tree::text(address, "/type"), tree::text(address, "/address"));
-        if !addresses.insert(key) {
-            let path = Path::new("status").child("addresses").index(index);
-            errors.push(FieldError::duplicate(&path, address.clone()));
+    if new["spec"]["externalID"] != old["spec"]["externalID"] {
+        errors.push(FieldError::forbidden(&path.child("externalID"), "may not be updated"));
+    }
+}
+
+pub(super) fn runtime_class(object: &Value, errors: &mut Errors) {
+    checks::required_name(errors, object, "handler", &Path::default(), names::dns_label);
+    resources::overhead(errors, object, "/overhead/podFixed", &Path::new("overhead"));
+    let (scheduling, path) = (&object["scheduling"], Path::new("scheduling"));
+    checks::labels(errors, scheduling, "/nodeSelector", &path.child("nodeSelector"));
+    affinity::tolerations(errors, scheduling, &path);
+    let mut seen = HashSet::new();
+    for (toleration, path) in checks::items(scheduling, "tolerations", &path) {
+        if let operator @ ("Lt" | "Gt") = tree::text(toleration, "/operator") {
+            errors.push(FieldError::not_supported(&path.child("operator"), operator, &["Equal", "Exists"]));
+        }
+        if !seen.insert(["/key", "/operator", "/value", "/effect"].map(|field| tree::text(toleration, field))) {
+            errors.push(FieldError::duplicate(&path, toleration.clone()));
         }
     }
+}
+
+pub(super) fn runtime_class_update(new: &Value, old: &Value, errors: &mut Errors) {
+    checks::immutable(errors, new, old, "/handler", &Path::new("handler"));
 }

@@ -1,11 +1,14 @@
 //! Pods, and the pod templates inside workloads.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
 use super::container::{self, Context, Role};
-use super::{Errors, affinity, checks, pod_group, resources, security, volume};
+use super::{
+    Errors, affinity, checks, ip, meta, operating_system, pod_annotations, pod_group, resources, security, volume,
+};
+use crate::meta::Meta;
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
@@ -16,12 +19,19 @@ static DNS_POLICIES: [&str; 4] = ["ClusterFirst", "ClusterFirstWithHostNet", "De
 const DNS_NAMESERVERS_MAX: usize = 3;
 const DNS_SEARCHES_MAX: usize = 32;
 const DNS_SEARCH_CHARACTERS_MAX: usize = 2048;
+/// The kernel's limit.
+const HOSTNAME_BYTES_MAX: usize = 64;
 
 pub(super) fn object(object: &Value, errors: &mut Errors) {
     let path = super::spec();
-    match tree::at(object, "/spec") {
-        None => errors.push(FieldError::required(&path.child("containers"), "")),
-        Some(spec) => self::spec(errors, spec, &path, true),
+    let Some(spec) = tree::at(object, "/spec") else {
+        return errors.push(FieldError::required(&path.child("containers"), ""));
+    };
+    pod_annotations::values(errors, object, &Path::new("metadata").child("annotations"));
+    self::spec(errors, spec, &path, true);
+    volume::of_pod(errors, spec, Meta::of(object).name(), &path);
+    if pod_annotations::is_mirror(object) && !tree::list(spec, "/resourceClaims").is_empty() {
+        errors.push(FieldError::forbidden(&Path::new(""), "static pods do not support resource claims"));
     }
 }
 
@@ -35,19 +45,10 @@ pub(super) fn create_only(object: &Value, errors: &mut Errors) {
         let text = "cannot be set until all schedulingGates have been cleared";
         errors.push(FieldError::forbidden(&super::spec().child("nodeName"), text));
     }
-    for role in [Role::App, Role::Init] {
-        for (index, container) in tree::list(object, &format!("/spec/{}", role.key())).iter().enumerate() {
-            proc_mount(errors, object, container, &super::spec().child(role.key()).index(index));
-        }
-    }
-}
-
-/// Outside a user namespace, an unmasked `/proc` lets the container's root change the host's kernel.
-pub(super) fn proc_mount(errors: &mut Errors, pod: &Value, container: &Value, path: &Path) {
-    let has_own_users = tree::at(pod, "/spec/hostUsers").and_then(Value::as_bool) == Some(false);
-    if tree::text(container, "/securityContext/procMount") == "Unmasked" && !has_own_users {
-        let path = path.child("securityContext").child("procMount");
-        errors.push(FieldError::invalid(&path, "Unmasked", "`hostUsers` must be false to use `Unmasked`"));
+    pod_annotations::match_fields(errors, object, &super::spec());
+    // Releases accepted this in templates but never in pods, so a stored template must not excuse it.
+    for (container, path) in container::all(&object["spec"], &super::spec()) {
+        security::proc_mount(errors, &object["spec"], container, &path);
     }
 }
 
@@ -60,14 +61,17 @@ pub(super) fn template(errors: &mut Errors, template: Option<&Value>, path: &Pat
     let empty = Value::Null;
     let template = template.unwrap_or(&empty);
     checks::labels(errors, template, "/metadata/labels", &path.child("labels"));
-    for (key, _) in tree::entries(template, "/metadata/annotations") {
-        checks::invalid(errors, &path.child("annotations"), key, names::qualified_name(&key.to_lowercase()));
-    }
+    meta::annotations(template, &path.child("annotations"), errors);
+    pod_annotations::values(errors, template, &path.child("annotations"));
     let spec_path = path.child("spec");
     match tree::at(template, "/spec") {
         None => errors.push(FieldError::required(&spec_path.child("containers"), "")),
         Some(spec) => {
             self::spec(errors, spec, &spec_path, false);
+            pod_annotations::match_fields(errors, template, &spec_path);
+            for (container, path) in container::all(spec, &spec_path) {
+                security::proc_mount(errors, spec, container, &path);
+            }
             if !tree::list(spec, "/ephemeralContainers").is_empty() {
                 let text = "ephemeral containers not allowed in pod template";
                 errors.push(FieldError::forbidden(&spec_path.child("ephemeralContainers"), text));
@@ -93,35 +97,41 @@ fn spec(errors: &mut Errors, spec: &Value, path: &Path, of_pod: bool) {
     host_aliases(errors, spec, path);
     gates(errors, spec, path);
     pod_group::membership(errors, spec, path);
-    if let Some(requirements) = tree::at(spec, "/resources") {
-        resources::requirements(errors, requirements, &path.child("resources"));
-    }
-    for (resource, value) in tree::entries(spec, "/overhead") {
-        let path = path.child("overhead").key(resource);
-        resources::name(errors, resource, &path);
-        resources::amount(errors, resource, value, &path);
-    }
-    if let Some(os) = tree::at(spec, "/os") {
-        checks::choice(errors, os, "name", &path.child("os"), &["linux", "windows"], false);
-    }
+    resource_claims(errors, spec, path);
+    resources::of_pod(errors, spec, path);
+    resources::overhead(errors, spec, "/overhead", &path.child("overhead"));
+    security::user_namespace(errors, spec, path);
+    operating_system::pod(errors, spec, path);
     checks::choice(errors, spec, "preemptionPolicy", path, &["Never", "PreemptLowerPriority"], true);
 }
 
 fn containers(errors: &mut Errors, spec: &Value, path: &Path, of_pod: bool) {
-    let named = |filter: fn(&Value) -> bool| -> HashSet<&str> {
-        tree::list(spec, "/volumes")
-            .iter()
-            .filter(|volume| filter(volume))
-            .filter_map(|v| tree::some_text(v, "/name"))
-            .collect()
-    };
-    let volumes = named(|_| true);
-    let claims = named(|volume| volume.get("persistentVolumeClaim").is_some() || volume.get("ephemeral").is_some());
-    let host_network = tree::flag(spec, "/hostNetwork");
-    let context = Context { volumes: &volumes, claims: &claims, host_network, of_pod };
+    let volumes: HashMap<&str, &Value> =
+        tree::list(spec, "/volumes").iter().map(|volume| (tree::text(volume, "/name"), volume)).collect();
+    let claims =
+        tree::list(spec, "/resourceClaims").iter().filter_map(|claim| tree::some_text(claim, "/name")).collect();
+    let context = Context { spec, volumes: &volumes, claims: &claims, of_pod };
     let mut taken = HashSet::new();
-    for role in [Role::App, Role::Init, Role::Ephemeral] {
-        container::list(errors, spec, role, path, &context, &mut taken);
+    for role in Role::ALL {
+        container::list(errors, role, path, &context, &mut taken);
+    }
+}
+
+fn resource_claims(errors: &mut Errors, spec: &Value, path: &Path) {
+    let names = tree::list(spec, "/resourceClaims").iter().map(|claim| tree::text(claim, "/name"));
+    checks::unique(errors, names, |index| path.child("resourceClaims").index(index).child("name"));
+    for (claim, path) in checks::items(spec, "resourceClaims", path) {
+        checks::required_name(errors, claim, "name", &path, names::dns_label);
+        let sources = ["resourceClaimName", "resourceClaimTemplateName"];
+        for key in sources {
+            checks::name(errors, claim, key, &path, names::dns_subdomain);
+        }
+        let text = match sources.map(|key| checks::get(claim, key).is_some()) {
+            [true, true] => "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
+            [false, false] => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
+            _ => continue,
+        };
+        errors.push(FieldError::invalid(&path, claim.clone(), text));
     }
 }
 
@@ -131,18 +141,18 @@ fn times(errors: &mut Errors, spec: &Value, path: &Path) {
 
 /// Names of other things that the pod mentions.
 fn identities(errors: &mut Errors, spec: &Value, path: &Path) {
-    for key in ["serviceAccountName", "nodeName", "priorityClassName", "runtimeClassName"] {
-        if let Some(name) = spec.get(key).and_then(Value::as_str).filter(|name| !name.is_empty()) {
-            checks::invalid(errors, &path.child(key), name, names::dns_subdomain(name));
-        }
+    for key in ["serviceAccountName", "nodeName", "priorityClassName", "runtimeClassName", "hostnameOverride"] {
+        checks::name(errors, spec, key, path, names::dns_subdomain);
     }
     for key in ["hostname", "subdomain"] {
-        if let Some(name) = spec.get(key).and_then(Value::as_str).filter(|name| !name.is_empty()) {
-            checks::invalid(errors, &path.child(key), name, names::dns_label(name));
-        }
+        checks::name(errors, spec, key, path, names::dns_label);
     }
-    if let Some(name) = tree::some_text(spec, "/schedulerName") {
-        checks::invalid(errors, &path.child("schedulerName"), name, names::qualified_name(name));
+    checks::max_bytes(errors, spec, "hostnameOverride", path, HOSTNAME_BYTES_MAX);
+    if checks::get(spec, "hostnameOverride").is_some() {
+        for flag in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|flag| spec[flag] == true) {
+            let text = format!("may not be specified when {flag} is true");
+            errors.push(FieldError::forbidden(&path.child("hostnameOverride"), text));
+        }
     }
 }
 
@@ -166,7 +176,7 @@ fn dns_config(errors: &mut Errors, spec: &Value, path: &Path) {
         errors.push(FieldError::invalid(&path.child("nameservers"), servers.to_vec(), text));
     }
     for (index, server) in servers.iter().enumerate() {
-        checks::address(errors, server.as_str().unwrap_or_default(), &path.child("nameservers").index(index));
+        ip::address(errors, server.as_str().unwrap_or_default(), &path.child("nameservers").index(index));
     }
     let searches = tree::list(config, "/searches");
     let joined: usize = searches.iter().filter_map(Value::as_str).map(|search| search.len() + 1).sum();
@@ -181,9 +191,17 @@ fn dns_config(errors: &mut Errors, spec: &Value, path: &Path) {
         errors.push(FieldError::invalid(&path.child("searches"), searches.to_vec(), text));
     }
     for (index, search) in searches.iter().filter_map(Value::as_str).enumerate() {
-        let plain = search.strip_suffix('.').unwrap_or(search).replace('_', "a");
-        if !plain.is_empty() {
-            checks::invalid(errors, &path.child("searches").index(index), search, names::dns_subdomain(&plain));
+        // Underscores are allowed, but not at the end of a label.
+        let labels = search.strip_suffix('.').unwrap_or(search).split('.');
+        let plain: Vec<String> =
+            labels.map(|label| label.replace('_', if label.ends_with('_') { "_" } else { "a" })).collect();
+        if search != "." {
+            checks::invalid(
+                errors,
+                &path.child("searches").index(index),
+                search,
+                names::dns_subdomain(&plain.join(".")),
+            );
         }
     }
     for (index, option) in tree::list(config, "/options").iter().enumerate() {
@@ -194,10 +212,9 @@ fn dns_config(errors: &mut Errors, spec: &Value, path: &Path) {
 }
 
 fn host_aliases(errors: &mut Errors, spec: &Value, path: &Path) {
-    for alias in tree::list(spec, "/hostAliases") {
-        checks::address(errors, tree::text(alias, "/ip"), &path.child("hostAliases").child("ip"));
-        for name in tree::list(alias, "/hostnames").iter().filter_map(Value::as_str) {
-            let path = path.child("hostAliases").child("hostnames");
+    for (alias, path) in checks::items(spec, "hostAliases", path) {
+        ip::address(errors, tree::text(alias, "/ip"), &path.child("ip"));
+        for (name, path) in checks::strings(alias, "hostnames", &path) {
             checks::invalid(errors, &path, name, names::dns_subdomain(name));
         }
     }

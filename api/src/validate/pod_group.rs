@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Errors, checks, spec};
+use super::{Errors, checks, conditions, spec};
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
@@ -17,13 +17,6 @@ const CLAIMS_MAX: usize = 4;
 const TOPOLOGIES_MAX: usize = 1;
 /// Higher priorities are reserved for the system.
 const PRIORITY_MAX: i64 = 1_000_000_000;
-const REASON_BYTES_MAX: usize = 1024;
-const MESSAGE_BYTES_MAX: usize = 32 * 1024;
-
-const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
-
-/// Validates a name and returns its errors.
-type Format = fn(&str) -> Vec<String>;
 
 pub(super) fn group(object: &Value, errors: &mut Errors) {
     let of = &object["spec"];
@@ -32,8 +25,8 @@ pub(super) fn group(object: &Value, errors: &mut Errors) {
         one_of(errors, reference, &["workload"], &path);
         if let Some(workload) = tree::at(reference, "/workload") {
             let path = path.child("workload");
-            name(errors, workload, "workloadName", &path, names::dns_subdomain);
-            name(errors, workload, "podGroupTemplateName", &path, names::dns_label);
+            checks::required_name(errors, workload, "workloadName", &path, names::dns_subdomain);
+            checks::required_name(errors, workload, "podGroupTemplateName", &path, names::dns_label);
         }
     }
     group_spec(errors, of, &spec());
@@ -42,16 +35,16 @@ pub(super) fn group(object: &Value, errors: &mut Errors) {
 pub(super) fn workload(object: &Value, errors: &mut Errors) {
     if let Some(controller) = tree::at(object, "/spec/controllerRef") {
         let path = spec().child("controllerRef");
-        optional_name(errors, controller, "apiGroup", &path);
-        name(errors, controller, "kind", &path, names::path_segment);
-        name(errors, controller, "name", &path, names::path_segment);
+        checks::name(errors, controller, "apiGroup", &path, names::dns_subdomain);
+        checks::required_name(errors, controller, "kind", &path, names::path_segment);
+        checks::required_name(errors, controller, "name", &path, names::path_segment);
     }
     let (templates, path) = (tree::list(object, "/spec/podGroupTemplates"), spec().child("podGroupTemplates"));
     if templates.is_empty() {
         errors.push(FieldError::required(&path, ""));
     }
     for (index, template) in named_list(errors, templates, TEMPLATES_MAX, &path).iter().enumerate() {
-        name(errors, template, "name", &path.index(index), names::dns_label);
+        checks::required_name(errors, template, "name", &path.index(index), names::dns_label);
         group_spec(errors, template, &path.index(index));
     }
 }
@@ -67,11 +60,7 @@ pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
 }
 
 pub(super) fn status(new: &Value, _: &Value, errors: &mut Errors) {
-    let (conditions, path) = (tree::list(new, "/status/conditions"), Path::new("status").child("conditions"));
-    checks::unique(errors, conditions.iter().map(|one| tree::text(one, "/type")), |at| path.index(at).child("type"));
-    for (index, one) in conditions.iter().enumerate() {
-        condition(errors, one, &path.index(index));
-    }
+    conditions::list(errors, &new["status"], &Path::new("status"));
     let path = Path::new("status").child("resourceClaimStatuses");
     let claims = named_list(errors, tree::list(new, "/status/resourceClaimStatuses"), CLAIMS_MAX, &path);
     for (index, claim) in claims.iter().enumerate() {
@@ -79,7 +68,7 @@ pub(super) fn status(new: &Value, _: &Value, errors: &mut Errors) {
             let text = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(FieldError::invalid(&path.index(index).child("name"), tree::text(claim, "/name"), text));
         }
-        optional_name(errors, claim, "resourceClaimName", &path.index(index));
+        checks::name(errors, claim, "resourceClaimName", &path.index(index), names::dns_subdomain);
     }
 }
 
@@ -99,17 +88,17 @@ fn group_spec(errors: &mut Errors, of: &Value, path: &Path) {
     let at = path.child("schedulingConstraints").child("topology");
     let topologies = tree::list(of, "/schedulingConstraints/topology");
     for (index, topology) in at_most(errors, topologies, TOPOLOGIES_MAX, &at).iter().enumerate() {
-        name(errors, topology, "key", &at.index(index), names::qualified_name);
+        checks::required_name(errors, topology, "key", &at.index(index), names::qualified_name);
     }
     let at = path.child("resourceClaims");
     for (index, claim) in named_list(errors, tree::list(of, "/resourceClaims"), CLAIMS_MAX, &at).iter().enumerate() {
         let (at, sources) = (at.index(index), ["resourceClaimName", "resourceClaimTemplateName"]);
         one_of(errors, claim, &sources, &at);
-        name(errors, claim, "name", &at, names::dns_label);
-        sources.into_iter().for_each(|source| optional_name(errors, claim, source, &at));
+        checks::required_name(errors, claim, "name", &at, names::dns_label);
+        sources.into_iter().for_each(|source| checks::name(errors, claim, source, &at, names::dns_subdomain));
     }
     checks::choice(errors, of, "disruptionMode", path, &["Pod", "PodGroup"], true);
-    optional_name(errors, of, "priorityClassName", path);
+    checks::name(errors, of, "priorityClassName", path, names::dns_subdomain);
     if let Some(priority) = tree::int(of, "/priority").filter(|priority| *priority > PRIORITY_MAX) {
         let text = format!("must be less than or equal to {PRIORITY_MAX}");
         errors.push(FieldError::invalid(&path.child("priority"), priority, text));
@@ -125,34 +114,6 @@ fn policy(errors: &mut Errors, policy: &Value, path: &Path) {
         count @ ..0 => errors.push(FieldError::invalid(&path, count, "must be greater than or equal to 1")),
         _ => {}
     }
-}
-
-fn condition(errors: &mut Errors, condition: &Value, path: &Path) {
-    let [of, status, reason, message] = ["/type", "/status", "/reason", "/message"].map(|at| tree::text(condition, at));
-    checks::invalid(errors, &path.child("type"), of, names::qualified_name(of));
-    let statuses = ["False", "True", "Unknown"];
-    if !statuses.contains(&status) {
-        errors.push(FieldError::not_supported(&path.child("status"), status, &statuses));
-    }
-    if let Some(generation @ ..0) = tree::int(condition, "/observedGeneration") {
-        let text = "must be greater than or equal to zero";
-        errors.push(FieldError::invalid(&path.child("observedGeneration"), generation, text));
-    }
-    checks::required(errors, condition, "lastTransitionTime", path);
-    if checks::required(errors, condition, "reason", path).is_some() && !is_reason(reason) {
-        errors.push(FieldError::invalid(&path.child("reason"), reason, REASON));
-    }
-    for (key, text, max) in [("reason", reason, REASON_BYTES_MAX), ("message", message, MESSAGE_BYTES_MAX)] {
-        if text.len() > max {
-            errors.push(FieldError::too_long(&path.child(key), max));
-        }
-    }
-}
-
-fn is_reason(text: &str) -> bool {
-    text.starts_with(|first: char| first.is_ascii_alphabetic())
-        && !text.ends_with([',', ':'])
-        && text.chars().all(|one| one.is_ascii_alphanumeric() || "_,:".contains(one))
 }
 
 /// Exactly one of `members` must be set.
@@ -182,16 +143,4 @@ fn at_most<'a>(errors: &mut Errors, list: &'a [Value], max: usize, path: &Path) 
         return &[];
     }
     list
-}
-
-fn name(errors: &mut Errors, value: &Value, key: &str, path: &Path, format: Format) {
-    if let Some(name) = checks::required(errors, value, key, path) {
-        checks::invalid(errors, &path.child(key), name, format(name));
-    }
-}
-
-fn optional_name(errors: &mut Errors, value: &Value, key: &str, path: &Path) {
-    if let Some(name) = value[key].as_str() {
-        checks::invalid(errors, &path.child(key), name, names::dns_subdomain(name));
-    }
 }

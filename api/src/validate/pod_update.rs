@@ -6,8 +6,8 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::container::Role;
-use super::{Errors, checks, pod, spec};
+use super::container::{self, Role};
+use super::{Errors, pod_annotations, security, spec};
 use crate::status::{FieldError, Path};
 use crate::strategy::qos_class;
 use crate::tree;
@@ -18,7 +18,8 @@ const CHANGES_NAMED: usize = 10;
 
 pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
-    if !same_containers(errors, new, old, &path) {
+    pod_annotations::update(errors, new, old);
+    if tree::at(new, "/spec") == tree::at(old, "/spec") || !same_containers(errors, new, old, &path) {
         return;
     }
     active_deadline(errors, new, old, &path);
@@ -26,13 +27,7 @@ pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     scheduling_gates(errors, new, old, &path);
     for role in [Role::App, Role::Init] {
         for (index, container) in tree::list(new, &format!("/spec/{}", role.key())).iter().enumerate() {
-            let path = path.child(role.key()).index(index);
-            if let Some(image) = checks::required(errors, container, "image", &path)
-                && image.trim() != image
-            {
-                let text = "must not have leading or trailing whitespace";
-                errors.push(FieldError::invalid(&path.child("image"), image, text));
-            }
+            container::image(errors, container, &path.child(role.key()).index(index));
         }
     }
     let expected = with_mutable_fields_of(old, new);
@@ -43,7 +38,6 @@ pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     if is_gated(old) {
         node_selector(errors, new, old, &path);
         node_affinity(errors, new, old, &path);
-        pod::object(new, errors);
     }
 }
 
@@ -134,7 +128,7 @@ fn changes(old: Option<&Value>, new: Option<&Value>) -> Vec<String> {
     let mut all = keys(old);
     all.extend(keys(new).into_iter().filter(|key| old.get(key).is_none()));
     all.into_iter()
-        .filter(|key| !tree::same(old.get(key), new.get(key)))
+        .filter(|key| !tree::same_field(old, new, key))
         .take(CHANGES_NAMED)
         .map(|key| {
             let show = |value: Option<&Value>| value.cloned().unwrap_or_default();
@@ -158,9 +152,6 @@ fn same_containers(errors: &mut Errors, new: &Value, old: &Value, path: &Path) -
 fn active_deadline(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let path = path.child("activeDeadlineSeconds");
     match (tree::int(new, "/spec/activeDeadlineSeconds"), tree::int(old, "/spec/activeDeadlineSeconds")) {
-        (Some(now), _) if !(1..=i64::from(i32::MAX)).contains(&now) => {
-            errors.push(FieldError::invalid(&path, now, checks::range_text(1, i64::from(i32::MAX))));
-        }
         (Some(now), Some(before)) if now > before => {
             errors.push(FieldError::invalid(&path, now, "must be less than or equal to previous value"));
         }
@@ -181,81 +172,28 @@ fn tolerations(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
         let text = "existing toleration can not be modified except its tolerationSeconds";
         errors.push(FieldError::forbidden(&path.child("tolerations"), text));
     }
-    super::affinity::tolerations(errors, tree::at(new, "/spec").unwrap_or(&Value::Null), path);
 }
 
 fn scheduling_gates(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let before: HashSet<&str> =
         tree::list(old, "/spec/schedulingGates").iter().map(|gate| tree::text(gate, "/name")).collect();
     let now = tree::list(new, "/spec/schedulingGates").iter().map(|gate| tree::text(gate, "/name"));
-    for name in now.filter(|name| !before.contains(name)) {
+    for (index, name) in now.enumerate().filter(|(_, name)| !before.contains(name)) {
         let text = format!("only deletion is allowed, but found new scheduling gate '{name}'");
-        errors.push(FieldError::forbidden(&path.child("schedulingGates"), text));
+        errors.push(FieldError::forbidden(&path.child("schedulingGates").index(index).child("name"), text));
     }
 }
 
-pub(super) fn status(new: &Value, old: &Value, errors: &mut Errors) {
-    let path = Path::new("status");
-    let (now, before) = (tree::text(new, "/spec/nodeName"), tree::text(old, "/spec/nodeName"));
-    if now != before {
-        let text = "may not be changed directly";
-        errors.push(FieldError::forbidden(&path.child("nodeName"), text));
-    }
-    if let Some(name) = tree::some_text(new, "/status/nominatedNodeName") {
-        let texts = crate::names::dns_subdomain(name);
-        checks::invalid(errors, &path.child("nominatedNodeName"), name, texts);
-    }
-    for (index, condition) in tree::list(new, "/status/conditions").iter().enumerate() {
-        let path = path.child("conditions").index(index);
-        let kind = tree::text(condition, "/type");
-        checks::invalid(errors, &path.child("type"), kind, crate::names::qualified_name(kind));
-    }
-    for (index, ip) in tree::list(new, "/status/podIPs").iter().enumerate() {
-        checks::address(errors, tree::text(ip, "/ip"), &path.child("podIPs").index(index));
-    }
-    for list in ["containerStatuses", "initContainerStatuses"] {
-        no_resurrection(errors, new, old, list, &path);
-    }
+fn by_name(containers: &[Value]) -> HashMap<&str, &Value> {
+    containers.iter().map(|container| (tree::text(container, "/name"), container)).collect()
 }
 
-/// A container that ended may start again only as its restart policy allows.
-fn no_resurrection(errors: &mut Errors, new: &Value, old: &Value, list: &str, path: &Path) {
-    let policy = tree::text(new, "/spec/restartPolicy");
-    let by_container =
-        tree::list(new, "/spec/containers").iter().any(|c| tree::some_text(c, "/restartPolicy").is_some());
-    if !matches!(policy, "Never" | "OnFailure") || list != "containerStatuses" || by_container {
-        return;
+/// A write to `pods/ephemeralcontainers`: containers may be added, but not changed or removed.
+pub(super) fn ephemeral_containers(new: &Value, old: &Value, errors: &mut Errors) {
+    if pod_annotations::is_mirror(old) {
+        return errors.push(FieldError::forbidden(&Path::new(""), "static pods do not support ephemeral containers"));
     }
-    let statuses = by_name(tree::list(new, &format!("/status/{list}")));
-    for before in tree::list(old, &format!("/status/{list}")) {
-        let Some(exit) = tree::int(before, "/state/terminated/exitCode") else { continue };
-        if policy == "OnFailure" && exit != 0 {
-            continue;
-        }
-        let revived = statuses
-            .get(tree::text(before, "/name"))
-            .filter(|(_, status)| tree::at(status, "/state/terminated").is_none());
-        if let Some((index, _)) = revived {
-            let text = "may not be transitioned to non-terminated state";
-            errors.push(FieldError::forbidden(&path.child(list).index(*index).child("state"), text));
-        }
-    }
-}
-
-/// Elements and their indexes, by name; the first of equal names counts.
-fn by_name(items: &[Value]) -> HashMap<&str, (usize, &Value)> {
-    let mut found = HashMap::with_capacity(items.len());
-    for (index, item) in items.iter().enumerate() {
-        found.entry(tree::text(item, "/name")).or_insert((index, item));
-    }
-    found
-}
-
-/// The errors of a write to `pods/ephemeralcontainers`: containers may be added, none may change or go.
-pub fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Errors::default();
     let path = spec().child("ephemeralContainers");
-    pod::object(new, &mut errors);
     let now = by_name(tree::list(new, "/spec/ephemeralContainers"));
     for before in tree::list(old, "/spec/ephemeralContainers") {
         let name = tree::text(before, "/name");
@@ -264,7 +202,7 @@ pub fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> {
                 let text = format!("existing ephemeral containers {name:?} may not be removed\n");
                 errors.push(FieldError::forbidden(&path, text));
             }
-            Some((_, container)) if !tree::same(Some(container), Some(before)) => {
+            Some(container) if !tree::same(Some(container), Some(before)) => {
                 let text = format!("existing ephemeral containers {name:?} may not be changed\n");
                 errors.push(FieldError::forbidden(&path, text));
             }
@@ -278,24 +216,21 @@ pub fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> {
             continue;
         }
         let path = path.index(index);
-        pod::proc_mount(&mut errors, new, container, &path);
+        security::proc_mount(errors, &new["spec"], container, &path);
         for key in ["restartPolicy", "restartPolicyRules"] {
             if !tree::same(container.get(key), None) {
                 errors.push(FieldError::forbidden(&path.child(key), "cannot be set for an Ephemeral Container"));
             }
         }
     }
-    errors.0
 }
 
-/// The errors of a write to `pods/resize`: only amounts of cpu and memory of containers may differ, none may be
-/// removed, and the QoS class must stay, because it decides the pod's cgroup.
-pub fn resize(new: &Value, old: &Value) -> Vec<FieldError> {
-    if tree::entries(old, "/metadata/annotations").any(|(key, _)| key == "kubernetes.io/config.mirror") {
-        return vec![FieldError::forbidden(&spec(), "static pods cannot be resized")];
+/// A write to `pods/resize`: only amounts of cpu and memory of containers may differ, none may be removed, and the QoS
+/// class must stay, because it decides the pod's cgroup.
+pub(super) fn resize(new: &Value, old: &Value, errors: &mut Errors) {
+    if pod_annotations::is_mirror(old) {
+        return errors.push(FieldError::forbidden(&spec(), "static pods cannot be resized"));
     }
-    let mut errors = Errors::default();
-    pod::object(new, &mut errors);
     if qos_class(new) != qos_class(old) {
         let text = "Pod QOS Class may not change as a result of resizing";
         errors.push(FieldError::invalid(&spec(), qos_class(old), text));
@@ -303,13 +238,12 @@ pub fn resize(new: &Value, old: &Value) -> Vec<FieldError> {
     for role in [Role::App, Role::Init] {
         let list = format!("/spec/{}", role.key());
         for (index, (now, before)) in tree::list(new, &list).iter().zip(tree::list(old, &list)).enumerate() {
-            resized_container(&mut errors, now, before, role, &spec().child(role.key()).index(index));
+            resized_container(errors, now, before, role, &spec().child(role.key()).index(index));
         }
     }
     if !tree::same(without_cpu_and_memory(new).get("spec"), without_cpu_and_memory(old).get("spec")) {
         errors.push(FieldError::forbidden(&spec(), "only cpu and memory resources are mutable"));
     }
-    errors.0
 }
 
 fn resized_container(errors: &mut Errors, new: &Value, old: &Value, role: Role, path: &Path) {
@@ -321,11 +255,10 @@ fn resized_container(errors: &mut Errors, new: &Value, old: &Value, role: Role, 
             errors.push(FieldError::forbidden(&path.child("resources").child(amounts), text));
         }
     }
-    let runs_once = role == Role::Init && tree::text(new, "/restartPolicy") != "Always";
     let restarts = tree::list(new, "/resizePolicy")
         .iter()
         .any(|policy| tree::text(policy, "/restartPolicy") == "RestartContainer");
-    if runs_once && restarts && !tree::same(Some(new), Some(old)) {
+    if container::runs_once(new, role) && restarts && !tree::same(Some(new), Some(old)) {
         let text = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
         errors.push(FieldError::forbidden(path, text));
     }

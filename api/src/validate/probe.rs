@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Errors, checks};
+use super::{Errors, checks, operating_system};
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
@@ -37,13 +37,23 @@ pub(super) fn probes(errors: &mut Errors, container: &Value, path: &Path) {
     }
 }
 
-/// `lifecycle.postStart` and `preStop`.
-pub(super) fn lifecycle(errors: &mut Errors, container: &Value, path: &Path) {
+/// The hooks and the stop signal of a container of the pod `spec`.
+pub(super) fn lifecycle(errors: &mut Errors, spec: &Value, container: &Value, path: &Path) {
+    let Some(lifecycle) = checks::get(container, "lifecycle") else { return };
     let path = path.child("lifecycle");
     for name in ["postStart", "preStop"] {
-        if let Some(hook) = tree::at(container, &format!("/lifecycle/{name}")) {
-            handler(errors, hook, &HOOK_HANDLERS, &path.child(name));
+        let Some(hook) = checks::get(lifecycle, name) else { continue };
+        handler(errors, hook, &HOOK_HANDLERS, &path.child(name));
+        if let Some((seconds, grace)) =
+            tree::int(hook, "/sleep/seconds").zip(tree::int(spec, "/terminationGracePeriodSeconds"))
+            && !(0..=grace).contains(&seconds)
+        {
+            let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
+            errors.push(FieldError::invalid(&path.child(name).child("sleep"), seconds, text));
         }
+    }
+    if let Some(signal) = checks::string(lifecycle, "stopSignal") {
+        operating_system::stop_signal(errors, spec, signal, &path.child("stopSignal"));
     }
 }
 
@@ -64,7 +74,6 @@ fn handler(errors: &mut Errors, holder: &Value, allowed: &[&'static str], path: 
             "httpGet" => http(errors, action, &path),
             "tcpSocket" => checks::port_or_name(errors, action.get("port"), &path.child("port")),
             "grpc" => checks::port(errors, tree::int(action, "/port").unwrap_or(0), &path.child("port")),
-            "sleep" => checks::not_negative(errors, action, "seconds", &path),
             _ => {}
         }
     }

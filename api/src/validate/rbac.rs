@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Errors, RBAC, checks};
+use super::rules::RBAC;
+use super::{Errors, checks};
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;

@@ -4,7 +4,8 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::{Errors, checks, spec};
+use super::{Errors, checks, ip, spec};
+use crate::meta::Meta;
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
@@ -14,6 +15,8 @@ static EMPTY: Value = Value::Null;
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
 /// The legacy annotation for `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 
 pub(super) fn object(object: &Value, errors: &mut Errors) {
     let (spec, path) = (tree::at(object, "/spec").unwrap_or(&EMPTY), spec());
@@ -41,6 +44,13 @@ pub(super) fn object(object: &Value, errors: &mut Errors) {
     external_addresses(errors, spec, &path);
     source_ranges(errors, object, spec, &path);
     traffic_policies(errors, spec, &path);
+    let annotation = |key| Meta::of(object).annotation(key);
+    if let Some((mode, _)) =
+        annotation(TOPOLOGY_MODE).zip(annotation(TOPOLOGY_HINTS)).filter(|(mode, hints)| mode != hints)
+    {
+        let text = format!("must match annotations[{TOPOLOGY_HINTS}] when both are specified");
+        errors.push(FieldError::invalid(&Path::new("metadata.annotations").key(TOPOLOGY_MODE), mode, text));
+    }
 }
 
 fn external_name(errors: &mut Errors, spec: &Value, path: &Path) {
@@ -92,11 +102,9 @@ fn one_port<'a>(errors: &mut Errors, port: &'a Value, name_required: bool, path:
     }
     let number = tree::int(port, "/port").unwrap_or(0);
     checks::port(errors, number, &path.child("port"));
-    checks::choice(errors, port, "protocol", path, &["SCTP", "TCP", "UDP"], false);
+    checks::choice(errors, port, "protocol", path, &checks::PROTOCOLS, false);
     checks::port_or_name(errors, port.get("targetPort"), &path.child("targetPort"));
-    if let Some(name) = tree::some_text(port, "/appProtocol") {
-        checks::invalid(errors, &path.child("appProtocol"), name, names::qualified_name(name));
-    }
+    checks::name(errors, port, "appProtocol", path, names::qualified_name);
 }
 
 fn node_ports(errors: &mut Errors, spec: &Value, ports: &[Value], path: &Path) {
@@ -155,11 +163,11 @@ fn cluster_ips(errors: &mut Errors, spec: &Value, path: &Path) {
             "None" if index == 0 && ips.len() == 1 => {}
             "None" => errors.push(FieldError::invalid(&path, ip, "must be the only value if it is 'None'")),
             "" => errors.push(FieldError::invalid(&path, ip, "must be empty or a valid IP address")),
-            ip => drop(checks::address(errors, ip, &path)),
+            ip => drop(ip::address(errors, ip, &path)),
         }
     }
     if ips.is_empty() && !matches!(single, "" | "None") {
-        checks::address(errors, single, &path.child("clusterIP"));
+        ip::address(errors, single, &path.child("clusterIP"));
     }
     let families = tree::list(spec, "/ipFamilies");
     for (index, family) in families.iter().filter_map(Value::as_str).enumerate() {
@@ -175,9 +183,9 @@ fn cluster_ips(errors: &mut Errors, spec: &Value, path: &Path) {
 
 fn external_addresses(errors: &mut Errors, spec: &Value, path: &Path) {
     for (index, ip) in tree::list(spec, "/externalIPs").iter().enumerate() {
-        checks::not_special(errors, ip.as_str().unwrap_or_default(), &path.child("externalIPs").index(index));
+        ip::not_special(errors, ip.as_str().unwrap_or_default(), &path.child("externalIPs").index(index));
     }
-    if let Some(class) = tree::some_text(spec, "/loadBalancerClass") {
+    if let Some(class) = checks::string(spec, "loadBalancerClass") {
         let path = path.child("loadBalancerClass");
         if tree::text(spec, "/type") != "LoadBalancer" {
             errors.push(FieldError::forbidden(&path, "may only be used when `type` is 'LoadBalancer'"));
@@ -204,11 +212,11 @@ fn source_ranges(errors: &mut Errors, object: &Value, spec: &Value, path: &Path)
         errors.push(FieldError::forbidden(&path, "may only be used when `type` is 'LoadBalancer'"));
     }
     for (index, range) in ranges.iter().enumerate() {
-        checks::cidr(errors, range.as_str().unwrap_or_default().trim(), &path.index(index));
+        ip::cidr(errors, range.as_str().unwrap_or_default().trim(), &path.index(index));
     }
     let noted = noted.map(str::trim).filter(|noted| ranges.is_empty() && !noted.is_empty());
     for range in noted.into_iter().flat_map(|noted| noted.split(',')) {
-        checks::cidr(errors, range.trim(), &path);
+        ip::cidr(errors, range.trim(), &path);
     }
 }
 
@@ -294,10 +302,8 @@ pub(super) fn status(new: &Value, _old: &Value, errors: &mut Errors) {
     }
     for (index, ingress) in ingress.iter().enumerate() {
         let path = path.index(index);
-        let (ip, mode) = (tree::some_text(ingress, "/ip"), tree::some_text(ingress, "/ipMode"));
-        if let Some(ip) = ip {
-            checks::address(errors, ip, &path.child("ip"));
-        }
+        let (ip, mode) = (tree::some_text(ingress, "/ip"), checks::string(ingress, "ipMode"));
+        ip::load_balancer(errors, ingress, &path);
         let mode_path = path.child("ipMode");
         match (ip, mode) {
             (Some(_), None) => errors.push(FieldError::required(&mode_path, "must be specified when `ip` is set")),
@@ -306,13 +312,6 @@ pub(super) fn status(new: &Value, _old: &Value, errors: &mut Errors) {
             }
             (Some(_), Some(_)) => checks::choice(errors, ingress, "ipMode", &path, &["Proxy", "VIP"], false),
             (None, None) => {}
-        }
-        if let Some(name) = tree::some_text(ingress, "/hostname") {
-            let path = path.child("hostname");
-            checks::invalid(errors, &path, name, names::dns_subdomain(name));
-            if name.parse::<std::net::IpAddr>().is_ok() {
-                errors.push(FieldError::invalid(&path, name, "must be a DNS name, not an IP address"));
-            }
         }
     }
 }
@@ -323,7 +322,7 @@ mod tests {
 
     #[track_caller]
     fn expect(errors: Errors, wanted: &str) {
-        let errors: Vec<String> = errors.0.iter().map(ToString::to_string).collect();
+        let errors: Vec<String> = errors.found.iter().map(ToString::to_string).collect();
         assert!(errors.len() == usize::from(!wanted.is_empty()) && errors.join("").contains(wanted), "{errors:?}");
     }
 

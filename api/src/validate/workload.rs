@@ -74,8 +74,7 @@ fn strategy(errors: &mut Errors, spec: &Value, path: &Path) {
                 .push(FieldError::required(&path.child("rollingUpdate"), "this should be defaulted and never be nil")),
             Some(rolling) => rolling_update(errors, rolling, &path.child("rollingUpdate")),
         },
-        "" => errors.push(FieldError::required(&path.child("type"), "")),
-        other => errors.push(FieldError::not_supported(&path.child("type"), other, &["Recreate", "RollingUpdate"])),
+        other => errors.push(FieldError::not_supported(path, other, &["Recreate", "RollingUpdate"])),
     }
 }
 
@@ -95,7 +94,12 @@ fn selected_template(errors: &mut Errors, spec: &Value, path: &Path, owner: &str
     let selector = tree::at(spec, "/selector");
     let selector_path = path.child("selector");
     match selector {
-        None => errors.push(FieldError::required(&selector_path, "")),
+        None => {
+            errors.push(FieldError::required(&selector_path, ""));
+            // A missing selector matches nothing.
+            let (path, labels) = (path.child("template.metadata.labels"), &spec["template"]["metadata"]["labels"]);
+            errors.push(FieldError::invalid(&path, labels.clone(), "`selector` does not match template `labels`"));
+        }
         Some(selector) => {
             checks::label_selector(errors, Some(selector), &selector_path);
             if tree::same(Some(selector), None) {
@@ -197,7 +201,12 @@ pub(super) fn stateful_set(object: &Value, errors: &mut Errors) {
             if let Some(rolling) = rolling {
                 let path = strategy_path.child("rollingUpdate");
                 checks::not_negative(errors, rolling, "partition", &path);
-                checks::count_or_percent(errors, rolling.get("maxUnavailable"), &path.child("maxUnavailable"));
+                let (unavailable, path) = (checks::get(rolling, "maxUnavailable"), path.child("maxUnavailable"));
+                checks::count_or_percent(errors, unavailable, &path);
+                checks::not_above_100_percent(errors, unavailable, &path);
+                if let Some(zero) = unavailable.filter(|_| checks::is_zero(unavailable)) {
+                    errors.push(FieldError::invalid(&path, zero.clone(), "cannot be 0"));
+                }
             }
         }
         other => {
@@ -228,11 +237,13 @@ fn with_completed_template(spec: &Value) -> Cow<'_, Value> {
         return Cow::Borrowed(spec);
     }
     let mut spec = spec.clone();
-    let names: Vec<&str> = claims.iter().map(|claim| tree::text(claim, "/metadata/name")).collect();
+    let mut seen = std::collections::HashSet::new();
+    let names = claims.iter().map(|claim| tree::text(claim, "/metadata/name"));
+    let names: Vec<&str> = names.filter(|name| seen.insert(*name)).collect();
     if let Some(pod) = spec.pointer_mut("/template/spec").filter(|pod| pod.is_object()) {
         let claim = |name: &&str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         let mut volumes: Vec<Value> = names.iter().map(claim).collect();
-        let others = tree::list(pod, "/volumes").iter().filter(|volume| !names.contains(&tree::text(volume, "/name")));
+        let others = tree::list(pod, "/volumes").iter().filter(|volume| !seen.contains(tree::text(volume, "/name")));
         volumes.extend(others.cloned());
         tree::set(pod, "volumes", volumes);
         tree::remove(pod, "hostname");
@@ -244,6 +255,8 @@ fn with_completed_template(spec: &Value) -> Cow<'_, Value> {
 /// Checks immutable fields on creation only, so that existing sets with invalid ones can still be updated.
 pub(super) fn new_stateful_set(object: &Value, errors: &mut Errors) {
     let path = spec();
+    // The name is part of the pods' hostnames.
+    checks::name(errors, &object["metadata"], "name", &Path::new("metadata"), names::dns_label);
     for (index, claim) in tree::list(object, "/spec/volumeClaimTemplates").iter().enumerate() {
         let path = path.child("volumeClaimTemplates").index(index).child("spec");
         storage::claim_spec(errors, tree::at(claim, "/spec").unwrap_or(&EMPTY), &path);
@@ -283,53 +296,15 @@ pub(super) fn stateful_set_update(new: &Value, old: &Value, errors: &mut Errors)
     }
 }
 
+pub(super) fn controller_revision(object: &Value, errors: &mut Errors) {
+    checks::not_negative(errors, object, "revision", &Path::default());
+    if !object["data"].is_object() {
+        errors.push(FieldError::required(&Path::new("data"), "data is mandatory, and must be a valid JSON object"));
+    }
+}
+
 pub(super) fn controller_revision_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/data", &Path::new("data"));
-}
-
-/// Counts that a controller reports: not negative, none larger than all.
-pub(super) fn replica_status(new: &Value, _old: &Value, errors: &mut Errors) {
-    let path = Path::new("status");
-    let status = tree::at(new, "/status").unwrap_or(&EMPTY);
-    for key in ["replicas", "fullyLabeledReplicas", "readyReplicas", "availableReplicas", "observedGeneration"] {
-        checks::not_negative(errors, status, key, &path);
-    }
-    let count = |key: &str| status.get(key).and_then(Value::as_i64).unwrap_or(0);
-    for key in ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"] {
-        if count(key) > count("replicas") {
-            errors.push(FieldError::invalid(&path.child(key), count(key), "cannot be greater than status.replicas"));
-        }
-    }
-    if count("availableReplicas") > count("readyReplicas") {
-        let text = "cannot be greater than readyReplicas";
-        errors.push(FieldError::invalid(&path.child("availableReplicas"), count("availableReplicas"), text));
-    }
-}
-
-pub(super) fn deployment_status(new: &Value, _old: &Value, errors: &mut Errors) {
-    let path = Path::new("status");
-    let status = tree::at(new, "/status").unwrap_or(&EMPTY);
-    let counts = [
-        "observedGeneration",
-        "replicas",
-        "updatedReplicas",
-        "readyReplicas",
-        "availableReplicas",
-        "unavailableReplicas",
-    ];
-    for key in counts {
-        checks::not_negative(errors, status, key, &path);
-    }
-    let count = |key: &str| status.get(key).and_then(Value::as_i64).unwrap_or(0);
-    for key in ["updatedReplicas", "readyReplicas", "availableReplicas"] {
-        if count(key) > count("replicas") {
-            errors.push(FieldError::invalid(&path.child(key), count(key), "cannot be greater than status.replicas"));
-        }
-    }
-    if count("availableReplicas") > count("readyReplicas") {
-        let text = "cannot be greater than readyReplicas";
-        errors.push(FieldError::invalid(&path.child("availableReplicas"), count("availableReplicas"), text));
-    }
 }
 
 pub(super) fn disruption_budget(object: &Value, errors: &mut Errors) {

@@ -35,7 +35,8 @@ const DIRECTORIES_MAX: usize = 64;
 fn removed(source: &Value, path: &Path, warnings: &mut Warnings) {
     for (plugin, text) in REMOVED {
         if tree::at(source, &format!("/{plugin}")).is_some() {
-            warnings.at(&path.child(plugin), text);
+            // Upstream spells this field like its Go name.
+            warnings.at(&path.child(&plugin.replace("storageos", "storageOS")), text);
         }
     }
 }

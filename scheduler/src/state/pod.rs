@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use pintle_client::{Key, LabelQuery};
 use pintle_rules::claims::claims_of;
 use pintle_rules::placement::{HostPort, NodeQuery, host_ports};
@@ -192,9 +193,9 @@ fn pod_terms(
 
 fn affinity_term(term: &PodAffinityTerm, namespace: &str, pod: &Pod) -> Option<AffinityTerm> {
     let mut selector = LabelQuery::compile(term.label_selector.as_ref()).ok()?;
-    if term.label_selector.is_some() {
-        selector = with_own_labels(selector, term.match_label_keys.as_deref(), pod, true);
-        selector = with_own_labels(selector, term.mismatch_label_keys.as_deref(), pod, false);
+    if let Some(written) = &term.label_selector {
+        selector = with_own_labels(selector, written, term.match_label_keys.as_deref(), pod, true);
+        selector = with_own_labels(selector, written, term.mismatch_label_keys.as_deref(), pod, false);
     }
     let named = term.namespaces.clone().unwrap_or_default();
     let namespace_selector =
@@ -204,10 +205,19 @@ fn affinity_term(term: &PodAffinityTerm, namespace: &str, pod: &Pod) -> Option<A
     Some(AffinityTerm { selector, namespaces, namespace_selector, topology_key: term.topology_key.clone() })
 }
 
-/// Adds the pod's own values of `keys` to a selector.
-fn with_own_labels(selector: LabelQuery, keys: Option<&[String]>, pod: &Pod, within: bool) -> LabelQuery {
+/// Adds the pod's own values of `keys` to a selector. The API server does that when it creates a pod, so this is for
+/// the pods of earlier releases.
+fn with_own_labels(
+    selector: LabelQuery,
+    written: &LabelSelector,
+    keys: Option<&[String]>,
+    pod: &Pod,
+    within: bool,
+) -> LabelQuery {
     let labels = pod.metadata.labels.as_ref();
-    keys.into_iter().flatten().fold(selector, |selector, key| match labels.and_then(|labels| labels.get(key)) {
+    let is_merged = |key: &&String| written.match_expressions.iter().flatten().any(|one| one.key == **key);
+    let keys = keys.into_iter().flatten().filter(|key| !is_merged(key));
+    keys.fold(selector, |selector, key| match labels.and_then(|labels| labels.get(key)) {
         Some(value) => selector.and(key, std::slice::from_ref(value), within),
         None => selector,
     })
@@ -218,7 +228,9 @@ fn spread_constraints(spec: &PodSpec, pod: &Pod) -> Vec<SpreadConstraint> {
     constraints
         .filter_map(|one| {
             let selector = LabelQuery::compile(one.label_selector.as_ref()).ok()?;
-            Some(SpreadConstraint::new(one, with_own_labels(selector, one.match_label_keys.as_deref(), pod, true)))
+            let written = one.label_selector.clone().unwrap_or_default();
+            let selector = with_own_labels(selector, &written, one.match_label_keys.as_deref(), pod, true);
+            Some(SpreadConstraint::new(one, selector))
         })
         .collect()
 }

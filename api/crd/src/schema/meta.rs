@@ -47,7 +47,10 @@ fn metadata_errors(metadata: Value) -> impl Iterator<Item = FieldError> {
     let name = if tree::text(&metadata, "/namespace").is_empty() { "ClusterRole" } else { "Role" };
     let kind = kinds::by_gvk("rbac.authorization.k8s.io", "v1", name);
     let errors = kind.map(|kind| validate::create(kind, &json!({"metadata": metadata}))).unwrap_or_default();
-    errors.into_iter().filter(|error| error.field.starts_with("metadata"))
+    // Errors with an index demand a qualified finalizer, which only built-in kinds need.
+    errors
+        .into_iter()
+        .filter(|error| error.field.starts_with("metadata") && !error.field.starts_with("metadata.finalizers["))
 }
 
 /// Validates `apiVersion`, `kind` and `metadata` of the embedded resources in `value`.

@@ -30,6 +30,7 @@ pub(super) fn job(object: &Value, errors: &mut Errors) {
     let path = spec();
     job_spec(errors, spec_value, &path);
     host_names(object, errors);
+    own_pods(object, errors);
     match tree::at(spec_value, "/selector") {
         None => errors.push(FieldError::required(&path.child("selector"), "")),
         Some(selector) => {
@@ -46,7 +47,7 @@ pub(super) fn job(object: &Value, errors: &mut Errors) {
 
 /// A job without a selector of its own must select by its uid, and its pods carry its uid and name: labels of another
 /// job would have the two count each other's pods.
-pub(super) fn own_pods(object: &Value, errors: &mut Errors) {
+fn own_pods(object: &Value, errors: &mut Errors) {
     if tree::flag(object, "/spec/manualSelector") {
         return;
     }

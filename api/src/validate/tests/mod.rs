@@ -167,7 +167,7 @@ fn metadata() {
         "",
         "ConfigMap",
         json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}]}}),
-        &["metadata.ownerReferences[0].uid: Required value: must not be empty"],
+        &["metadata.ownerReferences.uid: Invalid value: \"\": must not be empty"],
     );
     check(
         "",
@@ -215,7 +215,12 @@ fn workloads() {
             "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`",
         ],
     );
-    check("apps", "Deployment", json!({"spec": {"selector": null}}), &["spec.selector: Required value"]);
+    check(
+        "apps",
+        "Deployment",
+        json!({"spec": {"selector": null}}),
+        &["spec.selector: Required value", "`selector` does not match template `labels`"],
+    );
     check(
         "apps",
         "Deployment",
@@ -526,7 +531,7 @@ fn nodes() {
         "",
         "Node",
         json!({"spec": {"taints": [{"key": "a", "effect": "X"}]}}),
-        &["spec.taints[0].effect: Unsupported value"],
+        &["metadata.taints[0].effect: Unsupported value"],
     );
     check(
         "",
@@ -566,8 +571,13 @@ fn access_rules() {
 }
 
 #[test]
-fn kinds_without_rules_need_what_their_schema_requires() {
-    check("storage.k8s.io", "VolumeAttachment", json!({}), &["spec: Required value"]);
+fn attachments_and_runtime_classes_have_required_fields() {
+    check(
+        "storage.k8s.io",
+        "VolumeAttachment",
+        json!({}),
+        &["spec.attacher: Required value", "spec.nodeName: Required value", "spec.source: Required value"],
+    );
     check("node.k8s.io", "RuntimeClass", json!({}), &["handler: Required value"]);
 }
 

@@ -164,7 +164,10 @@ fn volumes_and_mounts() {
         volume(
             json!({"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t", "expirationSeconds": 60}}]}}),
         ),
-        &["may not specify a duration less than 10 minutes"],
+        &[
+            "may not specify a duration less than 10 minutes",
+            "must not be specified when serviceAccountName is not set",
+        ],
     );
     check(
         "",
@@ -186,7 +189,10 @@ fn resources_and_probes() {
         "",
         "Pod",
         container(json!({"resources": {"requests": {"apples": "2"}}})),
-        &["resources.requests[apples]: Invalid value: \"apples\": must be a standard resource for containers"],
+        &[
+            "must be a standard resource type or fully qualified",
+            "resources.requests[apples]: Invalid value: \"apples\": must be a standard resource for containers",
+        ],
     );
     check(
         "",
@@ -281,7 +287,10 @@ fn pod_changes() {
         "",
         "Pod",
         json!({"spec": {"containers": []}}),
-        &["spec.containers: Forbidden: pod updates may not add or remove containers"],
+        &[
+            "spec.containers: Forbidden: pod updates may not add or remove containers",
+            "spec.containers: Required value",
+        ],
     );
     check_update(
         "",
