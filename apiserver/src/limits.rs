@@ -225,6 +225,11 @@ pub const LEASE_OBJECTS: u32 = 1000;
 /// Interval at which a watch of a custom resource checks whether its CRD has changed.
 pub const CRD_POLL: Duration = Duration::from_secs(2);
 
+/// Warnings per write about errors that validation tolerates. More would fill the terminal.
+pub(crate) const TOLERATED_ERROR_WARNINGS: usize = 5;
+/// Bootstrap tokens that sign `cluster-info`. Their signatures fill half of a ConfigMap.
+pub(crate) const CLUSTER_INFO_SIGNATURES: usize = 5_000;
+
 /// Timeout of a conversion webhook. Upstream's value.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of objects per conversion webhook call. They may grow threefold before the response exceeds its limit.

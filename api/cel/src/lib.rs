@@ -24,6 +24,7 @@ mod authorizer;
 mod check;
 mod compat;
 mod cost;
+mod devices;
 mod effort;
 mod environment;
 mod escape;
@@ -47,6 +48,7 @@ pub use authorizer::{Access, AccessCheck, Authorizer, Decision};
 #[doc(hidden)]
 pub use compat::*;
 pub use cost::Estimate;
+pub use devices::compile_device_selector;
 pub use environment::{CompileError, Environment};
 pub use escape::escape;
 pub use program::{Budget, EvaluationError, Program, Variables};

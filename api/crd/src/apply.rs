@@ -147,7 +147,7 @@ impl<'a> Versions for CustomVersions<'a> {
         Some(SchemaCursor(At::Node { node, is_resource: true, preserves_unknown: node.preserve }))
     }
 
-    /// Only the version's name changes; fields that a webhook would move count as new.
+    /// Only the version's name changes. For a CRD with a conversion webhook, see [`crate::ownership`].
     fn convert(&self, object: &Value, from: &str, to: &str) -> Option<Value> {
         self.any.convert(object, from, to)
     }

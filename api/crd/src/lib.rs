@@ -21,6 +21,7 @@ mod jsonpath;
 mod lazy_path;
 pub mod limits;
 pub mod openapi;
+pub mod ownership;
 mod scale;
 mod schema;
 mod table;

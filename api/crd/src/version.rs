@@ -35,7 +35,7 @@ pub struct Version {
     /// The selectable fields, as name and JSON pointer.
     selectable: Vec<(String, String)>,
     /// Needed because managed fields may refer to any served version.
-    served_schemas: Served,
+    pub(crate) served_schemas: Served,
 }
 
 impl Version {

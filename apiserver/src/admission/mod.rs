@@ -13,6 +13,7 @@
 mod certificates;
 mod classes;
 mod derived;
+mod devices;
 mod expressions;
 pub(crate) mod external_ips;
 mod ingress_annotations;
@@ -103,6 +104,7 @@ static STEPS: &[Row] = &[
     row("PodSecurity", "", "", WRITE, Step::Validate(|chain, review| Box::pin(pod_security::check(chain, review)))),
     row("Priority", "", "pods", WRITE, Step::WaitAndChange(|chain, review| Box::pin(priority::admit_pod(chain, review)))),
     row("Priority", SCHEDULING, "priorityclasses", WRITE, Step::Refuse(priority::check_class)),
+    row("Priority", SCHEDULING, "priorityclasses", &[Operation::Delete], Step::Refuse(priority::protect_system_class)),
     row("DefaultTolerationSeconds", "", "pods", WRITE, Step::Change(pod_defaults::tolerate_failing_node)),
     row("DefaultStorageClass", "", CLAIMS, CREATE, Step::Change(classes::complete_claim)),
     row("StorageObjectInUseProtection", "", CLAIMS, CREATE, Step::Change(classes::protect)),
@@ -121,6 +123,7 @@ static STEPS: &[Row] = &[
     row("PodResizeValidator", "", "pods", UPDATE, Step::Refuse(resize::check_pod)),
     row("ServiceAllocation", "", "services", WRITE, Step::Allocate(|chain, review| Box::pin(service_allocator::allocate(chain, review)))),
     row("RoleEscalation", rbac::GROUP, "", WRITE, Step::Refuse(|chain, review| escalation::check(&chain.authorizer, review))),
+    row("Devices", "resource.k8s.io", "", WRITE, Step::Validate(|chain, review| Box::pin(devices::check(chain, review)))),
     row("WebhookConditions", ADMISSION, webhooks::MUTATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),
     row("WebhookConditions", ADMISSION, webhooks::VALIDATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),
     row("PolicyExpressions", ADMISSION, policies::MUTATING.1, WRITE, Step::Refuse(policies::check_policy)),

@@ -61,8 +61,7 @@ fn check_given(review: &Review<'_>, priority: i64, policy: &str) -> Result<(), S
             ),
         ));
     }
-    let given = text(&review.object, "/spec/preemptionPolicy");
-    if !given.is_empty() && given != policy {
+    if let Some(given) = review.object["spec"]["preemptionPolicy"].as_str().filter(|given| *given != policy) {
         return Err(forbidden(
             review,
             &format!(
@@ -83,6 +82,16 @@ fn keep_computed(review: &mut Review<'_>) {
         {
             spec[field] = value.clone();
         }
+    }
+}
+
+/// Pods of network plugins and other node add-ons name these classes, and could not be created without them.
+pub(super) fn protect_system_class(_: &Chain, review: &Review<'_>) -> Result<(), Status> {
+    match review.name {
+        "system-node-critical" | "system-cluster-critical" => {
+            Err(forbidden(review, "this is a system priority class and cannot be deleted"))
+        }
+        _ => Ok(()),
     }
 }
 

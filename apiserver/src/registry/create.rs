@@ -6,15 +6,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pintle_api::kinds::Kind;
+use pintle_api::kinds::{self, Kind};
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::{FieldError, Status};
+use pintle_api::strategy::drop_duplicate_owners;
+use pintle_api::validate::Verdict;
 use pintle_api::{defaults, names, validate};
 use serde_json::Value;
 
 use super::managed_fields::{self, Changed, Writer};
 use super::{
-    Registry, Target, WriteOptions, Written, check_identity, invalid, is_costly_to_validate, metadata_path, review,
+    Registry, Target, WriteOptions, Written, accept, check_identity, is_costly_to_validate, metadata_path, review,
     stored_slot, strategy, warnings_of,
 };
 use crate::registry::crd::is_crd;
@@ -56,24 +58,31 @@ impl Registry {
                 ..Status::internal("")
             });
         }
+        let inherits_labels = strategy::inherits_labels(kind, &object);
         defaults::apply(kind, &mut object);
-        let target = Target { kind, namespace, name: "", subresource: "" };
-        let managers = Writer::new(target, options).update(None, &mut object, managers).unwrap_or_default();
         strategy::before_admission(kind, namespace, &mut object);
+        let duplicates = drop_duplicate_owners(&mut object);
+        let target = Target { kind, namespace, name: "", subresource: "" };
+        let managers = Writer::new(self, target, options).update(None, &mut object, managers).await;
         let name = Meta::of(&object).name().to_owned();
         let mut review = review(Operation::Create, kind, (namespace, &name, ""), options, object, None);
+        review.managers = managers;
+        review.warnings.extend(duplicates);
         self.mutate(&mut review, options).await?;
-        let (object, warnings) = (review.object, review.warnings);
+        let Review { mut object, managers, warnings, .. } = review;
+        if inherits_labels {
+            strategy::clear_inherited_labels(&mut object);
+        }
 
         let base = Meta::of(&object).generate_name().to_owned();
         if !Meta::of(&object).name().is_empty() || base.is_empty() {
-            let result = self.create_named(kind, namespace, (object, &managers), &warnings, options).await;
+            let result = self.create_named(kind, namespace, (object, managers), &warnings, options).await;
             return result.map_err(|error| error.into_status(kind));
         }
         for _ in 0..limits::NAME_RETRIES {
             let mut attempt = object.clone();
             MetaMut::of(&mut attempt).set_name(&names::generate(&base));
-            match self.create_named(kind, namespace, (attempt, &managers), &warnings, options).await {
+            match self.create_named(kind, namespace, (attempt, managers.clone()), &warnings, options).await {
                 Err(CreateError::Exists(_)) => (),
                 result => return result.map_err(|error| error.into_status(kind)),
             }
@@ -86,20 +95,18 @@ impl Registry {
         &self,
         kind: &Arc<Kind>,
         namespace: &str,
-        (mut object, managers): (Value, &String),
+        (mut object, managers): (Value, String),
         warnings: &[String],
         options: &WriteOptions,
     ) -> Result<Written, CreateError> {
-        strategy::before_create(kind, namespace, &mut object, &options.user);
+        let deprecations = strategy::before_create(kind, namespace, &mut object, &options.user);
         let name = Meta::of(&object).name().to_owned();
         let mut review = review(Operation::Create, kind, (namespace, &name, ""), options, object, None);
-        review.warnings = warnings.to_vec();
+        (review.managers, review.warnings) = (managers, [warnings, &deprecations].concat());
         self.admission().allocate(&mut review).await?;
-        let errors =
-            cpu_queue::run_if(is_costly_to_validate(kind), &options.user, || check_new(kind, &review.object)).await;
-        if !errors.is_empty() {
-            return Err(invalid(kind, &name, &errors).into());
-        }
+        let validate = || self.validate_new(kind, &review.object);
+        let verdict = cpu_queue::run_if(is_costly_to_validate(kind), &options.user, validate).await;
+        review.warnings.extend(accept(kind, &name, &verdict)?);
         review.warnings.extend(warnings_of(kind, &review.object, None));
         self.admit(&mut review, options).await?;
         for attempt in 0..limits::CLAIM_RETRIES {
@@ -107,7 +114,7 @@ impl Registry {
                 self.allocate_again(&mut review, attempt).await?;
             }
             self.admission().charge(&mut review).await?;
-            match self.insert(&mut review, managers, options).await {
+            match self.insert(&mut review, options).await {
                 Err(Refused::Claimed) => (),
                 Err(Refused::Changed(_)) => return Err(CreateError::Exists(name)),
                 Err(Refused::Failed(status)) => return Err(CreateError::Other(status)),
@@ -121,10 +128,32 @@ impl Registry {
         Err(Status::conflict(kind.group(), kind.resource(), &name, why).into())
     }
 
+    fn validate_new(&self, kind: &Arc<Kind>, object: &Value) -> Verdict {
+        if Meta::of(object).name().is_empty() {
+            return vec![FieldError::required(&metadata_path("name"), "name or generateName is required")].into();
+        }
+        if is_crd(kind) {
+            return pintle_custom::validate::create(object).into();
+        }
+        let errors = validate::create(kind, object);
+        match errors.first().and_then(|_| self.controller_of(object)) {
+            Some((owner_kind, owner)) => validate::create_from_template(kind, object, owner_kind, &owner.tree()),
+            None => errors.into(),
+        }
+    }
+
+    /// The controller of `object`, if it is of a built-in kind and in the same namespace.
+    fn controller_of(&self, object: &Value) -> Option<(&'static Arc<Kind>, Arc<Object>)> {
+        let reference = Meta::of(object).controller()?;
+        let (group, version) = kinds::split_api_version(&reference.api_version)?;
+        let kind = kinds::by_gvk(group, version, &reference.kind).filter(|kind| kind.namespaced && kind.is_stored())?;
+        let owner = self.cache().get(kind, Meta::of(object).namespace(), &reference.name)?;
+        (Meta::of(&owner.tree()).uid() == reference.uid).then_some((kind, owner))
+    }
+
     async fn insert(
         &self,
         review: &mut Review<'_>,
-        managers: &str,
         options: &WriteOptions,
     ) -> Result<Result<Arc<Object>, Status>, Refused> {
         let Review { kind, namespace, name, .. } = *review;
@@ -137,7 +166,7 @@ impl Registry {
             Err(status) => return Ok(Err(status)),
         };
         let key = keys::local_key(namespace, name);
-        let encoded = match managed_fields::stored(&object, managers, false) {
+        let encoded = match managed_fields::stored(&object, &review.managers, false) {
             Ok(encoded) => encoded,
             Err(status) => return Ok(Err(status)),
         };
@@ -186,15 +215,5 @@ impl CreateError {
 impl From<Status> for CreateError {
     fn from(status: Status) -> Self {
         Self::Other(Box::new(status))
-    }
-}
-
-fn check_new(kind: &Arc<Kind>, object: &Value) -> Vec<FieldError> {
-    if Meta::of(object).name().is_empty() {
-        return vec![FieldError::required(&metadata_path("name"), "name or generateName is required")];
-    }
-    match is_crd(kind) {
-        true => pintle_custom::validate::create(object),
-        false => validate::create(kind, object),
     }
 }

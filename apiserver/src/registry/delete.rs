@@ -75,7 +75,7 @@ impl Registry {
             let tree = old.tree();
             let checked = match passed == old.revision {
                 true => Ok(()),
-                false => self.check_delete(kind, (namespace, name), how, options, &tree).await,
+                false => self.check_delete(kind, (namespace, name), how, options, (&tree, &old)).await,
             };
             // A stale cache must not cause a rejection, so check once against the store.
             if let (Err(_), false) = (&checked, fresh) {
@@ -129,7 +129,7 @@ impl Registry {
         (namespace, name): (&str, &str),
         how: &DeleteOptions,
         options: &WriteOptions,
-        old: &Arc<Value>,
+        (old, stored): (&Arc<Value>, &Object),
     ) -> Result<(), Status> {
         let meta = Meta::of(old);
         let failed = |field, want: &str, have: &str| {
@@ -145,6 +145,7 @@ impl Registry {
         let target = (namespace, name, "");
         let mut review = review(Operation::Delete, kind, target, options, Value::Null, Some(Arc::clone(old)));
         review.deletion = Some(how);
+        review.old_managers = stored.managers_text().into_owned();
         self.mutate(&mut review, options).await?;
         self.admit(&mut review, options).await
     }

@@ -14,11 +14,13 @@ use pintle_api::kinds::Kind;
 use pintle_api::meta::format_time;
 use pintle_api::status::Status;
 use pintle_api::tree;
+use pintle_custom::Definition;
+use pintle_custom::ownership::Conversions;
 use serde_json::Value;
 
 use super::finish::Encoded;
 use super::update::{Old, Target};
-use super::{WriteOptions, strategy};
+use super::{Registry, WriteOptions, strategy};
 
 /// The result of a change: the new object, and how to update its `managedFields`.
 pub struct Changed {
@@ -50,12 +52,42 @@ pub struct Writer {
     kind: Arc<Kind>,
     subresource: Arc<str>,
     manager: Arc<str>,
+    webhook: Option<Arc<ConversionWebhook>>,
+}
+
+struct ConversionWebhook {
+    registry: Registry,
+    definition: Arc<Definition>,
+    results: Conversions,
 }
 
 impl Writer {
-    pub fn new(target: Target<'_>, options: &WriteOptions) -> Self {
+    pub fn new(registry: &Registry, target: Target<'_>, options: &WriteOptions) -> Self {
+        let definition = target.kind.rules().and_then(|_| registry.served().definition(target.kind).cloned());
+        let webhook = definition.filter(|definition| definition.webhook.is_some()).map(|definition| {
+            let results = Conversions::new(&definition);
+            Arc::new(ConversionWebhook { registry: registry.clone(), definition, results })
+        });
         let manager = options.field_manager.as_str().into();
-        Self { kind: Arc::clone(target.kind), subresource: target.subresource.into(), manager }
+        Self { kind: Arc::clone(target.kind), subresource: target.subresource.into(), manager, webhook }
+    }
+
+    /// Runs `work`, which calls [`Writer::apply`], until the conversion webhook has supplied all that it needs.
+    ///
+    /// # Errors
+    /// That of `work`, or 500 if the webhook fails.
+    pub async fn converting<T, F>(&self, work: impl Fn() -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        loop {
+            let outcome = work().await;
+            let Some(webhook) = &self.webhook else { return outcome };
+            let Some(request) = webhook.results.take_missing() else { return outcome };
+            let object = vec![request.object.clone()];
+            let converted = webhook.registry.convert(Some(&webhook.definition), object, &request.to).await?;
+            webhook.results.add(request, converted.into_iter().next().unwrap_or_default());
+        }
     }
 
     pub fn kind(&self) -> &Arc<Kind> {
@@ -73,57 +105,67 @@ impl Writer {
         work(&writer)
     }
 
-    /// Applies a configuration to an object, or creates one from it.
+    /// Applies a configuration to an object, or creates one from it. Call it inside [`Writer::converting`].
     ///
     /// # Errors
     /// 409 with one cause per conflicting field, unless `force`. 400 or 500 if the configuration does not fit the kind.
     pub fn apply(&self, old: Option<&Old>, config: &Value, force: bool) -> Result<Changed, Status> {
         let (live, managers) = old.map(|old| (&*old.tree, old.object.managers_text())).unzip();
         let managers = managers.as_deref().unwrap_or_default();
-        let applied = self.with(|writer| match self.kind.rules() {
-            Some(rules) => rules.apply(&self.kind, live, config, managers, writer, force),
-            None => apply::apply(&KindVersions::of(&self.kind, writer), live, config, managers, writer, force),
+        let applied = self.with(|writer| match (&self.webhook, self.kind.rules()) {
+            (Some(webhook), _) => webhook.results.apply(&self.kind, live, config, managers, writer, force),
+            (None, Some(rules)) => rules.apply(&self.kind, live, config, managers, writer, force),
+            (None, None) => apply::apply(&KindVersions::of(&self.kind, writer), live, config, managers, writer, force),
         })?;
         let object = applied.object.or_else(|| live.cloned()).unwrap_or_default();
         Ok(Changed { object, managers: Managers::Applied(applied.managed) })
     }
 
-    /// Removes the `managedFields` that the client sent from `object`, and returns the updated ones; `None` if they are
-    /// unchanged.
-    pub fn update(&self, old: Option<&Old>, object: &mut Value, managers: Managers) -> Option<String> {
+    /// Removes the `managedFields` that the client sent from `object`, and returns the updated ones. `old` is the
+    /// previous object with the text of its `managedFields`.
+    pub async fn update(&self, old: Option<(&Value, &str)>, object: &mut Value, managers: Managers) -> String {
         let sent = object.get_mut("metadata").and_then(|metadata| tree::remove(metadata, "managedFields"));
+        let (live, before) = old.unzip();
+        let before = before.unwrap_or_default();
         match managers {
-            Managers::Kept => return None,
-            Managers::Applied(text) => return Some(text),
+            Managers::Kept => return before.to_owned(),
+            Managers::Applied(text) => return text,
             Managers::Writer => (),
         }
-        let before = old.map(|old| old.object.managers_text());
-        let before = before.as_deref().unwrap_or_default();
         // A write to a subresource cannot set `managedFields`.
         let sent = sent.filter(|_| self.subresource.is_empty());
         if sent.as_ref().is_some_and(is_reset) {
             // A newly created object gets its first manager even after a reset.
-            let kept = old.is_none().then(|| self.written(None, object, "")).flatten();
-            return Some(kept.unwrap_or_default());
+            return if live.is_none() { self.written(None, object, "").await } else { String::new() };
         }
         // Clients that are unaware of `managedFields` send none, or invalid ones. That must not clear them.
         let sent = sent.as_ref().map(apply::text_of).filter(|text| text != before);
         let sent = sent.and_then(|text| apply::Managers::check(&text).ok().map(apply::Managers::text));
         let sent = sent.filter(|text| !text.is_empty());
-        let written = self.written(old, object, sent.as_deref().unwrap_or(before));
-        written.or(sent)
+        self.written(live, object, sent.as_deref().unwrap_or(before)).await
     }
 
-    fn written(&self, old: Option<&Old>, object: &Value, managers: &str) -> Option<String> {
-        let live = old.map(|old| &*old.tree);
-        let result = self.with(|writer| match self.kind.rules() {
-            Some(rules) => rules.update(&self.kind, live, object, managers, writer),
-            None => apply::update(&KindVersions::of(&self.kind, writer), live, object, managers, writer),
+    async fn written(&self, live: Option<&Value>, object: &Value, managers: &str) -> String {
+        let update = |webhook: Option<&ConversionWebhook>| {
+            self.with(|writer| match (webhook, self.kind.rules()) {
+                (Some(webhook), _) => webhook.results.update(&self.kind, live, object, managers, writer),
+                (None, Some(rules)) => rules.update(&self.kind, live, object, managers, writer),
+                (None, None) => apply::update(&KindVersions::of(&self.kind, writer), live, object, managers, writer),
+            })
+        };
+        // A write in the storage version must not depend on the webhook, or its outage would block finalizers.
+        let converted = self.converting(|| std::future::ready(Ok(update(self.webhook.as_deref())))).await;
+        let result = converted.unwrap_or_else(|status| {
+            tracing::warn!(kind = %self.kind, error = status.message, "updating managedFields without conversion");
+            update(None)
         });
-        result.unwrap_or_else(|error| {
-            tracing::debug!(kind = %self.kind, %error, "cannot update managedFields, dropping them");
-            Some(String::new())
-        })
+        match result {
+            Ok(changed) => changed.unwrap_or_else(|| managers.to_owned()),
+            Err(error) => {
+                tracing::debug!(kind = %self.kind, %error, "cannot update managedFields, dropping them");
+                String::new()
+            }
+        }
     }
 }
 

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use pintle_api::kinds::{Kind, Kinds};
 use pintle_api::meta::Meta;
 use pintle_api::status::{FieldError, Path, Status};
+use pintle_api::validate::Verdict;
 use pintle_api::{codec, defaults, warnings};
 use pintle_proto::mvccpb::KeyValue;
 use pintle_store::Store;
@@ -34,6 +35,7 @@ use serde_json::Value;
 
 use crate::auth::authz;
 use crate::hooks::Hooks;
+use crate::limits;
 use crate::storage::keys;
 use crate::storage::transaction::{Storage, status_of};
 use crate::storage::watch_cache::{self, Cache, Interest, Object, Slot};
@@ -219,6 +221,18 @@ fn is_costly_to_validate(kind: &Kind) -> bool {
 
 fn invalid(kind: &Kind, name: &str, errors: &[FieldError]) -> Status {
     Status::invalid(kind.group(), kind.kind(), name, errors)
+}
+
+/// Returns the warnings for the errors that validation tolerated.
+///
+/// # Errors
+/// 422 if there are others.
+fn accept(kind: &Kind, name: &str, verdict: &Verdict) -> Result<Vec<String>, Status> {
+    if !verdict.errors.is_empty() {
+        return Err(invalid(kind, name, &verdict.errors));
+    }
+    let warning = |error| format!("{error} (tolerated because it is already stored; a new object would be rejected)");
+    Ok(verdict.tolerated.iter().take(limits::TOLERATED_ERROR_WARNINGS).map(warning).collect())
 }
 
 /// Encodes an object with its `managedFields` for the store.

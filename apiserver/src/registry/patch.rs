@@ -10,14 +10,15 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pintle_api::codec::{self, FieldValidation};
 use pintle_api::kinds::Kind;
+use pintle_api::meta::Meta;
 use pintle_api::patch::{self, PatchError};
-use pintle_api::status::Status;
+use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::tree;
 use serde_json::Value;
 
 use super::managed_fields::{Changed, Writer};
 use super::update::{Old, Target};
-use super::{Registry, WriteOptions, Written, check_identity};
+use super::{Registry, WriteOptions, Written, check_identity, invalid, metadata_path};
 use crate::types::UserInfo;
 use crate::{cpu_queue, limits};
 
@@ -97,13 +98,27 @@ impl Patch {
         validation: FieldValidation,
     ) -> Result<(Changed, Vec<String>), Status> {
         let bytes = self.bytes + old.as_ref().map_or(0, |old| old.object.size());
-        let work = move || {
-            let changed = self.changed(&writer, old.as_ref())?;
-            // Types are checked, the order is canonical, unknown fields are reported.
-            let decoded = codec::conform_patched(writer.kind(), changed.object, &self.notes, validation)?;
-            Ok((Changed { object: decoded.object, ..changed }, decoded.warnings))
+        let run = || {
+            let (patch, writer, old) = (self.clone(), writer.clone(), old.clone());
+            cpu_queue::run_patch(user, bytes, move || {
+                let changed = patch.changed(&writer, old.as_ref())?;
+                // Types are checked, the order is canonical, unknown fields are reported.
+                let decoded = codec::conform_patched(writer.kind(), changed.object, &patch.notes, validation);
+                let decoded = decoded.map_err(|status| patch.undecodable(status))?;
+                old.iter().try_for_each(|old| check_uid(writer.kind(), &decoded.object, &old.tree))?;
+                Ok((Changed { object: decoded.object, ..changed }, decoded.warnings))
+            })
         };
-        cpu_queue::run_patch(user, bytes, work).await
+        writer.converting(run).await
+    }
+
+    /// The error for a result that does not decode. Unlike upstream's, it does not quote the object, which may be a
+    /// Secret.
+    fn undecodable(&self, status: Status) -> Status {
+        match self.kind {
+            PatchKind::Apply => status,
+            _ => Status::invalid("", "", "", &[FieldError::invalid(&Path::new("patch"), "", status.message)]),
+        }
     }
 
     /// Returns true if the patch refers to `managedFields`. Only then must the patched object include them.
@@ -133,7 +148,7 @@ impl Registry {
         }
         let creates = patch.kind == PatchKind::Apply && subresource.is_empty();
         let warnings: Arc<Mutex<Vec<String>>> = Arc::default();
-        let writer = Writer::new(target, options);
+        let writer = Writer::new(self, target, options);
         let mut change = |old: Old| -> BoxFuture<'static, Result<Changed, Status>> {
             let (patch, user, writer) = (patch.clone(), options.user.clone(), writer.clone());
             let warnings = Arc::clone(&warnings);
@@ -158,6 +173,16 @@ impl Registry {
             written
         })
     }
+}
+
+/// In a patch, another UID is not a failed precondition but a change of an immutable field. Kubelets and controllers
+/// recognize a recreated object by this error. An outdated resourceVersion takes precedence.
+fn check_uid(kind: &Kind, patched: &Value, old: &Value) -> Result<(), Status> {
+    let (new, old) = (Meta::of(patched), Meta::of(old));
+    if new.uid().is_empty() || new.uid() == old.uid() || new.resource_version() != old.resource_version() {
+        return Ok(());
+    }
+    Err(invalid(kind, old.name(), &[FieldError::immutable(&metadata_path("uid"), new.uid())]))
 }
 
 /// Checks the `apiVersion` and `kind` of an apply configuration. The name is optional, because kube-rs omits it for an

@@ -122,6 +122,11 @@ impl ListOptions {
         };
         if !watching {
             options.check_match()?;
+            query.number("timeoutSeconds")?;
+            if !query.text("sendInitialEvents").is_empty() {
+                let why = "sendInitialEvents is forbidden for list";
+                return Err(bad_match(FieldError::forbidden(&Path::new("sendInitialEvents"), why)));
+            }
         }
         options.version()?;
         Ok(options)

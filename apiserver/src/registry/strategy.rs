@@ -25,9 +25,25 @@ pub fn is_namespace(kind: &Kind) -> bool {
     kind.kind() == "Namespace" && kind.group().is_empty()
 }
 
+fn is_slice(kind: &Kind) -> bool {
+    kind.is("resource.k8s.io", "ResourceSlice")
+}
+
 /// The wall-clock time now, as objects carry it.
 pub fn now() -> Timestamp {
     Timestamp::try_from(clock::wall()).unwrap_or(Timestamp::UNIX_EPOCH)
+}
+
+/// Returns true for a Job that defaulting will give the labels of its template.
+pub fn inherits_labels(kind: &Kind, object: &Value) -> bool {
+    kind.is("batch", "Job") && tree::map(object, "/metadata/labels").is_none_or(|labels| labels.is_empty())
+}
+
+/// Removes inherited labels that admission left alone. [`before_create`] copies them again, with the generated ones.
+pub fn clear_inherited_labels(job: &mut Value) {
+    if tree::map(job, "/metadata/labels") == tree::map(job, "/spec/template/metadata/labels") {
+        MetaMut::of(job).clear("labels");
+    }
 }
 
 /// Clears the system-populated metadata of a new object before admission sees it.
@@ -47,8 +63,8 @@ fn set_scope(kind: &Kind, namespace: &str, object: &mut Value) {
     }
 }
 
-/// Prepares a new object for storage after mutating admission, like upstream's `BeforeCreate`.
-pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &UserInfo) {
+/// Prepares a new object for storage after mutating admission, like upstream's `BeforeCreate`. Returns warnings.
+pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &UserInfo) -> Vec<String> {
     strategy::prepare_for_create(kind, object);
     let mut meta = MetaMut::of(object);
     meta.clear("managedFields").clear("resourceVersion").set_uid(&rng::uuid()).set_creation_timestamp(now());
@@ -68,6 +84,13 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
     if is_crd(kind) {
         pintle_custom::prepare_create(object);
     }
+    if is_slice(kind) {
+        strategy::stamp_taints(object, now());
+    }
+    if kind.is("", "PersistentVolume") {
+        object["status"]["lastPhaseTransitionTime"] = format_time(now()).into();
+    }
+    if is_pod(kind) { strategy::apparmor_fields(object) } else { Vec::new() }
 }
 
 /// Sets the `Terminating` condition of a CRD.
@@ -107,6 +130,9 @@ pub fn before_update(kind: &Kind, subresource: &str, object: &mut Value, old: &V
     match subresource {
         // A scale changes the spec, so it is an update of the main resource.
         "" | "scale" => {
+            if is_slice(kind) {
+                strategy::stamp_taints(object, now());
+            }
             strategy::prepare_for_update(kind, object, old);
             if is_crd(kind) {
                 pintle_custom::prepare_update(object, old);

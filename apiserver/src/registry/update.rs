@@ -6,7 +6,6 @@
 //! a conflict, the next attempt starts from the version that won. A conflict on an allocation or quota key repeats only
 //! allocation and charging.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,14 +13,15 @@ use futures::future::BoxFuture;
 use pintle_api::kinds::Kind;
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::{FieldError, Status};
-use pintle_api::strategy::{allows_create_on_update, allows_unconditional_update};
+use pintle_api::strategy::{allows_create_on_update, allows_unconditional_update, drop_duplicate_owners};
+use pintle_api::validate::Verdict;
 use pintle_api::{codec, defaults, validate, warnings};
 use serde_json::Value;
 
 use super::managed_fields::{self, Changed, Managers, Writer};
 use super::{
-    Registry, WriteOptions, Written, check_identity, invalid, is_costly_to_validate, is_stored_form, metadata_path,
-    not_found, review, stored_slot, strategy, warnings_of,
+    Registry, WriteOptions, Written, accept, check_identity, invalid, is_costly_to_validate, is_stored_form,
+    metadata_path, not_found, review, stored_slot, strategy, warnings_of,
 };
 use crate::registry::crd::is_crd;
 use crate::storage::keys;
@@ -60,8 +60,6 @@ pub struct Target<'a> {
 /// A checked change, ready to be written.
 struct Prepared<'a> {
     review: Review<'a>,
-    /// The new `managedFields`; `None` if unchanged.
-    managers: Option<String>,
     applied: bool,
     outcome: Outcome,
 }
@@ -214,23 +212,26 @@ impl Registry {
             false => Arc::new(codec::from_storage(kind, (*old.tree()).clone())),
         };
         let before = Old { tree: Arc::clone(&old_tree), object: Arc::clone(old) };
-        let Changed { mut object, managers } = change(before.clone()).await?;
+        let Changed { mut object, managers } = change(before).await?;
         let applied = matches!(managers, Managers::Applied(_));
         check_identity(&object, namespace, name)?;
         check_version(kind, name, &object, &old_tree)?;
         defaults::apply(kind, &mut object);
-        let managers = Writer::new(target, options).update(Some(&before), &mut object, managers);
+        let duplicates = drop_duplicate_owners(&mut object);
+        let old_managers = old.managers_text().into_owned();
+        let writer = Writer::new(self, target, options);
+        let managers = writer.update(Some((&old_tree, &old_managers)), &mut object, managers).await;
         let location = (namespace, name, subresource);
         let mut review = review(Operation::Update, kind, location, options, object, Some(Arc::clone(&old_tree)));
+        (review.managers, review.old_managers) = (managers, old_managers);
+        review.warnings.extend(duplicates);
         self.mutate(&mut review, options).await?;
         strategy::before_update(kind, subresource, &mut review.object, &old_tree);
         self.admission().allocate(&mut review).await?;
         MetaMut::of(&mut review.object).set_resource_version(u64::try_from(old.revision).unwrap_or(0));
         let validate = || validation(kind, subresource, &review.object, &old_tree);
-        let errors = cpu_queue::run_if(is_costly_to_validate(kind), &options.user, validate).await;
-        if !errors.is_empty() {
-            return Err(invalid(kind, name, &errors));
-        }
+        let verdict = cpu_queue::run_if(is_costly_to_validate(kind), &options.user, validate).await;
+        review.warnings.extend(accept(kind, name, &verdict)?);
         review.warnings.extend(match subresource {
             "" => warnings_of(kind, &review.object, Some(&old_tree)),
             "status" => warnings::of_status(kind, &review.object),
@@ -241,13 +242,13 @@ impl Registry {
             () if is_released(kind, &review.object) => Outcome::Delete,
             () if review.extra.is_empty()
                 && same(&review.object, &old_tree)
-                && managers.as_ref().is_none_or(|text| managed_fields::same(text, &old.managers_text())) =>
+                && managed_fields::same(&review.managers, &review.old_managers) =>
             {
                 Outcome::Same
             }
             () => Outcome::Put,
         };
-        Ok(Prepared { review, managers, applied, outcome })
+        Ok(Prepared { review, applied, outcome })
     }
 
     async fn write_prepared(
@@ -283,14 +284,13 @@ impl Registry {
         old: &Arc<Object>,
         options: &WriteOptions,
     ) -> Result<Result<Arc<Object>, Status>, Refused> {
-        let Prepared { review, managers, applied, outcome } = prepared;
-        let managers = &*managers.as_deref().map_or_else(|| old.managers_text(), Cow::Borrowed);
+        let Prepared { review, applied, outcome } = prepared;
         let (kind, mut extra) = (review.kind, review.extra.clone());
         let object = match self.to_stored(kind, &review.object).await {
             Ok(object) => object,
             Err(status) => return Ok(Err(status)),
         };
-        let encoded = match (stored_slot(kind), managed_fields::stored(&object, managers, *applied)) {
+        let encoded = match (stored_slot(kind), managed_fields::stored(&object, &review.managers, *applied)) {
             (Ok(_), Ok(encoded)) => encoded,
             (Err(status), _) | (_, Err(status)) => return Ok(Err(status)),
         };
@@ -344,17 +344,13 @@ fn check_version(kind: &Kind, name: &str, object: &Value, old: &Value) -> Result
 }
 
 /// Runs the validation for the subresource that is written.
-fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> Verdict {
     match subresource {
-        "status" if is_crd(kind) => pintle_custom::validate::update_status(new, old),
-        _ if is_crd(kind) => pintle_custom::validate::update(new, old),
-        "status" => validate::update_status(kind, new, old),
-        "approval" => validate::certificate_approval(kind, new, old),
-        "ephemeralcontainers" => validate::pod_ephemeral_containers(new, old),
-        "resize" => validate::pod_resize(new, old),
+        "status" if is_crd(kind) => pintle_custom::validate::update_status(new, old).into(),
+        _ if is_crd(kind) => pintle_custom::validate::update(new, old).into(),
         // `subresources::binding` validates bindings.
-        "binding" => Vec::new(),
-        _ => validate::update(kind, new, old),
+        "binding" => Verdict::default(),
+        _ => validate::change(kind, subresource, new, old),
     }
 }
 

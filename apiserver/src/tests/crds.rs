@@ -283,6 +283,63 @@ fn a_deleted_definition_whose_objects_nobody_converts_holds_up_no_other() {
 }
 
 #[test]
+fn field_ownership_follows_a_field_that_the_webhook_renames() {
+    // `count` of v1 is `size` of v1beta1.
+    let webhook = harness().runtime.block_on(Webhook::start(|_, review| async move {
+        let wanted = review["request"]["desiredAPIVersion"].clone();
+        let mut objects = review["request"]["objects"].clone();
+        for object in objects.as_array_mut().expect("objects") {
+            let (from, to) = if wanted == "moved.example.com/v1" { ("size", "count") } else { ("count", "size") };
+            if let Some(value) = object["spec"].as_object_mut().and_then(|spec| spec.remove(from)) {
+                object["spec"][to] = value;
+            }
+            object["apiVersion"] = wanted.clone();
+        }
+        let response =
+            json!({ "uid": review["request"]["uid"], "convertedObjects": objects, "result": { "status": "Success" } });
+        let review =
+            json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response });
+        (200, review.to_string().into_bytes())
+    }));
+    establish(
+        &serde_json::from_str(&definition("moved.example.com", "boxes", "Box").replace(r#","default":3"#, ""))
+            .expect("JSON"),
+    );
+    convert("boxes.moved.example.com", &webhook, "/", "v1");
+    let served = || harness().server.ctx().registry.served();
+    eventually("the webhook is known", || {
+        served().by_name("boxes.moved.example.com").is_some_and(|one| one.webhook.is_some())
+    });
+    let at = |version: &str| format!("/apis/moved.example.com/{version}/namespaces/a/boxes/one");
+    let apply = |manager: &str, version: &str, spec: serde_json::Value, pointer: &str, want: &str| {
+        let line = format!("PATCH {}?fieldManager={manager} type=application/apply-patch+yaml", at(version));
+        check(&line, &thing(&format!("moved.example.com/{version}"), "Box", "one", spec), &[pointer], want);
+    };
+    let conflict = "/details/causes/0/field";
+    apply("old", "v1beta1", json!({"size": 1, "colour": "red"}), "/spec/size", "201 1");
+    apply("new", "v1", json!({"count": 2}), conflict, "409 .spec.size");
+
+    // A manager that moves to the other version and drops the field removes it.
+    apply("old", "v1", json!({"colour": "red"}), "/spec", r#"200 {"colour":"red"}"#);
+
+    // An update takes the field from its owner in the other version.
+    apply("old", "v1beta1", json!({"size": 1}), "/spec/size", "200 1");
+    let patch = format!("PATCH {}?fieldManager=editor type=application/merge-patch+json", at("v1"));
+    let patched = check(&patch, r#"{"spec":{"count":5}}"#, &["/metadata/managedFields/0/manager"], "200 editor");
+    assert_eq!(patched.at("/metadata/managedFields/1"), "-");
+    apply("old", "v1beta1", json!({"size": 1}), conflict, "409 .spec.count");
+
+    // Without its webhook, the object can still be updated in the storage version.
+    apply("old", "v1beta1", json!({"colour": "blue"}), "/spec/colour", "200 blue");
+    let gone = json!({"spec": {"conversion": {"webhook": {"clientConfig": {"url": "https://127.0.0.1:1/"}}}}});
+    let line = format!("PATCH {DEFINITIONS}/boxes.moved.example.com type=application/merge-patch+json");
+    check(&line, &gone.to_string(), &[], "200");
+    eventually("the webhook fails", || ask(&format!("GET {}", at("v1beta1")), "").code == 500);
+    check(&patch, r#"{"spec":{"count":6}}"#, &["/spec/count"], "200 6");
+    check(&line, r#"{"spec":{"conversion":{"strategy":"None","webhook":null}}}"#, &[], "200");
+}
+
+#[test]
 fn objects_are_selected_by_what_the_version_shows_that_is_asked_for() {
     // The beta version shouts.
     let webhook = harness().runtime.block_on(Webhook::start(|_, review| async move {

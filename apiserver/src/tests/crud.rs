@@ -268,7 +268,7 @@ fn unknown_fields_warn_or_fail_as_asked() {
     let ignored = check(&format!("POST {at}?fieldValidation=Ignore"), &body.replace("\"w\"", "\"u\""), &[], "201");
     assert!(!ignored.headers.contains_key("warning"));
     let line = format!("PATCH {at}/w?fieldValidation=Strict type=application/merge-patch+json");
-    let twice = check(&line, r#"{"data":{"a":"1","a":"2"}}"#, &["/reason"], "400 BadRequest");
+    let twice = check(&line, r#"{"data":{"a":"1","a":"2"}}"#, &["/reason"], "422 Invalid");
     assert!(
         twice.at("/message").ends_with(r#"strict decoding error: duplicate field "data.a""#),
         "{}",

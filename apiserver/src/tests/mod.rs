@@ -15,6 +15,7 @@ mod hostile;
 mod lists;
 mod policies;
 mod quotas;
+mod ratcheting;
 mod tenants;
 mod watches;
 mod writes;

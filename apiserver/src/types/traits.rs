@@ -60,6 +60,10 @@ pub struct Review<'a> {
     pub turn: Option<Turn>,
     /// Mutations made by policies and webhooks, tracked for reinvocation.
     pub(crate) rounds: Option<Box<Rounds>>,
+    /// The JSON of the `managedFields` of `object`, which does not contain them.
+    pub(crate) managers: String,
+    /// The same for `old`.
+    pub(crate) old_managers: String,
 }
 
 impl<'a> Review<'a> {
@@ -92,6 +96,8 @@ impl<'a> Review<'a> {
             unallocated: None,
             turn: None,
             rounds: None,
+            managers: String::new(),
+            old_managers: String::new(),
         }
     }
 

@@ -42,7 +42,14 @@ pub fn is_already_exists(error: &kube::Error) -> bool {
 }
 
 pub fn is_conflict(error: &kube::Error) -> bool {
-    code(error) == Some(409) && !is_already_exists(error)
+    (code(error) == Some(409) && !is_already_exists(error)) || is_recreated(error)
+}
+
+/// True if a patch named the UID of an object that has since been replaced by another of the same name.
+fn is_recreated(error: &kube::Error) -> bool {
+    let kube::Error::Api(status) = error else { return false };
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    status.code == 422 && causes.any(|cause| cause.field == "metadata.uid")
 }
 
 /// True if the server definitely rejected the request. After any other error it may have taken effect.
@@ -69,5 +76,21 @@ fn code(error: &kube::Error) -> Option<u16> {
     match error {
         kube::Error::Api(status) => Some(status.code),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_patch_for_a_recreated_object_is_a_conflict() {
+        let invalid = |field: &str| {
+            let status =
+                serde_json::json!({"code": 422, "reason": "Invalid", "details": {"causes": [{"field": field}]}});
+            kube::Error::Api(serde_json::from_value(status).expect("a status"))
+        };
+        assert!(is_conflict(&invalid("metadata.uid")));
+        assert!(!is_conflict(&invalid("spec.replicas")));
     }
 }

@@ -56,17 +56,23 @@ impl Stack {
     fn read(spec: &Value) -> Result<Self, Refusal> {
         let at = Path::new("spec.clusterIPs");
         let mut named: Vec<&str> = items(spec, "/clusterIPs").filter_map(Value::as_str).collect();
-        match (text(spec, "/clusterIP"), named.first_mut()) {
-            ("", _) => (),
-            (single, Some(first)) => *first = single,
+        match (text(spec, "/clusterIP"), named.first()) {
+            ("", None) => (),
+            ("", Some(_)) => return Err(invalid(&at, json!(named), "must be empty when `clusterIP` is not specified")),
             (single, None) => named.push(single),
+            (single, Some(first)) if single == *first => (),
+            _ => return Err(invalid(&at, json!(named), "first value must match `clusterIP`")),
+        }
+        if spec["ipFamilyPolicy"] == "" {
+            let at = Path::new("spec.ipFamilyPolicy");
+            return Err(vec![FieldError::not_supported(&at, "", &[PREFER, REQUIRE, SINGLE])]);
         }
         let is_headless = match named[..] {
             [_, _, _, ..] => return Err(invalid(&at, json!(named), "may only hold up to 2 values")),
             [NONE, _] => return Err(invalid(&at, json!(named), "'None' must be the first and only value")),
             _ => named == [NONE],
         };
-        if is_headless || named == [""] {
+        if is_headless {
             named.clear();
         }
         let address = |(n, ip): (usize, &&str)| {
@@ -161,10 +167,16 @@ mod tests {
     /// `count` is how many families the cluster has.
     #[track_caller]
     fn check(count: usize, old: Option<&Value>, spec: Value, want: &str) {
-        let outcome = match settle(&spec, old, &Family::ALL[..count]) {
-            Ok(stack) => format!("{} {:?} {:?}", stack.policy, stack.families, stack.addresses),
-            Err(errors) => pintle_api::status::aggregate(&errors),
+        let with_cluster_ip = |mut spec: Value| {
+            let first = spec["clusterIPs"][0].clone();
+            pintle_api::tree::set_default(&mut spec, "clusterIP", first);
+            spec
         };
+        let outcome =
+            match settle(&with_cluster_ip(spec), old.cloned().map(with_cluster_ip).as_ref(), &Family::ALL[..count]) {
+                Ok(stack) => format!("{} {:?} {:?}", stack.policy, stack.families, stack.addresses),
+                Err(errors) => pintle_api::status::aggregate(&errors),
+            };
         assert!(outcome.ends_with(want), "{outcome}");
     }
 
@@ -188,6 +200,8 @@ mod tests {
         let twice = json!({"ipFamilyPolicy": REQUIRE, "clusterIPs": ["10.0.0.1", "10.0.0.2"]});
         check(2, None, twice, "no more than one IP for each IP family");
         check(2, None, json!({"clusterIPs": [NONE, "fd00::5"]}), "the first and only value");
+        check(2, None, json!({"clusterIP": "", "clusterIPs": ["10.0.0.1"]}), "when `clusterIP` is not specified");
+        check(2, None, json!({"clusterIP": "10.0.0.2", "clusterIPs": ["10.0.0.1"]}), "must match `clusterIP`");
     }
 
     #[test]

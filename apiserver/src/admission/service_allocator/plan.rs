@@ -104,6 +104,11 @@ fn port_field(object: &Value, field: &str) -> Option<u16> {
     object.get(field).and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
 }
 
+/// Such a number is not replaced by an allocated port, but left for validation to reject.
+fn is_out_of_range(object: &Value, field: &str) -> bool {
+    object[field].as_i64().is_some_and(|port| u16::try_from(port).is_err())
+}
+
 fn complete_addresses(spec: &mut Value, old: Option<&Value>, picker: &Picker<'_>) -> Result<(), Errors> {
     let configured: Vec<Family> = picker.ranges.networks.iter().map(Network::family).collect();
     let stack = families::settle(spec, old, &configured)?;
@@ -169,7 +174,7 @@ fn complete_node_ports(spec: &mut Value, picker: &Picker<'_>) -> Result<(), Erro
         let number = port.get("port").and_then(Value::as_i64).unwrap_or(0);
         let chosen = match (port_field(port, "nodePort"), by_port.get(&number)) {
             (Some(wanted), _) => check_port(wanted, &at, picker).map(|()| wanted),
-            (None, _) if !needed => continue,
+            (None, _) if !needed || is_out_of_range(port, "nodePort") => continue,
             (None, Some(shared)) => Ok(*shared),
             (None, None) => pick_port(&mut taken, &at, picker),
         };
@@ -181,7 +186,7 @@ fn complete_node_ports(spec: &mut Value, picker: &Picker<'_>) -> Result<(), Erro
             Err(error) => errors.push(error),
         }
     }
-    if needs_health_port(spec) && errors.is_empty() {
+    if needs_health_port(spec) && errors.is_empty() && !is_out_of_range(spec, "healthCheckNodePort") {
         let at = Path::new("spec.healthCheckNodePort");
         match port_field(spec, "healthCheckNodePort") {
             Some(wanted) => errors.extend(check_port(wanted, &at, picker).err()),

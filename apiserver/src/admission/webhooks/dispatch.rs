@@ -1,5 +1,6 @@
 //! Calls one admission webhook: builds the AdmissionReview and interprets the response.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use pintle_api::codec::{self, FieldValidation};
 use pintle_api::kinds::Kind;
 use pintle_api::status::{Reason, Status};
-use pintle_api::{defaults, patch};
+use pintle_api::{apply, defaults, patch, tree};
 use pintle_base::rng;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -101,7 +102,9 @@ pub(super) async fn call_mutating(
     if let Some(other) = patch_type.filter(|name| name != "JSONPatch") {
         return Err(Failure::Calling(format!("unsupported patch type {other:?}")));
     }
-    let object = converted(chain, review.kind, kind, &review.object).await?.into_owned();
+    let object = converted(chain, review.kind, kind, &review.object).await?;
+    let object = with_managers(object, &review.managers).into_owned();
+    let shown = tree::at(&object, "/metadata/managedFields").cloned();
     let bytes = text.len() + serde_json::to_vec(&object).map_or(0, |text| text.len());
     let body = body_of(kind, review.subresource);
     let changed = cpu_queue::run_patch(review.user, bytes, move || -> Result<_, Status> {
@@ -110,8 +113,34 @@ pub(super) async fn call_mutating(
         defaults::apply(&body, &mut object);
         Ok(object)
     });
-    let changed = changed.await?;
+    let mut changed = changed.await?;
+    let managers = changed.get_mut("metadata").and_then(|metadata| tree::remove(metadata, "managedFields"));
+    if managers != shown {
+        set_managers(review, managers.as_ref());
+    }
     Ok(replace(chain, review, kind, changed).await?)
+}
+
+/// Adds the `managedFields`, which the registry keeps apart from the object.
+fn with_managers<'a>(mut object: Cow<'a, Value>, managers: &str) -> Cow<'a, Value> {
+    if let Ok(managers) = serde_json::from_str::<Value>(managers)
+        && let Some(metadata) = object.to_mut().get_mut("metadata")
+    {
+        tree::set(metadata, "managedFields", managers);
+    }
+    object
+}
+
+/// Takes over the `managedFields` that a webhook changed, unless they are invalid.
+fn set_managers(review: &mut Review<'_>, managers: Option<&Value>) {
+    let text = managers.map(apply::text_of).unwrap_or_default();
+    match apply::Managers::check(&text) {
+        Ok(managers) => review.managers = managers.text(),
+        Err(why) => review.warnings.push(format!(
+            ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+             mutating admission controller; please fix your requests: {why}"
+        )),
+    }
 }
 
 async fn call_webhook(
@@ -132,6 +161,7 @@ async fn call_webhook(
     };
     let object = converted(chain, review.kind, kind, &review.object).await?;
     let old = converted(chain, review.kind, kind, review.old.as_deref().unwrap_or(&Value::Null)).await?;
+    let (object, old) = (with_managers(object, &review.managers), with_managers(old, &review.old_managers));
     let (uid, api_version) = (rng::uuid(), format!("admission.k8s.io/{version}"));
     let admission_review = AdmissionReview {
         kind: "AdmissionReview",

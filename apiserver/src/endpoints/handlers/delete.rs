@@ -24,7 +24,7 @@ pub(super) async fn one(handler: &Arc<Handler>, call: &Call, resource_path: &Res
     let registry = &handler.ctx.registry;
     let deleted =
         registry.delete(&resource_path.kind, &resource_path.namespace, &resource_path.name, &how, &options).await?;
-    match &deleted {
+    let mut response = match &deleted {
         Deleted::Gone(object) if !returns_deleted(&resource_path.kind) => {
             let tree = object.tree();
             let status = Status::success(
@@ -33,13 +33,19 @@ pub(super) async fn one(handler: &Arc<Handler>, call: &Call, resource_path: &Res
                 &resource_path.name,
                 Meta::of(&tree).uid(),
             );
-            value_response(call, &resource_path.kind, StatusCode::OK, &status.to_value())
+            value_response(call, &resource_path.kind, StatusCode::OK, &status.to_value())?
         }
         _ => {
             let body = form.object(deleted.object());
-            Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), body))
+            negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), body)
         }
+    };
+    if resource_path.kind.is("batch", "Job") && how.propagation.is_none() {
+        let warning = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to \
+                       remove them or set propagationPolicy=Orphan to suppress this warning";
+        negotiate::add_warnings(&mut response, [warning.to_owned()].iter());
     }
+    Ok(response)
 }
 
 pub(super) async fn collection(

@@ -59,7 +59,19 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call) -> Result<Response
     }
     match kind.rules() {
         Some(_) => custom(handler, call, resource_path).await,
-        None => verb(handler, call, resource_path).await,
+        None => {
+            let mut response = verb(handler, call, resource_path).await?;
+            negotiate::add_warnings(&mut response, deprecation(kind).iter());
+            Ok(response)
+        }
+    }
+}
+
+fn deprecation(kind: &Kind) -> Option<String> {
+    match (kind.group(), kind.kind()) {
+        ("", "Endpoints") => Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".into()),
+        ("", "ComponentStatus") => Some("v1 ComponentStatus is deprecated in v1.19+".into()),
+        _ => None,
     }
 }
 

@@ -16,7 +16,7 @@ use super::resource::{ResourcePath, options, patch_body, value_response};
 use super::{Handler, body};
 use crate::cpu_queue;
 use crate::endpoints::call::Call;
-use crate::registry::{Changed, Old, PatchKind, Target, Writer, at_once};
+use crate::registry::{Changed, Old, Patch, PatchKind, Target, Writer, at_once};
 use crate::types::Response;
 
 pub(super) async fn serve(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath) -> Result<Response, Status> {
@@ -45,25 +45,34 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call, resource_path: Res
         _ => {
             let options = options(&call)?;
             let patch = patch_body(&call).await?;
-            let writer = Writer::new(target, &options);
+            let writer = Writer::new(registry, target, &options);
             let mut change = |old: Old| -> BoxFuture<'static, Result<Changed, Status>> {
-                let (patch, writer, kind) = (patch.clone(), writer.clone(), Arc::clone(&resource_path.kind));
+                let (patch, writer) = (patch.clone(), writer.clone());
                 let (user, bytes) = (options.user.clone(), old.object.size() + patch.bytes);
-                let work = move || {
-                    if patch.kind == PatchKind::Apply {
-                        codec::conform(scale_kind, Value::clone(&patch.body), FieldValidation::Strict)?;
-                        return writer.apply(Some(&old), &configuration(&kind, &old.tree, &patch.body), patch.force);
-                    }
-                    let patched = patch.kind.apply(scale_kind, scale_of(&kind, &old.tree), &patch.body)?;
-                    let decoded = codec::conform(scale_kind, patched, FieldValidation::Ignore)?;
-                    set_replicas(&kind, &old.tree, &decoded.object).map(Changed::from)
-                };
-                Box::pin(async move { cpu_queue::run_patch(&user, bytes, work).await })
+                Box::pin(async move {
+                    let run = || {
+                        let (patch, writer, old) = (patch.clone(), writer.clone(), old.clone());
+                        cpu_queue::run_patch(&user, bytes, move || patched(scale_kind, &writer, &old, &patch))
+                    };
+                    writer.converting(run).await
+                })
             };
             registry.modify(target, &mut change, &options, crate::limits::PATCH_RETRIES).await?.object
         }
     };
     value_response(&call, scale_kind, StatusCode::OK, &scale_of(&resource_path.kind, &object.tree()))
+}
+
+/// Applies a patch for the Scale to the parent object.
+fn patched(scale_kind: &Arc<Kind>, writer: &Writer, old: &Old, patch: &Patch) -> Result<Changed, Status> {
+    let kind = writer.kind();
+    if patch.kind == PatchKind::Apply {
+        codec::conform(scale_kind, Value::clone(&patch.body), FieldValidation::Strict)?;
+        return writer.apply(Some(old), &configuration(kind, &old.tree, &patch.body), patch.force);
+    }
+    let patched = patch.kind.apply(scale_kind, scale_of(kind, &old.tree), &patch.body)?;
+    let decoded = codec::conform(scale_kind, patched, FieldValidation::Ignore)?;
+    set_replicas(kind, &old.tree, &decoded.object).map(Changed::from)
 }
 
 /// Fails if a custom resource lacks the `specReplicasPath` field that its CRD names.

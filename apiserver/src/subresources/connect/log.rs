@@ -42,7 +42,11 @@ pub(super) async fn serve(
     let target = Target::find(node_streams, &call).await?;
     let container = target.container(&call)?;
     if target.node.is_empty() {
-        return respond(request, stream::empty().boxed()).await;
+        let mut response = respond(request, stream::empty().boxed()).await?;
+        if response.status() == http::StatusCode::OK {
+            *response.status_mut() = http::StatusCode::NO_CONTENT;
+        }
+        return Ok(response);
     }
     if let Some(peer) = node_streams.remote_holder(&target.node, call.passes).await? {
         return forward::pass(&node_streams.config, &peer, &call.user, request).await;

@@ -1,6 +1,8 @@
 //! SubjectAccessReview with its self and local variants, and SelfSubjectRulesReview.
 
+use pintle_api::meta::MetaMut;
 use pintle_api::status::{FieldError, Path, Status};
+use pintle_api::validate;
 use serde_json::{Value, json};
 
 use super::complete;
@@ -23,7 +25,7 @@ pub(super) fn of_subject(authorizer: &Authorizer, review: Value) -> Result<Value
     Ok(decided(authorizer, &user, review))
 }
 
-pub(super) fn local(authorizer: &Authorizer, namespace: &str, review: Value) -> Result<Value, Status> {
+pub(super) fn local(authorizer: &Authorizer, namespace: &str, mut review: Value) -> Result<Value, Status> {
     let user = subject(&review);
     let mut errors = check_subject(&review, &user);
     let spec = Path::new("spec");
@@ -44,6 +46,7 @@ pub(super) fn local(authorizer: &Authorizer, namespace: &str, review: Value) -> 
         ));
     }
     refuse("LocalSubjectAccessReview", errors)?;
+    MetaMut::of(&mut review).set_namespace(namespace);
     Ok(decided(authorizer, &user, review))
 }
 
@@ -97,8 +100,25 @@ fn decided(authorizer: &Authorizer, user: &UserInfo, mut review: Value) -> Value
     if !verdict.reason.is_empty() {
         status["reason"] = verdict.reason.into();
     }
+    let ignored: Vec<String> = ["fieldSelector", "labelSelector"]
+        .into_iter()
+        .filter(|key| is_unusable(key, &review["spec"]["resourceAttributes"][key]))
+        .map(|key| format!("spec.resourceAttributes.{key} ignored due to parse error"))
+        .collect();
+    if !ignored.is_empty() {
+        status["evaluationError"] = ignored.join("; ").into();
+    }
     complete(&mut review, status);
     review
+}
+
+/// Returns true if a requirement has an unknown operator, or is no (in)equality in a field selector.
+fn is_unusable(key: &str, selector: &Value) -> bool {
+    items(selector, "/requirements").any(|requirement| match (key, text(requirement, "/operator")) {
+        ("fieldSelector", "In" | "NotIn") => items(requirement, "/values").count() != 1,
+        ("labelSelector", "In" | "NotIn" | "Exists" | "DoesNotExist") => false,
+        _ => true,
+    })
 }
 
 /// Returns the review's field selector as text. Of its `requirements` only plain equalities count, because leaving one
@@ -174,7 +194,7 @@ fn check_attributes(review: &Value) -> Vec<FieldError> {
             let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
             vec![FieldError::invalid(&spec.child("resourceAttributes"), Value::Null, why)]
         }
-        _ => Vec::new(),
+        _ => validate::access_review(review),
     }
 }
 

@@ -9,23 +9,11 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 use pintle_base::clock;
 use pintle_cel::limits::EXPRESSION_COST_MAX;
-use pintle_cel::{Budget, Entries, Environment, EvaluationError, Program, Schema, Special, Type, Value, Variables};
+use pintle_cel::{Budget, Entries, Environment, EvaluationError, Program, Schema, Special, Value, Variables};
 
 use super::limits;
 use super::steps::{Steps, Stop};
 use crate::state::Map;
-
-static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
-    let by_domain = |of| Schema::map(Schema::string(63), Schema::map(Schema::string(32), Schema::of(of), 32), 32);
-    let fields = [
-        ("driver", Schema::string(63)),
-        ("allowMultipleAllocations", Schema::bool()),
-        ("attributes", by_domain(Type::Any)),
-        ("capacity", by_domain(Type::Named("kubernetes.Quantity"))),
-    ];
-    let device = Schema::object("kubernetes.DRADevice", fields.map(|(name, schema)| (name.to_owned(), schema)));
-    Environment::new().with_bindings().variable("device", device)
-});
 
 /// Builds semver values by evaluating an expression, because the CEL library has no other constructor for them.
 static SEMVER: LazyLock<Program> = LazyLock::new(|| {
@@ -113,12 +101,9 @@ impl SelectorList {
     }
 
     fn compile(&self, text: &str) -> Result<Program, String> {
-        let program = ENVIRONMENT.compile(text).map_err(|error| error.to_string())?;
+        let program = pintle_cel::compile_device_selector(text)?;
         self.compiled_bytes.fetch_add(program.bytes(), Ordering::Relaxed);
-        match program.result_type() {
-            Type::Bool | Type::Any => Ok(program),
-            other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
-        }
+        Ok(program)
     }
 }
 
