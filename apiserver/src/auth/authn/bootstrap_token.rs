@@ -3,12 +3,16 @@
 //! `ID.SECRET` is stored in the Secret `kube-system/bootstrap-token-ID`. It is read only from the cache, so that
 //! unauthenticated clients cannot put load on the store.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
 use pintle_api::tokens::bootstrap::{self, EXPIRATION, NAMESPACE, SECRET_TYPE};
+use ring::hmac;
+use serde_json::Value;
 use subtle::ConstantTimeEq;
 
 use super::{RefusedToken, authenticated, secret_data as data};
-use crate::storage::lister::{Lister, SECRETS, is_terminating, text};
+use crate::storage::lister::{Lister, SECRETS, is_terminating, name_of, text};
 use crate::types::UserInfo;
 
 pub(crate) const BOOTSTRAPPERS: &str = "system:bootstrappers";
@@ -48,6 +52,24 @@ pub(crate) fn identify(lister: &dyn Lister, id: &str, secret: &str, now: i64) ->
     Ok(authenticated(UserInfo { name, groups, ..UserInfo::default() }))
 }
 
+/// Signs `content` with the token in a Secret, if that is valid and meant for signing. Returns the token's ID and a
+/// detached JWS, with which a joining node that has the token verifies the cluster's CA.
+pub(crate) fn sign(object: &Value, content: &str, now: Timestamp) -> Option<(String, String)> {
+    let token = String::from_utf8([data(object, "token-id"), data(object, "token-secret")].join(&b'.')).ok()?;
+    let (id, secret) = split(&token)?;
+    let may_sign = !is_terminating(object)
+        && text(object, "/type") == SECRET_TYPE
+        && name_of(object).strip_prefix("bootstrap-token-") == Some(id)
+        && data(object, "usage-bootstrap-signing") == b"true"
+        && !bootstrap::life(&data(object, EXPIRATION), now).is_over();
+    may_sign.then(|| {
+        let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{id}"}}"#));
+        let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));
+        let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), signed.as_bytes());
+        (id.to_owned(), format!("{header}..{}", URL_SAFE_NO_PAD.encode(signature)))
+    })
+}
+
 /// `None` if any of them is not below `system:bootstrappers:`.
 fn extra_groups(list: &[u8]) -> Option<Vec<String>> {
     let list = std::str::from_utf8(list).ok()?;
@@ -65,9 +87,8 @@ fn is_bootstrap_group(group: &str) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::storage::lister::tests::FakeLister;
@@ -89,6 +110,26 @@ pub(super) mod tests {
             SECRETS,
             json!({"metadata": {"namespace": NAMESPACE, "name": "bootstrap-token-abcdef"}, "type": SECRET_TYPE, "data": data}),
         )
+    }
+
+    #[test]
+    fn only_a_live_signing_token_signs() {
+        let signed = |changes: &[(&str, &str)]| {
+            let secret = lister(changes).get(SECRETS, NAMESPACE, "bootstrap-token-abcdef").expect("stored");
+            sign(&secret, "content", Timestamp::from_second(NOW).expect("a time"))
+        };
+        let signs = ("usage-bootstrap-signing", "true");
+        // Computed with Python's `hmac`.
+        assert_eq!(
+            signed(&[signs]),
+            Some((
+                "abcdef".into(),
+                "eyJhbGciOiJIUzI1NiIsImtpZCI6ImFiY2RlZiJ9..psz1NayrXM3IaFzKZGsb5n_mBl7MjtlsZ1xE8MRmF_4".into()
+            ))
+        );
+        assert_eq!(signed(&[]), None);
+        assert_eq!(signed(&[signs, ("expiration", "2020-01-01T00:00:00Z")]), None);
+        assert_eq!(signed(&[signs, ("token-id", "ghijkl")]), None);
     }
 
     #[test]

@@ -14,12 +14,14 @@ use serde_json::{Value, json};
 
 use super::{addresses, endpoints as plan, flow_control, objects, roles};
 use crate::admission::service_allocator::repair;
+use crate::auth::authn::bootstrap_token;
 use crate::auth::authz::rules::{Rule, uncovered};
 use crate::context::Ctx;
+use crate::limits;
 use crate::registry::{DeleteOptions, WriteOptions, now};
 use crate::storage::lister::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, GroupResource, INGRESS_CLASSES, IP_ADDRESSES, NAMESPACES, PRIORITY_CLASSES,
-    ROLE_BINDINGS, ROLES, SERVICE_RANGES, SERVICES, STORAGE_CLASSES, items, name_of, namespace_of, uid_of,
+    ROLE_BINDINGS, ROLES, SECRETS, SERVICE_RANGES, SERVICES, STORAGE_CLASSES, items, name_of, namespace_of, uid_of,
 };
 use crate::storage::transaction::status_of;
 use crate::subresources::node_session::directory;
@@ -72,10 +74,28 @@ pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
 /// list.
 pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     let options = WriteOptions::fenced(term);
-    for config in objects::config_maps(&ctx.config, ca_pem) {
+    for mut config in objects::config_maps(&ctx.config, ca_pem) {
+        if name_of(&config) == "cluster-info" {
+            sign(ctx, &mut config["data"])?;
+        }
         ensure_fields(ctx, CONFIG_MAPS, config, &["data"], &options).await?;
     }
     server_endpoints(ctx, &options).await
+}
+
+/// Adds a signature of the kubeconfig for each bootstrap token, like upstream's bootstrap signer.
+fn sign(ctx: &Ctx, data: &mut Value) -> Done {
+    let kubeconfig = data["kubeconfig"].as_str().unwrap_or_default().to_owned();
+    let secrets = ctx.cache.list(kind_of(SECRETS)?, "kube-system");
+    let tokens = secrets.iter().filter(|secret| secret.name().starts_with("bootstrap-token-"));
+    let mut signatures = tokens.filter_map(|token| bootstrap_token::sign(&token.tree(), &kubeconfig, now()));
+    for (id, signature) in signatures.by_ref().take(limits::CLUSTER_INFO_SIGNATURES) {
+        data[format!("jws-kubeconfig-{id}")] = signature.into();
+    }
+    if signatures.next().is_some() {
+        tracing::warn!("too many bootstrap tokens to sign cluster-info with all of them; delete the unused ones");
+    }
+    Ok(())
 }
 
 pub(super) async fn server_endpoints(ctx: &Ctx, options: &WriteOptions) -> Done {

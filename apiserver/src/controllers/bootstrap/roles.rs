@@ -12,6 +12,7 @@ const R: &str = "get,list,watch";
 const W: &str = "create,delete,deletecollection,patch,update";
 const RW: &str = "create,delete,deletecollection,get,list,patch,update,watch";
 const EVENTS: Grant = ("create,patch,update", ",events.k8s.io", "events");
+const LEADER_LOCKING: Grant = ("create,get,list,update,watch", "coordination.k8s.io", "leasecandidates,leases");
 /// The group of all authenticated users.
 const ALL: &str = "system:authenticated";
 const CERTIFICATES: &str = "certificates.k8s.io";
@@ -22,7 +23,14 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
     ("cluster-admin", &[("*", "*", "*"), ("*", "url", "*")]),
     ("system:discovery", &[("get", "url", "/api,/api/*,/apis,/apis/*,/healthz,/livez,/openapi,/openapi/*,/readyz,/version,/version/")]),
     ("system:public-info-viewer", &[("get", "url", "/healthz,/livez,/readyz,/version,/version/")]),
-    ("system:monitoring", &[("get", "url", "/healthz,/healthz/*,/livez,/livez/*,/metrics,/metrics/slis,/readyz,/readyz/*")]),
+    ("system:monitoring", &[
+        ("get", "url", "/healthz,/healthz/*,/livez,/livez/*,/metrics,/metrics/slis,/readyz,/readyz/*"),
+        ("get", "url", "/flagz,/statusz"), ("get", "", "nodes/metrics"),
+    ]),
+    ("system:heapster", &[(R, "", "events,namespaces,nodes,pods")]),
+    ("system:kube-aggregator", &[(R, "", "endpoints,services")]),
+    ("system:kube-dns", &[("list,watch", "", "endpoints,services")]),
+    ("system:node-problem-detector", &[("get", "", "nodes"), ("patch", "", "nodes/status"), EVENTS]),
     ("system:basic-user", &[
         ("create", "authorization.k8s.io", "selfsubjectaccessreviews,selfsubjectrulesreviews"),
         ("create", "authentication.k8s.io", "selfsubjectreviews"),
@@ -48,9 +56,11 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("create", "", "serviceaccounts/token"), ("get,patch,update", "", "persistentvolumeclaims/status"),
         (R, "storage.k8s.io", "csidrivers"), ("create,delete,get,patch,update", "storage.k8s.io", "csinodes"),
         (R, "node.k8s.io", "runtimeclasses"), ("list,watch", "discovery.k8s.io", "endpointslices"),
+        ("get", "", "serviceaccounts"), ("get", "resource.k8s.io", "resourceclaims"), ("deletecollection", "resource.k8s.io", "resourceslices"),
     ]),
     ("system:kubelet-api-admin", &[
         (R, "", "nodes"), ("proxy", "", "nodes"), ("*", "", "nodes/log,nodes/metrics,nodes/proxy,nodes/stats"),
+        ("*", "", "nodes/configz,nodes/healthz,nodes/pods"),
     ]),
     ("system:persistent-volume-provisioner", &[
         ("create,delete,get,list,watch", "", "persistentvolumes"), ("get,list,update,watch", "", "persistentvolumeclaims"),
@@ -67,7 +77,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("create,delete,patch,update", "resource.k8s.io", "resourceclaims"), ("get,list,patch,update,watch", "resource.k8s.io", "resourceclaims/status"),
         ("patch,update", "resource.k8s.io", "resourceclaims/binding"), ("update", "", "pods/finalizers"),
         (R, "scheduling.k8s.io", "podgroups,workloads"), ("patch,update", "scheduling.k8s.io", "podgroups/status"),
-        ("create", "", "pods/eviction"), (R, "batch", "jobs"),
+        ("create", "", "pods/eviction"), (R, "batch", "jobs"), (RW, "coordination.k8s.io", "leasecandidates"),
         ("create", "authentication.k8s.io", "tokenreviews"), ("create", "authorization.k8s.io", "subjectaccessreviews"),
     ]),
     ("system:volume-scheduler", &[
@@ -100,7 +110,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("impersonate", "", "serviceaccounts"),
         (W, "", "pods,pods/attach,pods/exec,pods/portforward,pods/proxy"), ("create", "", "pods/eviction"),
         (W, "", "configmaps,events,persistentvolumeclaims,replicationcontrollers,replicationcontrollers/scale,secrets,serviceaccounts,services,services/proxy"),
-        ("create", "", "serviceaccounts/token"),
+        ("create", "", "serviceaccounts/token"), (W, "events.k8s.io", "events"),
         (W, "apps", "daemonsets,deployments,deployments/rollback,deployments/scale,replicasets,replicasets/scale,statefulsets,statefulsets/scale"),
         (W, "autoscaling", "horizontalpodautoscalers"), (W, "batch", "cronjobs,jobs"), (W, "policy", "poddisruptionbudgets"),
         (W, "networking.k8s.io", "ingresses,networkpolicies"), (RW, "coordination.k8s.io", "leases"),
@@ -111,6 +121,10 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         (RW, "rbac.authorization.k8s.io", "rolebindings,roles"),
     ]),
 ];
+
+/// Signers below `kubernetes.io/`, each with a ClusterRole that may approve its CSRs.
+const SIGNERS: [&str; 4] =
+    ["kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving", "legacy-unknown"];
 
 /// Aggregated ClusterRoles: the name, and the suffix of the `aggregate-to-` label that it selects.
 const AGGREGATES: &[(&str, &str)] = &[("admin", "admin"), ("edit", "edit"), ("view", "view")];
@@ -227,6 +241,7 @@ const CLUSTER_BINDINGS: &[(&str, &str, &[(&str, &str)])] = &[
     ("system:kube-controller-manager", "system:kube-controller-manager", &[("User", CONTROLLER_USER)]),
     ("system:kube-scheduler", "system:kube-scheduler", &[("User", "system:kube-scheduler")]),
     ("system:volume-scheduler", "system:volume-scheduler", &[("User", "system:kube-scheduler")]),
+    ("system:kube-dns", "system:kube-dns", &[("ServiceAccount", "kube-dns")]),
     ("system:node", "system:node", &[]),
     ("system:service-account-issuer-discovery", "system:service-account-issuer-discovery", &[("Group", "system:serviceaccounts")]),
     ("pintle:node-bootstrap", "system:node-bootstrapper", &[("Group", "system:bootstrappers")]),
@@ -242,6 +257,10 @@ const ROLES: &[NamespacedRole] = &[
     ("kube-public", "pintle:cluster-info", ("get", "", "configmaps"), &["cluster-info"], &[("Group", "system:bootstrappers"), ("Group", ALL)]),
     ("kube-system", "extension-apiserver-authentication-reader", (R, "", "configmaps"), &["extension-apiserver-authentication"],
         &[("User", CONTROLLER_USER), ("User", "system:kube-scheduler")]),
+    ("kube-system", "system::leader-locking-kube-controller-manager", LEADER_LOCKING, &[],
+        &[("User", CONTROLLER_USER), ("ServiceAccount", "kube-controller-manager"), ("ServiceAccount", "leader-election-controller")]),
+    ("kube-system", "system::leader-locking-kube-scheduler", LEADER_LOCKING, &[],
+        &[("User", "system:kube-scheduler"), ("ServiceAccount", "kube-scheduler")]),
     ("kube-system", "system:controller:token-cleaner", ("delete,get,list,watch", "", "secrets"), &[], &[("User", CONTROLLER_USER)]),
     ("kube-system", "pintle:scheduler", ("get,patch,update", "", "configmaps"), &["pintle-scheduler"], &[("User", "system:kube-scheduler")]),
     // RBAC cannot restrict `create` by name, because the name is only in the request body.
@@ -280,6 +299,13 @@ fn cluster_role(name: &str, grants: &[Grant]) -> Value {
     json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata, "rules": rules })
 }
 
+fn approver(signer: &str) -> Value {
+    let mut role =
+        cluster_role(&format!("system:{CERTIFICATES}:{signer}-approver"), &[("approve", CERTIFICATES, "signers")]);
+    role["rules"][0]["resourceNames"] = json!([format!("kubernetes.io/{signer}")]);
+    role
+}
+
 /// Builds an aggregated ClusterRole, which selects its parts and the smaller aggregated roles.
 fn aggregate(name: &str, target: &str) -> Value {
     let mut metadata = metadata(name);
@@ -303,7 +329,10 @@ fn binding(kind: &str, name: &str, role_kind: &str, role: &str, subjects: Vec<Va
 }
 
 fn subject((kind, name): &(&str, &str)) -> Value {
-    json!({ "kind": kind, "apiGroup": "rbac.authorization.k8s.io", "name": name })
+    match *kind {
+        "ServiceAccount" => json!({ "kind": kind, "name": name, "namespace": "kube-system" }),
+        _ => json!({ "kind": kind, "apiGroup": "rbac.authorization.k8s.io", "name": name }),
+    }
 }
 
 fn controller_role(controller: &str) -> String {
@@ -314,7 +343,7 @@ pub(super) fn cluster_roles() -> Vec<Value> {
     let plain = CLUSTER_ROLES.iter().map(|(name, grants)| cluster_role(name, grants));
     let controllers = CONTROLLERS.iter().map(|(name, grants)| cluster_role(&controller_role(name), grants));
     let aggregates = AGGREGATES.iter().map(|(name, target)| aggregate(name, target));
-    plain.chain(controllers).chain(aggregates).collect()
+    plain.chain(controllers).chain(aggregates).chain(SIGNERS.map(approver)).collect()
 }
 
 pub(super) fn cluster_bindings() -> Vec<Value> {
@@ -323,8 +352,7 @@ pub(super) fn cluster_bindings() -> Vec<Value> {
     });
     let controllers = CONTROLLERS.iter().map(|(name, _)| {
         let role = controller_role(name);
-        let account = json!({ "kind": "ServiceAccount", "name": name, "namespace": "kube-system" });
-        let subjects = vec![account, subject(&("User", CONTROLLER_USER))];
+        let subjects = vec![subject(&("ServiceAccount", name)), subject(&("User", CONTROLLER_USER))];
         binding("ClusterRoleBinding", &role, "ClusterRole", &role, subjects)
     });
     plain.chain(controllers).collect()
@@ -341,7 +369,11 @@ pub(super) fn roles_and_bindings() -> (Vec<Value>, Vec<Value>) {
         let mut role = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": metadata(name), "rules": [rule],
         });
-        let mut binding = binding("RoleBinding", name, "Role", name, subjects.iter().map(subject).collect());
+        let binding_name = match *name {
+            "extension-apiserver-authentication-reader" => "system::extension-apiserver-authentication-reader",
+            name => name,
+        };
+        let mut binding = binding("RoleBinding", binding_name, "Role", name, subjects.iter().map(subject).collect());
         for object in [&mut role, &mut binding] {
             object["metadata"]["namespace"] = (*namespace).into();
         }

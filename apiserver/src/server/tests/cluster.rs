@@ -160,12 +160,18 @@ impl Cluster {
 
     /// Waits until there is something at `path`.
     pub async fn appears(&self, path: &str) {
+        self.until(path, |_| true).await;
+    }
+
+    /// Waits until the object at `path` satisfies `holds`, and returns it.
+    pub async fn until(&self, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let cache = &self.servers[0].ctx().cache;
         loop {
             // What is not there at this revision comes with a later one.
             let seen = cache.revision();
-            if self.admin("GET", path, Value::Null).await.0 == 200 {
-                return;
+            let (code, object) = self.admin("GET", path, Value::Null).await;
+            if code == 200 && holds(&object) {
+                return object;
             }
             cache.wait(seen + 1, DEADLINE).await.expect("bootstrap goes on");
         }

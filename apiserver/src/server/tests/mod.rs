@@ -7,11 +7,14 @@ mod cluster;
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::{SinkExt, StreamExt};
 use pintle_base::clock;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
+use crate::webhook::tests::Webhook;
 use cluster::with_deadline;
 
 #[test]
@@ -37,6 +40,70 @@ fn a_new_cluster_has_what_everybody_expects() {
         let label = &edit["aggregationRule"]["clusterRoleSelectors"][0]["matchLabels"];
         assert_eq!(label["rbac.authorization.k8s.io/aggregate-to-edit"], "true", "{edit}");
         assert_eq!(cluster.admin("DELETE", "/api/v1/namespaces/default", Value::Null).await.0, 403);
+    });
+}
+
+#[test]
+fn cluster_info_is_signed_with_each_signing_token() {
+    with_deadline(async |cluster| {
+        cluster.bootstrapped().await;
+        for (id, signs) in [("nosign", "false"), ("signer", "true")] {
+            let secret = json!({
+                "metadata": {"name": format!("bootstrap-token-{id}")}, "type": "bootstrap.kubernetes.io/token",
+                "stringData": {"token-id": id, "token-secret": "0123456789abcdef", "usage-bootstrap-signing": signs},
+            });
+            assert_eq!(cluster.admin("POST", "/api/v1/namespaces/kube-system/secrets", secret).await.0, 201);
+        }
+        let path = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+        let data = cluster.until(path, |info| info["data"]["jws-kubeconfig-signer"].is_string()).await["data"].take();
+        assert!(data.get("jws-kubeconfig-nosign").is_none(), "{data}");
+    });
+}
+
+#[test]
+fn webhooks_see_and_may_change_managed_fields() {
+    with_deadline(async |cluster| {
+        cluster.bootstrapped().await;
+        let webhook = Webhook::start(|_, review| async move {
+            let request = &review["request"];
+            let manager = |object: &str| request[object]["metadata"]["managedFields"][0]["manager"].clone();
+            let seen = format!("{} {}", manager("oldObject"), manager("object"));
+            let set = |path: &str, value: &str| json!({"op": "add", "path": path, "value": value});
+            let change = match request["object"]["data"]["break"].is_string() {
+                true => set("/metadata/managedFields/0/operation", "Odd"),
+                false => set("/metadata/managedFields/0/manager", "hook"),
+            };
+            let patch = STANDARD.encode(json!([set("/data/seen", &seen), change]).to_string());
+            let response = match request["operation"].as_str() {
+                Some("DELETE") => json!({"uid": request["uid"], "allowed": false, "status": {"message": seen}}),
+                _ => json!({"uid": request["uid"], "allowed": true, "patchType": "JSONPatch", "patch": patch}),
+            };
+            let review = json!({"kind": "AdmissionReview", "apiVersion": review["apiVersion"], "response": response});
+            (200, review.to_string().into_bytes())
+        })
+        .await;
+        let labels = json!({"managed": "fields"});
+        let configuration = json!({"metadata": {"name": "managers"}, "webhooks": [{
+            "name": "managers.example.com", "clientConfig": webhook.at("/"), "objectSelector": {"matchLabels": labels},
+            "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+            "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        }]});
+        let configurations = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+        assert_eq!(cluster.admin("POST", configurations, configuration).await.0, 201);
+        cluster.appears(&format!("{configurations}/managers")).await;
+
+        let at = "/api/v1/namespaces/default/configmaps";
+        let body = json!({"metadata": {"name": "managed", "labels": labels}, "data": {"a": "1"}});
+        let (_, created) = cluster.admin("POST", &format!("{at}?fieldManager=me"), body).await;
+        assert_eq!(created["data"]["seen"], r#"null "me""#, "{created}");
+        assert_eq!(created["metadata"]["managedFields"][0]["manager"], "hook");
+        let change = json!({"data": {"break": "1"}});
+        let (_, patched) = cluster.patch(&format!("{at}/managed?fieldManager=hook"), change).await;
+        assert_eq!(patched["data"]["seen"], r#""hook" "hook""#, "{patched}");
+        assert_eq!(patched["metadata"]["managedFields"][0]["operation"], "Update", "an invalid change is undone");
+        let (_, denied) = cluster.admin("DELETE", &format!("{at}/managed"), Value::Null).await;
+        assert!(denied["message"].as_str().is_some_and(|text| text.ends_with(r#""hook" null"#)), "{denied}");
+        assert_eq!(cluster.admin("DELETE", &format!("{configurations}/managers"), Value::Null).await.0, 200);
     });
 }
 
