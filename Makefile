@@ -15,7 +15,7 @@ DEB = $(shell scripts/package --deb-path)
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
-.PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential foreign-clients \
+.PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked
 
@@ -95,6 +95,10 @@ fuzz: setup-build ## Fuzz every decoder and the state machine (FUZZ_SECONDS=600 
 
 differential: setup-tools build ## Compare the store with etcd on a million random operations; `make test` does 50,000
 	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test differential -- --nocapture --test-threads=1
+
+differential-api: setup-tools setup-api build ## Compare the API with a real kube-apiserver, which is built the first time (CORPUS=/folder adds manifests); needs root and Go
+	scripts/build-kubernetes kube-apiserver > /dev/null
+	scripts/lib/isolated tests/differential-api/run $(if $(CORPUS),--corpus "$(CORPUS)")
 
 etcd-versions: setup-tools ## Run the differential, migration and snapshot tests with etcd 3.6 and 3.7, which are built the first time; needs Go
 	for version in 3.6 3.7; do \
