@@ -61,11 +61,11 @@ async fn send_http(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
     if !headers.iter().any(|header| header.name.eq_ignore_ascii_case("user-agent")) {
         headers.push(HTTPHeader { name: "User-Agent".to_owned(), value: "kube-lifecycle/1.36".to_owned() });
     }
-    match probes::http_status(host, port, path, https, &headers).await {
+    match probes::http_request(host, port, path, https, &headers).await {
         // If an HTTPS hook reaches a plain HTTP server, retry over HTTP, but without credentials.
         Err(text) if https && text.contains("InvalidContentType") => {
             headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
-            probes::http_status(host, port, path, false, &headers).await.map(|_| ())
+            probes::http_request(host, port, path, false, &headers).await.map(|_| ())
         }
         response => response.map(|_| ()),
     }

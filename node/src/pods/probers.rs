@@ -174,11 +174,16 @@ impl Task {
         loop {
             if self.is_due() {
                 let outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
-                if let ProbeResult::Failure(text) = &outcome {
-                    let text = format!("{} probe failed: {text}", self.kind.word());
-                    self.context.recorder.warning(self.about.clone(), "Unhealthy", text);
+                let event = |reason, what: &str, text: &str| {
+                    let text = format!("{} probe {what}: {text}", self.kind.word());
+                    self.context.recorder.warning(self.about.clone(), reason, text);
+                };
+                match &outcome {
+                    ProbeResult::Success => (),
+                    ProbeResult::Warning(text) => event("ProbeWarning", "warning", text),
+                    ProbeResult::Failure(text) => event("Unhealthy", "failed", text),
                 }
-                if let Some(result) = counter.take(outcome == ProbeResult::Success)
+                if let Some(result) = counter.take(!matches!(outcome, ProbeResult::Failure(_)))
                     && self.record(result, &outcome)
                 {
                     return;
@@ -201,7 +206,7 @@ impl Task {
     /// Records a result. Returns true if this probe is finished.
     fn record(&self, success: bool, outcome: &ProbeResult) -> bool {
         let text = match outcome {
-            ProbeResult::Success => String::new(),
+            ProbeResult::Success | ProbeResult::Warning(_) => String::new(),
             ProbeResult::Failure(text) => text.clone(),
         };
         let mut found = self.found.lock();

@@ -47,7 +47,17 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
     Success,
+    /// Counts as success, but is reported.
+    Warning(String),
     Failure(String),
+}
+
+/// The end of an HTTP probe or hook.
+pub struct HttpResponse {
+    pub status: u16,
+    location: Option<String>,
+    /// The start of the body.
+    body: Vec<u8>,
 }
 
 /// A probe's timing and thresholds, with Kubernetes' defaults.
@@ -103,23 +113,24 @@ impl Counter {
 /// Probes once.
 pub async fn run(probe: &Probe, target: &Target, timeout: Duration) -> ProbeResult {
     match clock::timeout(timeout + Duration::from_millis(500), try_run(probe, target, timeout)).await {
-        Ok(Ok(())) => ProbeResult::Success,
+        Ok(Ok(result)) => result,
         Ok(Err(text)) => ProbeResult::Failure(text),
         Err(_) => ProbeResult::Failure(format!("probe did not respond within {timeout:?}")),
     }
 }
 
-async fn try_run(probe: &Probe, target: &Target, timeout: Duration) -> Result<(), String> {
+async fn try_run(probe: &Probe, target: &Target, timeout: Duration) -> Result<ProbeResult, String> {
     if let Some(exec) = &probe.exec {
-        return exec_probe(exec.command.as_deref().unwrap_or_default(), target, timeout).await;
+        exec_probe(exec.command.as_deref().unwrap_or_default(), target, timeout).await?;
+        return Ok(ProbeResult::Success);
     }
     if !target.runtime.is_real() {
-        return Ok(()); // nothing listens behind a simulated address
+        return Ok(ProbeResult::Success); // nothing listens behind a simulated address
     }
     network_probe(probe, target, timeout).await
 }
 
-async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Result<(), String> {
+async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Result<ProbeResult, String> {
     if let Some(get) = &probe.http_get {
         let port = port(&get.port, &target.container).ok_or("port not found in the container")?;
         let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
@@ -133,13 +144,12 @@ async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Res
     if let Some(tcp) = &probe.tcp_socket {
         let port = port(&tcp.port, &target.container).ok_or("port not found in the container")?;
         let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
-        return tcp_probe(host, port, timeout).await;
-    }
-    if let Some(grpc) = &probe.grpc {
+        tcp_probe(host, port, timeout).await?;
+    } else if let Some(grpc) = &probe.grpc {
         let port = u16::try_from(grpc.port).map_err(|_| "port out of range")?;
-        return grpc_probe(&target.ip, port, grpc.service.clone().unwrap_or_default(), timeout).await;
+        grpc_probe(&target.ip, port, grpc.service.clone().unwrap_or_default(), timeout).await?;
     }
-    Ok(())
+    Ok(ProbeResult::Success)
 }
 
 fn exceeded(host: &str, port: u16, path: &str) -> String {
@@ -213,31 +223,42 @@ pub fn port(port: &IntOrString, container: &Container) -> Option<u16> {
     u16::try_from(number).ok().filter(|port| *port > 0)
 }
 
-/// Runs an HTTP probe: 200-399 is success.
-pub async fn http_get(host: &str, port: u16, path: &str, https: bool, headers: &[HTTPHeader]) -> Result<(), String> {
-    match http_status(host, port, path, https, headers).await? {
-        200..400 => Ok(()),
-        status => Err(format!("HTTP probe failed with statuscode: {status}")),
-    }
-}
-
-/// GETs and returns the status: redirects within the host are followed, certificates are not checked.
-pub async fn http_status(
+/// Runs an HTTP probe. A redirect that is not followed succeeds with a warning, because it checked nothing.
+async fn http_get(
     host: &str,
     port: u16,
     path: &str,
     https: bool,
     headers: &[HTTPHeader],
-) -> Result<u16, String> {
+) -> Result<ProbeResult, String> {
+    let HttpResponse { status, body, .. } = http_request(host, port, path, https, headers).await?;
+    match status {
+        200..300 => Ok(ProbeResult::Success),
+        300..400 => {
+            let body = String::from_utf8_lossy(&body);
+            Ok(ProbeResult::Warning(format!("Probe terminated redirects, Response body: {body}")))
+        }
+        status => Err(format!("HTTP probe failed with statuscode: {status}")),
+    }
+}
+
+/// Sends a GET. Redirects within the host are followed, and certificates are not checked.
+pub async fn http_request(
+    host: &str,
+    port: u16,
+    path: &str,
+    https: bool,
+    headers: &[HTTPHeader],
+) -> Result<HttpResponse, String> {
     let (mut port, mut https) = (port, https);
     let mut path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
     for _ in 0..limits::PROBE_REDIRECTS {
-        let (status, location) = get_once(host, port, &path, https, headers).await?;
-        let Some(location) = location.filter(|_| (300..400).contains(&status)) else { return Ok(status) };
-        let Ok(uri) = location.parse::<http::Uri>() else { return Ok(status) };
+        let response = get_once(host, port, &path, https, headers).await?;
+        let location = response.location.as_ref().filter(|_| (300..400).contains(&response.status));
+        let Some(Ok(uri)) = location.map(|location| location.parse::<http::Uri>()) else { return Ok(response) };
         match uri.host() {
             // A redirect to another host is not followed; it counts as this container's response.
-            Some(other) if other != host => return Ok(status),
+            Some(other) if other != host => return Ok(response),
             Some(_) => {
                 https = uri.scheme_str() == Some("https");
                 port = uri.port_u16().unwrap_or(if https { 443 } else { 80 });
@@ -255,7 +276,7 @@ async fn get_once(
     path: &str,
     https: bool,
     headers: &[HTTPHeader],
-) -> Result<(u16, Option<String>), String> {
+) -> Result<HttpResponse, String> {
     let scheme = if https { "https" } else { "http" };
     let shown = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { format!("[{host}]") } else { host.to_owned() };
     let failed = |what: &dyn std::fmt::Display| format!("Get \"{scheme}://{shown}:{port}{path}\": {what}");
@@ -292,17 +313,17 @@ async fn get_once(
 async fn exchange(
     stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     request: http::Request<Empty<Bytes>>,
-) -> Result<(u16, Option<String>), hyper::Error> {
+) -> Result<HttpResponse, hyper::Error> {
     let (head, mut body) = pintle_wire::http1::send(stream, request).await?.into_parts();
     let location = head.headers.get(http::header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
-    let mut taken = 0;
-    while let Some(Ok(frame)) = body.frame().await {
-        taken += frame.data_ref().map_or(0, Bytes::len);
-        if taken > limits::PROBE_BODY {
-            break;
-        }
+    let mut taken = Vec::new();
+    while taken.len() <= limits::PROBE_BODY
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        taken.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
     }
-    Ok((head.status.as_u16(), location))
+    taken.truncate(limits::PROBE_OUTPUT);
+    Ok(HttpResponse { status: head.status.as_u16(), location, body: taken })
 }
 
 #[cfg(test)]
@@ -361,7 +382,11 @@ mod tests {
     #[tokio::test]
     async fn http_answers() {
         let ok = server(vec!["HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"]).await;
-        assert_eq!(http_get("127.0.0.1", ok, "/", false, &[]).await, Ok(()));
+        assert_eq!(http_get("127.0.0.1", ok, "/", false, &[]).await, Ok(ProbeResult::Success));
+        let elsewhere =
+            server(vec!["HTTP/1.1 302 F\r\nLocation: http://other.invalid/\r\nContent-Length: 5\r\n\r\nFound"]).await;
+        let warning = ProbeResult::Warning("Probe terminated redirects, Response body: Found".into());
+        assert_eq!(http_get("127.0.0.1", elsewhere, "/", false, &[]).await, Ok(warning));
         let bad = server(vec!["HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n"]).await;
         assert_eq!(
             http_get("127.0.0.1", bad, "x", false, &[]).await,
@@ -396,7 +421,9 @@ mod tests {
             container: Container::default(),
         };
         let probe: Probe = serde_json::from_value(probe).expect("probe");
-        network_probe(&probe, &target, Duration::from_secs(30)).await
+        network_probe(&probe, &target, Duration::from_secs(30))
+            .await
+            .map(|result| assert_eq!(result, ProbeResult::Success))
     }
 
     /// Returns what a probe has sent to a local port when `end` arrives.

@@ -4,6 +4,7 @@
 //! It is reached through a server, over the agent's own connection. The read-only paths are also served on the kubelet
 //! [`super::port`], if that is enabled.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
@@ -18,10 +19,12 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
+use pintle_proto::cri_v1 as cri;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::pods::Context;
+use crate::runtime::label;
 use crate::volumes::local;
 
 pub type Reply = Response<Full<Bytes>>;
@@ -52,8 +55,27 @@ pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: Shared
 
 /// Serves the read-only paths.
 pub async fn shown(method: &Method, path: &str, pods: &SharedReflector<Pod>, context: &Context) -> Reply {
+    if method == Method::GET && path.trim_end_matches('/') == "/runningpods" {
+        return match context.runtime.containers(None).await {
+            Ok(containers) => json_response(StatusCode::OK, &running_pods(&containers)),
+            Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &format!("{}\n", Chain(&error))),
+        };
+    }
     let used = if method == Method::GET { used(path, context, pods).await } else { None };
     used.unwrap_or_else(|| respond(method, path, pods))
+}
+
+/// The pods with running containers, as the runtime sees them. Unlike `/pods`, this shows a deleted pod that still runs.
+fn running_pods(containers: &[cri::Container]) -> Value {
+    let mut pods: BTreeMap<[&str; 3], Vec<Value>> = BTreeMap::new();
+    for container in containers.iter().filter(|container| container.state() == cri::ContainerState::ContainerRunning) {
+        let label = |key: &str| container.labels.get(key).map_or("", String::as_str);
+        let pod = [label::POD_NAMESPACE, label::POD_NAME, label::POD_UID].map(label);
+        let image = container.image.as_ref().map(|image| &image.image);
+        pods.entry(pod).or_default().push(json!({ "name": label(label::CONTAINER_NAME), "image": image }));
+    }
+    let pod = |([namespace, name, uid], containers): ([&str; 3], Vec<Value>)| json!({ "metadata": { "namespace": namespace, "name": name, "uid": uid }, "spec": { "containers": containers } });
+    json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods.into_iter().map(pod).collect::<Vec<_>>() })
 }
 
 /// Serves the stats and metrics paths; `None` for all others.
@@ -178,6 +200,20 @@ mod tests {
         let code = |method, path| respond(&method, path, &pods).status().as_u16();
         assert_eq!([code(Method::GET, "/healthz"), code(Method::GET, "/pods/")], [200, 200]);
         assert_eq!([code(Method::POST, "/pods"), code(Method::GET, "/run/a/b")], [405, 404]);
+    }
+
+    #[test]
+    fn running_pods_are_those_with_a_running_container() {
+        let container = |pod: &str, name: &str, state: cri::ContainerState| cri::Container {
+            labels: [(label::POD_NAME.into(), pod.into()), (label::CONTAINER_NAME.into(), name.into())].into(),
+            state: state.into(),
+            ..cri::Container::default()
+        };
+        let (running, exited) = (cri::ContainerState::ContainerRunning, cri::ContainerState::ContainerExited);
+        let list =
+            running_pods(&[container("a", "x", running), container("b", "x", exited), container("a", "y", running)]);
+        let [pod] = list["items"].as_array().expect("items").as_slice() else { panic!("{list}") };
+        assert_eq!((&pod["metadata"]["name"], &pod["spec"]["containers"][1]["name"]), (&json!("a"), &json!("y")));
     }
 
     #[tokio::test]

@@ -38,10 +38,11 @@ use crate::limits;
 use crate::pods::Context;
 
 /// Path prefix, the Node subresource that authorizes it, and an alternative subresource that does too.
-const PARTS: [(&str, &str, Option<&str>); 5] = [
+const PARTS: [(&str, &str, Option<&str>); 6] = [
     ("/metrics", "metrics", None),
     ("/stats", "stats", None),
     ("/pods", "pods", Some("proxy")),
+    ("/runningpods", "pods", Some("proxy")),
     ("/healthz", "healthz", Some("proxy")),
     ("/", "proxy", None),
 ];
