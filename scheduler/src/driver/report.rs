@@ -117,7 +117,10 @@ fn scheduled_condition(pod: &Pod, reason: &str, message: String) -> Option<PodCo
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     let old = conditions.into_iter().flatten().find(|condition| condition.type_ == KIND);
     if old.is_some_and(|old| {
-        old.status == "False" && old.reason.as_deref() == Some(reason) && old.message.as_deref() == Some(&message)
+        old.status == "False"
+            && old.reason.as_deref() == Some(reason)
+            && old.message.as_deref() == Some(&message)
+            && old.observed_generation == pod.metadata.generation
     }) {
         return None;
     }
@@ -127,7 +130,24 @@ fn scheduled_condition(pod: &Pod, reason: &str, message: String) -> Option<PodCo
         status: "False".to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
+        observed_generation: pod.metadata.generation,
         last_transition_time: Some(transition.unwrap_or_else(time_now)),
         ..PodCondition::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_condition_is_written_again_for_a_new_generation() {
+        let mut pod = Pod::default();
+        pod.metadata.generation = Some(1);
+        let condition = |pod: &Pod| scheduled_condition(pod, "Unschedulable", "no room".into());
+        pod.status.get_or_insert_default().conditions = condition(&pod).map(|first| vec![first]);
+        assert_eq!(condition(&pod), None);
+        pod.metadata.generation = Some(2);
+        assert_eq!(condition(&pod).and_then(|second| second.observed_generation), Some(2));
+    }
 }
