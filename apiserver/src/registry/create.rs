@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pintle_api::kinds::{self, Kind};
 use pintle_api::meta::{Meta, MetaMut};
-use pintle_api::status::{FieldError, Status};
+use pintle_api::status::{FieldError, Reason, Status};
 use pintle_api::strategy::drop_duplicate_owners;
 use pintle_api::validate::Verdict;
 use pintle_api::{defaults, names, validate};
@@ -51,13 +51,6 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Written, Status> {
         check_identity(&object, namespace, "")?;
-        if !Meta::of(&object).resource_version().is_empty() {
-            return Err(Status {
-                reason: pintle_api::status::Reason::Unknown,
-                message: "resourceVersion should not be set on objects to be created".into(),
-                ..Status::internal("")
-            });
-        }
         let inherits_labels = strategy::inherits_labels(kind, &object);
         defaults::apply(kind, &mut object);
         strategy::before_admission(kind, namespace, &mut object);
@@ -99,6 +92,7 @@ impl Registry {
         warnings: &[String],
         options: &WriteOptions,
     ) -> Result<Written, CreateError> {
+        let has_version = !Meta::of(&object).resource_version().is_empty();
         let deprecations = strategy::before_create(kind, namespace, &mut object, &options.user);
         let name = Meta::of(&object).name().to_owned();
         let mut review = review(Operation::Create, kind, (namespace, &name, ""), options, object, None);
@@ -109,6 +103,11 @@ impl Registry {
         review.warnings.extend(accept(kind, &name, &verdict)?);
         review.warnings.extend(warnings_of(kind, &review.object, None));
         self.admit(&mut review, options).await?;
+        // As upstream, a denial takes precedence over this error.
+        if has_version {
+            let message = "resourceVersion should not be set on objects to be created".into();
+            return Err(Status { reason: Reason::Unknown, message, ..Status::internal("") }.into());
+        }
         for attempt in 0..limits::CLAIM_RETRIES {
             if attempt > 0 {
                 self.allocate_again(&mut review, attempt).await?;
