@@ -16,7 +16,7 @@ DEB = $(shell scripts/package --deb-path)
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
-	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus \
+	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance e2e gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked
 
 help: ## Show this list
@@ -130,6 +130,9 @@ drill: setup-migration build ## Compare the failover of three servers with that 
 
 conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance suite (FOCUS=regex), and write docs/reference/conformance.md
 	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)')
+
+e2e: setup-run setup-tools build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
+	scripts/e2e $(if $(FOCUS),--focus '$(FOCUS)')
 
 cel-conformance: setup-build ## Run the conformance cases of the CEL specification; needs Go
 	scripts/cel-conformance

@@ -3,7 +3,7 @@
 
 Usage: images.py WORK PROGRAMS SUITE
   WORK      a directory with the Debian root `rootfs`; the archives `*.image.tar` appear in it
-  PROGRAMS  a directory with the programs that images run, built: agnhost, etcd, nnp, sample-apiserver
+  PROGRAMS  a directory with the programs that images run, built: agnhost, boom-server, etcd, nnp, sample-apiserver
   SUITE     the module's source, whose files some images hold
 
 The published images cannot be had without their registry. These behave alike for what the tests look at. Not made:
@@ -40,6 +40,11 @@ def add(archive, name, data=b"", mode=0o755, kind=tarfile.REGTYPE, link=""):
 def read(*path):
     with open(os.path.join(*path), "rb") as file:
         return file.read()
+
+
+def applets() -> list[str]:
+    names = subprocess.run(["/bin/busybox", "--list"], capture_output=True, text=True, check=True).stdout.split()
+    return [name for name in names if name != "busybox"]
 
 
 class Maker:
@@ -93,6 +98,11 @@ def agnhost(work, program, suite):
         groups = b"user-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n"
         add(archive, "etc/passwd", users, 0o644)
         add(archive, "etc/group", read(work, "rootfs/etc/group") + groups, 0o644)
+        # The published image is Alpine's, whose busybox has `netstat` and more.
+        add(archive, "usr/local/bin/busybox", read("/bin/busybox"))
+        for applet in applets():
+            if not any(os.path.lexists(os.path.join(work, "rootfs/usr", directory, applet)) for directory in ("bin", "sbin")):
+                add(archive, "usr/local/bin/" + applet, kind=tarfile.SYMTYPE, link="busybox")
 
     return fill
 
@@ -118,9 +128,8 @@ def busybox(work):
             add(archive, directory, kind=tarfile.DIRTYPE)
         add(archive, "tmp", kind=tarfile.DIRTYPE, mode=0o1777)
         add(archive, "bin/busybox", read("/bin/busybox"))
-        applets = subprocess.run(["/bin/busybox", "--list"], capture_output=True, text=True, check=True).stdout.split()
-        for applet in applets:
-            if applet not in ("busybox", "sh"):
+        for applet in applets():
+            if applet != "sh":
                 add(archive, "bin/" + applet, kind=tarfile.SYMTYPE, link="busybox")
         add(archive, "bin/bash", read(work, "rootfs/bin/bash-static"))
         add(archive, "bin/sh", SHELL)
@@ -157,12 +166,15 @@ def main():
     start = {"Cmd": ["nginx", "-g", "daemon off;"], "ExposedPorts": {"80/tcp": {}}}
     maker.image("nginx", tags, [base, maker.layer("nginx", nginx)], start)
     tags = [E2E + "busybox:1.37.0-1", "docker.io/library/busybox:latest", "docker.io/library/busybox:1.36"]
-    maker.image("busybox", tags, [maker.layer("busybox", busybox(work))], {"Cmd": ["sh"]})
-    tags = ["registry.k8s.io/pause:3.10.2", "registry.k8s.io/pause:3.10.1", E2E + "nonroot:1.5"]
+    shell = maker.layer("busybox", busybox(work))
+    maker.image("busybox", tags, [shell], {"Cmd": ["sh"]})
+    maker.image("nonroot", [E2E + "nonroot:1.5"], [shell], {"Cmd": ["sh"], "User": "1234"})
+    tags = ["registry.k8s.io/pause:3.10.2", "registry.k8s.io/pause:3.10.1"]
     pause = maker.layer("pause", lambda archive: add(archive, "agnhost", read(helper_program)))
     maker.image("pause", tags, [pause], {"Entrypoint": ["/agnhost", "pause"]})
     for name, tags, target, start, mode in (
         ("sample-apiserver", [E2E + "sample-apiserver:1.29.2"], "sample-apiserver", "Entrypoint", 0o755),
+        ("boom-server", [E2E + "regression-issue-74839:1.4"], "regression-issue-74839", "Entrypoint", 0o755),
         ("etcd", ["registry.k8s.io/etcd:3.6.8-0"], "usr/local/bin/etcd", "Cmd", 0o755),
         ("nnp", [E2E + "nonewprivs:1.4"], "usr/local/bin/nnp", "Cmd", 0o6755),
     ):
