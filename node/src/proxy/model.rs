@@ -20,7 +20,8 @@ use super::settings::Settings;
 pub use crate::compat::model::*;
 
 /// Services with one of these labels are not proxied.
-const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
+const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", HEADLESS];
+const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// The older form of `loadBalancerSourceRanges`, a comma-separated list. It applies if the field is empty.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
@@ -69,7 +70,8 @@ pub struct HealthCheck {
 /// Builds the model, skipping malformed parts of objects. The cluster DNS address is omitted, because the agent serves
 /// it.
 pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings: &Settings) -> Model {
-    let slices = Slices::of(slices);
+    let slices = proxied(slices);
+    let slices = Slices::of(&slices);
     let taken = ReservedAddresses::of(services, &slices, settings);
     let mut model = Model::new();
     for service in in_order(services) {
@@ -98,7 +100,8 @@ pub fn health_checks(
             spec.type_.as_deref() == Some("LoadBalancer") && is_local(&spec.external_traffic_policy)
         })
     };
-    let slices = Slices::of(slices);
+    let slices = proxied(slices);
+    let slices = Slices::of(&slices);
     let check = |service: &Service| {
         let port = service.spec.as_ref()?.health_check_node_port.and_then(|port| u16::try_from(port).ok())?;
         let check = HealthCheck {
@@ -109,6 +112,13 @@ pub fn health_checks(
         (port > 0).then_some((port, check))
     };
     in_order(services).into_iter().filter(wanted).filter_map(check).collect()
+}
+
+/// Like kube-proxy, leaves out the slices that are labelled as headless, whatever their Service says.
+fn proxied(slices: &[Arc<EndpointSlice>]) -> Vec<Arc<EndpointSlice>> {
+    let is_headless =
+        |slice: &EndpointSlice| slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HEADLESS));
+    slices.iter().filter(|slice| !is_headless(slice)).cloned().collect()
 }
 
 /// Returns the Services to proxy, oldest first, because the older one wins a conflict.
@@ -349,6 +359,14 @@ mod tests {
             shown(&model),
             ["10.96.0.5:80/tcp -> [10.244.0.2:8080]", "node:30080/tcp -> [10.244.0.2:8080] masquerade"]
         );
+    }
+
+    #[test]
+    fn a_headless_slice_gets_no_traffic() {
+        let mut slice = slice(json!([{ "addresses": ["10.244.0.2"], "conditions": { "ready": true } }]));
+        Arc::make_mut(&mut slice).metadata.labels.get_or_insert_default().insert(HEADLESS.into(), String::new());
+        let model = build(&[service(http("Cluster"))], &[slice], &on("n1"));
+        assert_eq!(shown(&model)[0], "10.96.0.5:80/tcp -> []");
     }
 
     #[test]
