@@ -107,6 +107,10 @@ impl Probers {
             ready: container.readiness_probe.is_none() || known.is_some_and(|(_, ready)| ready),
             failed: None,
         };
+        let started = CancellationToken::new();
+        if first.started {
+            started.cancel();
+        }
         self.found.lock().insert(current.id.clone(), first);
         let all = self.group.token().child_token();
         let stops = Stops { liveness_and_startup: all.child_token(), all };
@@ -126,6 +130,7 @@ impl Probers {
                 about: about(pod, container),
                 found: Arc::clone(&self.found),
                 wake: Arc::clone(&self.wake),
+                started: started.clone(),
                 kind,
                 probe,
                 target,
@@ -158,6 +163,8 @@ struct Task {
     about: ObjectReference,
     found: Found,
     wake: Arc<Notify>,
+    /// Fires when the startup probe has passed, so that the other probes begin at once and not a period later.
+    started: CancellationToken,
     kind: Kind,
     probe: Probe,
     target: Target,
@@ -171,23 +178,24 @@ impl Task {
         if self.adopted_agent_restart() {
             clock::sleep(rng::jitter(pace.period / 4, 1.0)).await; // not all probes of a node at once
         }
+        if self.kind != Kind::Startup {
+            self.started.cancelled().await;
+        }
         loop {
-            if self.is_due() {
-                let outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
-                let event = |reason, what: &str, text: &str| {
-                    let text = format!("{} probe {what}: {text}", self.kind.word());
-                    self.context.recorder.warning(self.about.clone(), reason, text);
-                };
-                match &outcome {
-                    ProbeResult::Success => (),
-                    ProbeResult::Warning(text) => event("ProbeWarning", "warning", text),
-                    ProbeResult::Failure(text) => event("Unhealthy", "failed", text),
-                }
-                if let Some(result) = counter.take(!matches!(outcome, ProbeResult::Failure(_)))
-                    && self.record(result, &outcome)
-                {
-                    return;
-                }
+            let outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
+            let event = |reason, what: &str, text: &str| {
+                let text = format!("{} probe {what}: {text}", self.kind.word());
+                self.context.recorder.warning(self.about.clone(), reason, text);
+            };
+            match &outcome {
+                ProbeResult::Success => (),
+                ProbeResult::Warning(text) => event("ProbeWarning", "warning", text),
+                ProbeResult::Failure(text) => event("Unhealthy", "failed", text),
+            }
+            if let Some(result) = counter.take(!matches!(outcome, ProbeResult::Failure(_)))
+                && self.record(result, &outcome)
+            {
+                return;
             }
             clock::sleep(pace.period).await;
         }
@@ -195,12 +203,6 @@ impl Task {
 
     fn adopted_agent_restart(&self) -> bool {
         adopted(&self.pod, &self.target.container_id).is_some()
-    }
-
-    /// Liveness and readiness begin when the startup probe has passed.
-    fn is_due(&self) -> bool {
-        self.kind == Kind::Startup
-            || self.found.lock().get(&self.target.container_id).is_some_and(|probed| probed.started)
     }
 
     /// Records a result. Returns true if this probe is finished.
@@ -219,6 +221,7 @@ impl Task {
             }
             (Kind::Startup, true) => {
                 probed.started = true;
+                self.started.cancel();
                 true
             }
             (Kind::Startup, false) => {
