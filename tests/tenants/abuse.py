@@ -168,8 +168,9 @@ def unique(prefix: str) -> str:
     return f"{prefix}-{uuid.uuid4().hex[:8]}"
 
 
-@may_get(200, 201, NO_ROOM_FOR_RESPONSE)
+@may_get(200, 201, NO_ROOM_FOR_RESPONSE, 422)
 def device_selectors(scene: Scene) -> Iterator[int]:
+    """The API rejects a selector whose pattern exceeds the limits. The others reach the scheduler."""
     for pattern in ["(?i)" + r"\p{Any}" * 1400, r"\pL{150}"]:
         name = unique("claim")
         selectors = [{"cel": {"expression": f'device.driver.matches(r"{pattern}{name}")'}}]
