@@ -157,6 +157,8 @@ def read_report(report: str) -> Results:
             name = " ".join((spec.get("ContainerHierarchyTexts") or []) + [spec.get("LeafNodeText") or ""])
             if spec["LeafNodeType"] == "It" and spec["State"] not in ("skipped", "pending"):
                 message = (spec.get("Failure") or {}).get("Message", "")
+                # kubectl's path and connection flags would fill the message.
+                message = re.sub(r"\S*/kubectl( --(server|kubeconfig|namespace)=\S+)*", "kubectl", message)
                 results[name] = (spec["State"], " ".join(message.split())[:160])
     return results
 
