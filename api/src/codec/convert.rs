@@ -61,6 +61,12 @@ fn convert(from: &Kind, to: &Kind, object: Value, storing: bool) -> Value {
     }
     map.insert("apiVersion".into(), to.api_version().into());
     if from.kind() == "Event" {
+        // `events.k8s.io` requires `eventTime`, and the Java client fails on a list in which one lacks the key.
+        if !storing {
+            map.entry("eventTime").or_insert(Value::Null);
+        } else if map.get("eventTime").is_some_and(Value::is_null) {
+            map.shift_remove("eventTime");
+        }
         return Value::Object(rename_event(map, storing));
     }
     if storing {
@@ -193,8 +199,10 @@ mod tests {
     fn both_views_of_an_event_are_one_object() {
         let new = kinds::by_gvk("events.k8s.io", "v1", "Event").unwrap();
         let object = json!({"kind": "Event", "apiVersion": "events.k8s.io/v1", "metadata": {"name": "a"},
-            "regarding": {"name": "p"}, "note": "hello", "reportingController": "c", "reason": "Why", "deprecatedCount": 3});
+            "regarding": {"name": "p"}, "note": "hello", "reportingController": "c", "reason": "Why", "deprecatedCount": 3,
+            "eventTime": null});
         let stored = to_storage(new, object.clone());
+        assert_eq!(stored.get("eventTime"), None);
         assert_eq!(stored["apiVersion"], "v1");
         assert_eq!((&stored["involvedObject"]["name"], &stored["message"]), (&json!("p"), &json!("hello")));
         assert_eq!((&stored["reportingComponent"], &stored["count"]), (&json!("c"), &json!(3)));
