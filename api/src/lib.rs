@@ -18,6 +18,7 @@ pub mod kinds;
 pub mod limits;
 pub mod meta;
 pub mod names;
+pub mod node_agent;
 pub mod node_labels;
 pub mod openapi;
 pub mod patch;

@@ -50,6 +50,8 @@ pub const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 pub const AGENT_RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// Maximum number of times that a request for a node is forwarded to the server its agent has moved to.
 pub const FORWARD_HOPS: usize = 3;
+/// Timeout for connecting to a kubelet, or directly to one of its pods.
+pub(crate) const KUBELET_CONNECT: Duration = Duration::from_secs(10);
 /// Poll interval while waiting for the agent.
 pub const AGENT_POLL: Duration = Duration::from_millis(100);
 /// Time for a TLS handshake: slow-loris protection; WAN handshakes need well under a second.

@@ -19,6 +19,7 @@ pub mod json;
 pub mod leader;
 pub mod lease;
 pub mod limits;
+pub mod nodes;
 pub mod object;
 pub mod reflector;
 pub mod remote;

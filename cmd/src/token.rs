@@ -38,6 +38,9 @@ pub enum TokenCommand {
         /// Create a token for servers; its holder can get all keys of the cluster
         #[arg(long, conflicts_with = "single_use")]
         server: bool,
+        /// Prepare the cluster for kubelets, and print the `kubeadm join` command
+        #[arg(long, conflicts_with = "server")]
+        kubeadm: bool,
     },
     /// List the tokens that exist, without their secrets
     List {
@@ -71,11 +74,19 @@ pub async fn run(command: TokenCommand) -> Result<()> {
             let token = Target::find(&cluster).await?.call(Method::POST, &path, &lifetime).await.map_err(refused)?;
             println!("{}", token.as_str().context("the server's response is not a token")?);
         }
-        TokenCommand::Create { cluster, ttl, single_use, .. } => {
+        TokenCommand::Create { cluster, ttl, single_use, kubeadm, .. } => {
             let wanted = TokenOptions { lifetime: Duration::from_secs(ttl.unwrap_or(NODE_TTL)), single_use };
             let target = Target::find(&cluster).await?;
+            let arguments = if kubeadm { Some(target.prepare_kubeadm().await?) } else { None };
             let post = async |secret: &Value| target.call(Method::POST, SECRETS, secret).await;
-            println!("{}", create_with(post, &target.ca_hash().await?, wanted).await?);
+            let token = create_with(post, &target.ca_hash().await?, wanted).await?;
+            match arguments {
+                // kubeadm takes the bootstrap token, which follows the prefix and the CA's hash.
+                Some(arguments) => {
+                    println!("kubeadm join {arguments} --token {}", token.splitn(3, '.').last().unwrap_or_default())
+                }
+                None => println!("{token}"),
+            }
         }
         TokenCommand::List { cluster } => list(&Target::find(&cluster).await?).await?,
         TokenCommand::Revoke { token, cluster } => revoke(&Target::find(&cluster).await?, &token).await?,
@@ -126,6 +137,13 @@ impl Target {
             Self::Kubeconfig(access) => access.send(method, path.to_owned(), body).await,
             Self::Own { https, server, .. } => admin_client::call(https, *server, method, path, body).await,
         }
+    }
+
+    /// Returns the arguments of `kubeadm join`, without the token.
+    async fn prepare_kubeadm(&self) -> Result<String> {
+        let path = format!("{}{}", admin_api::ROOT, admin_api::KUBEADM);
+        let arguments = self.call(Method::POST, &path, &json!({})).await.map_err(refused)?;
+        Ok(serde_json::from_value::<Vec<String>>(arguments).context("read the server's response")?.join(" "))
     }
 
     async fn ca_hash(&self) -> Result<String> {

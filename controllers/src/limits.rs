@@ -170,6 +170,10 @@ pub const VOLUME_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retry delay for a Service that got no load balancer address: one may have become free.
 pub const BALANCER_RETRY: Duration = Duration::from_secs(10);
+/// Agents that serve cluster DNS to the pods of kubelets.
+pub(crate) const DNS_ENDPOINTS: usize = 10;
+/// Interval at which an agent is asked whether it has finished cloning a local volume.
+pub(crate) const CLONE_POLL: Duration = Duration::from_secs(1);
 
 /// How often a volume is rechecked while it waits for a node to release it.
 pub const ATTACHMENT_RECHECK: Duration = Duration::from_secs(15);

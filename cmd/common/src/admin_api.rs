@@ -16,6 +16,8 @@ pub const ROOT: &str = "/pintle/v1/cluster";
 pub const MEMBERS: &str = "/members";
 /// `POST` a [`Lifetime`], for a server's join token.
 pub const TOKENS: &str = "/tokens";
+/// `POST` creates the objects that `kubeadm join` reads, and returns the command's arguments other than the token.
+pub const KUBEADM: &str = "/kubeadm";
 /// `PUT` a map of shared settings.
 pub const SETTINGS: &str = "/settings";
 /// `GET` the [`BackupList`], or `/NAME` for a file; `POST` is a job that returns a [`BackupEntry`].

@@ -76,6 +76,7 @@ impl Puller {
         let _permit = self.pulls.acquire().await;
         let cursor: String = records.link.get(Call::Cursor { kind: self.kind, source: target.to_string() }).await?;
         let path = match target {
+            Target::Node(name) if cluster.has_kubelet(name) => return Ok(Pulled::NoSpool),
             Target::Node(_) => format!("/kept/logs?{cursor}"),
             Target::Server(_) => format!("{RECORDS}/audit?cursor={cursor}"),
         };

@@ -18,6 +18,9 @@ use crate::storage::{FailureLog, blocking, now_millis};
 use crate::targets::{self, Target};
 use crate::{Cluster, Context, Records, limits};
 
+/// Of a kubelet's thousands of series, those that an agent has too.
+const KUBELET_METRICS: [&str; 2] = ["kubelet_running_", "kubelet_volume_stats_"];
+
 pub(crate) async fn run((records, cluster): Context) {
     let all = || [cluster.nodes(), cluster.servers()].concat();
     let of_targets = targets::each(all, |target| of_target((Arc::clone(&records), cluster.clone()), target));
@@ -63,6 +66,12 @@ async fn text_of(cluster: &Cluster, target: &Target) -> Option<Vec<u8>> {
         response.inspect_err(|status| tracing::debug!(%target, path, why = status.message, "a scrape has failed")).ok()
     };
     match target {
+        Target::Node(name) if cluster.has_kubelet(name) => {
+            let (containers, own) = (ask("/metrics/cadvisor").await?, ask("/metrics").await.unwrap_or_default());
+            let is_retained = |line: &&[u8]| KUBELET_METRICS.iter().any(|prefix| line.starts_with(prefix.as_bytes()));
+            let own = own.split_inclusive(|byte| *byte == b'\n').filter(is_retained);
+            Some([&containers[..]].into_iter().chain(own).collect::<Vec<_>>().concat())
+        }
         Target::Node(_) => ask("/metrics/kept").await.map(Vec::from),
         // Both have process metrics; of two samples with the same timestamp, the first wins.
         Target::Server(_) => {

@@ -39,6 +39,13 @@ impl Cluster {
         self.reflectors.of::<Node>().keys().into_iter().map(|key| Target::Node(key.name)).collect()
     }
 
+    pub(crate) fn has_kubelet(&self, node: &str) -> bool {
+        self.reflectors
+            .of::<Node>()
+            .get(&Key::cluster(node))
+            .is_some_and(|node| pintle_client::nodes::has_kubelet(&node))
+    }
+
     pub(crate) fn servers(&self) -> Vec<Target> {
         let witnesses = self.server.witnesses();
         let names = self.server.members().into_iter().map(|member| member.name);

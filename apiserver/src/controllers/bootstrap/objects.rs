@@ -1,5 +1,6 @@
 //! The objects besides roles that every cluster has, as values.
 
+use pintle_api::codec::{self, Encoding};
 use pintle_api::ingress;
 use serde_json::{Value, json};
 
@@ -87,9 +88,10 @@ pub(super) fn service_range(config: &Config) -> Value {
 
 /// The ConfigMaps `cluster-info`, for joining nodes, and `extension-apiserver-authentication`, for aggregated API
 /// servers.
-pub(super) fn config_maps(config: &Config, ca_pem: &str) -> Vec<Value> {
+/// `endpoint` is the address that joining nodes use; without one it is this server's.
+pub(super) fn config_maps(config: &Config, ca_pem: &str, endpoint: Option<String>) -> Vec<Value> {
     let server = (config.peers)().into_iter().find(|peer| peer.id == config.server_id);
-    let address = server.map_or_else(|| config.advertise.to_string(), |peer| peer.api_addr);
+    let address = endpoint.or(server.map(|peer| peer.api_addr)).unwrap_or_else(|| config.advertise.to_string());
     let kubeconfig = json!({
         "apiVersion": "v1", "kind": "Config", "preferences": {}, "contexts": [], "users": [], "current-context": "",
         "clusters": [{ "name": "", "cluster": {
@@ -109,6 +111,15 @@ pub(super) fn config_maps(config: &Config, ca_pem: &str) -> Vec<Value> {
             "data": extension_authentication(config, ca_pem),
         }),
     ]
+}
+
+/// The `controlPlaneEndpoint` in the ConfigMap `kubeadm-config`, with its port. A kubelet knows only the address that
+/// it joined with, so that must be the one that outlives a server.
+pub(super) fn control_plane_endpoint(kubeadm_config: &Value) -> Option<String> {
+    let text = kubeadm_config["data"]["ClusterConfiguration"].as_str()?;
+    let configuration = codec::parse(Encoding::Yaml, text.as_bytes()).ok()?;
+    let url = url::Url::parse(&format!("tcp://{}", configuration["controlPlaneEndpoint"].as_str()?)).ok()?;
+    Some(format!("{}:{}", url.host_str()?, url.port().unwrap_or(6443)))
 }
 
 /// Tells aggregated API servers how to authenticate requests: by client certificate, or by request headers from one of

@@ -74,7 +74,9 @@ pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
 /// list.
 pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     let options = WriteOptions::fenced(term);
-    for mut config in objects::config_maps(&ctx.config, ca_pem) {
+    let kubeadm_config = ctx.cache.get(kind_of(CONFIG_MAPS)?, "kube-system", "kubeadm-config");
+    let endpoint = kubeadm_config.and_then(|stored| objects::control_plane_endpoint(&stored.tree()));
+    for mut config in objects::config_maps(&ctx.config, ca_pem, endpoint) {
         if name_of(&config) == "cluster-info" {
             sign(ctx, &mut config["data"])?;
         }

@@ -291,6 +291,36 @@ impl Cluster {
         assert_eq!(code, 201, "{response}");
     }
 
+    /// Serves as a kubelet, with a certificate for the user `subject` from the cluster's CA or from another. Returns its
+    /// port, and the requests that it gets.
+    pub async fn kubelet(&self, subject: &str, is_trusted: bool) -> (u16, mpsc::UnboundedReceiver<String>) {
+        let other = Pki::new();
+        let (certificate, key) = if is_trusted { &self.pki } else { &other }.leaf(subject, "system:nodes");
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let clients =
+            rustls::server::WebPkiClientVerifier::builder_with_provider(self.pki.roots(), Arc::clone(&provider));
+        let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls.expect("versions").with_client_cert_verifier(clients.build().expect("verifier"));
+        let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls.with_single_cert(vec![certificate], key).expect("TLS")));
+        let (listener, (seen, requests)) =
+            (TcpListener::bind("127.0.0.1:0").await.expect("port"), mpsc::unbounded_channel());
+        let port = listener.local_addr().expect("address").port();
+        self.group.spawn_until_stopped("kubelet", async move {
+            let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
+                seen.send(request.uri().to_string()).expect("the test listens");
+                async { Ok::<_, std::convert::Infallible>(http::Response::new(Body::from("from the kubelet"))) }
+            });
+            while let Ok((stream, _)) = listener.accept().await {
+                let Ok(stream) = tls.accept(stream).await else { continue };
+                let mut http = hyper::server::conn::http1::Builder::new();
+                if let Err(error) = http.keep_alive(false).serve_connection(TokioIo::new(stream), service).await {
+                    tracing::debug!(%error, "a server has left");
+                }
+            }
+        });
+        (port, requests)
+    }
+
     /// Opens a session with the first server as the agent of `node` that claims to be `claimed`.
     pub async fn session_as(
         &self,

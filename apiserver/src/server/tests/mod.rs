@@ -61,6 +61,48 @@ fn cluster_info_is_signed_with_each_signing_token() {
 }
 
 #[test]
+fn cluster_info_names_the_control_plane_endpoint_of_kubeadm() {
+    with_deadline(async |cluster| {
+        cluster.bootstrapped().await;
+        let data = json!({"ClusterConfiguration": "kind: ClusterConfiguration\ncontrolPlaneEndpoint: api.example\n"});
+        let config = json!({"metadata": {"name": "kubeadm-config"}, "data": data});
+        assert_eq!(cluster.admin("POST", "/api/v1/namespaces/kube-system/configmaps", config).await.0, 201);
+        let names_it = |info: &Value| info["data"]["kubeconfig"].to_string().contains("https://api.example:6443");
+        cluster.until("/api/v1/namespaces/kube-public/configmaps/cluster-info", names_it).await;
+    });
+}
+
+#[test]
+fn a_kubelet_gets_requests_only_with_the_certificate_of_its_node() {
+    with_deadline(async |cluster| {
+        for (node, subject, is_trusted, refusal) in [
+            ("kubelet-1", "system:node:kubelet-1", true, ""),
+            ("kubelet-2", "system:node:kubelet-1", true, "issued to"),
+            ("kubelet-3", "system:node:kubelet-3", false, "kubectl certificate approve"),
+        ] {
+            let (port, mut requests) = cluster.kubelet(subject, is_trusted).await;
+            let status = json!({"nodeInfo": {"kubeletVersion": "v1.36.3"}, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
+                "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]});
+            let (code, created) =
+                cluster.admin("POST", "/api/v1/nodes", json!({"metadata": {"name": node}, "status": status})).await;
+            assert_eq!(code, 201, "{created}");
+            cluster.pod(node, Some(node)).await;
+            let log = format!("/api/v1/namespaces/default/pods/{node}/log?tailLines=3");
+            for path in [log, format!("/api/v1/nodes/{node}/proxy/healthz")] {
+                let (code, text) = cluster.admin_over_tls(0, &path).await;
+                match refusal {
+                    "" => assert_eq!((code, text.as_str()), (200, "from the kubelet")),
+                    _ => assert!(code == 503 && text.contains(refusal), "{code} {text}"),
+                }
+            }
+            let seen: Vec<String> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
+            let log = "/containerLogs/default/kubelet-1/c?follow=false&previous=false&timestamps=false&tailLines=3";
+            assert_eq!(seen, if refusal.is_empty() { vec![log, "/healthz"] } else { Vec::new() });
+        }
+    });
+}
+
+#[test]
 fn webhooks_see_and_may_change_managed_fields() {
     with_deadline(async |cluster| {
         cluster.bootstrapped().await;

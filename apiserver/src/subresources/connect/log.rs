@@ -8,12 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use futures::{SinkExt, StreamExt, stream};
+use futures::{SinkExt, StreamExt, TryStreamExt, stream};
 use http::HeaderValue;
 use pintle_api::status::{FieldError, Path, Status};
 use pintle_base::clock;
 use pintle_proto::node_v1::{Frame, Logs, open};
 
+use super::kubelet::{self, Kubelet};
 use super::remote_command::close_gracefully;
 use super::target::Target;
 use super::{NodeStreams, StreamRequest, forward, upgrade};
@@ -48,6 +49,14 @@ pub(super) async fn serve(
         }
         return Ok(response);
     }
+    if let Some(kubelet) = Kubelet::find(node_streams, &target.node) {
+        if wanted.len() == 1 {
+            return Err(Status::bad_request("a kubelet does not separate stdout and stderr; leave out `stream`"));
+        }
+        let path = format!("{}/{container}", target.kubelet_path("containerLogs"));
+        let log = kubelet.get(&node_streams.config, &kubelet_target(&path, &logs)).await?;
+        return respond(request, log.into_data_stream().map_err(io::Error::other).boxed()).await;
+    }
     if let Some(peer) = node_streams.remote_holder(&target.node, call.passes).await? {
         return forward::pass(&node_streams.config, &peer, &call.user, request).await;
     }
@@ -55,6 +64,16 @@ pub(super) async fn serve(
     open.kind = Some(open::Kind::Logs(logs));
     let agent = node_streams.open(&target.node, open).await?;
     respond(request, text_of(agent, wanted).await?).await
+}
+
+fn kubelet_target(path: &str, logs: &Logs) -> String {
+    let flags = [("follow", logs.follow), ("previous", logs.previous), ("timestamps", logs.timestamps)];
+    let numbers =
+        [("sinceSeconds", logs.since_seconds), ("tailLines", logs.tail_lines), ("limitBytes", logs.limit_bytes)];
+    let mut parameters: Vec<_> = flags.into_iter().map(|(name, flag)| (name, flag.to_string())).collect();
+    parameters.extend(numbers.into_iter().filter_map(|(name, number)| Some((name, number?.to_string()))));
+    parameters.extend((!logs.since_time.is_empty()).then(|| ("sinceTime", logs.since_time.clone())));
+    kubelet::target(path, parameters.iter().map(|(name, value)| (*name, value.as_str())))
 }
 
 type Text = BoxStream<'static, Result<Bytes, io::Error>>;

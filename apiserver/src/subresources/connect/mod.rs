@@ -1,10 +1,12 @@
 //! The streaming subresources (CONNECT requests): log, exec, attach, port-forward and proxy.
 //!
 //! A stream reaches the pod's node through the session of the node's agent. The session is either with this server
-//! ([`node_session`]) or with another, to which the whole request is then forwarded ([`forward`]).
+//! ([`node_session`]) or with another, to which the whole request is then forwarded ([`forward`]). A
+//! node that runs a kubelet is dialled instead ([`kubelet`]).
 
 mod channels;
 pub(crate) mod forward;
+mod kubelet;
 mod log;
 mod port_forward;
 pub(crate) mod proxy;

@@ -7,7 +7,7 @@ use pintle_proto::node_v1::Open;
 use serde_json::Value;
 
 use super::{NodeStreams, StreamRequest};
-use crate::storage::lister::{PODS, get_or_fresh, items, text, uid_of};
+use crate::storage::lister::{PODS, get_or_fresh, items, name_of, namespace_of, text, uid_of};
 
 /// Lists of a pod spec that hold containers.
 const CONTAINER_LISTS: [&str; 3] = ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"];
@@ -45,6 +45,11 @@ impl Target {
             container,
             kind: None,
         }
+    }
+
+    /// The path of the kubelet's endpoint `verb` for this pod.
+    pub fn kubelet_path(&self, verb: &str) -> String {
+        format!("/{verb}/{}/{}", namespace_of(&self.pod), name_of(&self.pod))
     }
 
     pub fn container(&self, call: &StreamRequest) -> Result<String, Status> {

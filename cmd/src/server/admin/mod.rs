@@ -4,6 +4,7 @@
 //! use. The exceptions are a join, which a server's token authorizes, and the CA certificates, which are public.
 
 mod backups;
+mod kubeadm;
 mod members;
 mod namespace;
 mod rotation;
@@ -84,6 +85,7 @@ impl Routes {
             ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.remove_member(name).await?),
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
             ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
+            ("POST", admin_api::KUBEADM, None) => json(self.prepare_kubeadm(&user).await?),
             ("GET", admin_api::BACKUPS, None) => json(self.list_backups().await),
             ("GET", admin_api::BACKUPS, Some(name)) => self.download_backup(name).await,
             ("POST", admin_api::BACKUPS, None) => Ok(self.save_backup()),

@@ -17,6 +17,7 @@ use pintle_proto::node_v1::{Frame, Open, PortForward, open};
 use tokio::sync::{Mutex, mpsc};
 
 use super::channels::{PROTOCOLS, Protocol, failure};
+use super::kubelet::{self, Kubelet};
 use super::remote_command::{FRAME_DATA, close_gracefully};
 use super::spdy::Connection;
 use super::target::Target;
@@ -48,6 +49,11 @@ pub(super) async fn serve(
         return Err(upgrade::required());
     }
     let tunnelled = is_websocket && upgrade::offered(&request).any(|protocol| protocol == TUNNEL);
+    if let Some(kubelet) = Kubelet::find(node_streams, node) {
+        let ports = call.query.all("ports").map(|ports| ("port", ports));
+        let target = kubelet::target(&target.kubelet_path("portForward"), ports);
+        return kubelet.upgrade(&node_streams.config, request, &target).await;
+    }
     if let Some(peer) = node_streams.remote_holder(node, call.passes).await? {
         return forward::pass(&node_streams.config, &peer, &call.user, request).await;
     }

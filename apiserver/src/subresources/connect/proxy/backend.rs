@@ -11,10 +11,9 @@ use serde_json::Value;
 use crate::storage::lister::{
     GroupResource, Lister, NODES, PODS, SERVICES, get_or_fresh, items, namespace_of, text, uid_of,
 };
+use crate::subresources::connect::kubelet;
 
 const SLICES: GroupResource = GroupResource("discovery.k8s.io", "endpointslices");
-/// The kubelet's port, which is mapped to the agent's own API.
-const KUBELET_PORT: i64 = 10_250;
 
 /// The scheme, name and port in the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,7 +199,7 @@ fn of_node(node: &Value, proxy_id: ProxyId<'_>) -> Result<Backend, Status> {
     let address = items(node, "/status/addresses").find(|address| text(address, "/type") == "InternalIP");
     let address = address.map_or("", |address| text(address, "/address"));
     let own = node.pointer("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(Value::as_i64);
-    let own = own.filter(|port| *port > 0).unwrap_or(KUBELET_PORT);
+    let own = own.filter(|port| *port > 0).unwrap_or(kubelet::DEFAULT_PORT.into());
     if proxy_id.port.is_empty() || proxy_id.port.parse() == Ok(own) {
         return Ok(Backend::new(proxy_id.name, None, address, 0, false));
     }

@@ -24,6 +24,7 @@ use http::{Method, StatusCode, Version};
 use pintle_api::status::Status;
 use pintle_base::error::Chain;
 
+use super::kubelet::Kubelet;
 use super::{NodeStreams, StreamRequest, forward};
 use crate::auth::authn::{WEBSOCKET_BEARER, proxied};
 use crate::protocol::request;
@@ -74,20 +75,28 @@ pub(super) async fn serve(
     if call.passes == 0 {
         add_client(&mut request);
     }
-    // A collector retries by itself, so it waits neither for a reconnecting agent nor for the leader.
-    let holder = match forward::is_from_collector(&request) {
-        true => node_streams.holder(&backend.node, call.passes, Read::Local).await,
-        false => node_streams.remote_holder(&backend.node, call.passes).await,
+    let kubelet = Kubelet::find(node_streams, &backend.node);
+    let holder = match (&kubelet, forward::is_from_collector(&request)) {
+        (Some(_), _) => None,
+        // A collector retries by itself, so it waits neither for a reconnecting agent nor for the leader.
+        (None, true) => node_streams.holder(&backend.node, call.passes, Read::Local).await?,
+        (None, false) => node_streams.remote_holder(&backend.node, call.passes).await?,
     };
-    if let Some(peer) = holder? {
+    if let Some(peer) = holder {
         return Ok(streamed(forward::pass(&node_streams.config, &peer, &call.user, request).await?));
     }
     let host = forward::host_of(&request).unwrap_or_default();
     let links = Links { prefix: prefix.to_owned(), server: backend.authority.clone(), client: host.clone() };
     let request = outgoing(request, prefix, rest, &host, is_upgrade)?;
-    let pipe = Pipe::new(node_streams.open(&backend.node, backend.open).await?);
-    let connection = if backend.is_tls { pipe::secured(pipe).await } else { Ok(Box::new(pipe) as Box<dyn Connection>) };
-    let response = exchange(connection.map_err(|error| unreachable(&error))?, request, is_upgrade).await?;
+    let is_tls = backend.is_tls;
+    let mut connection: Box<dyn Connection> = match kubelet {
+        Some(kubelet) => service::behind_kubelet(node_streams, &kubelet, backend).await?,
+        None => Box::new(Pipe::new(node_streams.open(&backend.node, backend.open).await?)),
+    };
+    if is_tls {
+        connection = pipe::secured(connection).await.map_err(|error| unreachable(&error))?;
+    }
+    let response = exchange(connection, request, is_upgrade).await?;
     incoming(response, links)
 }
 
@@ -173,7 +182,7 @@ fn outgoing(mut request: Request, prefix: &str, rest: &str, host: &str, is_upgra
     Ok(request)
 }
 
-fn strip_hop(headers: &mut HeaderMap) {
+pub(super) fn strip_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = words(headers, &CONNECTION).filter_map(|name| name.parse().ok()).collect();
     for name in named.iter().chain(&HOP) {
         headers.remove(name);
@@ -181,7 +190,7 @@ fn strip_hop(headers: &mut HeaderMap) {
 }
 
 /// Removes tokens, and the headers in which servers name users to each other.
-fn strip_identity(headers: &mut HeaderMap) {
+pub(super) fn strip_identity(headers: &mut HeaderMap) {
     let is_identity = |name: &str| {
         name == "authorization" || ["x-remote-", "impersonate-", "pintle-"].iter().any(|start| name.starts_with(start))
     };
@@ -200,7 +209,7 @@ fn strip_identity(headers: &mut HeaderMap) {
 }
 
 /// Sends the request over a single-use connection. After a 101, that connection is spliced with the client's.
-async fn exchange(
+pub(super) async fn exchange(
     connection: Box<dyn Connection>,
     mut request: Request,
     is_upgrade: bool,

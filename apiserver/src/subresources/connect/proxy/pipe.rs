@@ -97,11 +97,11 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// Wraps the pipe in TLS without verifying the certificate. Pods are addressed by IP, for which they have no
+/// Wraps the connection in TLS without verifying the certificate. Pods are addressed by IP, for which they have no
 /// certificate, and the agent connects to them directly.
-pub(super) async fn secured(pipe: Pipe) -> io::Result<Box<dyn Connection>> {
+pub(super) async fn secured(connection: Box<dyn Connection>) -> io::Result<Box<dyn Connection>> {
     static CONFIG: LazyLock<Arc<rustls::ClientConfig>> =
         LazyLock::new(|| Arc::new(tls::client_builder(tls::accept_any_certificate()).with_no_client_auth()));
     let name = ServerName::IpAddress(std::net::IpAddr::from([0; 4]).into()); // is not sent
-    Ok(Box::new(TlsConnector::from(Arc::clone(&CONFIG)).connect(name, pipe).await?))
+    Ok(Box::new(TlsConnector::from(Arc::clone(&CONFIG)).connect(name, connection).await?))
 }

@@ -4,6 +4,8 @@
 //! If the endpoint's node has its session with another server, the connection is requested from that server ([`PATH`]).
 //! Only a client with a server's certificate may request one.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::BoxFuture;
@@ -11,15 +13,22 @@ use http::StatusCode;
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use pintle_api::meta::Meta;
+use pintle_api::node_agent;
 use pintle_api::status::Status;
-use pintle_proto::node_v1::Open;
+use pintle_base::clock;
+use pintle_proto::node_v1::{Open, open};
 use prost::Message;
+use serde_json::Value;
 
 use super::backend::{self, Backend, Destination};
 use super::pipe::Pipe;
 use crate::auth::authn::x509;
+use crate::limits;
 use crate::protocol::negotiate;
 use crate::protocol::request::Query;
+use crate::storage::lister::{NODES, items, name_of};
+use crate::subresources::connect::kubelet::Kubelet;
 use crate::subresources::connect::{NodeStreams, forward};
 use crate::types::{Body, Request, Response};
 use crate::webhook::{Connection, Services, dial_tcp};
@@ -45,6 +54,51 @@ impl Services for NodeStreams {
 }
 
 async fn connect(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn Connection>, Status> {
+    match Kubelet::find(node_streams, &backend.node) {
+        Some(kubelet) => behind_kubelet(node_streams, &kubelet, backend).await,
+        None => through_agent(node_streams, backend).await,
+    }
+}
+
+/// Connects to a backend on a kubelet's node. A server need not be on the pod network, so an agent connects to a pod
+/// for it, if there is one. The kubelet's port-forward is no alternative: it reaches what listens on loopback only.
+pub(super) async fn behind_kubelet(
+    node_streams: &NodeStreams,
+    kubelet: &Kubelet,
+    backend: Backend,
+) -> Result<Box<dyn Connection>, Status> {
+    let Some(open::Kind::Connect(connect)) = backend.open.kind.clone() else {
+        return Err(Status::internal("the backend has no address"));
+    };
+    let port = u16::try_from(connect.port).map_err(Status::internal)?;
+    if port == 0 {
+        return kubelet.connect(&node_streams.config).await;
+    }
+    let is_on_pod_network = !backend.open.pod.is_empty() && connect.address != kubelet.host();
+    if is_on_pod_network && let Some(node) = relay(node_streams) {
+        let open = Open { kind: backend.open.kind.clone(), ..Open::default() };
+        return through_agent(node_streams, Backend { node, open, ..backend }).await;
+    }
+    let dialled = clock::timeout(limits::KUBELET_CONNECT, dial_tcp(&connect.address, port)).await;
+    let dialled = dialled.unwrap_or_else(|_| Err(format!("dial tcp {}: i/o timeout", backend.authority)));
+    dialled.map_err(|error| Status::service_unavailable(format!("error trying to reach service: {error}")))
+}
+
+/// A ready node whose agent is on the pod network; if possible, one that has its session with this server.
+fn relay(node_streams: &NodeStreams) -> Option<String> {
+    let can_relay = |node: &Arc<Value>| {
+        let mut conditions = items(node, "/status/conditions");
+        Meta::of(node).label(node_agent::LABEL) == Some(node_agent::REAL_RUNTIME)
+            && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    };
+    let lister = &node_streams.lister;
+    let local =
+        node_streams.sessions.nodes().into_iter().filter_map(|node| lister.get(NODES, "", &node)).find(can_relay);
+    let any = || lister.mentioning(NODES, &[node_agent::LABEL.to_owned()]).into_iter().find(can_relay);
+    local.or_else(any).map(|node| name_of(&node).to_owned())
+}
+
+async fn through_agent(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn Connection>, Status> {
     let Some(peer) = node_streams.remote_holder(&backend.node, 0).await? else {
         return Ok(Box::new(Pipe::new(node_streams.open(&backend.node, backend.open).await?)));
     };

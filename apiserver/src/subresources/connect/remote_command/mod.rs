@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tonic::Streaming;
 
 use super::channels::{CLOSE, ERROR, PROTOCOLS, Protocol, RESIZE, STDERR, STDIN, STDOUT};
+use super::kubelet::{self, Kubelet};
 use super::target::Target;
 use super::upgrade::{self, SpdyUpgrade};
 use super::{NodeStreams, StreamRequest, forward};
@@ -55,6 +56,11 @@ impl Wanted {
         Ok(wanted)
     }
 
+    fn kubelet_parameters<'a>(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let all = [("input", self.stdin), ("output", self.stdout), ("error", self.stderr), ("tty", self.tty)];
+        all.into_iter().filter_map(|(name, is_wanted)| is_wanted.then_some((name, "1")))
+    }
+
     /// The channel on which an empty message tells the client that it is connected.
     fn greeting(self) -> u8 {
         match self {
@@ -79,6 +85,12 @@ pub(super) async fn serve(
     let is_spdy = upgrade::is_spdy(&request);
     if !is_spdy && !upgrade::is_websocket(&request) {
         return Err(upgrade::required());
+    }
+    if let Some(kubelet) = Kubelet::find(node_streams, node) {
+        let path = target.kubelet_path(if verb == Verb::Exec { "exec" } else { "attach" });
+        let command = call.query.all("command").filter(|_| verb == Verb::Exec).map(|word| ("command", word));
+        let target = kubelet::target(&format!("{path}/{container}"), wanted.kubelet_parameters().chain(command));
+        return kubelet.upgrade(&node_streams.config, request, &target).await;
     }
     if let Some(peer) = node_streams.remote_holder(node, call.passes).await? {
         return forward::pass(&node_streams.config, &peer, &call.user, request).await;

@@ -41,7 +41,7 @@ impl Node {
 
 /// `None` for a Node that pintle's agent does not run.
 pub(in super::super) fn agent_version(node: &Value) -> Option<&str> {
-    Some(node["status"]["nodeInfo"]["kubeletVersion"].as_str()?.split_once("+pintle")?.1)
+    pintle_api::node_agent::version(node["status"]["nodeInfo"]["kubeletVersion"].as_str()?)
 }
 
 impl Routes {

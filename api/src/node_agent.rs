@@ -1,0 +1,20 @@
+//! Tells the Nodes of pintle's agent from those of a kubelet, and names what an agent publishes on its Node.
+
+/// Label of a Node that an agent runs, so that DaemonSets such as kube-proxy can avoid it. The value is the runtime.
+pub const LABEL: &str = "pintle.io/agent";
+/// Value of [`LABEL`] on a node that runs real containers, and so is on the pod network.
+pub const REAL_RUNTIME: &str = "cri";
+/// Annotation of a Node: the port on which its agent can serve cluster DNS to the pods of kubelets.
+pub const DNS_PORT: &str = "pintle.io/dns-port";
+/// The `managed-by` label of the EndpointSlices that list agents as the endpoints of `kube-dns`.
+pub const DNS_MANAGER: &str = "cluster-dns.pintle.io";
+
+/// The agent's version in `status.nodeInfo.kubeletVersion`. Unlike [`LABEL`], every release has set it.
+pub fn version(kubelet_version: &str) -> Option<&str> {
+    Some(kubelet_version.split_once("+pintle")?.1)
+}
+
+/// Whether a kubelet reported this `status.nodeInfo.kubeletVersion`. A Node that was created by hand has none.
+pub fn is_kubelet(kubelet_version: &str) -> bool {
+    !kubelet_version.is_empty() && version(kubelet_version).is_none()
+}
