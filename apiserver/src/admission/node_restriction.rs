@@ -55,14 +55,16 @@ fn check_pod(node: &str, review: &Review<'_>) -> Result<(), Status> {
         return Err(forbidden(review, &format!("node {node:?} can only create pods with spec.nodeName set to itself")));
     }
     // A node may read whatever its pods reference, so it must not choose those references itself.
-    match references::of(&review.object).next() {
+    let from_template = items(&review.object, "/spec/resourceClaims").next().map(|_| Reference::ResourceClaim);
+    match references::of(&review.object).next().map(|(reference, _)| reference).or(from_template) {
         None => Ok(()),
-        Some((reference, _)) => {
+        Some(reference) => {
             let what = match reference {
                 Reference::ServiceAccount => "a service account",
                 Reference::Secret => "secrets",
                 Reference::ConfigMap => "configmaps",
                 Reference::Claim => "persistentvolumeclaims",
+                Reference::ResourceClaim => "resourceclaims",
             };
             Err(forbidden(review, &format!("node {node:?} can not create pods that reference {what}")))
         }
@@ -114,6 +116,15 @@ fn check_pod_status(node: &str, review: &Review<'_>) -> Result<(), Status> {
     }
     if old.pointer("/metadata/labels") != review.object.pointer("/metadata/labels") {
         return Err(forbidden(review, &format!("node {node:?} cannot update labels through pod status")));
+    }
+    // A node may read the ResourceClaims that these name.
+    for (field, what) in [
+        ("resourceClaimStatuses", "resource claim statuses"),
+        ("extendedResourceClaimStatus", "extended resource claim status"),
+    ] {
+        if !tree::same(old["status"].get(field), review.object["status"].get(field)) {
+            return Err(forbidden(review, &format!("node {node:?} cannot update {what}")));
+        }
     }
     Ok(())
 }
@@ -284,13 +295,28 @@ mod tests {
                 Reference::ConfigMap => ("configmaps", "configmaps"),
                 Reference::Claim => ("persistentvolumeclaims", "persistentvolumeclaims"),
                 Reference::ServiceAccount => ("serviceaccounts", "a service account"),
+                Reference::ResourceClaim => ("resourceclaims", "resourceclaims"),
             };
             let name = if pod.pointer("/spec/volumes/0/ephemeral").is_some() { "p-x" } else { "x" };
-            let action = Action { verb: "get", resource, namespace: "a", name, ..Action::default() };
+            let group = if reference == Reference::ResourceClaim { "resource.k8s.io" } else { "" };
+            let action = Action { verb: "get", group, resource, namespace: "a", name, ..Action::default() };
             assert!(node::allows(&FakeLister::default().with(PODS, pod.clone()), "n1", &action), "{pod}");
             let refused = run("pods", "", pod.clone(), None).expect_err("refused");
             let why = format!(r#"pods "p" is forbidden: node "n1" can not create pods that reference {what}"#);
             assert_eq!(refused.message, why, "{pod}");
+        }
+    }
+
+    #[test]
+    fn a_node_cannot_name_a_resource_claim_in_the_status_of_its_pod() {
+        let pod = |status: Value| json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n1"}, "status": status});
+        for status in [
+            json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "x"}]}),
+            json!({"extendedResourceClaimStatus": {"resourceClaimName": "x"}}),
+        ] {
+            let refused = run("pods", "status", pod(status.clone()), Some(pod(json!({})))).expect_err("refused");
+            assert!(refused.message.contains("resource claim status"), "{}", refused.message);
+            run("pods", "status", pod(status.clone()), Some(pod(status))).expect("unchanged");
         }
     }
 

@@ -102,7 +102,7 @@ fn check_mirror(review: &Review<'_>) -> Result<(), Status> {
                 return Err(forbidden(review, "a mirror pod may not reference service accounts"));
             }
             Reference::Secret => return Err(forbidden(review, "a mirror pod may not reference secrets")),
-            Reference::ConfigMap | Reference::Claim => (),
+            Reference::ConfigMap | Reference::Claim | Reference::ResourceClaim => (),
         }
     }
     let token = items(&review.object, "/spec/volumes")
@@ -274,7 +274,7 @@ mod tests {
             let want = match reference {
                 Reference::ServiceAccount => Some("a mirror pod may not reference service accounts"),
                 Reference::Secret => Some("a mirror pod may not reference secrets"),
-                Reference::ConfigMap | Reference::Claim => None,
+                Reference::ConfigMap | Reference::Claim | Reference::ResourceClaim => None,
             };
             let got = mirrored(spec.clone()).await.err().map(|status| status.message.clone());
             assert_eq!(got, want.map(|why| format!(r#"pods "p" is forbidden: {why}"#)), "{spec}");

@@ -14,13 +14,14 @@ use pintle_api::selector::Fields;
 use super::references::{self, Reference};
 use super::rules::Action;
 use crate::storage::lister::{
-    CLAIMS, INGRESS_CLASSES, INGRESSES, Lister, PODS, SERVICES, VOLUMES, items, name_of, text,
+    CLAIMS, GroupResource, INGRESS_CLASSES, INGRESSES, Lister, PODS, SERVICES, VOLUMES, items, name_of, text,
 };
 use crate::types::{NODE_SERVICE_PREFIX, UserInfo};
 
 pub(crate) const NODES_GROUP: &str = "system:nodes";
 pub(crate) const NODE_USER_PREFIX: &str = "system:node:";
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
+const RESOURCE_SLICES: GroupResource = GroupResource("resource.k8s.io", "resourceslices");
 
 /// The objects that a row of the table applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ enum Scope {
     OwnPod,
     /// Lists and watches that select `spec.nodeName` = the node.
     SelectedPods,
+    /// The same for ResourceSlices.
+    SelectedSlices,
     /// An object named by a pod bound to the node.
     Referenced(Reference),
     /// A PersistentVolume bound to a PVC of one of the node's pods.
@@ -94,6 +97,8 @@ const TABLE: &[(&str, &str, &[&str], Scope)] = &[
     ("authorization.k8s.io", "subjectaccessreviews", &["create"], Scope::Any),
     ("authorization.k8s.io", "localsubjectaccessreviews", &["create"], Scope::Any),
     ("node.k8s.io", "runtimeclasses", READ, Scope::Any),
+    ("resource.k8s.io", "resourceclaims", &["get"], Scope::Referenced(Reference::ResourceClaim)),
+    ("resource.k8s.io", "resourceslices", &["list", "watch", "deletecollection"], Scope::SelectedSlices),
     ("storage.k8s.io", "csidrivers", READ, Scope::Any),
     ("storage.k8s.io", "csinodes", &["get", "create", "update", "patch", "delete"], Scope::OwnName),
     ("storage.k8s.io", "volumeattachments", &["get"], Scope::Any),
@@ -132,7 +137,8 @@ fn in_scope(lister: &dyn Lister, scope: Scope, node: &str, action: &Action<'_>) 
                 && (action.name == node || (action.verb == "create" && action.name.is_empty()))
         }
         Scope::OwnPod => lister.get(PODS, action.namespace, action.name).is_some_and(|pod| bound_to(&pod, node)),
-        Scope::SelectedPods => selects_pods_of(node, action.field_selector),
+        Scope::SelectedPods => selects_node(PODS, node, action.field_selector),
+        Scope::SelectedSlices => selects_node(RESOURCE_SLICES, node, action.field_selector),
         Scope::Referenced(reference) => {
             !action.name.is_empty()
                 && !action.namespace.is_empty()
@@ -206,11 +212,11 @@ fn certifies(lister: &dyn Lister, namespace: &str, secret: &str) -> bool {
             .is_some()
 }
 
-/// True if the field selector selects pods of `node` only. Parsed as it will be when it selects: its text may hold
+/// True if the field selector selects objects of `node` only. Parsed as it will be when it selects: its text may hold
 /// `spec.nodeName=` inside an escaped value.
-fn selects_pods_of(node: &str, selector: &str) -> bool {
-    let Some(pods) = PODS.kind() else { return false };
-    Fields::parse(pods, selector).is_ok_and(|fields| fields.exact("spec.nodeName") == Some(node))
+fn selects_node(resource: GroupResource, node: &str, selector: &str) -> bool {
+    let Some(kind) = resource.kind() else { return false };
+    Fields::parse(kind, selector).is_ok_and(|fields| fields.exact("spec.nodeName") == Some(node))
 }
 
 /// True if the pod names the object.

@@ -1,4 +1,4 @@
-//! Lists the Secrets, ConfigMaps, PVCs and the ServiceAccount that a pod references.
+//! Lists the Secrets, ConfigMaps, PVCs, ResourceClaims and the ServiceAccount that a pod references.
 //!
 //! The Node authorizer grants a node what its pods reference ([`super::node`]), and NodeRestriction rejects mirror pods
 //! that reference anything ([`crate::admission`]). Both use this one list, so a node cannot grant itself access through
@@ -17,13 +17,20 @@ pub(crate) enum Reference {
     ConfigMap,
     Claim,
     ServiceAccount,
+    ResourceClaim,
 }
 
-use Reference::{Claim, ConfigMap, Secret, ServiceAccount};
+use Reference::{Claim, ConfigMap, ResourceClaim, Secret, ServiceAccount};
 
 /// Reference fields of the pod itself.
-const POD: &[(Reference, &str)] =
-    &[(ServiceAccount, "/spec/serviceAccountName"), (ServiceAccount, "/spec/serviceAccount")];
+const POD: &[(Reference, &str)] = &[
+    (ServiceAccount, "/spec/serviceAccountName"),
+    (ServiceAccount, "/spec/serviceAccount"),
+    (ResourceClaim, "/status/extendedResourceClaimStatus/resourceClaimName"),
+];
+
+/// The lists whose entries name a ResourceClaim. NodeRestriction keeps nodes from writing the one in the status.
+const RESOURCE_CLAIMS: [&str; 2] = ["/spec/resourceClaims", "/status/resourceClaimStatuses"];
 
 /// Reference fields of a volume.
 const VOLUME: &[(Reference, &str)] = &[
@@ -57,6 +64,12 @@ pub(crate) fn of(pod: &Value) -> impl Iterator<Item = (Reference, Cow<'_, str>)>
     let volumes = || items(pod, "/spec/volumes");
     let named = named(pod, POD)
         .chain(items(pod, "/spec/imagePullSecrets").map(|secret| (Secret, text(secret, "/name"))))
+        .chain(
+            RESOURCE_CLAIMS
+                .into_iter()
+                .flat_map(|list| items(pod, list))
+                .map(|claim| (ResourceClaim, text(claim, "/resourceClaimName"))),
+        )
         .chain(volumes().flat_map(|volume| named(volume, VOLUME)))
         .chain(volumes().flat_map(|volume| items(volume, "/projected/sources")).flat_map(|one| named(one, SOURCE)))
         .chain(containers().flat_map(|container| items(container, "/env")).flat_map(|entry| named(entry, ENV)))
@@ -101,6 +114,7 @@ pub(crate) mod tests {
             (ConfigMap, volume(json!({ "projected": { "sources": [{ "configMap": { "name": "x" } }] } }))),
             (Claim, volume(json!({ "persistentVolumeClaim": { "claimName": "x" } }))),
             (Claim, volume(json!({ "ephemeral": {} }))),
+            (ResourceClaim, json!({ "resourceClaims": [{ "name": "gpu", "resourceClaimName": "x" }] })),
         ];
         for kind in ["iscsi", "cephfs", "cinder", "rbd", "flexVolume", "scaleIO", "storageos"] {
             all.push((Secret, secret_ref(kind)));
