@@ -196,9 +196,12 @@ fn total(pod: &Value, side: Side, actual: bool) -> Amounts {
         }
     }
     total.raise(&starting);
-    for (name, amount) in Amounts::at(pod, &format!("/spec{}", side.pointer())).iter() {
+    let wanted = Amounts::at(pod, &format!("/spec{}", side.pointer()));
+    let is_reported = actual && tree::at(pod, "/status/resources").is_some();
+    let has = is_reported.then(|| effective(wanted.clone(), &pod["status"], side, infeasible));
+    for (name, amount) in wanted.iter() {
         if matches!(name, "cpu" | "memory") || actual && name.starts_with("hugepages-") {
-            total.set(name, amount);
+            total.set(name, has.as_ref().and_then(|has| has.get(name)).unwrap_or(amount));
         }
     }
     total

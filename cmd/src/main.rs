@@ -20,6 +20,7 @@ mod man_pages;
 mod manifests;
 mod member;
 mod networks;
+mod node_network;
 mod plan;
 mod removal;
 mod restore;
@@ -133,6 +134,8 @@ enum Command {
     SupportBundle(admin::support::SupportArgs),
     /// Run a node agent, which joins a cluster and runs its pods
     Agent(agent::AgentArgs),
+    /// Provide the pod network on a node that a kubelet runs
+    NodeNetwork(node_network::NodeNetworkArgs),
     /// Run the store as a standalone etcd, or use one with etcdctl's commands
     Store(Box<store::StoreArgs>),
     /// Manage local clusters on this machine
@@ -304,7 +307,8 @@ fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option
 }
 
 fn run(cli: Cli) -> Result<()> {
-    let daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_) | Command::Collector);
+    let daemon =
+        matches!(cli.command, Command::Server(_) | Command::Agent(_) | Command::NodeNetwork(_) | Command::Collector);
     let balancer = matches!(cli.command, Command::Cluster(ClusterCommand::Balance(_)));
     // A benchmark must stop its processes and remove its data even if its output pipe closes.
     let bench = matches!(cli.command, Command::Bench(_));
@@ -396,6 +400,7 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Check(args) => install::check::run(*args).await,
         Command::Uninstall(args) => install::uninstall::run(args).await,
         Command::Join(args) => join::run(args).await,
+        Command::NodeNetwork(args) => node_network::run(args).await,
         Command::Member(command) => admin::member::run(command).await,
         Command::Backup(BackupCommand::Other(command)) => backup::command::run(command).await,
         Command::Backup(BackupCommand::Export(args)) => restore::export::run(args).await,

@@ -95,6 +95,7 @@ disabled_plugins = [
   stream_server_address = "127.0.0.1"
   stream_server_port = "0"
   restrict_oom_score_adj = {restricted}
+  enable_cdi = true
   # There they are found when the worker is removed, also those of pods whose processes have ended.
   netns_mounts_under_state_dir = true
 

@@ -20,6 +20,7 @@ pub mod containerd;
 mod credential_providers;
 pub mod csi;
 pub mod devices;
+mod dra;
 pub mod images;
 pub mod join;
 pub mod limits;
@@ -100,6 +101,24 @@ pub async fn run(options: AgentOptions, group: &Group) -> Result<(), AgentError>
 /// As [`run`].
 pub async fn run_with(options: AgentOptions, settings: AgentSettings, group: &Group) -> Result<(), AgentError> {
     run_boxed(options, settings, group).await
+}
+
+/// Provides only the pod network, on a node that a kubelet runs. `connection` has the kubelet's credentials. Runs until
+/// dropped.
+///
+/// # Errors
+/// [`AgentError::DataDir`].
+pub fn run_network(
+    options: AgentOptions,
+    connection: Connection,
+    group: &Group,
+) -> BoxFuture<'_, Result<(), AgentError>> {
+    Box::pin(async move {
+        make_data_dir(&options.data_dir)
+            .map_err(|source| AgentError::DataDir { path: options.data_dir.clone(), source })?;
+        agent::beside_kubelet::run(options, connection, group).await;
+        Ok(())
+    })
 }
 
 /// Without the box, the crate that awaits an agent would compile all of it again.

@@ -76,8 +76,8 @@ pub const PROJECTED_BYTES: usize = 16 << 20;
 /// Size of the tmpfs of a volume with secrets. During an update it holds two generations of [`PROJECTED_BYTES`], each
 /// file rounded up to pages. Only written pages use memory.
 pub const SECRET_VOLUME_BYTES: usize = 4 * PROJECTED_BYTES;
-/// Log, exec and port-forward streams one agent serves at once.
-pub const STREAMS: usize = 256;
+/// Log, exec and port-forward streams one agent serves at once. Every forwarded TCP connection is one.
+pub const STREAMS: usize = 512;
 /// Frames in flight per direction of such a stream.
 pub const STREAM_FRAMES: usize = 32;
 /// Largest payload of one frame; keeps one stream from filling the shared connection.
@@ -182,6 +182,16 @@ pub const PLUGINS: usize = 256;
 pub const PLUGIN_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a CSI call that mounts or unmounts a volume. The kubelet's value.
 pub const DRIVER_CALL: Duration = Duration::from_secs(120);
+/// Timeout of a call to a DRA plugin. The kubelet's value.
+pub(crate) const DRA_CALL: Duration = Duration::from_secs(45);
+/// Time after which the ResourceSlices of a DRA driver that has deregistered are deleted. The kubelet's value.
+pub(crate) const DRA_DRIVER_ABSENCE: Duration = Duration::from_secs(30);
+/// Local volumes that a node clones at the same time. Further clones wait.
+pub(crate) const CLONES: usize = 4;
+/// Depth of the directories in a local volume that is cloned.
+pub(crate) const CLONE_DEPTH: usize = 256;
+/// Time after which a clone that no server asks for is deleted.
+pub(crate) const CLONE_ABANDONED: Duration = Duration::from_secs(300);
 /// Interval for checking whether a CSI driver's volume limit is due for a refresh. The shortest period that the API
 /// accepts.
 pub const VOLUME_LIMIT_INTERVAL: Duration = Duration::from_secs(10);

@@ -33,6 +33,9 @@ pub enum RuntimeChoice {
 /// Default port for Ingresses: below the NodePort and ephemeral port ranges.
 pub const INGRESS_PORT: u16 = 10_244;
 
+/// The port of the node's address on which an agent serves cluster DNS to the pods of kubelets, if there are any.
+pub(crate) const SHARED_DNS_PORT: u16 = 10_053;
+
 /// Default maximum of pods per node.
 pub const MAX_PODS: u16 = limits::MAX_PODS as u16;
 

@@ -47,6 +47,7 @@ fn a_storage_drivers_volumes_follow_their_pods() {
     let files = world.a_volume_limit_changes();
     world.a_driver_gets_the_parameters_of_a_pv(&files);
     world.a_driver_gets_the_parameters_of_an_inline_volume(&files);
+    world.a_shared_volume_grows_on_every_node(&files);
     world.an_attachment_fails();
 }
 
@@ -68,11 +69,11 @@ impl World {
     fn claim(&self, name: &str, mode: &str) {
         let csi = json!({"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {"a": "b"},
             "nodeStageSecretRef": {"namespace": "kube-public", "name": "disks"}});
-        self.claim_with(name, mode, &csi, &[]);
+        self.claim_with(name, (mode, "ReadWriteOnce"), &csi, &[]);
     }
 
-    fn claim_with(&self, name: &str, mode: &str, csi: &Value, options: &[&str]) {
-        let modes = json!(["ReadWriteOnce"]);
+    fn claim_with(&self, name: &str, (mode, access): (&str, &str), csi: &Value, options: &[&str]) {
+        let modes = json!([access]);
         self.apply(&json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
             "mountOptions": options,
             "capacity": {"storage": "1Gi"}, "accessModes": modes, "volumeMode": mode, "storageClassName": "", "csi": csi}}));
@@ -308,7 +309,7 @@ impl World {
         let secret = json!({"namespace": "kube-public", "name": "disks"});
         let csi = json!({"driver": FILES, "volumeHandle": "share", "readOnly": true, "fsType": "ext4",
             "volumeAttributes": {"a": "b"}, "nodePublishSecretRef": secret, "nodeExpandSecretRef": secret});
-        self.claim_with("share", "Filesystem", &csi, &["noatime"]);
+        self.claim_with("share", ("Filesystem", "ReadWriteOnce"), &csi, &["noatime"]);
         self.cluster.until("the PVC is bound", 30, || {
             (self.get(&["pvc", "share"])["status"]["phase"] == "Bound").then_some(())
         });
@@ -363,6 +364,27 @@ impl World {
         assert!(request.readonly);
         assert_eq!((mount_of(&request).fs_type.as_str(), request.secrets["key"].as_str()), ("xfs", "own"));
         self.cluster.kubectl(&["delete", "pod", "inline", "--timeout=60s"]).ok();
+    }
+
+    fn a_shared_volume_grows_on_every_node(&self, driver: &Driver) {
+        step("a node expands a ReadWriteMany volume whose PVC another node has already marked as expanded");
+        std::fs::create_dir(self.volumes.path().join("many")).expect("made");
+        self.claim_with(
+            "many",
+            ("Filesystem", "ReadWriteMany"),
+            &json!({"driver": FILES, "volumeHandle": "many"}),
+            &[],
+        );
+        self.pod("many", "w1", &json!({"persistentVolumeClaim": {"claimName": "many"}}), "exec sleep 100000");
+        self.runs("many");
+        let expansions =
+            || driver.calls().into_iter().filter(|call| call.starts_with("expand many")).collect::<Vec<_>>();
+        assert_eq!(expansions(), [""; 0]);
+        self.patch_status("pvc/many", &json!({"capacity": {"storage": "2Gi"}}));
+        let calls =
+            self.cluster.until("the node expands it", 240, || Some(expansions()).filter(|calls| !calls.is_empty()));
+        assert_eq!(calls, ["expand many 2147483648"]);
+        self.cluster.kubectl(&["delete", "pod/many", "pvc/many", "--timeout=60s"]).ok();
     }
 
     fn an_attachment_fails(&self) {

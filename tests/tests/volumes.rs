@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers, root};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[test]
 fn data_stays_with_its_claim() {
@@ -14,6 +14,7 @@ fn data_stays_with_its_claim() {
     }
     let cluster = Cluster::up("volumes", &["--port", "0", "--servers", "1", "--agents", "2"]);
     a_set_keeps_its_data(&cluster);
+    a_clone_has_the_data_of_its_source(&cluster);
     a_claim_of_ones_own(&cluster);
     a_pod_brings_its_own_claim(&cluster);
     what_cannot_be_had_says_why(&cluster);
@@ -74,6 +75,45 @@ fn a_set_keeps_its_data(cluster: &Cluster) {
         let gone = cluster.kubectl(&["get", "pv", &volume]).code != 0;
         (gone && !PathBuf::from(&path).exists()).then_some(())
     });
+}
+
+fn a_clone_has_the_data_of_its_source(cluster: &Cluster) {
+    step("a clone is made on the node of its source, and is independent of it");
+    let create = |name: &str, source: Value, size: &str| {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}, "dataSource": source});
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "labels": {"test": "clone"}}, "spec": spec});
+        let container = json!({"name": "c", "image": "pintle.local/busybox:1", "command": ["sleep", "100000"],
+            "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+        let spec = json!({"terminationGracePeriodSeconds": 0, "containers": [container],
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": claim["metadata"], "spec": spec});
+        cluster
+            .kubectl_with(
+                &["apply", "-f", "-"],
+                &json!({"apiVersion": "v1", "kind": "List", "items": [claim, pod]}).to_string(),
+            )
+            .ok();
+    };
+    let shell = |pod: &str, script: &str| cluster.kubectl(&["exec", pod, "--", "sh", "-c", script]).ok();
+    let original = json!({"kind": "PersistentVolumeClaim", "name": "original"});
+    create("original", Value::Null, "2Gi");
+    let node = runs(cluster, "original");
+    shell("original", "mkdir /data/rows && echo one > /data/rows/1 && chown 7:8 /data/rows/1");
+    create("clone", original.clone(), "2Gi");
+    assert_eq!(runs(cluster, "clone"), node);
+    assert_eq!(
+        shell("clone", "cat /data/rows/1 && stat -c %u:%g /data/rows/1 && echo two > /data/rows/1"),
+        "one\n7:8\n"
+    );
+    assert_eq!(shell("original", "cat /data/rows/1"), "one\n");
+
+    step("a clone that is smaller than its source is refused");
+    create("small", original, "1Gi");
+    cluster.until("the reason", 30, || {
+        cluster.kubectl(&["describe", "pvc", "small"]).stdout.contains("at least the 2Gi of its source").then_some(())
+    });
+    cluster.kubectl(&["delete", "pods,pvc", "-l", "test=clone", "--timeout=60s"]).ok();
+    cluster.until("the volumes are gone", 30, || (json(cluster, &["pv"])["items"] == json!([])).then_some(()));
 }
 
 fn a_claim_of_ones_own(cluster: &Cluster) {

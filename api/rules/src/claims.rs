@@ -93,6 +93,29 @@ pub fn data_source(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
     reference.or_else(|| spec.data_source.as_ref().map(|source| (source.kind.as_str(), source.name.as_str())))
 }
 
+/// The provisioner whose volumes are directories that agents create.
+pub const LOCAL_PROVISIONER: &str = "pintle.io/local";
+/// The annotation of its PVs that names the node with the directory.
+pub const LOCAL_NODE: &str = "pintle.io/node";
+
+/// The PVC that this one is a clone of. Only one in the same namespace counts.
+pub fn clone_source(claim: &PersistentVolumeClaim) -> Option<Key> {
+    let (spec, (kind, name)) = (claim.spec.as_ref()?, data_source(claim)?);
+    let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+    let (group, other) = match &spec.data_source_ref {
+        Some(source) => (source.api_group.as_deref(), source.namespace.as_deref()),
+        None => (spec.data_source.as_ref()?.api_group.as_deref(), None),
+    };
+    let is_here = other.is_none_or(|other| other.is_empty() || other == namespace);
+    (kind == "PersistentVolumeClaim" && group.is_none_or(str::is_empty) && is_here).then(|| Key::new(namespace, name))
+}
+
+/// The node with the directory of a PV of [`LOCAL_PROVISIONER`].
+pub fn local_node(volume: &PersistentVolume) -> Option<&str> {
+    annotation(&volume.metadata, LOCAL_NODE)
+        .filter(|_| annotation(&volume.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER))
+}
+
 /// True if the PVC names its PV and the binding is marked as completed.
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && annotation(&claim.metadata, BIND_COMPLETED).is_some()

@@ -24,6 +24,7 @@ const EXCEPTIONS: &[(&str, &str, &str, Reset)] = &[
         "Pod",
         "resize",
         Reset::AllBut(&[
+            &["spec", "resources"],
             &["spec", "containers", "*", "resources"],
             &["spec", "containers", "*", "resizePolicy"],
             &["spec", "initContainers", "*", "resources"],

@@ -169,13 +169,15 @@ fn keep_observed(new: &mut Value, old: &Value) {
     }
 }
 
-/// Takes only the containers' `resources` and `resizePolicy` from `new`.
+/// Takes only the pod's `resources`, and the containers' `resources` and `resizePolicy`, from `new`.
 pub(super) fn resized_only(new: &mut Value, old: &Value) {
     let updated = new.clone();
     super::take_from_old(new, old, &[]);
-    // Taken over so that validation rejects a change, which would otherwise be dropped in silence.
-    if let (Some(spec), Some(wanted)) = (new.get_mut("spec"), tree::at(&updated, "/spec/resources")) {
-        tree::set(spec, "resources", wanted.clone());
+    if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut) {
+        match tree::at(&updated, "/spec/resources") {
+            Some(wanted) => spec.insert("resources".to_owned(), wanted.clone()),
+            None => spec.shift_remove("resources"),
+        };
     }
     for list in ["/spec/containers", "/spec/initContainers"] {
         let wanted: HashMap<&str, &Value> =

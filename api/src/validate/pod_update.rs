@@ -225,7 +225,7 @@ pub(super) fn ephemeral_containers(new: &Value, old: &Value, errors: &mut Errors
     }
 }
 
-/// A write to `pods/resize`: only amounts of cpu and memory of containers may differ, none may be removed, and the QoS
+/// A write to `pods/resize`: only amounts of cpu and memory may differ, none may be removed, and the QoS
 /// class must stay, because it decides the pod's cgroup.
 pub(super) fn resize(new: &Value, old: &Value, errors: &mut Errors) {
     if pod_annotations::is_mirror(old) {
@@ -234,6 +234,12 @@ pub(super) fn resize(new: &Value, old: &Value, errors: &mut Errors) {
     if qos_class(new) != qos_class(old) {
         let text = "Pod QOS Class may not change as a result of resizing";
         errors.push(FieldError::invalid(&spec(), qos_class(old), text));
+    }
+    let whole = spec().child("resources");
+    if tree::at(old, "/spec/resources").is_some() && tree::at(new, "/spec/resources").is_none() {
+        errors.push(FieldError::forbidden(&whole, "pod-level resources cannot be removed"));
+    } else {
+        keeps_amounts(errors, &new["spec"], &old["spec"], &spec(), "pod-level resource");
     }
     for role in [Role::App, Role::Init] {
         let list = format!("/spec/{}", role.key());
@@ -246,15 +252,20 @@ pub(super) fn resize(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-fn resized_container(errors: &mut Errors, new: &Value, old: &Value, role: Role, path: &Path) {
+/// `new` and `old` are a container or a pod's spec.
+fn keeps_amounts(errors: &mut Errors, new: &Value, old: &Value, path: &Path, what: &str) {
     for amounts in ["requests", "limits"] {
         let pointer = format!("/resources/{amounts}");
         let now = tree::at(new, &pointer).unwrap_or(&Value::Null);
         if tree::entries(old, &pointer).any(|(name, _)| now.get(name).is_none()) {
-            let text = format!("resource {amounts} cannot be removed");
+            let text = format!("{what} {amounts} cannot be removed");
             errors.push(FieldError::forbidden(&path.child("resources").child(amounts), text));
         }
     }
+}
+
+fn resized_container(errors: &mut Errors, new: &Value, old: &Value, role: Role, path: &Path) {
+    keeps_amounts(errors, new, old, path, "resource");
     let restarts = tree::list(new, "/resizePolicy")
         .iter()
         .any(|policy| tree::text(policy, "/restartPolicy") == "RestartContainer");
@@ -265,15 +276,17 @@ fn resized_container(errors: &mut Errors, new: &Value, old: &Value, role: Role, 
 }
 
 fn without_cpu_and_memory(pod: &Value) -> Value {
-    let mut pod = pod.clone();
-    for list in ["/spec/containers", "/spec/initContainers"] {
-        for container in tree::list_mut(&mut pod, list) {
-            for pointer in ["/resources/requests", "/resources/limits"] {
-                if let Some(amounts) = container.pointer_mut(pointer).and_then(Value::as_object_mut) {
-                    amounts.retain(|name, _| name != "cpu" && name != "memory");
-                }
+    let strip = |owner: &mut Value| {
+        for pointer in ["/resources/requests", "/resources/limits"] {
+            if let Some(amounts) = owner.pointer_mut(pointer).and_then(Value::as_object_mut) {
+                amounts.retain(|name, _| name != "cpu" && name != "memory");
             }
         }
+    };
+    let mut pod = pod.clone();
+    for list in ["/spec/containers", "/spec/initContainers"] {
+        tree::list_mut(&mut pod, list).iter_mut().for_each(strip);
     }
+    pod.get_mut("spec").into_iter().for_each(strip);
     pod
 }

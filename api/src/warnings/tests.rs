@@ -168,7 +168,7 @@ fn what_is_stored_and_not_enforced_says_so() {
         let of = kinds::KINDS.iter().find(|of| of.is(group, kind)).expect("known kind");
         of_write(of, &object, Some(&object)).join("; ")
     };
-    assert!(said("resource.k8s.io", "ResourceClaim", json!({})).contains("do not hand them to containers"));
+    assert_eq!(said("resource.k8s.io", "ResourceClaim", json!({})), "");
     assert_eq!(said("resource.k8s.io", "DeviceClass", json!({})), "");
     assert_eq!(said("scheduling.k8s.io", "PodGroup", json!({"spec": {"disruptionMode": "Pod"}})), "");
     assert!(said("scheduling.k8s.io", "PodGroup", json!({"spec": {"priority": 0}})).contains("no effect"));

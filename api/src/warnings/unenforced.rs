@@ -12,8 +12,6 @@ use crate::tree;
 
 /// The objects that a row applies to.
 enum About {
-    /// Objects of one kind: group and kind.
-    Kind(&'static str, &'static str),
     /// Some objects of a kind that otherwise works.
     Some(&'static str, &'static str),
     /// Pods, and all templates that pods are made from. The row's condition sees the pod's spec.
@@ -27,20 +25,13 @@ struct Row {
     text: &'static str,
 }
 
-const fn kind(group: &'static str, kind: &'static str, text: &'static str) -> Row {
-    Row { about: About::Kind(group, kind), concerns: |_| true, text }
-}
-
 const fn pods(concerns: fn(&Value) -> bool, text: &'static str) -> Row {
     Row { about: About::Pods, concerns, text }
 }
 
-const RESOURCE: &str = "resource.k8s.io";
 const SCHEDULING: &str = "scheduling.k8s.io";
 
 const MOUNTED: [&str; 4] = ["hostPath", "local", "nfs", "csi"];
-const DEVICES: &str =
-    "devices are allocated to claims and pods are placed by them, but agents do not hand them to containers yet";
 const GROUP_FIELDS: &str = "schedulingConstraints, resourceClaims, disruptionMode, priority and priorityClassName of a pod group are stored and have no effect yet";
 
 static ROWS: &[Row] = &[
@@ -61,8 +52,6 @@ static ROWS: &[Row] = &[
         concerns: |service| service["metadata"]["annotations"]["service.kubernetes.io/topology-mode"] == "Auto",
         text: "the annotation service.kubernetes.io/topology-mode has no effect; use spec.trafficDistribution",
     },
-    kind(RESOURCE, "ResourceClaim", DEVICES),
-    kind(RESOURCE, "ResourceClaimTemplate", DEVICES),
     Row {
         about: About::Some(SCHEDULING, "PodGroup"),
         concerns: |group| has_idle_field(&group["spec"]),
@@ -74,7 +63,6 @@ static ROWS: &[Row] = &[
         text: GROUP_FIELDS,
     },
     pods(has_unmounted_volume, "volumes of this kind are not mounted yet: the pod will not start"),
-    pods(|spec| !tree::list(spec, "/resourceClaims").is_empty(), DEVICES),
 ];
 
 /// Whether a PodGroup spec or template sets fields that have no effect. Pods are always disrupted one by one, as in the
@@ -108,9 +96,7 @@ pub(super) fn warn(kind: &Kind, object: &Value, warnings: &mut Warnings) {
     let pod = template_of(kind.kind()).and_then(|at| tree::at(object, &format!("{at}/spec")));
     for row in ROWS {
         let concerned = match row.about {
-            About::Kind(group, name) | About::Some(group, name) => {
-                (group, name) == (kind.group(), kind.kind()) && (row.concerns)(object)
-            }
+            About::Some(group, name) => (group, name) == (kind.group(), kind.kind()) && (row.concerns)(object),
             About::Pods => pod.is_some_and(row.concerns),
         };
         if concerned {
@@ -125,6 +111,7 @@ mod tests {
     use crate::kinds::KINDS;
 
     const ADMISSION: &str = "admissionregistration.k8s.io";
+    const RESOURCE: &str = "resource.k8s.io";
     const STORAGE: &str = "storage.k8s.io";
 
     /// Kinds that do what their documentation says, or are only data for others.
@@ -178,6 +165,8 @@ mod tests {
         ("rbac.authorization.k8s.io", "Role"),
         ("rbac.authorization.k8s.io", "RoleBinding"),
         (RESOURCE, "DeviceClass"),
+        (RESOURCE, "ResourceClaim"),
+        (RESOURCE, "ResourceClaimTemplate"),
         (RESOURCE, "ResourceSlice"),
         (SCHEDULING, "PodGroup"),
         (SCHEDULING, "PriorityClass"),
@@ -193,15 +182,13 @@ mod tests {
     /// A new kind either works from its first day or has a row here.
     #[test]
     fn every_stored_kind_works_or_says_that_it_does_not() {
-        let unenforced = |of: (&str, &str)| {
-            ROWS.iter().any(|row| matches!(row.about, About::Kind(group, name) if (group, name) == of))
-        };
+        let has_row = |of| ROWS.iter().any(|row| matches!(row.about, About::Some(group, name) if (group, name) == of));
         for kind in KINDS.iter().filter(|kind| kind.is_stored()) {
             let of = (kind.group(), kind.kind());
-            assert!(WORKING.contains(&of) != unenforced(of), "{kind}: in one of both tables");
+            assert!(WORKING.contains(&of) || has_row(of), "{kind} is in neither table");
         }
         for row in ROWS {
-            if let About::Kind(group, name) | About::Some(group, name) = row.about {
+            if let About::Some(group, name) = row.about {
                 assert!(KINDS.iter().any(|kind| (kind.group(), kind.kind()) == (group, name)), "{group}/{name}");
             }
         }

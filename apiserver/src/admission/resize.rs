@@ -4,12 +4,14 @@ use pintle_api::amounts::{Amounts, Side, held};
 use pintle_api::meta::Meta;
 use pintle_api::quota::storage_class;
 use pintle_api::status::{Cause, Status};
-use pintle_api::tree;
+use pintle_api::{node_agent, tree};
 use serde_json::Value;
 
 use super::{Chain, forbidden};
 use crate::storage::lister::{NODES, STORAGE_CLASSES, name_of, text};
 use crate::types::Review;
+
+const POD_LEVEL_RESIZE: &str = "InPlacePodLevelResourcesVerticalScaling";
 
 pub(super) fn check_claim(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let Some(old) = review.old.as_deref().filter(|_| review.subresource.is_empty()) else { return Ok(()) };
@@ -46,6 +48,19 @@ pub(super) fn check_pod(chain: &Chain, review: &Review<'_>) -> Result<(), Status
         let node = name_of(&node);
         let why = format!("pod resize is only supported on linux nodes, node {node:?} is {system:?}");
         return Err(because("UnsupportedPlatform", forbidden(review, &why)));
+    }
+    let resizes_pod = review
+        .old
+        .as_deref()
+        .is_some_and(|old| !tree::same(old.pointer("/spec/resources"), pod.pointer("/spec/resources")));
+    if resizes_pod
+        && node_agent::is_kubelet(text(&node, "/status/nodeInfo/kubeletVersion"))
+        && !tree::list(&node, "/status/declaredFeatures").iter().any(|feature| feature == POD_LEVEL_RESIZE)
+    {
+        return Err(forbidden(
+            review,
+            &format!("pod update requires features {POD_LEVEL_RESIZE} which are not available on node {name:?}"),
+        ));
     }
     let (wanted, has) = (held(pod, Side::Requests), Amounts::at(&node, "/status/allocatable"));
     let (wanted, has) = (|name| wanted.get(name).unwrap_or_default(), |name| has.get(name).unwrap_or_default());

@@ -71,9 +71,11 @@ fn a_key_that_is_not_the_certificates_is_reported() {
 
 #[test]
 fn answers_carry_warnings() {
-    let at = "/apis/resource.k8s.io/v1/namespaces/writes/resourceclaims";
-    let want = r#"299 - "devices are allocated to claims and pods are placed by them, but agents do not hand them to containers yet""#;
-    assert_eq!(warnings(&format!("POST {at}"), r#"{"metadata":{"name":"q"},"spec":{"devices":{}}}"#), [want]);
+    let at = "/api/v1/namespaces/writes/services";
+    let want =
+        r#"299 - "the annotation service.kubernetes.io/topology-mode has no effect; use spec.trafficDistribution""#;
+    let service = r#"{"metadata":{"name":"q","annotations":{"service.kubernetes.io/topology-mode":"Auto"}},"spec":{"clusterIP":"None"}}"#;
+    assert_eq!(warnings(&format!("POST {at}"), service), [want]);
     assert_eq!(warnings(&format!("PATCH {at}/q {MERGE}"), r#"{"metadata":{"labels":{"a":"b"}}}"#), [want]);
     let pod = r#"{"metadata":{"name":"w"},"spec":{"nodeSelector":{"beta.kubernetes.io/os":"linux"},"containers":[{"name":"c","image":"i"}]}}"#;
     let want =

@@ -66,7 +66,8 @@ pub fn http_client(config: &Config) -> Result<Client<Connector, Full<Bytes>>> {
     Ok(Client::builder(TokioExecutor::new()).build(Connector::new(connector)))
 }
 
-fn tls(config: &Config) -> Result<rustls::ClientConfig> {
+/// The TLS settings of `config`, with the current content of its certificate files.
+pub fn tls(config: &Config) -> Result<rustls::ClientConfig> {
     let builder = rustls::ClientConfig::builder();
     let builder = if config.accept_invalid_certs {
         builder

@@ -283,7 +283,7 @@ pub struct AgentArgs {
     nodes: Option<u16>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tunnel {
     /// Tunnel only if there is a router between the two nodes.

@@ -13,6 +13,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
 use pintle_base::clock;
+use pintle_client::nodes::has_kubelet;
 use pintle_client::object::reference;
 use pintle_client::{Key, Recorder, SharedReflector};
 use pintle_rules::claims::{self, class_of_claim};
@@ -27,17 +28,17 @@ use crate::runtime::{
     release,
 };
 
-pub const PROVISIONER: &str = "pintle.io/local";
+pub const PROVISIONER: &str = claims::LOCAL_PROVISIONER;
 /// The finalizer of a PV whose directory still exists.
 const FINALIZER: &str = "pintle.io/local-volume";
-/// The annotation of a PV that names the node with its directory.
-const NODE: &str = "pintle.io/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// An operation on a volume's directory.
 #[derive(Clone, Copy, Debug)]
-enum DirectoryOperation {
+enum DirectoryOperation<'a> {
     Make,
+    /// Starts to copy this volume, or reports the progress. The response has a path once the copy is complete.
+    Clone(&'a str),
     Remove,
 }
 
@@ -46,14 +47,16 @@ async fn call_agent(
     lead: &Lead,
     node: &str,
     volume: &str,
-    operation: DirectoryOperation,
+    operation: DirectoryOperation<'_>,
 ) -> Result<Value, ReconcileError> {
-    let (method, what) = match operation {
-        DirectoryOperation::Make => (http::Method::PUT, "make"),
-        DirectoryOperation::Remove => (http::Method::DELETE, "remove"),
+    let (method, what, query) = match operation {
+        DirectoryOperation::Make => (http::Method::PUT, "make", String::new()),
+        // An agent of an earlier release refuses this method. With PUT, it would ignore the query.
+        DirectoryOperation::Clone(source) => (http::Method::POST, "fill", format!("?{source}")),
+        DirectoryOperation::Remove => (http::Method::DELETE, "remove", String::new()),
     };
     let what = format!("have node {node} {what} the directory of volume {volume}");
-    let uri = format!("/api/v1/nodes/{node}/proxy/volumes/{volume}");
+    let uri = format!("/api/v1/nodes/{node}/proxy/volumes/{volume}{query}");
     let request = http::Request::builder().method(method).uri(uri).body(Vec::new());
     let request = request.map_err(|error| ReconcileError::Invalid(format!("{what}: {error}")))?;
     match clock::timeout(limits::VOLUME_REQUEST_TIMEOUT, lead.client.request::<Value>(request)).await {
@@ -65,6 +68,7 @@ async fn call_agent(
 /// Provisions local PVs for PVCs.
 pub struct Provisioner {
     claims: SharedReflector<PersistentVolumeClaim>,
+    volumes: SharedReflector<PersistentVolume>,
     classes: SharedReflector<StorageClass>,
     nodes: SharedReflector<Node>,
     recorder: Recorder,
@@ -74,52 +78,95 @@ impl Provisioner {
     pub fn new(context: &Context) -> Self {
         let reflectors = &context.reflectors;
         let (claims, classes, nodes) = (reflectors.of(), reflectors.of(), reflectors.of());
-        Self { claims, classes, nodes, recorder: context.recorder(PROVISIONER) }
+        Self { claims, volumes: reflectors.of(), classes, nodes, recorder: context.recorder(PROVISIONER) }
     }
 
-    async fn provision(&self, claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), ReconcileError> {
+    /// The name and the node of the volume that `claim` is a clone of.
+    fn source(&self, claim: &PersistentVolumeClaim) -> Result<Option<(String, String)>, String> {
+        let Some(key) = claims::clone_source(claim) else { return Ok(None) };
+        let source = self.claims.get(&key).filter(|source| claims::is_bound(source));
+        let volume = source.as_ref().and_then(|source| self.volumes.get(&Key::cluster(claims::volume_name(source)?)));
+        // A PVC can name any PV, so only the PV's own reference shows whose data it is.
+        let volume = volume.filter(|volume| source.is_some_and(|source| claims::is_reserved_for(volume, &source)));
+        let volume = volume.ok_or_else(|| format!("the PVC {:?} to clone does not exist or is not bound", key.name))?;
+        let node = claims::local_node(&volume)
+            .ok_or_else(|| format!("the PVC {:?} to clone has no local volume", key.name))?;
+        let size = claims::size_of(&volume);
+        if claims::request_of(claim) < size {
+            return Err(format!("a clone must request at least the {size} of its source"));
+        }
+        Ok(Some((volume.metadata.name.clone().unwrap_or_default(), node.to_owned())))
+    }
+
+    async fn provision(&self, claim: &PersistentVolumeClaim, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let class = class_of_claim(claim);
         let failed = |why: &str| {
             let text = format!("failed to provision volume with StorageClass {class:?}: {why}");
             record(&self.recorder, claim, PendingEvent::warning("ProvisioningFailed", text));
+            Outcome::Done
+        };
+        let source = match self.source(claim) {
+            Ok(source) => source,
+            Err(why) => {
+                failed(&why);
+                return Ok(Outcome::After(limits::RETRY_AWAITED));
+            }
         };
         // The binder assigns no such PVC to this provisioner, but an earlier release or a copied annotation may have.
-        if let Some(event) = unfilled(claim) {
+        if let Some(event) = unfilled(claim).filter(|_| source.is_none()) {
             record(&self.recorder, claim, event);
-            return Ok(());
+            return Ok(Outcome::Done);
         }
         if let Some(why) = impossible(claim) {
-            failed(why);
-            return Ok(());
+            return Ok(failed(why));
         }
-        let Some(class) = self.classes.get(&Key::cluster(class)) else { return Ok(()) };
-        let Some(node) = claims::annotation(&claim.metadata, claims::SELECTED_NODE) else {
-            failed("a class of this provisioner needs volumeBindingMode: WaitForFirstConsumer");
-            return Ok(());
+        let Some(class) = self.classes.get(&Key::cluster(class)) else { return Ok(Outcome::Done) };
+        let Some(selected) = claims::annotation(&claim.metadata, claims::SELECTED_NODE) else {
+            return Ok(failed("a class of this provisioner needs volumeBindingMode: WaitForFirstConsumer"));
         };
-        let Some(node) = self.nodes.get(&Key::cluster(node)).filter(|node| is_ready(node)) else {
-            // The scheduler chooses again.
-            let mut metadata = preconditions(&claim.metadata);
-            metadata["annotations"] = json!({claims::SELECTED_NODE: null});
-            let (stored, change) = (super::claims_in(lead, claim), json!({"metadata": metadata}));
-            return patch(&stored, &claim.metadata, "clear the selected node of claim", change).await.map(drop);
+        let Some(node) = self.nodes.get(&Key::cluster(selected)).filter(|node| is_ready(node)) else {
+            return reschedule(claim, lead).await;
         };
-        let node_name = node.metadata.name.as_deref().unwrap_or_default();
+        if has_kubelet(&node) {
+            failed(&format!("node {selected} runs a kubelet, and only pintle's agent creates local volumes"));
+            return reschedule(claim, lead).await;
+        }
+        let operation = match &source {
+            None => DirectoryOperation::Make,
+            Some((volume, node)) if node == selected => DirectoryOperation::Clone(volume),
+            Some((_, node)) => {
+                failed(&format!("a clone must be on node {node}, which has its source"));
+                return reschedule(claim, lead).await;
+            }
+        };
         let name = format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default());
-        let made = call_agent(lead, node_name, &name, DirectoryOperation::Make)
-            .await
-            .inspect_err(|error| failed(&error_message(error)))?;
-        let volume = volume(claim, &class, &node, &name, made["path"].as_str().unwrap_or_default());
+        let made = call_agent(lead, selected, &name, operation).await.inspect_err(|error| {
+            failed(&error_message(error));
+        })?;
+        let Some(path) = made["path"].as_str() else {
+            let text = format!("Node {selected} is copying the source volume");
+            record(&self.recorder, claim, PendingEvent::normal("Provisioning", text));
+            return Ok(Outcome::After(limits::CLONE_POLL));
+        };
+        let volume = volume(claim, &class, &node, &name, path);
         let volume = serde_json::from_value(volume).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         match Api::<PersistentVolume>::all(lead.client.clone()).create(&PostParams::default(), &volume).await {
             Err(error) if !is_already_exists(&error) => Err(api(format!("create volume {name}"))(error)),
             _ => {
                 let text = format!("Successfully provisioned volume {name}");
                 record(&self.recorder, claim, PendingEvent::normal("ProvisioningSucceeded", text));
-                Ok(())
+                Ok(Outcome::Done)
             }
         }
     }
+}
+
+/// Has the scheduler choose the PVC's node again.
+async fn reschedule(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<Outcome, ReconcileError> {
+    let mut metadata = preconditions(&claim.metadata);
+    metadata["annotations"] = json!({claims::SELECTED_NODE: null});
+    let (stored, change) = (super::claims_in(lead, claim), json!({"metadata": metadata}));
+    patch(&stored, &claim.metadata, "clear the selected node of claim", change).await.map(|_| Outcome::Done)
 }
 
 /// The message of the server or the agent, without added context.
@@ -160,7 +207,7 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, name
     json!({
         "metadata": {
             "name": name, "finalizers": [FINALIZER],
-            "annotations": {claims::PROVISIONED_BY: PROVISIONER, NODE: node_name},
+            "annotations": {claims::PROVISIONED_BY: PROVISIONER, claims::LOCAL_NODE: node_name},
         },
         "spec": {
             "capacity": {"storage": requests.and_then(|requests| requests.get("storage"))},
@@ -195,7 +242,7 @@ impl Controller for Provisioner {
         let Some(claim) = claim else { return Ok(Outcome::Done) };
         match claims::is_bound(&claim) {
             true => grow(&claim, lead).await?,
-            false if claims::volume_name(&claim).is_none() => self.provision(&claim, lead).await?,
+            false if claims::volume_name(&claim).is_none() => return self.provision(&claim, lead).await,
             false => (),
         }
         Ok(Outcome::Done)
@@ -270,7 +317,7 @@ impl Controller for Remover {
         if !is_held || phase == "Bound" {
             return Ok(Outcome::Done);
         }
-        let node = claims::annotation(&volume.metadata, NODE).unwrap_or_default();
+        let node = claims::annotation(&volume.metadata, claims::LOCAL_NODE).unwrap_or_default();
         // With its node the directory is gone, too.
         if is_for_once && self.nodes.get(&Key::cluster(node)).is_some() {
             call_agent(lead, node, &key.name, DirectoryOperation::Remove).await.inspect_err(|error| {

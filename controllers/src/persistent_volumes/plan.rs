@@ -112,7 +112,8 @@ fn unbound(scene: &Scene<'_>) -> ClaimStep {
     }
     // External provisioners fill volumes themselves, or report that they cannot.
     let cannot_fill = match scene.class {
-        Some(class) => [claims::NO_PROVISIONER, super::local::PROVISIONER].contains(&class.provisioner.as_str()),
+        Some(class) if class.provisioner == claims::LOCAL_PROVISIONER => claims::clone_source(scene.claim).is_none(),
+        Some(class) => class.provisioner == claims::NO_PROVISIONER,
         None => claims::class_of_claim(scene.claim).is_empty(),
     };
     if cannot_fill && let Some(event) = unfilled(scene.claim) {
@@ -263,13 +264,17 @@ mod tests {
         for field in ["dataSource", "dataSourceRef"] {
             let source = json!({"spec": {field: {"kind": "PersistentVolumeClaim", "name": "original"}}});
             let pvc = claim_of(source.clone());
-            for provisioner in [super::super::local::PROVISIONER, claims::NO_PROVISIONER] {
+            let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "original"});
+            let snapshot = claim_of(json!({"spec": {field: snapshot}}));
+            let step_with = |pvc: &PersistentVolumeClaim, provisioner: &str| {
                 let class = StorageClass { provisioner: provisioner.to_owned(), ..StorageClass::default() };
-                let scene =
-                    Scene { claim: &pvc, volumes: &free, class: Some(&class), default_class: None, consumers: &[] };
-                let ClaimStep::Wait(Some(event)) = claim(&scene) else { panic!("{field} {provisioner}") };
+                claim(&Scene { claim: pvc, volumes: &free, class: Some(&class), default_class: None, consumers: &[] })
+            };
+            for (pvc, provisioner) in [(&snapshot, claims::LOCAL_PROVISIONER), (&pvc, claims::NO_PROVISIONER)] {
+                let ClaimStep::Wait(Some(event)) = step_with(pvc, provisioner) else { panic!("{field} {provisioner}") };
                 assert!(event.is_warning && event.message.contains("\"original\""), "{event:?}");
             }
+            assert!(matches!(step_with(&pvc, claims::LOCAL_PROVISIONER), ClaimStep::Provision(_)), "it is cloned");
             assert_eq!(step(&pvc, &free, Some("Immediate")), "provision p");
             assert_eq!(step(&pvc, &reserved, Some("Immediate")), "bind v");
             assert_eq!(step(&claim_of(merged(source, json!({"spec": {"volumeName": "v"}}))), &free, None), "bind v");

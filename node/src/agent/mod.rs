@@ -5,6 +5,7 @@
 //!
 //! Invariant: with a checkpoint, no step waits for a server (I10).
 
+pub(crate) mod beside_kubelet;
 mod credentials;
 mod networking;
 mod servers;
@@ -249,6 +250,9 @@ impl Agent {
             return;
         }
         let data_dir = &self.options.data_dir;
+        if let Err(error) = volumes::local::retire_partial(data_dir) {
+            tracing::warn!(%error, "incomplete clones of local volumes stay until the agent restarts");
+        }
         match volumes::share(data_dir) {
             Ok(false) => (),
             Ok(true) => {
@@ -264,10 +268,7 @@ impl Agent {
                 tracing::warn!(%error, data_dir = %data_dir.display(), "storage drivers cannot mount volumes for pods");
             }
         }
-        let hosts: Vec<Arc<dyn registry::PluginHandler>> =
-            vec![Arc::clone(&self.drivers) as _, Arc::new(devices::Registered(Arc::clone(&self.devices)))];
         self.group.spawn_until_stopped("device-plugins", devices::serve(Arc::clone(&self.devices)));
-        self.group.spawn_until_stopped("plugins", registry::run(KubeletPaths::new(data_dir), hosts));
         let publisher = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
         self.group.spawn_until_stopped("csi-node", publisher);
         let limit_checks = csi::volume_limits::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
@@ -288,6 +289,7 @@ impl Agent {
         let (services, setup) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
         let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), setup);
         context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.settings);
+        context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
         context.references.restore(Kind::ConfigMap, config_maps);
@@ -321,6 +323,10 @@ impl Agent {
             self.group.spawn_until_stopped("kubelet-port", port.run(address));
         }
         if self.chosen.runtime.is_real() {
+            let devices = Arc::new(devices::Registered(Arc::clone(&self.devices)));
+            let handlers: Vec<Arc<dyn registry::PluginHandler>> =
+                vec![Arc::clone(&self.drivers) as _, devices, Arc::clone(&context.dra) as _];
+            self.group.spawn_until_stopped("plugins", registry::run(KubeletPaths::new(&options.data_dir), handlers));
             self.group.spawn_until_stopped("log-rotation", streams::rotate::run(self.runtime()));
             let pressure = pressure::run(Arc::clone(&context), pods.clone(), options.pressure.clone());
             self.group.spawn_until_stopped("pressure", pressure);

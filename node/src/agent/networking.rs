@@ -18,7 +18,7 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::{Agent, Views, host_resolver};
 use crate::network::{COMPONENT as POD_NETWORK, HostPorts, firewall, kernel, leftovers};
-use crate::options::AgentOptions;
+use crate::options::{AgentOptions, SHARED_DNS_PORT};
 use crate::pods::Context;
 use crate::pods::config::HostResolver;
 use crate::policies::{self, Guard};
@@ -61,7 +61,7 @@ impl Agent {
         network.cidr = network::pod_cidr(&views.nodes, &self.options.node_name, "").await;
         self.take_range(&network.cidr, network).await;
         self.start_machine_tasks().await;
-        self.start_routes_and_dns(views);
+        self.start_routes_and_dns(views, network);
         self.start_proxy(views, network);
     }
 
@@ -130,7 +130,7 @@ impl Agent {
         self.group.spawn_until_stopped("cni-addresses", stale.release(self.runtime()));
     }
 
-    fn start_routes_and_dns(&self, views: &Views) {
+    fn start_routes_and_dns(&self, views: &Views, network: &Network) {
         let options = &self.options;
         if self.runtime().is_real() && options.network.routes && options.network.own {
             let routes = network::follow_routes(Arc::clone(options), views.nodes.clone());
@@ -144,7 +144,12 @@ impl Agent {
                 upstreams: upstreams(&host_resolver(&options.resolv_conf), options),
                 stubs: options.network.stub_domains.clone().into_iter().collect(),
             };
-            dns::start(&settings, views.services.clone(), views.slices.clone(), &self.group);
+            let (pods, known) = (network::networks(&options.network.cluster_cidr), network.settings.subscribe());
+            let is_in_cluster =
+                move |client| pods.iter().any(|pods| pods.contains(&client)) || known.borrow().nodes.contains(&client);
+            let (services, slices) = (views.services.clone(), views.slices.clone());
+            let shared = SocketAddr::new(options.node_ip, SHARED_DNS_PORT);
+            dns::start_shared(&settings, services, slices, shared, is_in_cluster, &self.group);
         }
     }
 
@@ -209,7 +214,7 @@ impl Agent {
             return None;
         }
         let host_ports = HostPorts::new(views.pods.clone());
-        let task = host_ports.clone().run(Arc::clone(&self.options), self.runtime(), self.readiness.clone());
+        let task = host_ports.clone().run(Arc::clone(&self.options), Some(self.runtime()), self.readiness.clone());
         self.group.spawn_until_stopped("host-ports", task);
         Some(host_ports)
     }

@@ -12,6 +12,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
 use pintle_client::addresses::of_node;
 use pintle_client::balancers::is_announced;
+use pintle_client::nodes::has_kubelet;
 use sha2::{Digest, Sha256};
 
 use crate::limits;
@@ -38,7 +39,8 @@ impl Candidate {
         let ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
         let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
         let name = node.metadata.name.clone()?;
-        (!is_excluded).then_some(Self { name, address, has_ipv6, ready })
+        // A kubelet announces nothing.
+        (!is_excluded && !has_kubelet(node)).then_some(Self { name, address, has_ipv6, ready })
     }
 }
 
@@ -171,5 +173,8 @@ mod tests {
         let mut excluded = node(3, "True");
         excluded.metadata.labels = Some([(EXCLUDED.to_owned(), String::new())].into());
         assert_eq!(Candidate::of(&excluded), None);
+        let mut kubelet = node(4, "True");
+        kubelet.status.get_or_insert_default().node_info.get_or_insert_default().kubelet_version = "v1.36.3".into();
+        assert_eq!(Candidate::of(&kubelet), None);
     }
 }

@@ -109,6 +109,30 @@ impl Cgroups {
         Ok(cgroup)
     }
 
+    /// Refuses to lower a pod's memory limit below what it uses, which would have its processes killed.
+    pub(crate) fn check_memory(&self, uid: &str, before: &Limits, wanted: &Limits) -> io::Result<()> {
+        let Some(limit) = wanted.memory.filter(|limit| before.memory.is_none_or(|before| *limit < before)) else {
+            return Ok(());
+        };
+        match self.working_set(uid).filter(|used| *used >= limit) {
+            Some(used) => Err(io::Error::other(format!(
+                "attempting to set pod memory limit ({limit}) below current usage ({used})"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The memory of a pod that the kernel cannot readily reclaim, in bytes.
+    fn working_set(&self, uid: &str) -> Option<i64> {
+        let directory = self.hierarchy.directory("memory", &self.find_pod(uid)?.relative());
+        let read = |file: &str| std::fs::read_to_string(directory.join(file)).ok();
+        let (used, key) = read("memory.current")
+            .map(|used| (used, "inactive_file "))
+            .or_else(|| Some((read("memory.usage_in_bytes")?, "total_inactive_file ")))?;
+        let inactive: i64 = read("memory.stat")?.lines().find_map(|line| line.strip_prefix(key)?.parse().ok())?;
+        Some(used.trim().parse::<i64>().ok()? - inactive)
+    }
+
     /// Changes the limits of the pod with this uid, if it has a cgroup.
     pub(crate) async fn resize_pod(&self, uid: &str, limits: &Limits) -> io::Result<()> {
         match self.find_pod(uid) {

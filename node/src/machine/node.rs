@@ -7,12 +7,13 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use pintle_api::node_agent;
 use pintle_client::ingresses;
 use pintle_proto::cri_v1::Image;
 
 use super::{Machine, probe};
 use crate::limits;
-use crate::options::AgentOptions;
+use crate::options::{AgentOptions, RuntimeChoice, SHARED_DNS_PORT};
 use crate::pressure::NodePressure;
 
 /// Taint that a cloud controller manager removes when it has initialised the Node.
@@ -31,13 +32,14 @@ pub struct Situation {
 
 /// Builds the Node to register.
 pub fn registration(options: &AgentOptions, machine: &Machine, situation: &Situation, now: &Time) -> Node {
-    let info = &machine.info;
+    let (info, is_real) = (&machine.info, matches!(options.runtime, RuntimeChoice::Cri { .. }));
     let mut labels: BTreeMap<String, String> = [
         ("kubernetes.io/hostname", options.node_name.as_str()),
         ("kubernetes.io/os", info.operating_system.as_str()),
         ("kubernetes.io/arch", info.architecture.as_str()),
         ("beta.kubernetes.io/os", info.operating_system.as_str()),
         ("beta.kubernetes.io/arch", info.architecture.as_str()),
+        (node_agent::LABEL, if is_real { node_agent::REAL_RUNTIME } else { "simulated" }),
     ]
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -70,6 +72,7 @@ pub fn annotations(options: &AgentOptions) -> BTreeMap<&'static str, Option<Stri
     let addresses: Vec<String> = options.node_ips().map(|ip| ip.to_string()).collect();
     BTreeMap::from([
         (ingresses::PORT, options.network.ingress_port.map(|port| port.to_string())),
+        (node_agent::DNS_PORT, options.network.dns.then(|| SHARED_DNS_PORT.to_string())),
         // A cloud controller manager puts these first among the machine's addresses.
         ("alpha.kubernetes.io/provided-node-ip", options.external_cloud.then(|| addresses.join(","))),
     ])
@@ -219,7 +222,6 @@ pub fn images(found: Vec<Image>) -> Vec<ContainerImage> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::RuntimeChoice;
 
     fn at(second: i64) -> Time {
         Time(jiff::Timestamp::from_second(second).expect("time"))

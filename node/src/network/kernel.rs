@@ -4,9 +4,9 @@
 //! Without br_netfilter, traffic between the pods of one bridge bypasses nftables: NetworkPolicies do not apply to it,
 //! and the response of a Service's pod is not translated back.
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fs, io};
 
 use pintle_base::clock;
 
@@ -20,11 +20,20 @@ const FORWARD_IPV4: &str = "net.ipv4.ip_forward";
 const FORWARD_IPV6: &str = "net.ipv6.conf.all.forwarding";
 /// Despite their names, these also send bridged packets through nftables. They exist once br_netfilter is loaded.
 const FILTER_BRIDGES: [&str; 2] = ["net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"];
+/// With the kernel's 60 s, conntrack forgets a half-closed connection to a Service, and a late response is lost.
+const CLOSE_WAIT: &str = "net.netfilter.nf_conntrack_tcp_timeout_close_wait";
+/// The value that kube-proxy sets.
+const CLOSE_WAIT_SECONDS: u32 = 3600;
 
 /// Keeps the settings on. Runs until dropped.
 pub(crate) async fn run(options: Arc<AgentOptions>, readiness: Readiness) {
-    let kernel = Kernel::default();
+    let (kernel, mut has_warned) = (Kernel::default(), false);
     loop {
+        if let Err(error) = kernel.raise_close_wait()
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            tracing::warn!(%error, "half-closed connections time out; run `sysctl -w {CLOSE_WAIT}={CLOSE_WAIT_SECONDS}`");
+        }
         clock::sleep(limits::NETWORK_VERIFY).await;
         kernel.check(&options, &readiness).await;
     }
@@ -57,6 +66,15 @@ impl Kernel {
             tracing::warn!(problem, "ignore this if the network plugin uses no bridge");
         }
         self.check(options, readiness).await;
+    }
+
+    /// The sysctl exists only once the proxy's rules have loaded conntrack.
+    fn raise_close_wait(&self) -> io::Result<()> {
+        let seconds = fs::read_to_string(self.path(CLOSE_WAIT)).ok().and_then(|text| text.trim().parse::<u32>().ok());
+        if seconds.is_some_and(|seconds| seconds < CLOSE_WAIT_SECONDS) {
+            fs::write(self.path(CLOSE_WAIT), CLOSE_WAIT_SECONDS.to_string())?;
+        }
+        Ok(())
     }
 
     /// Turns on the settings that are off. The node is NotReady while that fails.
@@ -172,6 +190,18 @@ mod tests {
         kernel.check(&options, &readiness).await;
         assert_eq!(problem(&readiness), None);
         assert!(FILTER_BRIDGES.iter().all(|name| kernel.is_on(name)));
+    }
+
+    #[test]
+    fn the_close_wait_timeout_is_raised_and_never_lowered() {
+        let (dir, kernel, _) = stock();
+        kernel.raise_close_wait().expect("conntrack need not be loaded");
+        fs::create_dir(dir.path().join("net/netfilter")).expect("mkdir");
+        for (before, after) in [("60\n", "3600"), ("7200\n", "7200\n")] {
+            fs::write(kernel.path(CLOSE_WAIT), before).expect("written");
+            kernel.raise_close_wait().expect("raised");
+            assert_eq!(fs::read_to_string(kernel.path(CLOSE_WAIT)).expect("read"), after);
+        }
     }
 
     #[tokio::test]

@@ -126,7 +126,7 @@ async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), SetupErr
 }
 
 /// The networks of a setting such as `cluster-cidr`.
-fn networks(setting: &str) -> Vec<IpNet> {
+pub(crate) fn networks(setting: &str) -> Vec<IpNet> {
     family::parts(setting).filter_map(|part| part.parse::<IpNet>().ok()).map(|network| network.trunc()).collect()
 }
 

@@ -1,5 +1,5 @@
-//! Kubelet plugins: CSI drivers ([`crate::csi`]) and device plugins ([`crate::devices`]). They are written for the
-//! kubelet, and find the same directory layout here.
+//! Kubelet plugins: CSI drivers ([`crate::csi`]), device plugins ([`crate::devices`]) and DRA drivers. They are written
+//! for the kubelet, and find the same directory layout here.
 //!
 //! [`KubeletPaths`] maps the paths; [`registry`] discovers the plugins.
 

@@ -39,7 +39,7 @@ pub struct PluginInfo {
 /// Handles the plugins of one type.
 #[async_trait]
 pub trait PluginHandler: Send + Sync {
-    /// The plugin type: `CSIPlugin` or `DevicePlugin`.
+    /// The plugin type: `CSIPlugin`, `DevicePlugin` or `DRAPlugin`.
     fn kind(&self) -> &'static str;
 
     /// Registers a new or restarted plugin, or returns why it is rejected.
@@ -60,7 +60,8 @@ struct SocketId {
 }
 
 struct Known {
-    mark: SocketId,
+    /// `None` if the plugin must register again.
+    mark: Option<SocketId>,
     /// The index of its handler and its name, once it is registered.
     taken: Arc<Mutex<Option<(usize, String)>>>,
     /// One task per plugin, so that one that hangs blocks no other.
@@ -85,20 +86,25 @@ pub async fn run(paths: KubeletPaths, hosts: Vec<Arc<dyn PluginHandler>>) {
         let sockets = sockets(&directory);
         let gone = known.extract_if(.., |socket, _| !sockets.contains_key(socket));
         let gone: Vec<(usize, String)> = gone.filter_map(|(_, plugin)| plugin.taken.lock().take()).collect();
-        for (host, name) in gone {
-            // During an upgrade, a plugin has both its old and its new socket for a moment.
-            if !known.values().any(|other| other.taken.lock().as_ref() == Some(&(host, name.clone()))) {
+        for plugin in gone {
+            // During a rolling update a plugin has two sockets. Its handler may be using the one that has gone.
+            let survivor = known.values_mut().find(|other| other.taken.lock().as_ref() == Some(&plugin));
+            if let Some(survivor) = survivor {
+                survivor.mark = None;
+            } else {
+                let (host, name) = plugin;
                 tracing::info!(plugin = name, "plugin deregistered");
                 hosts[host].forget(&name).await;
             }
         }
         for (socket, mark) in sockets {
-            if known.get(&socket).is_none_or(|known| known.mark != mark) {
-                let taken = Arc::default();
+            if known.get(&socket).is_none_or(|known| known.mark != Some(mark)) {
+                // Kept, so that the plugin is deregistered even if its socket goes before it has registered again.
+                let taken = known.get(&socket).map(|known| Arc::clone(&known.taken)).unwrap_or_default();
                 let registration =
                     register_with_retry(paths.clone(), Arc::clone(&hosts), socket.clone(), Arc::clone(&taken));
                 let _registration = AbortOnDropHandle::new(tokio::spawn(registration));
-                known.insert(socket, Known { mark, taken, _registration });
+                known.insert(socket, Known { mark: Some(mark), taken, _registration });
             }
         }
     }
@@ -177,4 +183,79 @@ async fn register(
     // A rejected plugin may exit at once, so errors are ignored.
     let _ = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.notify_registration_status(status)).await;
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    use pintle_proto::pluginregistration::registration_server::{Registration, RegistrationServer};
+    use tokio::net::UnixListener;
+    use tokio::sync::watch;
+    use tokio_stream::wrappers::UnixListenerStream;
+    use tonic::{Request, Response, Status};
+
+    use super::*;
+
+    struct Driver;
+
+    #[async_trait]
+    impl Registration for Driver {
+        async fn get_info(&self, _: Request<api::InfoRequest>) -> Result<Response<api::PluginInfo>, Status> {
+            let (r#type, name) = ("DRAPlugin".to_owned(), "gpu".to_owned());
+            Ok(Response::new(api::PluginInfo { r#type, name, ..Default::default() }))
+        }
+
+        async fn notify_registration_status(
+            &self,
+            _: Request<api::RegistrationStatus>,
+        ) -> Result<Response<api::RegistrationStatusResponse>, Status> {
+            Ok(Response::new(api::RegistrationStatusResponse {}))
+        }
+    }
+
+    /// Publishes the socket that it would call.
+    struct Handler(watch::Sender<Option<PathBuf>>);
+
+    #[async_trait]
+    impl PluginHandler for Handler {
+        fn kind(&self) -> &'static str {
+            "DRAPlugin"
+        }
+
+        async fn take(&self, plugin: &PluginInfo) -> Result<(), String> {
+            self.0.send_replace(Some(plugin.socket.clone()));
+            Ok(())
+        }
+
+        async fn forget(&self, _: &str) {
+            self.0.send_replace(None);
+        }
+    }
+
+    #[tokio::test]
+    async fn after_a_failed_rolling_update_the_old_socket_is_used_again() {
+        let directory = tempfile::tempdir().expect("directory");
+        let paths = KubeletPaths::new(directory.path());
+        let [old, new] = ["old.sock", "new.sock"].map(|name| paths.root().join(DIRECTORY).join(name));
+        fs::create_dir_all(paths.root().join(DIRECTORY)).expect("created");
+        let (sender, mut used) = watch::channel(None);
+        let _watcher = AbortOnDropHandle::new(tokio::spawn(run(paths, vec![Arc::new(Handler(sender))])));
+        let serve = |socket: &Path| {
+            let incoming = UnixListenerStream::new(UnixListener::bind(socket).expect("bound"));
+            let server = tonic::transport::Server::builder().add_service(RegistrationServer::new(Driver));
+            AbortOnDropHandle::new(tokio::spawn(server.serve_with_incoming(incoming)))
+        };
+        let mut expect = async |socket: Option<&PathBuf>| {
+            let reached = clock::timeout(Duration::from_secs(60), used.wait_for(|used| used.as_ref() == socket)).await;
+            assert!(matches!(reached, Ok(Ok(_))), "the handler does not use {socket:?}");
+        };
+
+        let _old = serve(&old);
+        expect(Some(&old)).await;
+        let _new = serve(&new);
+        expect(Some(&new)).await;
+        fs::remove_file(&new).expect("removed");
+        expect(Some(&old)).await;
+        fs::remove_file(&old).expect("removed");
+        expect(None).await;
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Wire;
+use pintle_api::amounts;
 use pintle_api::quantity::Quantity;
 use pintle_proto::cri_v1::LinuxContainerResources;
 use serde_json::{Value, json};
@@ -120,6 +121,23 @@ pub fn pod_requests(pod: &Pod) -> Amounts {
     requests.0.extend(Amounts::pod_level_requests(pod).0);
     requests.add(&overhead(pod));
     requests
+}
+
+/// The pod's `status.allocatedResources`: its requests without the overhead.
+pub(crate) fn allocated(pod: &Pod) -> Option<BTreeMap<String, Wire>> {
+    let spec = pod.spec.as_ref()?;
+    if spec.resources.is_none() && containers(pod).all(|container| Amounts::requests(container).0.is_empty()) {
+        return None;
+    }
+    let slim =
+        |container: &Container| json!({ "resources": container.resources, "restartPolicy": container.restart_policy });
+    let (apps, init): (Vec<_>, Vec<_>) =
+        (spec.containers.iter().map(slim).collect(), spec.init_containers.iter().flatten().map(slim).collect());
+    let pod = json!({ "spec": { "resources": spec.resources, "containers": apps, "initContainers": init } });
+    let requests = amounts::held(&pod, amounts::Side::Requests);
+    let requests: BTreeMap<_, _> =
+        requests.iter().map(|(name, amount)| (name.to_owned(), Wire(amount.to_string()))).collect();
+    Some(requests).filter(|requests| !requests.is_empty())
 }
 
 /// The limits of the whole pod, with its overhead: `spec.resources`, or else the total if all containers have one.

@@ -88,13 +88,26 @@ pub async fn set_up(
         };
         published.map_err(|error| failed(Chain(&error).to_string()))?;
     }
-    if let Some(claim) = claim_of(pod, volume).filter(|claim| loaded.grows(claim)) {
+    let Some(claim) = claim_of(pod, volume) else { return Ok(()) };
+    let secrets = async || match &source.expand_secret {
+        Some(secret) => secret_of(context, secret).await,
+        None => Ok(BTreeMap::new()),
+    };
+    let known = expansion::KnownSize::of(dirs, &volume.name);
+    let shared = loaded.shared_size(&claim);
+    if loaded.grows(&claim) {
         let size = size_of(&loaded.volume(pod, volume, &claim)?);
-        let secrets = match &source.expand_secret {
-            Some(secret) => secret_of(context, secret).await,
-            None => Ok(BTreeMap::new()),
-        };
-        expansion::grow(context, pod, dirs, source, (&claim, &size), secrets).await;
+        if expansion::grow(context, pod, dirs, source, (&claim, &size), secrets().await).await && shared.is_some() {
+            known.set(&size).map_err(failed)?;
+        }
+    } else if let Some(size) = shared {
+        let before = known.get();
+        // Another node has expanded the volume, and has updated the PVC.
+        let is_behind = before.is_some_and(|before| before < size);
+        if before.is_none() || is_behind && expansion::follow(context, pod, dirs, source, &size, secrets().await).await
+        {
+            known.set(&size).map_err(failed)?;
+        }
     }
     Ok(())
 }

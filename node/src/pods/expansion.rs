@@ -3,13 +3,16 @@
 //! Invariant: a volume that cannot be expanded stays mounted at its old size, and blocks no pod from starting.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use pintle_api::quantity::Quantity;
+use pintle_base::durable;
 use pintle_base::error::Chain;
 use pintle_client::object::{reference, time_now};
+use pintle_rules::claims;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -53,31 +56,59 @@ pub fn is_due(claim: &PersistentVolumeClaim) -> bool {
     }
 }
 
-/// Expands the file system to `size`, and reports the result in the PVC's status and in a pod event. `secrets` holds
-/// the driver's secrets, or the error from reading them.
-pub async fn grow(
+/// The capacity of a PVC that several nodes mount, each of which must expand it.
+pub fn shared_size(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let is_shared = claim.spec.as_ref()?.access_modes.as_ref()?.iter().any(|mode| mode == "ReadWriteMany");
+    let is_exempt = claims::annotation(&claim.metadata, "volume.kubernetes.io/node-expansion-not-required").is_some();
+    let size = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?;
+    (is_shared && !is_exempt).then_some(&size.0)
+}
+
+/// The file that records up to which size this node has expanded a shared volume of a pod.
+pub struct KnownSize(PathBuf);
+
+impl KnownSize {
+    pub fn of(dirs: &PodDirs, volume: &str) -> Self {
+        Self(dirs.root().join(format!("size-of-{volume}")))
+    }
+
+    pub fn get(&self) -> Option<Quantity> {
+        std::fs::read_to_string(&self.0).ok()?.parse().ok()
+    }
+
+    pub fn set(&self, size: &Quantity) -> Result<(), String> {
+        durable::replace(&self.0, size.to_string().as_bytes())
+            .map_err(|error| format!("record the volume's size: {error}"))
+    }
+}
+
+/// Expands a shared volume to the `size` that its PVC has already. Returns false if that should be retried.
+pub async fn follow(
     context: &Context,
     pod: &Pod,
     dirs: &PodDirs,
     source: &Source,
-    (claim, size): (&str, &Quantity),
+    size: &Quantity,
     secrets: Result<BTreeMap<String, String>, String>,
-) {
+) -> bool {
+    !matches!(expand(context, pod, dirs, source, size, secrets).await, Outcome::Failed(_))
+}
+
+/// Calls the driver, and reports the result in a pod event.
+async fn expand(
+    context: &Context,
+    pod: &Pod,
+    dirs: &PodDirs,
+    source: &Source,
+    size: &Quantity,
+    secrets: Result<BTreeMap<String, String>, String>,
+) -> Outcome {
     let outcome = match secrets {
         Ok(secrets) => Outcome::of(context.drivers.expand(dirs, source, secrets, size.units()).await),
         Err(text) => Outcome::Failed(text),
     };
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
-    let update = async {
-        let change = change(&claims.get(claim).await?, size, &outcome);
-        claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(change)).await
-    };
-    if let Err(error) = update.await {
-        tracing::warn!(error = %Chain(&error), claim, "cannot record the volume expansion in the PVC, will retry");
-    }
     let (name, about) = (&source.name, reference(pod));
-    match outcome {
+    match &outcome {
         Outcome::Grown => {
             let text = format!("MountVolume.NodeExpandVolume succeeded for volume \"{name}\"");
             context.recorder.normal(about, "FileSystemResizeSuccessful", text);
@@ -87,6 +118,30 @@ pub async fn grow(
             context.recorder.warning(about, "VolumeResizeFailed", text);
         }
     }
+    outcome
+}
+
+/// Expands the file system to `size`, and reports the result in the PVC's status and in a pod event. `secrets` holds
+/// the driver's secrets, or the error from reading them. Returns true on success.
+pub async fn grow(
+    context: &Context,
+    pod: &Pod,
+    dirs: &PodDirs,
+    source: &Source,
+    (claim, size): (&str, &Quantity),
+    secrets: Result<BTreeMap<String, String>, String>,
+) -> bool {
+    let outcome = expand(context, pod, dirs, source, size, secrets).await;
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
+    let update = async {
+        let change = change(&claims.get(claim).await?, size, &outcome);
+        claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(change)).await
+    };
+    if let Err(error) = update.await {
+        tracing::warn!(error = %Chain(&error), claim, "cannot record the volume expansion in the PVC, will retry");
+    }
+    outcome == Outcome::Grown
 }
 
 /// Builds the merge patch that records `outcome` in the PVC's status.

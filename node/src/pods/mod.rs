@@ -10,6 +10,7 @@ pub mod admission;
 pub mod config;
 mod credential_plugin;
 mod csi_volumes;
+mod deferred;
 mod dispatch;
 mod env_files;
 mod expansion;
@@ -27,6 +28,7 @@ mod probes;
 mod pull_records;
 pub mod references;
 mod resize;
+mod restart_all;
 pub(crate) mod sandbox_metadata;
 mod security;
 mod shutdown;
@@ -56,6 +58,7 @@ pub use statuses::{PodId, Statuses};
 use crate::cgroups::Cgroups;
 use crate::csi::Drivers;
 use crate::devices::Devices;
+use crate::dra::Dra;
 use crate::pod_spec;
 use crate::pod_spec::resources::Amounts;
 use crate::policies::Guard;
@@ -103,8 +106,13 @@ pub struct Context {
     pub pressed: watch::Sender<NodePressure>,
     /// The resources and host ports allocated to each pod, by uid.
     pub claims: Mutex<BTreeMap<String, Allocation>>,
+    deferred: Mutex<deferred::Deferred>,
     pull_records: pull_records::PullRecords,
     pub(crate) node_logins: node_logins::NodeLogins,
+    pub(crate) dra: Arc<Dra>,
+    pub(crate) clones: crate::volumes::clones::Clones,
+    /// The cluster CIDRs.
+    pub(crate) pod_networks: Vec<ipnet::IpNet>,
     client: kube::Client,
 }
 
@@ -124,6 +132,9 @@ impl Context {
             retained_logs: OnceLock::new(),
             pull_records: pull_records::PullRecords::new(&node.data_dir),
             node_logins: node_logins::NodeLogins::default(),
+            dra: Arc::new(Dra::new(client.clone(), &node.data_dir, &node.name)),
+            clones: Default::default(),
+            pod_networks: Vec::new(),
             node_name: node.name,
             data_dir: node.data_dir,
             host_ips: node.host_ips,
@@ -144,6 +155,7 @@ impl Context {
             evictions: Evictions::default(),
             pressed: node.pressed,
             claims: Mutex::default(),
+            deferred: Mutex::default(),
             client,
         }
     }
@@ -156,11 +168,7 @@ impl Context {
 
     /// Returns the total allocation of all pods except the one with this uid.
     pub fn others(&self, uid: &str) -> Allocation {
-        let mut total = Allocation::default();
-        for (_, claims) in self.claims.lock().iter().filter(|(other, _)| *other != uid) {
-            total.add(claims);
-        }
-        total
+        deferred::sum(&self.claims.lock(), uid)
     }
 
     /// Reads this node's Node from the API; `None` on an error or timeout.

@@ -49,6 +49,8 @@ const VOLUME: &str = "volume";
 const OWNER: &str = "owner";
 /// Key that is present while a PVC waits for node expansion.
 const GROWS: &str = "grows";
+/// Key of the capacity of a PVC that every node must expand, once one has done so.
+const SHARED_SIZE: &str = "shared-size";
 /// Key of the spec of an object, as JSON.
 const SPEC: &str = "spec";
 /// Name prefixes of these kinds in a checkpoint. ConfigMap names contain no slash, so they cannot collide.
@@ -161,6 +163,11 @@ impl Loaded {
     /// Whether a PVC is waiting for node expansion.
     pub fn grows(&self, claim: &str) -> bool {
         self.0.get(&(Kind::Claim, claim.to_owned())).is_some_and(|data| data.contains_key(GROWS))
+    }
+
+    /// See [`expansion::shared_size`].
+    pub(super) fn shared_size(&self, claim: &str) -> Option<pintle_api::quantity::Quantity> {
+        std::str::from_utf8(self.0.get(&(Kind::Claim, claim.to_owned()))?.get(SHARED_SIZE)?).ok()?.parse().ok()
     }
 }
 
@@ -403,6 +410,7 @@ impl References {
         if expansion::is_due(&claim) {
             data.insert(GROWS.to_owned(), Bytes::new());
         }
+        data.extend(expansion::shared_size(&claim).map(|size| (SHARED_SIZE.to_owned(), Bytes::from(size.to_owned()))));
         Ok(Some(data))
     }
 }

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::admission::{self, Host};
 use super::observed::{Observed, ObservedContainer};
-use crate::pod_spec::members;
+use crate::pod_spec::members::{self, Member};
 
 /// Why a resize is pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +21,10 @@ pub struct Pending {
     pub message: String,
 }
 
-/// The resources allocated to the containers of one pod, by name.
+/// The key of the pod's own `resources` in [`Sizes`]. No container can have this name.
+const POD: &str = "";
+
+/// The resources allocated to one pod, and to its containers by name.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes(BTreeMap<String, ResourceRequirements>);
 
@@ -31,7 +35,24 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 
 fn of_spec(pod: &Pod) -> BTreeMap<String, ResourceRequirements> {
     let all = members::init(pod).chain(members::apps(pod));
-    all.map(|container| (container.name.clone(), container.resources.clone().unwrap_or_default())).collect()
+    let containers = all.map(|container| (container.name.clone(), container.resources.clone().unwrap_or_default()));
+    containers.chain([(POD.to_owned(), pod_level(pod))]).collect()
+}
+
+/// The pod's `spec.resources`.
+pub fn pod_level(pod: &Pod) -> ResourceRequirements {
+    pod.spec.as_ref().and_then(|spec| spec.resources.clone()).unwrap_or_default()
+}
+
+/// The pod-level resources that an earlier agent has applied. Releases that cannot resize them report no
+/// `allocatedResources`.
+pub fn reported_pod_level(pod: &Pod) -> ResourceRequirements {
+    let reported =
+        pod.status.as_ref().filter(|status| status.allocated_resources.is_some() || status.resources.is_some());
+    let is_defined = pod.spec.as_ref().is_some_and(|spec| spec.resources.is_some());
+    reported
+        .filter(|_| is_defined)
+        .map_or_else(|| pod_level(pod), |status| status.resources.clone().unwrap_or_default())
 }
 
 impl Sizes {
@@ -39,6 +60,7 @@ impl Sizes {
     /// started.
     pub fn of(pod: &Pod) -> Self {
         let mut sizes = of_spec(pod);
+        sizes.insert(POD.to_owned(), reported_pod_level(pod));
         for status in statuses(pod).filter(|status| status.container_id.is_some()) {
             if let (Some(size), Some(reported)) = (sizes.get_mut(&status.name), &status.resources) {
                 size.clone_from(reported);
@@ -72,6 +94,7 @@ impl Sizes {
         }
         let mut held = Pod::clone(pod);
         if let Some(spec) = &mut held.spec {
+            spec.resources = self.0.get(POD).filter(|size| **size != ResourceRequirements::default()).cloned();
             for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
                 container.resources = self.0.get(&container.name).cloned();
             }
@@ -80,23 +103,41 @@ impl Sizes {
     }
 }
 
-/// The pod with the resources that its running containers still have; `None` if they are those of its spec.
-pub fn as_running(
-    pod: &Arc<Pod>,
-    observed: &Observed,
-    given: &BTreeMap<String, ResourceRequirements>,
-) -> Option<Arc<Pod>> {
+/// The resources that a running container has.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Given {
+    pub own: ResourceRequirements,
+    /// The pod's at that time. A container without a limit has the pod's.
+    pod: ResourceRequirements,
+}
+
+impl Given {
+    pub fn of(pod: &Pod, container: &Container) -> Self {
+        Self { own: container.resources.clone().unwrap_or_default(), pod: pod_level(pod) }
+    }
+
+    /// The request and the effective limit of a resource.
+    fn amounts(&self, name: &str) -> [Option<&Quantity>; 2] {
+        let [request, limit, inherited] =
+            [&self.own.requests, &self.own.limits, &self.pod.limits].map(|amounts| amounts.as_ref()?.get(name));
+        [request, limit.or(inherited)]
+    }
+}
+
+/// The pod with the resources that its running containers still have; `None` if none of them waits for a resize.
+pub fn as_running(pod: &Arc<Pod>, observed: &Observed, given: &BTreeMap<String, Given>) -> Option<Arc<Pod>> {
     let mut sizes = Sizes(of_spec(pod));
     for running in observed.containers.iter().filter(|container| container.running()) {
-        if let (Some(size), Some(has)) = (sizes.0.get_mut(&running.name), given.get(&running.id)) {
-            size.clone_from(has);
+        let waits = |spec: &Member<'_>| action(pod, spec, running, given).is_some();
+        if let Some(has) = members::find(pod, &running.name).filter(waits).and(given.get(&running.id)) {
+            sizes.0.extend([(running.name.clone(), has.own.clone()), (POD.to_owned(), has.pod.clone())]);
         }
     }
     sizes.differ(pod).then(|| sizes.hold(pod))
 }
 
 /// Fills in the resources of running containers that `given` lacks, from the pod's status or else its spec.
-pub fn adopt(given: &mut BTreeMap<String, ResourceRequirements>, pod: &Pod, observed: &Observed) {
+pub fn adopt(given: &mut BTreeMap<String, Given>, pod: &Pod, observed: &Observed) {
     given.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
     for running in observed.containers.iter().filter(|container| container.running()) {
         if given.contains_key(&running.id) {
@@ -105,8 +146,8 @@ pub fn adopt(given: &mut BTreeMap<String, ResourceRequirements>, pod: &Pod, obse
         let is_same =
             |status: &&ContainerStatus| status.container_id.as_deref().is_some_and(|id| id.ends_with(&running.id));
         let reported = statuses(pod).find(is_same).and_then(|status| status.resources.clone());
-        let size = reported.or_else(|| members::find(pod, &running.name)?.resources.clone()).unwrap_or_default();
-        given.insert(running.id.clone(), size);
+        let own = reported.or_else(|| members::find(pod, &running.name)?.resources.clone()).unwrap_or_default();
+        given.insert(running.id.clone(), Given { own, pod: reported_pod_level(pod) });
     }
 }
 
@@ -120,18 +161,13 @@ pub enum ResizeAction {
 /// Returns the resize action that a running container needs, if any. `given` holds the current resources by container
 /// id.
 pub fn action(
+    pod: &Pod,
     container: &Container,
     current: &ObservedContainer,
-    given: &BTreeMap<String, ResourceRequirements>,
+    given: &BTreeMap<String, Given>,
 ) -> Option<ResizeAction> {
-    let (has, wants) = (given.get(&current.id)?, container.resources.clone().unwrap_or_default());
-    let changed = |name: &str| {
-        let of = |size: &ResourceRequirements| {
-            [&size.requests, &size.limits]
-                .map(|amounts| amounts.as_ref().and_then(|amounts| amounts.get(name).cloned()))
-        };
-        of(has) != of(&wants)
-    };
+    let (has, wants) = (given.get(&current.id)?, Given::of(pod, container));
+    let changed = |name: &str| has.amounts(name) != wants.amounts(name);
     if !["cpu", "memory"].into_iter().any(changed) {
         return None;
     }
@@ -194,7 +230,8 @@ mod tests {
         };
         let observed = Observed { containers: vec![running.clone()], ..Observed::default() };
         let mut given = BTreeMap::new();
-        let of = |pod: &Pod, given: &BTreeMap<_, _>| action(&members::find(pod, "a").expect("there"), &running, given);
+        let of =
+            |pod: &Pod, given: &BTreeMap<_, _>| action(pod, &members::find(pod, "a").expect("there"), &running, given);
         adopt(&mut given, &pod("1", reported("500m")), &observed);
         assert_eq!(of(&pod("500m", json!({})), &given), None);
         assert_eq!(of(&pod("1", json!({})), &given), Some(ResizeAction::InPlace));
@@ -202,6 +239,10 @@ mod tests {
         let size = json!({ "requests": { "cpu": "500m" }, "limits": { "memory": "1Gi" } });
         larger.spec.as_mut().expect("spec").containers[0].resources = serde_json::from_value(size).expect("size");
         assert_eq!(of(&larger, &given), Some(ResizeAction::Restart));
+        let mut limited = Pod::clone(&pod("500m", json!({})));
+        limited.spec.as_mut().expect("spec").resources =
+            serde_json::from_value(json!({ "limits": { "cpu": "1" } })).expect("size");
+        assert_eq!(of(&limited, &given), Some(ResizeAction::InPlace), "it inherits the pod's limit");
         adopt(&mut given, &larger, &Observed::default());
         assert!(given.is_empty(), "what is gone is forgotten");
     }

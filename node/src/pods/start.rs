@@ -138,11 +138,18 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
     loaded.map_err(|error| Chain(&error).to_string())?.handler(pod)
 }
 
-/// Sets up the volumes, then creates the sandbox.
+/// Sets up the volumes and the devices of claims, then creates the sandbox.
 pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Unready> {
     volumes(context, pod, dirs, Stage::Start)
         .await
         .inspect_err(|unready| record_mount_failure(context, pod, unready))?;
+    if context.runtime.is_real() {
+        context.dra.prepare(pod).await.map_err(|text| {
+            let text = format!("Failed to prepare dynamic resources: {text}");
+            context.recorder.warning(reference(pod.as_ref()), "FailedPrepareDynamicResources", text.clone());
+            Unready::Failed(text)
+        })?;
+    }
     run_sandbox(context, pod, dirs, attempt).await.map_err(|text| {
         let text = format!("Failed to create pod sandbox: {text}");
         context.recorder.warning(reference(pod.as_ref()), "FailedCreatePodSandBox", text.clone());
@@ -259,6 +266,7 @@ pub async fn prepare<'a>(
     let mut config =
         config::container(pod, container, &context.facts, parts).map_err(|error| config_error(error.to_string()))?;
     if context.runtime.is_real() {
+        config.cdi_devices.extend(claimed_devices(context, pod, container).await.map_err(config_error)?);
         // The sandbox may be older than the runtime's driver, or than this agent's rule for the QoS class.
         let cgroup = context.cgroups.find_pod(&dirs.uid());
         let cgroup = cgroup.ok_or_else(|| config_error("the pod's cgroup is gone; delete the pod".to_owned()))?;
@@ -298,6 +306,16 @@ async fn needed(context: &Context, pod: &Pod, container: &Member<'_>) -> Result<
         return Ok(ContainerAllocateResponse::default());
     }
     context.devices.give(&wish).await.map_err(|error| format!("Allocate failed due to {}", Chain(&error)))
+}
+
+/// The devices of the container's ResourceClaims.
+async fn claimed_devices(context: &Context, pod: &Pod, container: &Container) -> Result<Vec<api::CdiDevice>, String> {
+    let ids = context.dra.cdi_ids(pod, container).await?;
+    // A runtime without CDI would start the container without its devices.
+    if !ids.is_empty() && !context.runtime.supports_cdi().await.map_err(|error| Chain(&error).to_string())? {
+        return Err("the container's devices need CDI: use containerd 2, or 1.7 with `enable_cdi = true`".to_owned());
+    }
+    Ok(ids.into_iter().map(|name| api::CdiDevice { name }).collect())
 }
 
 /// [`images::ensure`], with the events that name the reason of a failure.

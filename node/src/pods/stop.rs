@@ -123,9 +123,13 @@ pub async fn one(
             StopReason::Startup(_) => format!("Container {} failed startup probe, will be restarted", spec.name),
             StopReason::SpecChanged => format!("Container {} definition changed, will be restarted", spec.name),
             StopReason::Resized => format!("Container {} resize requires restart", spec.name),
+            StopReason::RestartAll => format!("Container {} is stopped to restart all containers", spec.name),
             StopReason::Unknown => format!("Container {} is in an unknown state, will be restarted", spec.name),
         };
         context.recorder.normal(about(pod, spec), "Killing", text);
+    }
+    if *why == StopReason::RestartAll {
+        return context.runtime.stop_container(id, Duration::ZERO).await; // as the kubelet: no hook, no grace period
     }
     let (_fixed, deadline) = watch::channel(clock::now() + seconds(grace_period(pod, spec.as_ref(), why)));
     let ending = Ending { context, pod, observed, deadline, running: watch::Sender::default() };
@@ -137,7 +141,7 @@ fn grace_period(pod: &Pod, container: Option<&Member<'_>>, why: &StopReason) -> 
     let probe = container.and_then(|container| match why {
         StopReason::Liveness(_) => container.liveness_probe.as_ref(),
         StopReason::Startup(_) => container.startup_probe.as_ref(),
-        StopReason::SpecChanged | StopReason::Resized | StopReason::Unknown => None,
+        StopReason::SpecChanged | StopReason::Resized | StopReason::RestartAll | StopReason::Unknown => None,
     });
     let own = probe.and_then(|probe| probe.termination_grace_period_seconds);
     own.map_or_else(|| config::grace(pod), |seconds| seconds.clamp(0, config::GRACE_MAX))

@@ -25,7 +25,8 @@ use super::observed::{Observed, ObservedContainer};
 use super::oom::OomKills;
 use super::plan::{self, Action, Memory, Plan, Verdict};
 use super::probers::Probers;
-use super::resize::Sizes;
+use super::resize::{Given, Sizes};
+use super::restart_all::{self, RestartAll};
 use super::statuses::PodId;
 use super::{Context, Wanted, log_files, resize, start, status, stop};
 use crate::cgroups::Limits;
@@ -58,6 +59,8 @@ enum SyncError {
     Devices(#[source] io::Error),
     #[error("unmount the pod's volumes")]
     Volumes(#[from] MountError),
+    #[error("unprepare the pod's ResourceClaims: {0}")]
+    Claims(String),
 }
 
 /// The step after a sync.
@@ -93,8 +96,6 @@ pub struct Worker {
     sizes: Option<Sizes>,
     /// The assumed limits of the pod's cgroup. A running pod keeps those it started with until it is resized.
     limits: Option<Limits>,
-    /// Whether updating the cgroup's limits failed in the last sync.
-    limits_refused: bool,
     /// Whether a terminated pod's volumes have been released.
     released: bool,
 }
@@ -134,7 +135,6 @@ impl Worker {
             parting: None,
             sizes: None,
             limits: None,
-            limits_refused: false,
             released: false,
         })
     }
@@ -200,6 +200,13 @@ impl Worker {
         self.memory.probed = self.probers.found();
         let plan = plan::plan(pod, &observed, &self.memory, nanos());
         self.read_termination_messages(pod, &observed).await;
+        // Before the pod's end is reported, because its claims are then deallocated.
+        if !observed.anything_runs() && (wanted.gone || plan::is_ending(pod, &observed, &self.memory)) {
+            Box::pin(self.context.dra.release(&self.id.uid)).await.map_err(|text| {
+                self.context.recorder.warning(reference(pod.as_ref()), "FailedUnprepareDynamicResources", text.clone());
+                SyncError::Claims(text)
+            })?;
+        }
         let status = self.report(pod, &observed);
         if !plan.actions.is_empty() {
             Box::pin(self.act(pod, &observed, plan)).await?;
@@ -230,6 +237,9 @@ impl Worker {
         if self.context.runtime.is_real() {
             self.oom_kills.correct(pod, &mut observed, || self.context.cgroups.oom_kills(&self.id.uid));
         }
+        if pod.metadata.deletion_timestamp.is_none() && self.memory.verdict.is_none() && !is_over(pod) {
+            restart_all::mark(pod, &mut observed);
+        }
         Ok(observed)
     }
 
@@ -241,40 +251,53 @@ impl Worker {
         }
         self.memory.pending = None;
         if sizes.differ(pod) {
-            let host = start::host(&self.context, pod, self.context.others(&self.id.uid)).await?;
-            self.memory.pending = sizes.take(pod, &host);
-            let held = sizes.hold(pod);
-            if let Some(claims) = self.context.claims.lock().get_mut(&self.id.uid) {
-                *claims = Allocation::of(&held);
+            let host = start::host(&self.context, pod, Allocation::default()).await?;
+            // Locked throughout, so that two pods cannot take the same room.
+            let mut claims = self.context.claims.lock();
+            let others = self.context.deferred.lock().enter(pod, claims.clone(), &host.allocatable, clock::now());
+            self.memory.pending = sizes.take(pod, &Host { others, ..host });
+            if let Some(own) = claims.get_mut(&self.id.uid) {
+                *own = Allocation::of(&sizes.hold(pod));
             }
+        }
+        if self.memory.pending.is_none() {
+            self.context.deferred.lock().leave(&self.id.uid);
         }
         let held = sizes.hold(pod);
         resize::adopt(&mut self.memory.given, &held, observed);
-        if self.context.runtime.is_real() {
-            Box::pin(self.resize_cgroup(&held, observed)).await;
+        let running = resize::as_running(&held, observed, &self.memory.given);
+        if self.context.runtime.is_real() && pod.metadata.deletion_timestamp.is_none() {
+            let error =
+                Box::pin(self.resize_cgroup(&held, running.as_deref())).await.err().map(|error| error.to_string());
+            if let Some(error) = &error {
+                let text = format!("Failed to resize the pod's cgroup, will retry: {error}");
+                self.context.recorder.warning(reference(pod.as_ref()), "ResizeError", text);
+            }
+            self.memory.resize_error = error;
+        }
+        let has = self.memory.pod_level.get_or_insert_with(|| resize::reported_pod_level(pod));
+        if running.is_none() && self.memory.resize_error.is_none() {
+            *has = resize::pod_level(&held);
         }
         Ok(held)
     }
 
     /// Raises the limits of the pod's cgroup before its containers grow, and lowers them after they have shrunk.
-    async fn resize_cgroup(&mut self, pod: &Arc<Pod>, observed: &Observed) {
+    /// `running` is the pod with the resources that its containers still have.
+    async fn resize_cgroup(&mut self, pod: &Pod, running: Option<&Pod>) -> io::Result<()> {
         let cgroups = &self.context.cgroups;
         let mut limits = cgroups.limits(pod);
-        if let Some(running) = resize::as_running(pod, observed, &self.memory.given) {
-            limits = limits.covering(&cgroups.limits(&running));
+        if let Some(before) = &self.limits {
+            cgroups.check_memory(&self.id.uid, before, &limits)?;
         }
-        self.limits_refused = false;
-        if self.limits.as_ref() == Some(&limits) || pod.metadata.deletion_timestamp.is_some() {
-            return;
+        if let Some(running) = running {
+            limits = limits.covering(&cgroups.limits(running));
         }
-        match cgroups.resize_pod(&self.id.uid, &limits).await {
-            Ok(()) => self.limits = Some(limits),
-            Err(error) => {
-                self.limits_refused = true;
-                let text = format!("Failed to resize the pod's cgroup, will retry: {error}");
-                self.context.recorder.warning(reference(pod.as_ref()), "ResizeError", text);
-            }
+        if self.limits.as_ref() != Some(&limits) {
+            cgroups.resize_pod(&self.id.uid, &limits).await?;
+            self.limits = Some(limits);
         }
+        Ok(())
     }
 
     /// Decides whether the agent itself terminates the pod: on eviction, failed admission or `activeDeadlineSeconds`.
@@ -402,7 +425,7 @@ impl Worker {
         let size = resources::linux(pod, &container, self.context.facts.memory);
         let resized = self.context.runtime.resize_container(id, size).await;
         if resized.is_ok() {
-            self.memory.given.insert(id.to_owned(), container.resources.clone().unwrap_or_default());
+            self.memory.given.insert(id.to_owned(), Given::of(pod, &container));
         }
         self.note(id, resized.map_err(|error| ("ResizeError", Chain(&error).to_string())), RETRY_FIRST);
     }
@@ -439,11 +462,15 @@ impl Worker {
             self.memory.restarted(name, finished, nanos());
             self.back_off_event(pod, &container, finished);
         }
+        let restart = RestartAll::of(pod, observed).filter(|restart| restart.first.is_none());
+        if let Some(restart) = restart.filter(|_| result.is_ok() && container.role != Role::Ephemeral) {
+            self.memory.restarted(restart_all::BACKOFF, restart.trigger.finished_at, nanos());
+        }
         let first = if image { limits::BACKOFF_FIRST } else { RETRY_FIRST };
         match result {
             Ok(id) => {
                 self.note(name, Ok(()), first);
-                self.memory.given.insert(id.clone(), container.resources.clone().unwrap_or_default());
+                self.memory.given.insert(id.clone(), Given::of(pod, &container));
                 let hook = start::post_start(&context, pod, &container, observed, id);
                 until_deleted(&mut self.wanted, hook).await.is_some()
             }
@@ -494,7 +521,7 @@ impl Worker {
         {
             limit = limit.min(until(at).max(Duration::from_millis(10)));
         }
-        if self.memory.pending.is_some() || self.limits_refused {
+        if self.memory.pending.is_some() || self.memory.resize_error.is_some() {
             limit = limit.min(limits::RESIZE_RETRY);
         }
         if initializing(pod, observed) {

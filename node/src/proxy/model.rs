@@ -67,8 +67,8 @@ pub struct HealthCheck {
     pub endpoints: usize,
 }
 
-/// Builds the model, skipping malformed parts of objects. The cluster DNS address is omitted, because the agent serves
-/// it.
+/// Builds the model, skipping malformed parts of objects. The agent serves the cluster DNS address itself, unless an
+/// installed DNS server is ready.
 pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings: &Settings) -> Model {
     let slices = proxied(slices);
     let slices = Slices::of(&slices);
@@ -77,10 +77,19 @@ pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings:
     for service in in_order(services) {
         let Some(spec) = &service.spec else { continue };
         let all = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
-        if let Some(cluster_ip) = of_family(all.filter(|ip| **ip != settings.dns_address), settings.family).next() {
+        if let Some(cluster_ip) = of_family(all, settings.family).next() {
             add(service, spec, cluster_ip, slices.of_family(service, settings.family), &taken, settings, &mut model);
         }
     }
+    let dns = settings.dns_address.parse::<IpAddr>().ok();
+    model.retain(|front, route| {
+        if !matches!(front, Front::Address(address, ..) if Some(*address) == dns) {
+            return true;
+        }
+        // The address is local, so it is also the source of this node's own queries, which then need SNAT.
+        route.inside = Some(route.backs.clone());
+        !route.backs.is_empty()
+    });
     model
 }
 
@@ -114,11 +123,12 @@ pub fn health_checks(
     in_order(services).into_iter().filter(wanted).filter_map(check).collect()
 }
 
-/// Like kube-proxy, leaves out the slices that are labelled as headless, whatever their Service says.
+/// Like kube-proxy, leaves out the slices that are labelled as headless, whatever their Service says. Also
+/// leaves out other agents as DNS servers.
 fn proxied(slices: &[Arc<EndpointSlice>]) -> Vec<Arc<EndpointSlice>> {
     let is_headless =
         |slice: &EndpointSlice| slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HEADLESS));
-    slices.iter().filter(|slice| !is_headless(slice)).cloned().collect()
+    slices.iter().filter(|slice| !is_headless(slice) && !pintle_dataplane::dns::is_of_agents(slice)).cloned().collect()
 }
 
 /// Returns the Services to proxy, oldest first, because the older one wins a conflict.
@@ -530,6 +540,29 @@ mod tests {
                 "2001:db8::1:80/tcp -> [fd00:244::2:8080] masquerade from ::/128",
                 "fd00:96::5:80/tcp -> [fd00:244::2:8080]"
             ]
+        );
+    }
+
+    #[test]
+    fn the_dns_address_is_proxied_only_to_an_installed_server_that_is_ready() {
+        let mut dns =
+            Service::clone(&service(json!({ "clusterIP": "10.96.0.10", "ports": [{ "name": "http", "port": 53 }] })));
+        dns.metadata.namespace = Some("kube-system".into());
+        let fronts = |is_ready: bool, manager: &str| {
+            let endpoint =
+                json!({ "addresses": ["10.244.1.5"], "conditions": { "ready": is_ready, "serving": is_ready } });
+            let mut slice = EndpointSlice::clone(&slice(json!([endpoint])));
+            slice.metadata.namespace.clone_from(&dns.metadata.namespace);
+            slice
+                .metadata
+                .labels
+                .get_or_insert_default()
+                .insert("endpointslice.kubernetes.io/managed-by".into(), manager.into());
+            build(&[Arc::new(dns.clone())], &[Arc::new(slice)], &on("w1")).len()
+        };
+        assert_eq!(
+            [fronts(true, "k8s"), fronts(false, "k8s"), fronts(true, pintle_api::node_agent::DNS_MANAGER)],
+            [1, 0, 0]
         );
     }
 }

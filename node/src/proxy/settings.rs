@@ -16,7 +16,7 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 pub struct Settings {
     pub family: Family,
     pub node_name: String,
-    /// The cluster DNS address, which the agent serves itself.
+    /// The cluster DNS address, which the agent serves itself while its Service has no endpoints.
     pub dns_address: String,
     /// The CIDR of all pods. Traffic within it is not masqueraded.
     pub cluster_cidr: String,

@@ -1,4 +1,4 @@
-//! Parses the runtime's own configuration: the cgroup driver and the sandbox image. No I/O.
+//! Parses the runtime's own configuration: the cgroup driver, CDI and the sandbox image. No I/O.
 
 use std::collections::HashMap;
 
@@ -56,6 +56,13 @@ pub(super) fn cgroup_driver(response: Option<RuntimeConfigResponse>, config: &Va
     if is_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs }
 }
 
+/// Whether the runtime injects CDI devices. containerd 1.6 cannot, 1.7 must be told to, and later ones do by default.
+pub(super) fn supports_cdi(version: &str, config: &Value) -> bool {
+    let is_old =
+        version.strip_prefix("containerd://").is_some_and(|number| number.trim_start_matches('v').starts_with("1."));
+    config["enableCDI"].as_bool().unwrap_or(!is_old)
+}
+
 #[cfg(test)]
 mod tests {
     use prost::Message;
@@ -87,6 +94,19 @@ mod tests {
         for (wire, config, want) in table {
             let response = wire.map(|bytes| RuntimeConfigResponse::decode(bytes).expect("message"));
             assert_eq!(cgroup_driver(response, &config), want, "{wire:?} {config}");
+        }
+    }
+
+    #[test]
+    fn containerd_1_injects_cdi_devices_only_if_told_to() {
+        for (version, setting, want) in [
+            ("containerd://1.6.20~ds1", Value::Null, false),
+            ("containerd://1.7.24", false.into(), false),
+            ("containerd://v1.7.24", true.into(), true),
+            ("containerd://2.4.2", Value::Null, true),
+            ("cri-o://1.36.0", Value::Null, true),
+        ] {
+            assert_eq!(supports_cdi(version, &serde_json::json!({ "enableCDI": setting })), want, "{version}");
         }
     }
 }

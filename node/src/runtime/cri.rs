@@ -176,6 +176,10 @@ impl Runtime for CriRuntime {
         })
     }
 
+    async fn supports_cdi(&self) -> Result<bool, RuntimeError> {
+        Ok(config::supports_cdi(&self.version().await?, &self.configuration().await?))
+    }
+
     async fn cgroup_driver(&self) -> Result<CgroupDriver, RuntimeError> {
         Ok(config::cgroup_driver(self.runtime_config().await?, &self.configuration().await?))
     }

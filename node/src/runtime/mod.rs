@@ -119,6 +119,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn cgroup_driver(&self) -> Result<CgroupDriver, RuntimeError> {
         Ok(CgroupDriver::Cgroupfs)
     }
+    /// Whether containers get the CDI devices in their configuration.
+    async fn supports_cdi(&self) -> Result<bool, RuntimeError> {
+        Ok(true)
+    }
     /// A number that changes whenever a sandbox or container does, if the runtime can provide one without listing them.
     fn state(&self) -> Option<u64> {
         None

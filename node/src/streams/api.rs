@@ -1,5 +1,5 @@
 //! The kubelet API under `nodes/NAME/proxy`: health, pods, stats and metrics in the kubelet's formats. It also lets
-//! servers create and remove local volumes, and collect container logs.
+//! servers create, clone and remove local volumes, and collect container logs.
 //!
 //! It is reached through a server, over the agent's own connection. The read-only paths are also served on the kubelet
 //! [`super::port`], if that is enabled.
@@ -36,6 +36,9 @@ pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: Shared
         async move {
             let (method, path) = (request.method(), request.uri().path());
             Ok::<_, Infallible>(match path.strip_prefix("/volumes/") {
+                Some(name) if method == Method::POST && context.runtime.is_real() => {
+                    clone_volume(name.to_owned(), request.uri().query().unwrap_or_default().to_owned(), &context).await
+                }
                 Some(name) => {
                     let data_dir = context.runtime.is_real().then(|| context.data_dir.clone());
                     volume(method, name.to_owned(), data_dir).await
@@ -131,13 +134,23 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
             })?;
             Ok(json!({}))
         },
+        Method::POST if data_dir.is_none() => |_, _| Ok(Value::Null),
         _ => return refused(StatusCode::METHOD_NOT_ALLOWED),
     };
     let Some(data_dir) = data_dir else {
         return json_response(StatusCode::OK, &json!({ "path": format!("/simulated/{name}") }));
     };
-    let done = tokio::task::spawn_blocking(move || work(data_dir, &name)).await;
-    match done.map_err(io::Error::other).flatten() {
+    volume_response(move || work(data_dir, &name)).await
+}
+
+/// Starts or polls the copy of the volume `source`. The path in the response is null until the copy is complete.
+async fn clone_volume(name: String, source: String, context: &Context) -> Reply {
+    let (clones, data_dir) = (context.clones.clone(), context.data_dir.clone());
+    volume_response(move || Ok(json!({ "path": clones.poll(&data_dir, &name, &source)? }))).await
+}
+
+async fn volume_response(work: impl FnOnce() -> io::Result<Value> + Send + 'static) -> Reply {
+    match tokio::task::spawn_blocking(work).await.map_err(io::Error::other).flatten() {
         Ok(response) => json_response(StatusCode::OK, &response),
         Err(error) => {
             let code = match error.kind() {

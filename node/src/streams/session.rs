@@ -2,6 +2,7 @@
 //!
 //! Invariants: a stream ends when either side closes it; no request from a server can stop a pod from running.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,7 +232,11 @@ impl Sessions {
     async fn node(&self, stream_id: u64, request: &Connect) -> Result<(), Refusal> {
         let internal = |status: tonic::Status| Refusal(500, "InternalError", status.message().to_owned());
         if request.port != 0 {
-            let stream = dial(request, true).await?;
+            // Servers reach the pods of kubelets through an agent. Any other address must be this node's.
+            let networks = &self.context.pod_networks;
+            let is_pod =
+                request.address.parse::<IpAddr>().is_ok_and(|ip| networks.iter().any(|pods| pods.contains(&ip)));
+            let stream = dial(request, !is_pod).await?;
             return self.forward(stream_id, Ok(stream)).await.map_err(internal);
         }
         let (ours, theirs) = tokio::io::duplex(limits::FRAME_BYTES);

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 /// Name prefix of directories that are being deleted. No volume name starts with it.
 const REMOVED: &str = ".removed-";
+/// Name prefix of clones that are being copied.
+const PARTIAL: &str = ".partial-";
 const NAME_MOST: usize = 253;
 
 /// Returns the parent directory of all local volumes.
@@ -17,13 +19,28 @@ fn base_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("local-volumes")
 }
 
-fn volume_dir(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
+pub(super) fn volume_dir(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-' || byte == b'.';
     if name.is_empty() || name.len() > NAME_MOST || name.starts_with('.') || !name.bytes().all(is_plain) {
         let text = format!("{name:?} is not a valid volume name");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     Ok(base_dir(data_dir).join(name))
+}
+
+pub(super) fn partial_dir(data_dir: &Path, name: &str) -> PathBuf {
+    base_dir(data_dir).join(format!("{PARTIAL}{name}"))
+}
+
+/// Renames the clones that an earlier agent did not finish, so that [`sweep`] deletes them.
+pub(crate) fn retire_partial(data_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(base_dir(data_dir)).into_iter().flatten() {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(PARTIAL) {
+            fs::rename(entry.path(), base_dir(data_dir).join(format!("{REMOVED}{}", pintle_base::rng::u64())))?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates the directory of a volume if it is missing, and returns its path.

@@ -6,6 +6,8 @@
 //! PersistentVolumes and NFS; [`local`] manages the directories of local volumes, which outlive their pods.
 
 mod atomic;
+pub(crate) mod clones;
+mod copy;
 mod dirs;
 pub mod exclusive;
 mod huge_pages;

@@ -44,7 +44,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "client",
-        "addresses attachments balancers json leader object
+        "addresses attachments balancers json leader nodes object
          limits
          clients events lease reflector work_queue
          ingresses remote",
@@ -80,12 +80,12 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "replaceable
          limits
          runtime
-         cluster_dns clusterroleaggregation csr deployment endpoints garbage_collector gateways history job
+         clusterroleaggregation csr deployment endpoints garbage_collector gateways history job
          namespace node_ipam podautoscaler replicaset resource_claim root_ca service_account_token serviceaccount
          servicecidrs token_cleaner volume_attachments volume_protection
          cronjob daemonset disruption endpointslice keys node_lifecycle replicationcontroller resource_quota
          statefulset ttl_after_finished
-         endpointslicemirroring ingresses load_balancer network_policies persistent_volumes pod_gc
+         cluster_dns endpointslicemirroring ingresses load_balancer network_policies persistent_volumes pod_gc
          acme",
     ),
     (
@@ -93,7 +93,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "credential_providers readiness retained_logs run_dir
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
-         devices images manifests nft options
+         devices dra images manifests nft options
          join runtime
          balancers+network+policies+proxy cgroups containerd
          psi volumes

@@ -5,12 +5,6 @@ use super::{Row, row};
 const WINDOWS: &str = "has no effect: agents run only Linux containers";
 
 pub(super) static ROWS: &[Row] = &[
-    row(
-        "core.v1.ContainerRestartRule",
-        "action",
-        "RestartAllContainers has no effect: the container's restartPolicy applies, and no other container is restarted",
-    )
-    .when(|action| action == "RestartAllContainers"),
     row("core.v1.Lifecycle", "stopSignal", "has no effect: the container's stop signal is always that of its image"),
     row("core.v1.ObjectFieldSelector", "apiVersion", "has no effect: fieldPath is always read as a field of v1")
         .when(|version| !matches!(version.as_str(), Some("v1" | ""))),
@@ -21,6 +15,5 @@ pub(super) static ROWS: &[Row] = &[
     )
     .when(|policy| policy == "MountOption"),
     row("core.v1.PodSecurityContext", "windowsOptions", WINDOWS),
-    row("core.v1.ResourceRequirements", "claims", "has no effect: the container gets no devices from its claims"),
     row("core.v1.SecurityContext", "windowsOptions", WINDOWS),
 ];

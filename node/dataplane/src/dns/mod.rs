@@ -10,11 +10,13 @@ pub mod zone;
 
 mod cache;
 mod forward;
+mod shared;
 
 pub use forward::lookup_srv;
+pub use shared::is_of_agents;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +73,23 @@ pub fn start(
     serve(settings, services, slices, group);
 }
 
+/// As [`start`]. While `address` is an endpoint of the Service `kube-dns`, also serves the clients there that
+/// `is_in_cluster` accepts. The network can reach that address, and must not find an open resolver.
+pub fn start_shared(
+    settings: &Settings,
+    services: SharedReflector<Service>,
+    slices: SharedReflector<EndpointSlice>,
+    address: SocketAddr,
+    is_in_cluster: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    group: &Group,
+) {
+    let (server, tasks) = (serve(settings, services, slices.clone(), group), group.clone());
+    group.spawn_until_stopped("dns-shared", async move {
+        let listen = || server.listen(address, &is_in_cluster, &tasks);
+        shared::while_listed(&slices, address.ip(), listen).await;
+    });
+}
+
 fn serve(
     settings: &Settings,
     services: SharedReflector<Service>,
@@ -85,14 +104,8 @@ fn serve(
     });
     let address = SocketAddr::from((settings.address, settings.port));
     group.spawn_until_stopped("dns-view", follow(Arc::clone(&server), settings.domain.clone(), services, slices));
-    let (udp, tcp) = (Arc::clone(&server), Arc::clone(&server));
-    let (udp_group, tcp_group) = (group.clone(), group.clone());
-    group.spawn_until_stopped("dns-udp", async move {
-        retry_forever("udp", || udp.clone().serve_udp(address, &udp_group)).await
-    });
-    group.spawn_until_stopped("dns-tcp", async move {
-        retry_forever("tcp", || tcp.clone().serve_tcp(address, &tcp_group)).await
-    });
+    let (listener, tasks) = (Arc::clone(&server), group.clone());
+    group.spawn_until_stopped("dns", async move { listener.listen(address, &|_| true, &tasks).await });
     server
 }
 
@@ -130,8 +143,19 @@ async fn follow(
     }
 }
 
+/// Decides which clients are served.
+type Clients<'a> = &'a (dyn Fn(IpAddr) -> bool + Sync);
+
 impl Server {
-    async fn serve_udp(self: Arc<Self>, address: SocketAddr, group: &Group) -> io::Error {
+    /// Serves until dropped.
+    async fn listen(self: &Arc<Self>, address: SocketAddr, clients: Clients<'_>, group: &Group) {
+        tokio::join!(
+            retry_forever("udp", || Arc::clone(self).serve_udp(address, clients, group)),
+            retry_forever("tcp", || Arc::clone(self).serve_tcp(address, clients, group)),
+        );
+    }
+
+    async fn serve_udp(self: Arc<Self>, address: SocketAddr, clients: Clients<'_>, group: &Group) -> io::Error {
         let socket = match UdpSocket::bind(address).await {
             Ok(socket) => Arc::new(socket),
             Err(error) => return error,
@@ -144,7 +168,7 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
                 Err(error) => return error,
             };
-            let Some(permit) = self.queries.take(from.ip()) else {
+            let Some(permit) = clients(from.ip()).then(|| self.queries.take(from.ip())).flatten() else {
                 metrics::count_dropped_dns_query();
                 continue;
             };
@@ -160,7 +184,7 @@ impl Server {
         }
     }
 
-    async fn serve_tcp(self: Arc<Self>, address: SocketAddr, group: &Group) -> io::Error {
+    async fn serve_tcp(self: Arc<Self>, address: SocketAddr, clients: Clients<'_>, group: &Group) -> io::Error {
         let listener = match TcpListener::bind(address).await {
             Ok(listener) => listener,
             Err(error) => return error,
@@ -171,7 +195,7 @@ impl Server {
                 Ok(accepted) => accepted,
                 Err(error) => return error,
             };
-            let Some(permit) = connections.take(from.ip()) else {
+            let Some(permit) = clients(from.ip()).then(|| connections.take(from.ip())).flatten() else {
                 metrics::count_dropped_dns_query();
                 continue;
             };

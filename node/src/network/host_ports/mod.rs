@@ -21,6 +21,7 @@ use tokio::sync::{Notify, watch};
 
 use super::{Alarm, local_addresses, networks};
 use crate::options::AgentOptions;
+use crate::pod_spec::is_over;
 use crate::program::ProgramError;
 use crate::proxy::connections;
 use crate::proxy::model::Protocol;
@@ -77,15 +78,20 @@ impl HostPorts {
         pods.filter_map(|pod| Some((pod.metadata.uid.clone()?, pod))).collect()
     }
 
-    /// Keeps the kernel's tables up to date. Runs until dropped.
-    pub(crate) async fn run(self, options: Arc<AgentOptions>, runtime: Arc<dyn Runtime>, readiness: Readiness) {
+    /// Keeps the kernel's tables up to date. Runs until dropped. Without a `runtime`, the pods are a kubelet's, and
+    /// their status gives their addresses.
+    pub(crate) async fn run(self, options: Arc<AgentOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: Readiness) {
         pintle_dataplane::settled(&self.pods).await;
         let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(&readiness, "host ports"));
         let mut tables = Tables { options, loaded: Vec::new(), is_current: false, has_portmap_rules: true };
         let (mut known, mut verify_at) = (None, clock::now());
         loop {
             let pods = self.pods_by_uid();
-            match ready_sandboxes(runtime.as_ref(), &pods, known.as_deref().unwrap_or_default()).await {
+            let sandboxes = match &runtime {
+                Some(runtime) => ready_sandboxes(runtime.as_ref(), &pods, known.as_deref().unwrap_or_default()).await,
+                None => Ok(reported_sandboxes(&pods)),
+            };
+            match sandboxes {
                 Ok(sandboxes) => known = Some(sandboxes),
                 // Containers keep running while the runtime is down, and the heartbeat reports it.
                 Err(error) => {
@@ -120,6 +126,18 @@ impl HostPorts {
             }
         }
     }
+}
+
+fn reported_sandboxes(pods: &BTreeMap<String, Arc<Pod>>) -> Vec<Sandbox> {
+    let of = |(uid, pod): (&String, &Arc<Pod>)| {
+        let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+        Sandbox {
+            id: String::new(),
+            uid: uid.clone(),
+            addresses: reported.filter_map(|ip| ip.ip.parse().ok()).collect(),
+        }
+    };
+    pods.iter().filter(|(_, pod)| !is_over(pod)).map(of).collect()
 }
 
 /// The ready sandboxes of `pods`, oldest first. The addresses of `known` ones are not requested again.

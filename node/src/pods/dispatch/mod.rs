@@ -181,6 +181,9 @@ impl Dispatch {
         let Ok(sandboxes) = self.context.runtime.sandboxes(None).await else { return };
         let claimed = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(label::POD_UID).cloned());
         let mut claimed: BTreeSet<String> = claimed.chain(self.workers.keys().cloned()).collect();
+        for uid in self.context.dra.pods().difference(&claimed) {
+            self.group.spawn_until_stopped("claims", release_claims(Arc::clone(&self.context), uid.clone()));
+        }
         for dirs in self.context.drivers.served().filter(|dirs| !claimed.contains(&dirs.uid())).collect::<Vec<_>>() {
             claimed.insert(dirs.uid());
             self.group.spawn_until_stopped("volumes", release_volumes(Arc::clone(&self.context), dirs));
@@ -312,6 +315,15 @@ impl Dispatch {
             self.begin(uid, Arc::new(deleted(&pod)), true);
         }
         Ok(())
+    }
+}
+
+/// Unprepares the ResourceClaims of a deleted pod, retrying until the drivers are available.
+async fn release_claims(context: Arc<Context>, uid: String) {
+    let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
+    while let Err(error) = context.dra.release(&uid).await {
+        tracing::warn!(error, uid, "devices of a pod that is gone stay prepared, will retry");
+        clock::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 
 use super::observed::{Observed, ObservedContainer, State};
-use super::resize::{self, Pending, ResizeAction};
+use super::resize::{self, Given, Pending, ResizeAction};
+use super::restart_all::{self, RestartAll};
 use crate::limits;
 use crate::pod_spec::is_over;
 use crate::pod_spec::members::{self, Member, Role};
@@ -57,6 +58,8 @@ pub enum StopReason {
     SpecChanged,
     /// The resize policy requires a restart.
     Resized,
+    /// Another container's exit restarts all of them.
+    RestartAll,
     Unknown,
 }
 
@@ -95,7 +98,11 @@ pub struct Memory {
     pub trouble: BTreeMap<String, StartFailure>,
     pub verdict: Option<Verdict>,
     /// Resources that running containers have, by id.
-    pub given: BTreeMap<String, ResourceRequirements>,
+    pub given: BTreeMap<String, Given>,
+    /// The pod-level resources that the pod has, once they are known.
+    pub pod_level: Option<ResourceRequirements>,
+    /// Why the pod's cgroup cannot get its new limits. Its containers are not resized in place meanwhile.
+    pub resize_error: Option<String>,
     /// Why a resize is pending.
     pub pending: Option<Pending>,
     crashes: BTreeMap<String, Crashes>,
@@ -162,17 +169,17 @@ pub fn restarts(pod: &Pod, container: &Member<'_>, exit_code: i32) -> bool {
     match container.role {
         Role::Sidecar => true,
         Role::Ephemeral => false,
+        _ if rule_action(container, exit_code) == Some(restart_all::ACTION) => true,
         Role::Init => exit_code != 0 && policy_restarts(pod.spec.as_ref(), container, exit_code),
         Role::App => policy_restarts(pod.spec.as_ref(), container, exit_code),
     }
 }
 
-/// The container's own restart rules and policy take precedence over the pod's.
-fn policy_restarts(spec: Option<&PodSpec>, container: &Container, exit_code: i32) -> bool {
-    let own = container.restart_policy.as_deref();
+/// The action of the first restart rule that matches `exit_code`.
+pub fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
     // Rules apply only if the container has its own restart policy.
-    let rules = container.restart_policy_rules.iter().flatten().filter(|_| own.is_some());
-    let matching = rules.into_iter().find(|rule| {
+    let mut rules = container.restart_policy_rules.iter().flatten().filter(|_| container.restart_policy.is_some());
+    let matching = rules.find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
             let listed = codes.values.iter().flatten().any(|code| *code == exit_code);
             match codes.operator.as_str() {
@@ -182,9 +189,15 @@ fn policy_restarts(spec: Option<&PodSpec>, container: &Container, exit_code: i32
             }
         })
     });
-    if matching.is_some_and(|rule| rule.action == "Restart") {
+    matching.map(|rule| rule.action.as_str())
+}
+
+/// The container's own restart rules and policy take precedence over the pod's.
+fn policy_restarts(spec: Option<&PodSpec>, container: &Container, exit_code: i32) -> bool {
+    if rule_action(container, exit_code) == Some("Restart") {
         return true;
     }
+    let own = container.restart_policy.as_deref();
     match own.or_else(|| spec.and_then(|spec| spec.restart_policy.as_deref())) {
         Some("Never") => false,
         Some("OnFailure") => exit_code != 0,
@@ -209,6 +222,7 @@ fn fate(pod: &Pod, observed: &Observed, container: &Member<'_>) -> Fate {
     let Some(latest) = observed.latest(&container.name) else { return reported_fate(pod, &container.name) };
     match latest.state {
         State::Running => Fate::Running,
+        State::Exited if restart_all::is_superseded(latest) => Fate::NeverRan,
         State::Exited => Fate::Ended(latest.exit_code),
         // In a ready sandbox the container is stopped first, which gives it an exit code.
         State::Unknown if observed.current(&container.name).is_none() => Fate::Ended(UNSEEN_END),
@@ -266,14 +280,18 @@ pub fn outcome(pod: &Pod, observed: &Observed) -> Option<bool> {
     (!fates.is_empty()).then_some(success)
 }
 
+/// Whether no container of the pod will start again.
+pub fn is_ending(pod: &Pod, observed: &Observed, memory: &Memory) -> bool {
+    pod.metadata.deletion_timestamp.is_some()
+        || memory.verdict.is_some()
+        || is_over(pod)
+        || outcome(pod, observed).is_some()
+}
+
 /// Makes the plan for `pod` at `now` (nanoseconds since the epoch).
 pub fn plan(pod: &Pod, observed: &Observed, memory: &Memory, now: i64) -> Plan {
     let mut plan = Plan::default();
-    let ending = pod.metadata.deletion_timestamp.is_some()
-        || memory.verdict.is_some()
-        || is_over(pod)
-        || outcome(pod, observed).is_some();
-    if ending {
+    if is_ending(pod, observed, memory) {
         if observed.anything_runs() {
             plan.actions.push(Action::StopPod);
         }
@@ -295,14 +313,39 @@ pub fn plan(pod: &Pod, observed: &Observed, memory: &Memory, now: i64) -> Plan {
     for container in members::ephemeral(pod) {
         tend(pod, &container, observed, memory, now, &mut plan);
     }
-    let apps_began = members::apps(pod).any(|container| observed.current(&container.name).is_some());
-    if !init(pod, observed, memory, now, apps_began, &mut plan) {
+    if holds_for_restart(pod, observed, memory, now, &mut plan) {
         return plan;
     }
-    for container in members::apps(pod) {
-        tend(pod, &container, observed, memory, now, &mut plan);
+    let apps_began = members::apps(pod).any(|container| observed.current(&container.name).is_some());
+    if init(pod, observed, memory, now, apps_began, &mut plan) {
+        for container in members::apps(pod) {
+            tend(pod, &container, observed, memory, now, &mut plan);
+        }
+    }
+    // Each start needs a new observation, because the container before may already have triggered a restart.
+    if restart_all::is_possible(pod)
+        && let Some(first) = plan.actions.iter().position(|action| matches!(action, Action::Start { .. }))
+    {
+        plan.actions.truncate(first + 1);
     }
     plan
+}
+
+/// Plans the stops and the backoff of a restart of all containers. Returns true while nothing may start.
+fn holds_for_restart(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, plan: &mut Plan) -> bool {
+    let Some(restart) = RestartAll::of(pod, observed) else { return false };
+    let left = observed.containers.iter().filter(|one| !one.exited() && restart.supersedes(pod, one));
+    let ends = left.map(|one| match one.state {
+        State::Created => Action::Remove { id: one.id.clone() },
+        _ => Action::Stop { id: one.id.clone(), name: one.name.clone(), why: StopReason::RestartAll },
+    });
+    let ends: Vec<Action> = ends.collect();
+    if !ends.is_empty() {
+        plan.actions.extend(ends);
+        return true;
+    }
+    let due = memory.may_restart_at(restart_all::BACKOFF, restart.trigger.finished_at).map(|(at, _)| at);
+    due.filter(|at| restart.first.is_none() && *at > now).inspect(|at| plan.wake_at(*at)).is_some()
 }
 
 /// The key for start failures of the sandbox itself. No container can have this name.
@@ -338,9 +381,11 @@ fn renew_sandbox(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, plan
 
 /// Keeps the newest container of each name and the one that ended before it.
 fn prune(pod: &Pod, observed: &Observed, plan: &mut Plan) {
+    let restart = RestartAll::of(pod, observed);
+    let is_needed = |old: &ObservedContainer| restart.as_ref().is_some_and(|restart| restart.needs(old));
     for spec in members::all(pod) {
         let ended = observed.containers.iter().filter(|container| container.name == spec.name).skip(1);
-        for old in ended.filter(|container| !container.running()).skip(1) {
+        for old in ended.filter(|container| !container.running()).skip(1).filter(|old| !is_needed(old)) {
             plan.actions.push(Action::Remove { id: old.id.clone() });
         }
     }
@@ -387,9 +432,11 @@ fn tend(pod: &Pod, container: &Member<'_>, observed: &Observed, memory: &Memory,
     };
     match current.state {
         State::Running => {
-            if let Some(why) = stop_reason(container, current, memory) {
+            if let Some(why) = stop_reason(pod, container, current, memory) {
                 plan.actions.push(Action::Stop { id: current.id.clone(), name: container.name.clone(), why });
-            } else if resize::action(container, current, &memory.given) == Some(ResizeAction::InPlace) {
+            } else if memory.resize_error.is_none()
+                && resize::action(pod, container, current, &memory.given) == Some(ResizeAction::InPlace)
+            {
                 let resize = Action::Resize { id: current.id.clone(), name: container.name.clone() };
                 later(memory, &current.id, now, plan, resize);
             }
@@ -420,11 +467,11 @@ fn later(memory: &Memory, name: &str, now: i64, plan: &mut Plan, start: Action) 
     }
 }
 
-fn stop_reason(container: &Container, current: &ObservedContainer, memory: &Memory) -> Option<StopReason> {
+fn stop_reason(pod: &Pod, container: &Container, current: &ObservedContainer, memory: &Memory) -> Option<StopReason> {
     if !current.hash.is_empty() && current.hash != hash(container) {
         return Some(StopReason::SpecChanged);
     }
-    if resize::action(container, current, &memory.given) == Some(ResizeAction::Restart) {
+    if resize::action(pod, container, current, &memory.given) == Some(ResizeAction::Restart) {
         return Some(StopReason::Resized);
     }
     memory.probed.get(&current.id)?.failed.clone()

@@ -297,7 +297,7 @@ fn a_container_gets_its_new_size_while_it_runs_or_by_a_restart() {
     let shown =
         |policy: &str, memory: &Memory| shown(&plan(&pod(spec(policy)), &observed(&["a running"]), memory, now));
     assert_eq!(shown("NotRequired", &memory), "", "nobody knows what it has");
-    memory.given.insert("a0".into(), ResourceRequirements::default());
+    memory.given.insert("a0".into(), Default::default());
     assert_eq!(shown("NotRequired", &memory), "resize a0");
     assert_eq!(shown("RestartContainer", &memory), "stop a Resized");
     memory.failed("a0", "ResizeError", String::new(), SECOND, now);

@@ -12,9 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::observed::{Observed, ObservedContainer, State};
 use super::plan::{self, Memory, Verdict};
 use super::resize;
+use super::restart_all::{self, RestartAll};
 use crate::pod_spec::is_over;
 use crate::pod_spec::members::{self, Member, Role};
-use crate::pod_spec::resources::Qos;
+use crate::pod_spec::resources::{self, Qos};
 
 /// The inputs of a status, beside the pod.
 pub struct Facts<'a> {
@@ -51,11 +52,7 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     let mut init = statuses(&mut members::init(pod));
     let mut apps = statuses(&mut members::apps(pod));
     let ephemeral = statuses(&mut members::ephemeral(pod));
-    let ending = pod.metadata.deletion_timestamp.is_some()
-        || facts.memory.verdict.is_some()
-        || is_over(pod)
-        || plan::outcome(pod, facts.observed).is_some();
-    let over = ending && !facts.observed.anything_runs();
+    let over = plan::is_ending(pod, facts.observed, facts.memory) && !facts.observed.anything_runs();
     if over {
         conclude(pod, &mut init, &mut apps);
     }
@@ -72,6 +69,8 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
         start_time: old.start_time.clone().or_else(|| time(facts.now)),
         qos_class: Some(old.qos_class.clone().unwrap_or_else(|| Qos::of(pod).as_str().to_owned())),
         observed_generation: pod.metadata.generation,
+        allocated_resources: resources::allocated(pod),
+        resources: facts.memory.pod_level.clone().filter(|has| *has != Default::default()),
         nominated_node_name: old.nominated_node_name.clone(),
         init_container_statuses: (!init.is_empty()).then_some(init),
         container_statuses: (!apps.is_empty()).then_some(apps),
@@ -138,7 +137,7 @@ fn phase_to_report(
         Some(verdict) => {
             ("Failed", Some(verdict.reason.clone()), Some(verdict.message.clone()).filter(|text| !text.is_empty()))
         }
-        None => match phase(pod, init, apps) {
+        None => match phase(pod, init, apps, facts.observed) {
             // A deleted pod gets a terminal phase too, even if its containers would have been restarted.
             phase if over && !is_final(phase) => {
                 let done = apps.iter().all(|app| end_of(app.state.as_ref()).is_some_and(|end| end.exit_code == 0));
@@ -155,7 +154,11 @@ fn phase_to_report(
     (phase.to_owned(), reason, message)
 }
 
-fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus]) -> &'static str {
+fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus], observed: &Observed) -> &'static str {
+    let restarts = |member: &Member<'_>, end: &ContainerStateTerminated| {
+        plan::restarts(pod, member, end.exit_code)
+            || observed.latest(&member.name).is_some_and(restart_all::is_superseded)
+    };
     let began = apps.iter().any(|app| app.container_id.is_some());
     let (mut waiting, mut running, mut ended, mut succeeded, mut restarting) = (0, 0, 0, 0, 0);
     for (member, status) in members::init(pod).zip(init) {
@@ -169,7 +172,7 @@ fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus]) -> &'sta
             (Role::Sidecar, None) => waiting += 1,
             (Role::Sidecar, Some(_)) => (),
             (_, Some(end)) if !runs => {
-                if end.exit_code != 0 && !plan::restarts(pod, &member, end.exit_code) {
+                if end.exit_code != 0 && !restarts(&member, end) {
                     return "Failed";
                 }
             }
@@ -183,7 +186,7 @@ fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus]) -> &'sta
         } else if let Some(end) = end_of(status.state.as_ref()).or(last) {
             ended += 1;
             succeeded += usize::from(end.exit_code == 0);
-            restarting += usize::from(plan::restarts(pod, &member, end.exit_code));
+            restarting += usize::from(restarts(&member, end));
         } else {
             waiting += 1;
         }
@@ -242,10 +245,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         ..ContainerStatus::default()
     };
     let Some(latest) = facts.observed.latest(&container.name) else {
-        let ending = is_over(pod)
-            || facts.memory.verdict.is_some()
-            || pod.metadata.deletion_timestamp.is_some()
-            || plan::outcome(pod, facts.observed).is_some();
+        let ending = plan::is_ending(pod, facts.observed, facts.memory);
         if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.observed, container)) {
             // The last known status of a container whose record the runtime has already dropped.
             return ContainerStatus { ready: false, started: Some(false), ..old.clone() };
@@ -277,7 +277,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
     if container.role != Role::Ephemeral {
         let wanted = container.resources.clone().unwrap_or_default();
         status.allocated_resources.clone_from(&wanted.requests);
-        status.resources = Some(facts.memory.given.get(&latest.id).cloned().unwrap_or(wanted));
+        status.resources = Some(facts.memory.given.get(&latest.id).map_or(wanted, |given| given.own.clone()));
     }
     let previous = facts.observed.before(latest).map(|previous| terminated(previous, facts));
     status.last_state = previous
@@ -316,6 +316,16 @@ fn exited(
     status: &mut ContainerStatus,
 ) {
     let end = terminated(latest, facts);
+    if restart_all::is_superseded(latest) {
+        status.last_state = Some(ended_state(end));
+        let has_trouble = facts.memory.trouble.contains_key(&container.name);
+        status.state = Some(if has_trouble {
+            waiting(container, pod, facts)
+        } else {
+            waiting_state("RestartingAllContainers", None)
+        });
+        return;
+    }
     status.ready = container.role == Role::Init && end.exit_code == 0;
     let deleting = pod.metadata.deletion_timestamp.is_some() || facts.memory.verdict.is_some();
     let again = !deleting && plan::restarts(pod, container, end.exit_code);
@@ -415,7 +425,7 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
     conditions.retain(|condition| {
         !RESIZE.contains(&condition.type_.as_str()) || resizing.iter().any(|want| want.kind == condition.type_)
     });
-    for want in wanted.into_iter().chain(resizing).chain(evicted) {
+    for want in wanted.into_iter().chain(resizing).chain(evicted).chain(restarting(pod, facts)) {
         let value = if want.status { "True" } else { "False" };
         let index = conditions.iter().position(|condition| condition.type_ == want.kind);
         let previous = index.and_then(|index| conditions.get(index)).filter(|condition| condition.status == value);
@@ -437,6 +447,21 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
     conditions
 }
 
+/// The condition of a pod that has a `RestartAllContainers` rule.
+fn restarting(pod: &Pod, facts: &Facts<'_>) -> Option<Wanted> {
+    restart_all::is_possible(pod).then(|| {
+        let is_pending = RestartAll::of(pod, facts.observed).is_some_and(|restart| restart.first.is_none());
+        let status = is_pending && !plan::is_ending(pod, facts.observed, facts.memory);
+        let message = status.then(|| "container exited with restart policy rule".to_owned());
+        Wanted {
+            kind: "AllContainersRestarting",
+            status,
+            reason: status.then_some("RestartAllContainersStarted"),
+            message,
+        }
+    })
+}
+
 const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
 /// Returns the resize conditions, which exist only while a resize is pending or in progress.
@@ -449,12 +474,13 @@ fn resizing(pod: &Pod, facts: &Facts<'_>) -> Vec<Wanted> {
     });
     let mut open = members::all(pod).filter_map(|container| {
         let current = facts.observed.current(&container.name).filter(|current| current.running())?;
-        resize::action(&container, current, &facts.memory.given).map(|_| &current.id)
+        resize::action(pod, &container, current, &facts.memory.given).map(|_| &current.id)
     });
-    let under_way = open.next().map(|id| {
-        let trouble = facts.memory.trouble.get(id);
-        let (reason, message) = (trouble.map(|_| "Error"), trouble.map(|trouble| trouble.message.clone()));
-        Wanted { kind: RESIZE[1], status: true, reason, message }
+    let (container, pod_level) = (open.next(), facts.memory.pod_level.as_ref());
+    let under_way = (container.is_some() || pod_level.is_some_and(|has| *has != resize::pod_level(pod))).then(|| {
+        let trouble = container.and_then(|id| facts.memory.trouble.get(id)).map(|trouble| trouble.message.clone());
+        let message = facts.memory.resize_error.clone().or(trouble);
+        Wanted { kind: RESIZE[1], status: true, reason: message.as_ref().map(|_| "Error"), message }
     });
     pending.chain(under_way).collect()
 }

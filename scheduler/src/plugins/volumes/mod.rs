@@ -8,6 +8,7 @@
 //! requeued when a PVC is bound.
 
 mod free;
+mod local;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::free::Free;
+use self::local::Local;
 use crate::framework::{
     BindError, ClusterEvent, CycleState, Filter, Plugin, Points, PreBind, PreFilter, Reasons, Rejection, Reserve,
     Sources, Waker, arguments,
@@ -131,6 +133,8 @@ struct Open {
     class: Arc<StorageClass>,
     /// See [`Storage::capacities_of`].
     capacities: Option<Arc<Vec<Arc<CSIStorageCapacity>>>>,
+    /// Set if the class provisions local volumes.
+    local: Option<Local>,
 }
 
 /// Each unbound PVC with its chosen PV, or `None` if one is to be provisioned.
@@ -205,7 +209,8 @@ impl VolumeBinding {
             match class.filter(|class| claims::waits_for_consumer(class) && volume.is_empty()) {
                 Some(class) => {
                     let capacities = self.storage.capacities_of(&class).map(Arc::new);
-                    wanted.open.push(Open { claim, class, capacities });
+                    let local = Local::of(&self.storage, &claim, &class).map_err(refused)?;
+                    wanted.open.push(Open { claim, class, capacities, local });
                 }
                 None => return Err(refused("pod has unbound immediate PersistentVolumeClaims".into())),
             }
@@ -240,7 +245,7 @@ const NONE_TO_BIND: &str = "node(s) didn't find available persistent volumes to 
 /// Chooses PVs for the unbound PVCs on the node `place`, or returns the reason why one of them cannot get any there.
 fn choose(wanted: &Wanted, target: NodeLabels<'_>) -> Result<Choice, &'static str> {
     let (mut taken, mut chosen) = (BTreeSet::new(), Vec::new());
-    for Open { claim, class, capacities } in &wanted.open {
+    for Open { claim, class, capacities, local } in &wanted.open {
         let selected = claims::annotation(&claim.metadata, claims::SELECTED_NODE);
         if selected.is_some_and(|selected| selected != target.name) {
             return Err(NONE_TO_BIND); // its volume is being provisioned on another node
@@ -249,6 +254,9 @@ fn choose(wanted: &Wanted, target: NodeLabels<'_>) -> Result<Choice, &'static st
         let found = found.filter(|_| selected.is_none());
         if found.is_none() && !can_provision(class, target) {
             return Err(NONE_TO_BIND);
+        }
+        if let (None, Some(local)) = (found, local) {
+            local.check(target.name)?;
         }
         // A volume that is already being provisioned here has consumed its capacity.
         let needs_capacity = found.is_none() && selected.is_none();
@@ -518,6 +526,24 @@ mod tests {
         world.claim("data", bound);
         assert_eq!(world.place("p", &["data"]), "n2");
         assert_eq!(world.place("without", &[]), "n1 n2");
+    }
+
+    #[test]
+    fn a_local_volume_needs_an_agent_and_a_clone_the_node_of_its_source() {
+        let world = World::new("WaitForFirstConsumer", claims::LOCAL_PROVISIONER);
+        world.claim("copy", json!({"spec": {"dataSource": {"kind": "PersistentVolumeClaim", "name": "data"}}}));
+        assert!(world.place("p", &["copy"]).starts_with("waiting for persistentvolumeclaim \"data\""));
+        let annotations = json!({claims::PROVISIONED_BY: claims::LOCAL_PROVISIONER, claims::LOCAL_NODE: "n2"});
+        let volume = json!({"metadata": {"name": "v", "annotations": annotations}});
+        world.0.storage.volumes.apply(serde_json::from_value(volume).expect("a volume"));
+        let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
+        world.claim("data", bound);
+        assert_eq!(world.place("p", &["copy"]), "n2");
+
+        let kubelet = json!({"metadata": {"name": "n2"}, "status": {"nodeInfo": {"kubeletVersion": "v1.36.3"}}});
+        world.0.storage.nodes.apply(serde_json::from_value(kubelet).expect("a node"));
+        world.claim("new", json!({}));
+        assert_eq!(world.place("q", &["new"]), "n1");
     }
 
     #[test]
