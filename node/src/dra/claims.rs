@@ -88,6 +88,12 @@ pub(super) fn find<'c>(claims: &'c Claims, pod: &Pod, name: &str) -> Option<(&'c
     claims.iter().find(|(_, claim)| claim.name == name && claim.pods.contains(uid))
 }
 
+/// The uid of a deleted claim with the same name that is still prepared. It may well hold the same devices.
+pub(super) fn predecessor<'c>(claims: &'c Claims, uid: &str, claim: &Claim) -> Option<&'c str> {
+    let has_same_name = |other: &Claim| other.name == claim.name && other.namespace == claim.namespace;
+    claims.iter().find(|(key, other)| *key != uid && has_same_name(other)).map(|(key, _)| key.as_str())
+}
+
 /// The CDI devices of `container`; `None` if one of its claims is not prepared.
 pub(super) fn cdi_ids(claims: &Claims, pod: &Pod, container: &Container) -> Option<Vec<String>> {
     let (references, mut ids) = (references(pod).ok()?, Vec::new());
@@ -139,6 +145,15 @@ mod tests {
         assert_eq!(ids(prepared(), json!([{"name": "gpu", "request": "a"}])).as_deref(), Some("x=1 x=3"));
         assert_eq!(ids(prepared(), json!([])).as_deref(), Some(""));
         assert_eq!(ids(None, json!([{"name": "gpu"}])), None);
+    }
+
+    #[test]
+    fn a_recreated_claim_has_a_predecessor() {
+        let claim = |namespace: &str| Claim { namespace: namespace.into(), name: "gpu".into(), ..Claim::default() };
+        let claims = [("old".to_owned(), claim("a"))].into();
+        assert_eq!(predecessor(&claims, "new", &claim("a")), Some("old"));
+        assert_eq!(predecessor(&claims, "old", &claim("a")), None);
+        assert_eq!(predecessor(&claims, "new", &claim("b")), None);
     }
 
     #[test]

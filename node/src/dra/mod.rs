@@ -141,6 +141,12 @@ impl Dra {
     async fn prepare_claim(&self, pod: &str, uid: &str, resolved: Claim) -> Result<(), String> {
         let _lock = self.lock(uid).lock_owned().await;
         let mut claim = self.claims.lock().get(uid).cloned().unwrap_or(resolved);
+        if let Some(old) = claims::predecessor(&self.claims.lock(), uid, &claim) {
+            return Err(format!(
+                "old ResourceClaim with same name {} and different UID {old} still exists",
+                claim.name
+            ));
+        }
         // Before the claim is recorded, so that a pod whose driver is not installed can be deleted.
         let pending = claim.drivers.keys().filter(|_| !claim.is_current);
         let plugins: Vec<_> =
