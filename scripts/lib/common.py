@@ -5,6 +5,7 @@ PINTLE names the binary (target/release/pintle), and PINTLE_TOOLS the directory 
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -57,6 +58,17 @@ class Cluster:
 
     def down(self) -> str:
         return self.command("down")
+
+    def configure_agents(self, settings: dict[str, str]) -> None:
+        """Restarts each agent with other values for top-level keys of its configuration."""
+        for node in self.state()["agents"]:
+            self.command("kill", node["name"], "--signal", "TERM")
+            config = self.directory / node["name"] / "config.yaml"
+            for key, value in settings.items():
+                text, count = re.subn(f"(?m)^{key}: .*", f"{key}: {value}", config.read_text())
+                assert count == 1, f"{config} has no {key}"
+                config.write_text(text)
+            self.command("start", node["name"])
 
     def status(self) -> dict[str, Any]:
         """Returns the live status of the servers and agents."""

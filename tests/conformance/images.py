@@ -3,7 +3,8 @@
 
 Usage: images.py WORK PROGRAMS SUITE
   WORK      a directory with the Debian root `rootfs`; the archives `*.image.tar` appear in it
-  PROGRAMS  a directory with the programs that images run, built: agnhost, boom-server, etcd, nnp, sample-apiserver
+  PROGRAMS  a directory with the programs that images run, built: agnhost, boom-server, coredns, etcd, nnp, sample-apiserver,
+            socket-proxy
   SUITE     the module's source, whose files some images hold
 
 The published images cannot be had without their registry. These behave alike for what the tests look at. Not made:
@@ -90,6 +91,7 @@ def debian(work):
 def agnhost(work, program, suite):
     def fill(archive):
         add(archive, "agnhost", read(program))
+        add(archive, "coredns", read(os.path.dirname(program), "coredns"))
         add(archive, "agnhost-2", kind=tarfile.SYMTYPE, link="agnhost")
         add(archive, "uploads", kind=tarfile.DIRTYPE, mode=0o777)
         for file in ("localhost.crt", "localhost.key"):
@@ -158,6 +160,7 @@ def main():
     served = {"Entrypoint": ["/agnhost"], "Cmd": ["pause"], "ExposedPorts": {"80/tcp": {}, "8080/tcp": {}}}
     tags = [E2E + "agnhost:2.63.0", E2E + "agnhost:2.55", E2E + "glibc-dns-testing:2.0.0"]
     maker.image("agnhost", tags, [base, helper], served)
+    maker.image("iptables", ["registry.k8s.io/build-image/distroless-iptables:v0.9.6"], [base], {"Cmd": ["sh"]})
     for name in ("kitten", "nautilus"):
         directory = os.path.join(suite, name, "html")
         layer = maker.layer(name, pages(directory, sorted(os.listdir(directory))))
@@ -168,6 +171,8 @@ def main():
     tags = [E2E + "busybox:1.37.0-1", "docker.io/library/busybox:latest", "docker.io/library/busybox:1.36"]
     shell = maker.layer("busybox", busybox(work))
     maker.image("busybox", tags, [shell], {"Cmd": ["sh"]})
+    proxy = maker.layer("socket-proxy", program(os.path.join(programs, "socket-proxy"), "hostpathplugin", 0o755))
+    maker.image("hostpathplugin", ["registry.k8s.io/sig-storage/hostpathplugin:v1.17.1"], [shell, proxy], {"Cmd": ["sh"]})
     maker.image("nonroot", [E2E + "nonroot:1.5"], [shell], {"Cmd": ["sh"], "User": "1234"})
     tags = ["registry.k8s.io/pause:3.10.2", "registry.k8s.io/pause:3.10.1"]
     pause = maker.layer("pause", lambda archive: add(archive, "agnhost", read(helper_program)))

@@ -1,4 +1,4 @@
-"""Builds Kubernetes' own e2e suite, and runs parts of it against a local cluster. For scripts/conformance and scripts/e2e."""
+"""Builds Kubernetes' own e2e suite, and runs parts of it against a local cluster. For scripts/conformance, scripts/e2e and others."""
 
 import hashlib
 import json
@@ -15,7 +15,8 @@ from common import PINTLE, ROOT, TOOLS, Cluster, go, log, output, run
 
 HERE = str(ROOT / "tests/conformance")
 WORK = str(TOOLS / "conformance")
-PACKAGES = "bash-static,ca-certificates,curl,dnsutils,iproute2,iputils-ping,netcat-openbsd,nginx-light,perl-base,procps,wget"
+CONTAINERD = "v2.4.2"
+PACKAGES = "bash-static,ca-certificates,conntrack,curl,dnsutils,iproute2,iputils-ping,netcat-openbsd,nginx-light,perl-base,procps,wget"
 PASSED = ("passed",)
 # The state and the failure message of each test, by its name.
 Results = dict[str, tuple[str, str]]
@@ -62,17 +63,33 @@ def build() -> None:
         say(f"{name} ({int(time.time() - begin) // 60} min so far)")
         # The images need static binaries. Building the others with cgo would compile the shared packages twice.
         go(*verb, "-ldflags", "-s -w", "-o", name, package, cwd=WORK)
+    for name in ("socket-proxy", "coredns"):
+        go("build", "-ldflags", "-s -w", "-o", os.path.join(WORK, name), cwd=os.path.join(HERE, name))
+
+
+def containerd() -> str:
+    """Builds a containerd that injects CDI devices, which Debian 12's cannot, and returns its directory."""
+    directory, module = os.path.join(WORK, "containerd"), "github.com/containerd/containerd/v2/cmd"
+    programs = [f"{module}/{name}@{CONTAINERD}" for name in ("containerd", "containerd-shim-runc-v2")]
+    flags = ["-tags", "no_btrfs no_devmapper no_zfs no_aufs no_tracing no_dynamic_plugins", "-ldflags", "-s -w"]
+    variables = {**os.environ, "CGO_ENABLED": "0", "GOBIN": directory}
+    once("containerd", CONTAINERD, lambda: run("go", "install", *flags, *programs, env=variables))
+    return directory
+
+
+def debootstrap(root: str, packages: str, log_path: str) -> None:
+    """Installs a minimal Debian in `root`, from this machine's mirror."""
+    debian = output("apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Origin: Debian", "Component: main")
+    debian = next(line for line in debian.splitlines() if "security" not in line)
+    os.makedirs(root)
+    with open(log_path, "w") as file:
+        run("debootstrap", "--variant=minbase", "--include=" + packages, "bookworm", root, debian, stdout=file, stderr=file)
 
 
 def make_images() -> None:
     say("building the images")
-    debian = output("apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Origin: Debian", "Component: main")
-    debian = next(line for line in debian.splitlines() if "security" not in line)
-    root = os.path.join(WORK, "images/rootfs")
     shutil.rmtree(os.path.join(WORK, "images"), ignore_errors=True)
-    os.makedirs(root)
-    with open(os.path.join(WORK, "debootstrap.log"), "w") as file:
-        run("debootstrap", "--variant=minbase", "--include=" + PACKAGES, "bookworm", root, debian, stdout=file, stderr=file)
+    debootstrap(os.path.join(WORK, "images/rootfs"), PACKAGES, os.path.join(WORK, "debootstrap.log"))
     suite = output("go", "list", "-m", "-f", "{{.Dir}}", "k8s.io/kubernetes", cwd=WORK).strip()
     run(sys.executable, os.path.join(HERE, "images.py"), os.path.join(WORK, "images"), WORK, suite)
 
@@ -80,7 +97,7 @@ def make_images() -> None:
 def prepare() -> None:
     """Builds the suite and its images, unless they are current."""
     os.makedirs(WORK, exist_ok=True)
-    once("built", stamp("go.mod", "go.sum", "tools.go"), build)
+    once("built", stamp("go.mod", "go.sum", "tools.go", "socket-proxy/main.go", "coredns/main.go", "coredns/go.sum"), build)
     once("images-made", stamp("go.mod", "images.py") + PACKAGES, make_images)
     kubectl()
 
@@ -101,9 +118,9 @@ def exclusions(file: str) -> list[tuple[str, str]]:
     return rows
 
 
-def start(cluster: Cluster) -> None:
-    """Starts the cluster, imports the images, and points the nodes at the mirror."""
-    print(cluster.up("--servers", "1", "--agents", "2"), end="", flush=True)
+def start(cluster: Cluster, servers: int = 1) -> str:
+    """Starts the cluster, imports the images, and points the nodes at the mirror. Returns the mirror's URL."""
+    print(cluster.up("--servers", str(servers), "--agents", "2"), end="", flush=True)
     images = os.path.join(WORK, "images")
     for file in sorted(os.listdir(images)):
         if file.endswith(".image.tar"):
@@ -112,6 +129,7 @@ def start(cluster: Cluster) -> None:
     url = mirror.serve(images, f"10.199.{state['network']['octet']}.1")
     for node in state["agents"]:
         mirror.announce(url, os.path.join(cluster.directory, node["name"], "containerd/certs.d"))
+    return url
 
 
 def suite(cluster: Cluster, part: str, focus: str, skip: str, processes: int, minutes: int, labels: str = "") -> Results:
@@ -204,9 +222,9 @@ def tables(results: Results, skipped: dict[str, str]) -> str:
 
 
 def summarize(results: Results, not_run: int) -> bool:
-    """Prints the failures and the counts. Returns True if no test failed."""
+    """Prints the failures and the counts. Returns True if tests ran and none failed."""
     failed = sorted(name for name, (state, _) in results.items() if state not in PASSED)
     for name in failed:
         print(f"{results[name][0]}: {name}: {results[name][1]}")
     say(f"{len(results) - len(failed)} passed, {len(failed)} failed, {not_run} not run")
-    return not failed
+    return bool(results) and not failed
