@@ -16,7 +16,7 @@ DEB = $(shell scripts/package --deb-path)
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
-	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance e2e gateways operators corpus \
+	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance e2e kubelets kubernetes-clients gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked
 
 help: ## Show this list
@@ -100,6 +100,9 @@ differential-api: setup-tools setup-api build ## Compare the API with a real kub
 	scripts/build-kubernetes kube-apiserver > /dev/null
 	scripts/lib/isolated tests/differential-api/run $(if $(CORPUS),--corpus "$(CORPUS)")
 
+kubernetes-clients: setup-api build ## Create and read every kind with the official Python, Java and JavaScript clients; needs root, Maven and npm
+	tests/kubernetes-clients/run
+
 etcd-versions: setup-tools ## Run the differential, migration and snapshot tests with etcd 3.6 and 3.7, which are built the first time; needs Go
 	for version in 3.6 3.7; do \
 		etcd=$$(scripts/build-etcd $$version) && \
@@ -133,6 +136,9 @@ conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance
 
 e2e: setup-run setup-tools build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
 	scripts/e2e $(if $(FOCUS),--focus '$(FOCUS)')
+
+kubelets: setup-run setup-tools build ## Join an unmodified kubelet with kubeadm, and run the suite's network and CLI tests on it; needs root and Go
+	tests/kubelets/run
 
 cel-conformance: setup-build ## Run the conformance cases of the CEL specification; needs Go
 	scripts/cel-conformance
