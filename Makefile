@@ -16,7 +16,7 @@ DEB = $(shell scripts/package --deb-path)
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
-	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance e2e kubelets kubernetes-clients gateways operators corpus \
+	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked
 
 help: ## Show this list
@@ -136,6 +136,9 @@ conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance
 
 e2e: setup-run setup-tools build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
 	scripts/e2e $(if $(FOCUS),--focus '$(FOCUS)')
+
+addons: setup-run setup-tools setup-addons build ## Run cert-manager, Flux, Flannel, metrics-server, kube-state-metrics and CloudNativePG; needs root and Go
+	tests/addons/run
 
 kubelets: setup-run setup-tools build ## Join an unmodified kubelet with kubeadm, and run the suite's network and CLI tests on it; needs root and Go
 	tests/kubelets/run
