@@ -1,6 +1,7 @@
 """What a user does with the pods of a kubelet. The checks run in the order of `ALL`, and later ones use the pods of earlier ones."""
 
 import json
+import os
 import subprocess
 import urllib.request
 from dataclasses import dataclass
@@ -52,7 +53,7 @@ def exec_and_port_forward(scene: Scene) -> None:
         assert scene.kubectl("exec", "-i", "web", "--", "sh", "-c", "cat; echo '&b=c'", text="a", **protocol) == "a&b=c"
         assert scene.attempt("exec", "web", "--", "sh", "-c", "exit 7", text="", **protocol).returncode == 7
         command = [scene.kubectl_path, f"--kubeconfig={scene.cluster.kubeconfig}", "port-forward", "web", ":80"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=protocol) as forward:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env={**os.environ, **protocol}) as forward:
             try:
                 assert forward.stdout and get(forward.stdout.readline().split()[2]) == "web"
             finally:
