@@ -143,10 +143,14 @@ impl Run {
             self.needs_load.set(false);
             self.is_behind_its_load.set(true);
             self.last_success.set(clock::now());
-        } else if source.revision < status.revision {
+            return Ok(());
+        }
+        // Read after the target's status: until the claim, an earlier run copies revisions that `source` predates.
+        let revision = session.source_header().await?.revision;
+        if revision < status.revision {
             return Err(Error::Fatal(format!(
-                "the source is at revision {}, before the target's {}: it was restored; migrate to an empty target",
-                source.revision, status.revision
+                "the source is at revision {revision}, before the target's {}: it was restored; migrate to an empty target",
+                status.revision
             )));
         }
         Ok(())
