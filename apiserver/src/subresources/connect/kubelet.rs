@@ -12,10 +12,10 @@ use pintle_api::node_agent;
 use pintle_api::status::{Reason, Status};
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use rustls_pki_types::{CertificateDer, ServerName};
+use pintle_wire::tls::common_name;
+use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{NodeStreams, proxy};
 use crate::auth::authz::node::NODE_USER_PREFIX;
@@ -143,11 +143,6 @@ impl Kubelet {
 /// Builds a request target from a path and query parameters.
 pub(super) fn target<'a>(path: &str, parameters: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     format!("{path}?{}", url::form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish())
-}
-
-fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    Some(parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
 }
 
 /// Converts the kubelet's error, which is plain text, into a status.

@@ -9,6 +9,7 @@
 //! Invariant: except with [`AnyServer`], the peer proves in the handshake that it holds its certificate's key.
 
 mod bundle;
+mod subject;
 mod verifiers;
 
 use std::io;
@@ -24,6 +25,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 pub use bundle::{CaBundle, certificates};
+pub use subject::common_name;
 pub use verifiers::{AnyServer, ClientAuth, Presented, accept_any_certificate, verify_client_with, verify_server_with};
 
 fn provider() -> Arc<CryptoProvider> {

@@ -332,9 +332,7 @@ pub fn organizations(certificate: &CertificateDer<'_>) -> Vec<String> {
 
 /// The common name of the subject, if it has one.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().next()?.as_str().ok()?;
-    (!name.is_empty()).then(|| name.to_owned())
+    pintle_wire::tls::common_name(certificate)
 }
 
 /// Returns the expiry of the first certificate in `pem`, in Unix seconds.
