@@ -114,17 +114,19 @@ impl Cgroups {
         let Some(limit) = wanted.memory.filter(|limit| before.memory.is_none_or(|before| *limit < before)) else {
             return Ok(());
         };
-        match self.working_set(uid).filter(|used| *used >= limit) {
-            Some(used) => Err(io::Error::other(format!(
+        let Some(cgroup) = self.find_pod(uid) else { return Ok(()) };
+        match self.working_set(&cgroup) {
+            None => Err(io::Error::other("cannot lower the pod memory limit: the cgroup's memory usage is unreadable")),
+            Some(used) if used >= limit => Err(io::Error::other(format!(
                 "attempting to set pod memory limit ({limit}) below current usage ({used})"
             ))),
-            None => Ok(()),
+            Some(_) => Ok(()),
         }
     }
 
     /// The memory of a pod that the kernel cannot readily reclaim, in bytes.
-    fn working_set(&self, uid: &str) -> Option<i64> {
-        let directory = self.hierarchy.directory("memory", &self.find_pod(uid)?.relative());
+    fn working_set(&self, cgroup: &Cgroup) -> Option<i64> {
+        let directory = self.hierarchy.directory("memory", &cgroup.relative());
         let read = |file: &str| std::fs::read_to_string(directory.join(file)).ok();
         let (used, key) = read("memory.current")
             .map(|used| (used, "inactive_file "))
