@@ -34,6 +34,11 @@ impl Family {
         if text.contains(':') { Self::V6 } else { Self::V4 }
     }
 
+    /// The primary family of a setting: IPv6 only if it has no IPv4.
+    pub fn primary(setting: &str) -> Self {
+        parts(setting).next().map_or(Self::V4, Self::of_text)
+    }
+
     pub fn choose<T>(self, v4: T, v6: T) -> T {
         if self == Self::V4 { v4 } else { v6 }
     }

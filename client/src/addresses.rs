@@ -26,3 +26,8 @@ pub fn block(node: &Node, family: Family) -> Option<&str> {
     let mut all = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).map(String::as_str);
     all.find(|cidr| !cidr.is_empty() && Family::of_text(cidr) == family)
 }
+
+/// The node's InternalIP in its primary family: IPv4, unless it has none.
+pub fn primary(node: &Node) -> Option<IpAddr> {
+    Family::ALL.into_iter().find_map(|family| of_node(node, "InternalIP", family))
+}

@@ -1,4 +1,4 @@
-//! Server and agent settings that have one value per IP family: IPv4, and for dual stack IPv6 after a comma.
+//! Server and agent settings that have one value per IP family: IPv4, IPv6, or for dual stack both with a comma between.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use nix::sys::socket::SockaddrStorage;
-use pintle_api::family;
+use pintle_api::family::{self, Family};
 use serde::{Deserialize, Serialize};
 
 /// Parses the pod and Service CIDRs into one pair per IP family.
@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 /// A CIDR is invalid, or only one of the two settings has IPv6.
 pub fn pairs(cluster_cidr: &str, service_cidr: &str) -> Result<Vec<(IpNet, IpNet)>> {
     let (pods, services) = (read("cluster-cidr", cluster_cidr)?, read("service-cidr", service_cidr)?);
+    if pods.len() == 1 && services.len() == 1 && Family::primary(cluster_cidr) != Family::primary(service_cidr) {
+        bail!("cluster-cidr is {cluster_cidr} and service-cidr is {service_cidr}; give both the same IP family");
+    }
     if pods.len() != services.len() {
         bail!("only one of cluster-cidr and service-cidr has an IPv6 network; for dual stack give one to each");
     }
@@ -28,9 +31,9 @@ pub(crate) fn cidrs(text: &str) -> impl Iterator<Item = IpNet> {
 
 fn read(key: &str, text: &str) -> Result<Vec<IpNet>> {
     let all: Vec<IpNet> = cidrs(text).collect();
-    if !matches!(all[..], [IpNet::V4(_)] | [IpNet::V4(_), IpNet::V6(_)]) {
+    if !matches!(all[..], [_] | [IpNet::V4(_), IpNet::V6(_)]) {
         bail!(
-            "{key} is {text:?}; write an IPv4 network, such as 10.96.0.0/16, and for dual stack one of IPv6 after a comma"
+            "{key} is {text:?}; write an IPv4 network such as 10.96.0.0/16, an IPv6 network, or both with a comma between, IPv4 first"
         );
     }
     Ok(all)
@@ -40,16 +43,16 @@ fn read(key: &str, text: &str) -> Result<Vec<IpNet>> {
 pub(crate) const API_SERVICE: u32 = 1;
 pub(crate) const CLUSTER_DNS: u32 = 10;
 
-/// The IPv4 address at `offset` in the service network.
+/// The address at `offset` in the service network of the primary family.
 pub(crate) fn service_address(service_cidr: &str, offset: u32) -> Result<IpAddr> {
-    let parse = || Some(u32::from(service_cidr.split_once('/')?.0.parse::<Ipv4Addr>().ok()?));
-    let base = parse().with_context(|| format!("service-cidr {service_cidr:?} is not an IPv4 network"))?;
-    Ok(IpAddr::V4(Ipv4Addr::from(base.saturating_add(offset))))
+    let base = cidrs(service_cidr).next().with_context(|| format!("service-cidr {service_cidr:?} is not a network"))?;
+    Ok(Family::of(base.addr()).address(family::number(base.addr()).saturating_add(offset.into())))
 }
 
-/// The IPv4 address at which other machines most likely reach this one: the source address of the default route.
+/// The address at which other machines most likely reach this one: the source address of the default route.
 ///
 /// Without a default route, the first address that is neither on the loopback interface nor on a bridge of containers.
+/// IPv6 counts only on a machine without IPv4.
 pub(crate) fn default_address() -> Result<IpAddr> {
     // Connecting a UDP socket looks up the route and sends nothing. No real network uses this documentation address.
     let routed = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
@@ -58,8 +61,12 @@ pub(crate) fn default_address() -> Result<IpAddr> {
     });
     let is_internal = |name: &str| name == "lo" || ["pintle", "docker", "cni"].iter().any(|it| name.starts_with(it));
     let usable = interfaces()?.into_iter().filter(|(name, _)| !is_internal(name)).map(|(_, network)| network.addr());
-    let usable: Vec<IpAddr> =
-        usable.filter(|address| matches!(address, IpAddr::V4(v4) if !v4.is_link_local())).collect();
+    let is_link_local = |address: &IpAddr| match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    let mut usable: Vec<IpAddr> = usable.filter(|address| !is_link_local(address)).collect();
+    usable.sort_by_key(IpAddr::is_ipv6);
     let routed = routed.ok().map(|source| source.ip()).filter(|source| usable.contains(source));
     routed.or(usable.first().copied()).context("this machine has no address that other machines can reach")
 }

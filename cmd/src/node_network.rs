@@ -103,7 +103,7 @@ async fn options(args: &NodeNetworkArgs, name: &str, client: &kube::Client) -> R
     if !pintle_client::nodes::has_kubelet(&node) {
         bail!("no kubelet runs node {name}; an agent provides the pod network itself");
     }
-    let address = addresses::of_node(&node, "InternalIP", Family::V4).context("the Node has no IPv4 InternalIP")?;
+    let address = addresses::primary(&node).context("the Node has no InternalIP")?;
     // The runtime is the kubelet's, and is never called.
     let mut options =
         AgentOptions::new(name, args.data_dir.clone(), address, RuntimeChoice::Cri { socket: PathBuf::new() });
@@ -111,7 +111,11 @@ async fn options(args: &NodeNetworkArgs, name: &str, client: &kube::Client) -> R
         Some(cidr) => cidr.clone(),
         None => pod_subnet(client).await.context("find the pod network; give it with --cluster-cidr")?,
     };
-    if Family::V6.part(&options.network.cluster_cidr).is_some() {
+    let family = Family::primary(&options.network.cluster_cidr);
+    if family != Family::of(address) {
+        bail!("the pod network is {family}, and this Node's address is {address}; change the kubelet's --node-ip");
+    }
+    if family::parts(&options.network.cluster_cidr).count() > 1 {
         let second = addresses::of_node(&node, "InternalIP", Family::V6);
         options.node_ipv6 =
             Some(second.context("the cluster is dual-stack; add an IPv6 address to the kubelet's --node-ip")?);
@@ -130,9 +134,9 @@ async fn pod_subnet(client: &kube::Client) -> Result<String> {
 }
 
 fn check_cidr(cidr: &str) -> Result<()> {
-    if Family::V4.part(cidr).is_none() || family::parts(cidr).any(|part| part.parse::<ipnet::IpNet>().is_err()) {
+    if family::parts(cidr).next().is_none() || family::parts(cidr).any(|part| part.parse::<ipnet::IpNet>().is_err()) {
         bail!(
-            "the pod network is {cidr:?}; write an IPv4 network such as 10.244.0.0/16, and any IPv6 one after a comma"
+            "the pod network is {cidr:?}; write a network such as 10.244.0.0/16, and for dual stack an IPv6 one after a comma"
         );
     }
     Ok(())

@@ -136,6 +136,7 @@ pub struct AgentOptions {
     pub provider_id: Option<String>,
     pub runtime: RuntimeChoice,
     pub network: NetworkOptions,
+    /// Ignored in an IPv6-only cluster; see [`Self::dns_address`].
     pub cluster_dns: Ipv4Addr,
     pub cluster_domain: String,
     /// resolv.conf of the machine, for pods that want it and for names outside the cluster.
@@ -212,6 +213,14 @@ impl AgentOptions {
             kubelet_port: None,
             sysctls: Allowed::default(),
             seccomp_default: false,
+        }
+    }
+
+    /// The address of cluster DNS. In an IPv6-only cluster it is always the tenth of the Service CIDR.
+    pub fn dns_address(&self) -> IpAddr {
+        match self.network.service_cidr.trim().parse::<ipnet::Ipv6Net>() {
+            Ok(services) => std::net::Ipv6Addr::from_bits(services.network().to_bits().saturating_add(10)).into(),
+            Err(_) => self.cluster_dns.into(),
         }
     }
 

@@ -43,10 +43,11 @@ fn api_ports(state: &ClusterState) -> (u16, u16) {
 }
 
 fn rules(network: &NetworkState, (first, last): (u16, u16)) -> Vec<Rule> {
-    let (bridge, gateway) = (&network.bridge, network.gateway());
+    let (bridge, gateway) = (&network.bridge, network.primary(1));
     let forward = |program| Rule { program, chain: "FORWARD", matches: format!("-i {bridge} -o {bridge}") };
     let api = format!("-i {bridge} -d {gateway} -p tcp --dport {first}:{last}");
-    let mut rules = vec![forward("iptables"), Rule { program: "iptables", chain: "INPUT", matches: api }];
+    let program = if network.ipv6_only { "ip6tables" } else { "iptables" };
+    let mut rules = vec![forward("iptables"), Rule { program, chain: "INPUT", matches: api }];
     rules.extend(network.dual_stack.then(|| forward("ip6tables")));
     rules
 }
@@ -128,7 +129,7 @@ mod tests {
 
     #[test]
     fn rules_admit_only_the_bridge_and_the_api_ports() {
-        let network = NetworkState { bridge: "pintle7".into(), octet: 7, dual_stack: true };
+        let network = NetworkState { bridge: "pintle7".into(), octet: 7, dual_stack: true, ipv6_only: false };
         let line = |rule: &Rule| format!("{} {} {}", rule.program, rule.chain, rule.matches);
         assert_eq!(
             rules(&network, (6444, 6446)).iter().map(line).collect::<Vec<_>>(),

@@ -33,13 +33,18 @@ const SETTINGS: [&str; 3] =
 const FALLBACK_METRIC: &str = "1000000";
 
 /// Picks a bridge network that no interface of this host uses and no other cluster has, and reserves it for `layout`.
-pub fn choose(layout: &Layout, dual_stack: bool) -> Result<NetworkState> {
+pub fn choose(layout: &Layout, dual_stack: bool, ipv6_only: bool) -> Result<NetworkState> {
     let reservations = Reservations::of_machine();
     let addresses = run("ip", &["-4", "-o", "addr", "show"])?;
     let recorded = recorded()?;
     for octet in (0..=254u8).filter(|octet| !is_used(&addresses, *octet) && !recorded.contains(octet)) {
         if reservations.take(octet, &layout.state_file())?.is_none() {
-            return Ok(NetworkState { bridge: format!("pintle{octet}"), octet, dual_stack });
+            return Ok(NetworkState {
+                bridge: format!("pintle{octet}"),
+                octet,
+                dual_stack: dual_stack || ipv6_only,
+                ipv6_only,
+            });
         }
     }
     bail!("all networks 10.199.0.0/24 to 10.199.254.0/24 are in use; remove one: pintle cluster down --name NAME")
@@ -115,12 +120,15 @@ pub fn create(state: &ClusterState) -> Result<()> {
     for step in fallback_routes(network, "replace").into_iter().chain(bridge_steps(network, &current)) {
         step.run()?;
     }
+    if let Some(host) = network.ipv6(network.gateway()) {
+        Step::ip(&["addr", "replace", &format!("{host}/64"), "dev", &network.bridge, "nodad"]).run()?;
+    }
     for (index, agent) in state.agents.iter().enumerate() {
         let Some(namespace) = &agent.namespace else { continue };
         let link = Link {
             namespace,
             host: format!("{}v{}", network.bridge, index + 1),
-            address: format!("{}/24", agent.address),
+            address: format!("{}/{}", agent.address, if network.ipv6_only { 64 } else { 24 }),
         };
         for step in namespace_steps(&link, inspect_namespace(namespace)?) {
             step.run()?;
@@ -220,7 +228,9 @@ fn namespace_steps(link: &Link<'_>, current: Namespace) -> Vec<Step> {
 
 fn link_steps(network: &NetworkState, link: &Link<'_>, current: Ends) -> Vec<Step> {
     let (namespace, host, bridge) = (link.namespace, link.host.as_str(), network.bridge.as_str());
-    let gateway = network.gateway().to_string();
+    let gateway = network.primary(1).to_string();
+    let mut address = vec!["-n", namespace, "addr", "replace", &link.address, "dev", "eth0"];
+    address.extend(network.ipv6_only.then_some("nodad"));
     let joined = current.host.is_some() && current.inside == Some(current.host);
     let mut steps = Vec::new();
     if !joined {
@@ -231,7 +241,7 @@ fn link_steps(network: &NetworkState, link: &Link<'_>, current: Ends) -> Vec<Ste
     }
     steps.extend([
         Step::ip(&["link", "set", host, "master", bridge, "up"]),
-        Step::ip(&["-n", namespace, "addr", "replace", &link.address, "dev", "eth0"]),
+        Step::ip(&address),
         Step::ip(&["-n", namespace, "link", "set", "eth0", "up"]),
         Step::ip(&["-n", namespace, "route", "replace", "default", "via", &gateway]),
     ]);
@@ -243,11 +253,10 @@ fn link_steps(network: &NetworkState, link: &Link<'_>, current: Ends) -> Vec<Ste
     steps
 }
 
-/// With dual stack, plans the IPv6 addresses of the host and of the node whose IPv4 address is `first`.
+/// With dual stack, plans the IPv6 address and route of the node whose IPv4 address is `first`.
 fn ipv6_steps(network: &NetworkState, namespace: &str, first: IpAddr) -> Vec<Step> {
     let Some((host, own)) = network.ipv6(network.gateway()).zip(network.ipv6(first)) else { return Vec::new() };
     vec![
-        Step::ip(&["addr", "replace", &format!("{host}/64"), "dev", &network.bridge, "nodad"]),
         Step::ip(&["-n", namespace, "addr", "replace", &format!("{own}/64"), "dev", "eth0", "nodad"]),
         Step::ip(&["-n", namespace, "-6", "route", "replace", "default", "via", &host.to_string()]),
     ]
@@ -296,7 +305,7 @@ mod tests {
     use super::*;
 
     fn network() -> NetworkState {
-        NetworkState { bridge: "pintle7".into(), octet: 7, dual_stack: false }
+        NetworkState { bridge: "pintle7".into(), octet: 7, dual_stack: false, ipv6_only: false }
     }
 
     fn link() -> Link<'static> {

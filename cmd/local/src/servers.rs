@@ -134,7 +134,7 @@ fn new_server(state: &ClusterState, witness: bool) -> Result<ServerState> {
     let taken = state.servers.iter().flat_map(|server| [server.api, server.client, server.peer]);
     let mut ports = up::Ports::beside(taken.map(|address| address.port()).collect());
     let api = match &state.network {
-        Some(network) => SocketAddr::from((network.gateway(), 6443 + number)),
+        Some(network) => SocketAddr::from((network.primary(1), 6443 + number)),
         None => ports.free(0)?,
     };
     let (name, client, peer) = (format!("s{number}"), ports.free(0)?, ports.free(0)?);

@@ -95,7 +95,7 @@ fn merge(found: &Value, fresh: &Value, decided: &[&str]) -> Option<Value> {
 
 /// The position of `range` in the pool that `cluster up` generates for some network.
 fn generated_pool_index(range: &Value) -> Option<usize> {
-    let pool = |octet| NetworkState { bridge: String::new(), octet, dual_stack: true }.pool();
+    let pool = |octet| NetworkState { bridge: String::new(), octet, dual_stack: true, ipv6_only: false }.pool();
     (0..=u8::MAX).find_map(|octet| pool(octet).iter().position(|generated| range == generated))
 }
 

@@ -108,6 +108,9 @@ pub struct NetworkState {
     /// Whether it also has `fd70:199:0:<octet>::/64`.
     #[serde(default)]
     pub dual_stack: bool,
+    /// Whether nodes and servers have only that.
+    #[serde(default)]
+    pub ipv6_only: bool,
 }
 
 impl NetworkState {
@@ -122,11 +125,16 @@ impl NetworkState {
             .then(|| Ipv6Addr::new(0xfd70, 0x199, 0, self.octet.into(), 0, 0, 0, first.octets()[3].into()).into())
     }
 
+    /// The address of a node or, for 1, of the servers, in the cluster's primary family.
+    pub(crate) fn primary(&self, host: u8) -> IpAddr {
+        self.ipv6(self.address(host)).filter(|_| self.ipv6_only).unwrap_or(self.address(host).into())
+    }
+
     /// Returns the address pool for load balancers, above the nodes' addresses.
     pub(crate) fn pool(&self) -> Vec<String> {
         let (first, last) = (self.address(220), self.address(250));
         let second = self.ipv6(first).zip(self.ipv6(last)).map(|(first, last)| format!("{first}-{last}"));
-        [format!("{first}-{last}")].into_iter().chain(second).collect()
+        (!self.ipv6_only).then(|| format!("{first}-{last}")).into_iter().chain(second).collect()
     }
 
     pub(crate) fn gateway(&self) -> Ipv4Addr {

@@ -39,9 +39,9 @@ const SIMULATED: &str = "sim";
 const DEFAULT_RANGE_NODES: usize = 240;
 /// A pod CIDR for 16,384 nodes that overlaps neither the Service CIDR nor the bridge network.
 const LARGE_RANGE: &str = "10.128.0.0/10";
-/// The suffixes that dual stack adds to the pod and Service CIDRs.
-const PODS_V6: &str = ",fd70:244::/48";
-const SERVICES_V6: &str = ",fd70:96::/112";
+/// The IPv6 pod and Service CIDRs.
+const PODS_V6: &str = "fd70:244::/48";
+const SERVICES_V6: &str = "fd70:96::/112";
 /// The polling interval.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -65,6 +65,9 @@ pub struct UpArgs {
     /// Give the pods, Services and nodes of a new cluster IPv6 addresses too
     #[arg(long)]
     pub dual_stack: bool,
+    /// Give the pods, Services and nodes of a new cluster only IPv6 addresses
+    #[arg(long, conflicts_with = "dual_stack")]
+    pub ipv6_only: bool,
     /// Local port of the API, or a free one if it is taken; 0 picks free ports for all servers
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
@@ -83,7 +86,7 @@ pub async fn run(args: UpArgs, templates: Templates) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let progress = Progress::new(args.output);
     progress.note(&format!(
-        "pintle {} (kubernetes v1.36, etcd api 3.5)     data {}",
+        "pintle {} (kubernetes v1.37, etcd api 3.5)     data {}",
         env!("CARGO_PKG_VERSION"),
         layout.root.display()
     ));
@@ -122,11 +125,11 @@ impl Up {
                 self.plan(args, runtime)?
             }
         };
-        if args.dual_stack && !state.cluster_cidr.ends_with(PODS_V6) {
-            let text = format!(
-                "cluster {} was made without --dual-stack; remove it first, or choose another --name",
-                state.name
-            );
+        let lacks_dual_stack = args.dual_stack && !state.cluster_cidr.contains(',');
+        if lacks_dual_stack || (args.ipv6_only && state.cluster_cidr != PODS_V6) {
+            let flag = if lacks_dual_stack { "--dual-stack" } else { "--ipv6-only" };
+            let text =
+                format!("cluster {} was made without {flag}; remove it first, or choose another --name", state.name);
             return Err(exit::with(Exit::Usage, text));
         }
         let real = state.agents.iter().any(|agent| agent.runtime == Runtime::Cri);
@@ -157,12 +160,12 @@ impl Up {
             return Err(exit::with(Exit::Conflict, text));
         }
         let dual_stack = state.network.as_ref().is_some_and(|network| network.dual_stack);
-        let network = network::choose(&self.layout, dual_stack)?;
+        let network = network::choose(&self.layout, dual_stack, state.cluster_cidr == PODS_V6)?;
         for server in &mut state.servers {
-            server.api.set_ip(network.gateway().into());
+            server.api.set_ip(network.primary(1));
         }
         for (number, agent) in (1..=200).zip(&mut state.agents).filter(|(_, agent)| agent.namespace.is_some()) {
-            agent.address = network.address(10 + number).into();
+            agent.address = network.primary(10 + number);
             agent.namespace = Some(network::namespace(&network, usize::from(number)));
         }
         self.progress.done(step, &format!("moved to {}/24: {conflict}", network.address(0)));
@@ -171,9 +174,12 @@ impl Up {
     }
 
     fn plan(&self, args: &UpArgs, runtime: Runtime) -> Result<ClusterState> {
-        let network =
-            if runtime == Runtime::Cri { Some(network::choose(&self.layout, args.dual_stack)?) } else { None };
-        let host = network.as_ref().map_or(Ipv4Addr::LOCALHOST, super::state::NetworkState::gateway);
+        let network = if runtime == Runtime::Cri {
+            Some(network::choose(&self.layout, args.dual_stack, args.ipv6_only)?)
+        } else {
+            None
+        };
+        let host = network.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), |network| network.primary(1));
         let mut ports = Ports::default();
         let preferred = |port| if args.port == 0 { 0 } else { port };
         let servers = (1..=u16::from(args.servers))
@@ -200,7 +206,7 @@ impl Up {
                 runtime,
                 address: network
                     .as_ref()
-                    .map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |network| IpAddr::V4(network.address(10 + number))),
+                    .map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |network| network.primary(10 + number)),
                 namespace: network.as_ref().map(|network| network::namespace(network, usize::from(number))),
                 nodes: 1,
             })
@@ -215,8 +221,12 @@ impl Up {
             });
         }
         let nodes: usize = agents.iter().map(|agent| usize::from(agent.nodes)).sum();
-        let cluster_cidr = if nodes > DEFAULT_RANGE_NODES { LARGE_RANGE } else { DEFAULT_CLUSTER_CIDR }.to_owned();
-        let (pods, services) = if args.dual_stack { (PODS_V6, SERVICES_V6) } else { ("", "") };
+        let cluster_cidr = if nodes > DEFAULT_RANGE_NODES { LARGE_RANGE } else { DEFAULT_CLUSTER_CIDR };
+        let setting = |v4: &str, v6: &str| match (args.ipv6_only, args.dual_stack) {
+            (true, _) => v6.to_owned(),
+            (false, true) => format!("{v4},{v6}"),
+            (false, false) => v4.to_owned(),
+        };
         Ok(ClusterState {
             name: args.name.clone(),
             servers,
@@ -224,8 +234,8 @@ impl Up {
             agents,
             balancer: ports.free(args.port)?,
             network,
-            cluster_cidr: cluster_cidr + pods,
-            service_cidr: DEFAULT_SERVICE_CIDR.to_owned() + services,
+            cluster_cidr: setting(cluster_cidr, PODS_V6),
+            service_cidr: setting(DEFAULT_SERVICE_CIDR, SERVICES_V6),
             kubeconfig: None,
             previous_context: None,
         })

@@ -13,6 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use pintle_api::family::Family;
 use pintle_api::names;
 use pintle_api::quantity::Quantity;
 use pintle_base::task::Group;
@@ -109,6 +110,10 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
     if is_dual != address.ipv6.is_some() && config.runtime == Runtime::Cri {
         bail!("only one of cluster-cidr and node-ip has IPv6; for dual stack give it to both, after a comma");
     }
+    let family = Family::primary(&config.cluster_cidr);
+    if family == Family::V6 && address.first.is_ipv4() && config.runtime == Runtime::Cri {
+        bail!("cluster-cidr is IPv6-only, and node-ip is {}; write this node's IPv6 address", address.first);
+    }
     let mut options = AgentOptions::new(&config.name, config.data_dir.clone(), address.first, runtime);
     options.node_ipv6 = address.ipv6;
     options.servers.clone_from(&config.servers);
@@ -161,10 +166,11 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
         .map(|(domain, servers)| (domain.clone(), servers.iter().map(|server| SocketAddr::new(*server, 53)).collect()))
         .collect();
     options.cluster_domain.clone_from(&config.cluster_domain);
-    options.cluster_dns = match config.cluster_dns {
-        IpAddr::V4(address) => address,
-        IpAddr::V6(address) => bail!("cluster-dns is {address}; write the tenth address of service-cidr"),
-    };
+    match config.cluster_dns {
+        IpAddr::V4(address) if family == Family::V4 => options.cluster_dns = address,
+        address if address == options.dns_address() || address == AgentConfig::default().cluster_dns => (),
+        address => bail!("cluster-dns is {address}; write the tenth address of service-cidr"),
+    }
     Ok(options)
 }
 
@@ -396,7 +402,7 @@ pub struct AgentConfig {
     pub allowed_unsafe_sysctls: Vec<String>,
     /// The domain of the cluster DNS, the same on all machines. Default: `cluster.local`.
     pub cluster_domain: String,
-    /// The address of the cluster DNS that pods use. Default: `10.96.0.10`.
+    /// The address of the cluster DNS that pods use. Default: `10.96.0.10`; without IPv4, the tenth of `service-cidr`.
     pub cluster_dns: IpAddr,
     /// The network of the pods, the same on all machines. Default: `10.244.0.0/16`.
     pub cluster_cidr: String,

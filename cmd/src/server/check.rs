@@ -108,7 +108,24 @@ fn check_runnable(config: &ServerConfig) -> Result<()> {
 /// Describes the first setting that would harm a cluster permanently.
 fn harm(config: &ServerConfig) -> Result<Option<String>> {
     let pairs = networks::pairs(&config.cluster_cidr, &config.service_cidr)?;
-    Ok(pairs.into_iter().find_map(|(pods, services)| harm_with(config, pods, services)))
+    Ok(pairs
+        .into_iter()
+        .find_map(|(pods, services)| harm_with(config, pods, services))
+        .or_else(|| not_listening(config)))
+}
+
+/// Describes an IPv6 address of this server on which it would not listen, as with the default `0.0.0.0`.
+fn not_listening(config: &ServerConfig) -> Option<String> {
+    let own = config.members.iter().find(|member| member.name == config.name)?;
+    let listeners = [
+        ("api", &own.api, config.listen_api),
+        ("client", &own.client, config.listen_client),
+        ("peer", &own.peer, config.listen_peer),
+    ];
+    let (key, address, listen) = listeners.into_iter().find(|(_, address, listen)| {
+        listen.is_ipv4() && address.parse::<SocketAddr>().is_ok_and(|address| address.is_ipv6())
+    })?;
+    Some(format!("listen-{key} is {listen}, but this server's address is {address}; write \"[::]:{}\"", listen.port()))
 }
 
 /// Like [`harm`], for the networks of one IP family.
@@ -123,26 +140,36 @@ fn harm_with(config: &ServerConfig, pods: IpNet, services: IpNet) -> Option<Stri
             "cluster-cidr {pods} and service-cidr {services} overlap: pods would get addresses of Services; choose separate networks"
         ));
     }
-    if services.addr().is_ipv4() && services.prefix_len() > WITH_DNS {
+    let (family, host_bits) = (Family::of(services.addr()), 32 - WITH_DNS);
+    let longest = services.max_prefix_len() - host_bits;
+    let is_primary = family == Family::primary(&config.service_cidr);
+    if is_primary && services.prefix_len() > longest {
         return Some(format!(
-            "service-cidr {services} has no tenth address for cluster DNS; take a /{WITH_DNS} or larger"
+            "service-cidr {services} has no tenth address for cluster DNS; take a /{longest} or larger"
         ));
     }
     if !names::dns_subdomain(&config.cluster_domain).is_empty() {
         let domain = &config.cluster_domain;
         return Some(format!("cluster-domain is {domain:?}; write a name in lower case, such as cluster.local"));
     }
+    let is_unreachable =
+        |api: &SocketAddr| is_primary && family == Family::V6 && api.is_ipv4() && !api.ip().is_loopback();
+    if let Some(api) = config.members.iter().filter_map(|member| member.api.parse().ok()).find(is_unreachable) {
+        return Some(format!(
+            "members: pods of an IPv6-only cluster cannot reach the API at {api}; write an IPv6 address"
+        ));
+    }
     config.members.iter().find_map(|member| harm_of(member, pods, services))
 }
 
 fn harm_of(member: &MemberConfig, pods: IpNet, services: IpNet) -> Option<String> {
-    let Ok(SocketAddr::V4(api)) = member.api.parse() else { return None };
+    let api: SocketAddr = member.api.parse().ok()?;
     let name = &member.name;
     if api.ip().is_unspecified() {
         return Some(format!("members: api of {name:?} is {api}; write the address that others reach"));
     }
     let ranges = [("service-cidr", services), ("cluster-cidr", pods)];
-    let (key, range) = ranges.into_iter().find(|(_, range)| range.contains(&std::net::IpAddr::V4(*api.ip())))?;
+    let (key, range) = ranges.into_iter().find(|(_, range)| range.contains(&api.ip()))?;
     Some(format!("server {name:?} has an address in {key} {range}: pods would not reach it; choose another network"))
 }
 
@@ -186,7 +213,12 @@ mod tests {
         );
         refused(|config| config.service_cidr = "10.96.0.0".into(), "write an IPv4 network");
         refused(|config| config.service_cidr = "10.0.0.0/8".into(), "larger than a /12");
-        refused(|config| config.cluster_cidr = "fd00::/64".into(), "cluster-cidr: \"fd00::/64\" is no IPv4 network");
+        refused(|config| config.cluster_cidr = "fd00::/64".into(), "give both the same IP family");
+        refused(
+            |config| (config.cluster_cidr, config.service_cidr) = ("fd00::/56".into(), "fd01::/112".into()),
+            "pods of an IPv6-only cluster cannot reach the API",
+        );
+        refused(|config| config.members[0].peer = "[fd00::1]:2380".into(), "listen-peer is 0.0.0.0:2380");
         refused(|config| config.cluster_cidr = "10.244.0.0/25".into(), "does not fit");
         refused(|config| config.acme = Some(Default::default()), "set agree-to-terms: true");
         refused(|config| config.cluster_cidr += ",fd00::/56", "only one of cluster-cidr and service-cidr has an IPv6");

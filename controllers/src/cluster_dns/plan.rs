@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use pintle_api::family::Family;
 use pintle_api::node_agent;
-use pintle_client::addresses::of_node;
+use pintle_client::addresses;
 use pintle_client::nodes::has_kubelet;
 
 use crate::endpoints::select::Port;
@@ -29,7 +29,7 @@ impl Role {
             return Some(Self::Client);
         }
         let port = node.metadata.annotations.as_ref()?.get(node_agent::DNS_PORT)?.parse().ok()?;
-        let (name, address) = (node.metadata.name.clone()?, of_node(node, "InternalIP", Family::V4)?);
+        let (name, address) = (node.metadata.name.clone()?, addresses::primary(node)?);
         is_ready(node).then_some(Self::Server { node: name, address, port })
     }
 }
@@ -51,7 +51,7 @@ pub(super) fn groups(service: &Service, mut roles: Vec<Role>) -> Groups {
             port: port.into(),
             app_protocol: None,
         });
-        groups.entry((Family::V4.name(), ports.collect())).or_default().push(Endpoint {
+        groups.entry((Family::of(address).name(), ports.collect())).or_default().push(Endpoint {
             addresses: vec![address.to_string()],
             conditions: Some(EndpointConditions { ready: Some(true), serving: Some(true), terminating: Some(false) }),
             node_name: Some(node),

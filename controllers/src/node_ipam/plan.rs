@@ -15,8 +15,9 @@ const BLOCK_BITS: u8 = 16;
 /// The pod network of the cluster, cut into blocks for the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    v4: Blocks,
-    v6: Option<Blocks>,
+    first: Blocks,
+    /// With dual stack, IPv6.
+    second: Option<Blocks>,
 }
 
 /// The network of one family, cut into blocks of `block` prefix bits.
@@ -28,33 +29,34 @@ struct Blocks {
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RangeError {
-    #[error("{0:?} is no IPv4 network such as 10.244.0.0/16, with or without one of IPv6 after a comma")]
+    #[error("{0:?} is not a network such as 10.244.0.0/16 or fd00:244::/56, or both with a comma between")]
     Syntax(String),
     #[error("a node's block of /{block} does not fit into /{prefix}")]
     Block { prefix: u8, block: u8 },
 }
 
 impl Range {
-    /// `cidr` is an IPv4 network with blocks of `block` prefix bits, and for dual stack one of IPv6 after a comma.
+    /// `cidr` is an IPv4 network with blocks of `block` prefix bits, an IPv6 network, or both with a comma between.
     ///
     /// # Errors
     /// [`RangeError`] if `cidr` is something else, or smaller than one block.
     pub fn new(cidr: &str, block: u8) -> Result<Self, RangeError> {
         let cidrs: Option<Vec<IpNet>> = family::parts(cidr).map(parse).collect();
-        let (v4, v6) = match cidrs.as_deref() {
-            Some([v4 @ IpNet::V4(_)]) => (*v4, None),
+        let (first, second) = match cidrs.as_deref() {
+            Some([only]) => (*only, None),
             Some([v4 @ IpNet::V4(_), v6 @ IpNet::V6(_)]) => (*v4, Some(*v6)),
             _ => return Err(RangeError::Syntax(cidr.to_owned())),
         };
-        Ok(Self { v4: Blocks::new(v4, block)?, v6: v6.map(|v6| Blocks::new(v6, BLOCK_V6)).transpose()? })
+        let cut = |network: IpNet| Blocks::new(network, Family::of(network.addr()).choose(block, BLOCK_V6));
+        Ok(Self { first: cut(first)?, second: second.map(cut).transpose()? })
     }
 
     /// Blocks for `count` nodes that have none, given the ones in use; fewer if the range is exhausted. With dual stack
     /// a node gets two, with a comma between.
     pub fn assign<'a>(&self, used: impl IntoIterator<Item = &'a str>, count: usize) -> Vec<String> {
         let used: Vec<IpNet> = used.into_iter().flat_map(family::parts).filter_map(parse).collect();
-        let first = self.v4.free(&used).take(count);
-        match self.v6 {
+        let first = self.first.free(&used).take(count);
+        match self.second {
             Some(v6) => first.zip(v6.free(&used)).map(|(v4, v6)| format!("{v4},{v6}")).collect(),
             None => first.collect(),
         }
@@ -101,6 +103,7 @@ mod tests {
 
     #[test]
     fn the_lowest_free_blocks_are_given() {
+        check("fd00::/56", &["fd00::/64"], 1, &["fd00:0:0:1::/64"]);
         check("10.244.0.0/16", &[], 2, &["10.244.0.0/24", "10.244.1.0/24"]);
         check("10.244.0.0/16", &["10.244.0.0/24", "10.244.2.0/24"], 2, &["10.244.1.0/24", "10.244.3.0/24"]);
     }

@@ -65,9 +65,13 @@ impl<'a> Slices<'a> {
         Self(all)
     }
 
-    /// Returns the IPv4 slices of a Service.
+    /// Returns the IPv4 slices of a Service, or its IPv6 slices if it has none.
     pub fn named<'b>(&'b self, namespace: &'b str, name: &'b str) -> &'b [&'a EndpointSlice] {
-        self.0.get(&(namespace, name, Family::V4)).map(Vec::as_slice).unwrap_or_default()
+        Family::ALL
+            .into_iter()
+            .find_map(|family| self.0.get(&(namespace, name, family)))
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Returns the slices of the Service's primary IP family, which list each of its pods once.

@@ -1,6 +1,6 @@
 //! Network interfaces: `ip link`.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use libc::{RTM_DELLINK, RTM_GETLINK, RTM_NEWLINK};
 use netlink_packet_core::parse_u32;
@@ -35,8 +35,12 @@ pub async fn add_bridge(name: &str) -> Result<(), Error> {
 }
 
 /// Creates a VXLAN interface: `ip link add NAME type vxlan id ID dstport PORT local LOCAL nolearning`.
-pub async fn add_vxlan(name: &str, id: u32, port: u16, local: Ipv4Addr) -> Result<(), Error> {
-    let settings = vec![InfoVxlan::Id(id), InfoVxlan::Local(local), InfoVxlan::Learning(false), InfoVxlan::Port(port)];
+pub async fn add_vxlan(name: &str, id: u32, port: u16, local: IpAddr) -> Result<(), Error> {
+    let local = match local {
+        IpAddr::V4(local) => InfoVxlan::Local(local),
+        IpAddr::V6(local) => InfoVxlan::Local6(local),
+    };
+    let settings = vec![InfoVxlan::Id(id), local, InfoVxlan::Learning(false), InfoVxlan::Port(port)];
     add(name, vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(InfoData::Vxlan(settings))]).await
 }
 

@@ -1,7 +1,7 @@
 //! Permanent ARP and NDP entries, NDP proxy entries, and the forwarding database (FDB) of VXLAN interfaces:
 //! `ip neighbour` and `bridge fdb`. Deleting an entry that does not exist is an error.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use libc::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 use netlink_packet_core::Parseable;
@@ -85,7 +85,7 @@ pub async fn delete_proxy(interface: &str, address: IpAddr) -> Result<(), Error>
 
 /// Sends frames for `mac` to the tunnel endpoint `remote`:
 /// `bridge fdb replace MAC dev INTERFACE dst REMOTE self permanent`.
-pub async fn replace_fdb(interface: &str, mac: Mac, remote: Ipv4Addr) -> Result<(), Error> {
+pub async fn replace_fdb(interface: &str, mac: Mac, remote: IpAddr) -> Result<(), Error> {
     let mut message = fdb_entry(mac);
     message.attributes.push(NeighbourAttribute::Destination(remote.into()));
     change(format!("set the FDB entry for {remote} on {interface}"), RTM_NEWNEIGH, REPLACE, interface, message).await

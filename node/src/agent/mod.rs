@@ -364,7 +364,7 @@ impl Agent {
             log_dir: options.log_dir.clone(),
             log_links: options.log_links.clone(),
             dns: DnsSettings {
-                cluster_ip: if options.network.dns { options.cluster_dns.to_string() } else { String::new() },
+                cluster_ip: if options.network.dns { options.dns_address().to_string() } else { String::new() },
                 domain: options.cluster_domain.clone(),
                 host: host_resolver(&options.resolv_conf),
             },

@@ -68,7 +68,7 @@ impl Agent {
     fn proxy_settings(&self) -> proxy::ruleset::Settings {
         proxy::ruleset::Settings {
             node_name: self.options.node_name.clone(),
-            dns_address: self.options.cluster_dns.to_string(),
+            dns_address: self.options.dns_address().to_string(),
             cluster_cidr: self.options.network.cluster_cidr.clone(),
             pod_cidr: String::new(),
             service_cidr: self.options.network.service_cidr.clone(),
@@ -81,7 +81,7 @@ impl Agent {
 
     /// Configures the pod network for `cidr`.
     async fn take_range(&self, cidr: &str, network: &Network) {
-        let is_dual = |ranges| Family::V6.part(ranges).is_some();
+        let is_dual = |ranges| Family::ALL.iter().all(|family| family.part(ranges).is_some());
         let cidr = match (is_dual(cidr), is_dual(&self.options.network.cluster_cidr)) {
             (true, false) => {
                 tracing::warn!(cidr, "pods get no IPv6 addresses: give this agent the cluster-cidr of the servers");
@@ -149,7 +149,7 @@ impl Agent {
                 move |client| pods.iter().any(|pods| pods.contains(&client)) || known.borrow().nodes.contains(&client);
             let (services, slices) = (views.services.clone(), views.slices.clone());
             let shared = SocketAddr::new(options.node_ip, SHARED_DNS_PORT);
-            dns::start_shared(&settings, services, slices, shared, is_in_cluster, &self.group);
+            dns::start_shared(&settings, options.dns_address(), services, slices, shared, is_in_cluster, &self.group);
         }
     }
 
@@ -228,7 +228,6 @@ fn address_of(server: &str) -> Option<IpAddr> {
 /// Returns the host's resolvers that are usable as upstreams: neither the cluster DNS address nor loopback.
 fn upstreams(host: &HostResolver, options: &AgentOptions) -> Vec<SocketAddr> {
     let addresses = host.servers.iter().filter_map(|server| server.parse::<std::net::IpAddr>().ok());
-    let usable =
-        addresses.filter(|address| !address.is_loopback() && *address != std::net::IpAddr::from(options.cluster_dns));
+    let usable = addresses.filter(|address| !address.is_loopback() && *address != options.dns_address());
     usable.map(|address| SocketAddr::new(address, 53)).collect()
 }

@@ -96,7 +96,9 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
         }
     };
     let pinging = async {
-        if let Err(error) = ping::run(pinged, &dead).await {
+        if let Err(error) =
+            ping::run(addresses.first().copied().map(Family::of).unwrap_or_default(), pinged, &dead).await
+        {
             tracing::error!(%error, "cannot ping other nodes: load balancer addresses will not fail over");
         }
         std::future::pending::<()>().await;

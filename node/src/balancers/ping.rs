@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use pintle_api::family::Family;
 use pintle_base::clock::{self, Instant};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -13,21 +14,29 @@ use crate::limits;
 
 const ECHO_REQUEST: u8 = 8;
 const ECHO_REPLY: u8 = 0;
+const ECHO_REQUEST_V6: u8 = 128;
+const ECHO_REPLY_V6: u8 = 129;
 
-/// Pings all `targets` and publishes the unresponsive ones in `dead`. Runs until dropped.
+/// Pings all `targets`, which are of `family`, and publishes the unresponsive ones in `dead`. Runs until dropped.
 ///
 /// # Errors
 /// If the raw socket cannot be opened, which needs root.
 pub async fn run(
-    mut targets: watch::Receiver<BTreeSet<Ipv4Addr>>,
-    dead: &watch::Sender<BTreeSet<Ipv4Addr>>,
+    family: Family,
+    mut targets: watch::Receiver<BTreeSet<IpAddr>>,
+    dead: &watch::Sender<BTreeSet<IpAddr>>,
 ) -> io::Result<()> {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
-    let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
+    let (domain, protocol) =
+        family.choose((AddressFamily::Inet, SockProtocol::Icmp), (AddressFamily::Inet6, SockProtocol::IcmpV6));
+    let socket = socket(domain, SockType::Raw, flags, protocol)?;
     // A raw socket is a datagram socket, so the UDP wrapper works for it.
     let socket = UdpSocket::from_std(std::net::UdpSocket::from(socket))?;
     let id = u16::try_from(std::process::id() & 0xffff).unwrap_or(0);
-    let mut heard: BTreeMap<Ipv4Addr, Instant> = BTreeMap::new();
+    let [high, low] = id.to_be_bytes();
+    // The kernel computes the checksum of ICMPv6.
+    let echo = family.choose(request(id), [ECHO_REQUEST_V6, 0, 0, 0, high, low, 0, 0]);
+    let mut heard: BTreeMap<IpAddr, Instant> = BTreeMap::new();
     let mut beat = clock::ticker(limits::PING);
     loop {
         let wanted = targets.borrow_and_update().clone();
@@ -47,11 +56,11 @@ pub async fn run(
             _ = beat.tick() => {
                 for address in &wanted {
                     // A failed send counts as a missing reply.
-                    let _ = socket.try_send_to(&request(id), SocketAddr::from((*address, 0)));
+                    let _ = socket.try_send_to(&echo, SocketAddr::from((*address, 0)));
                 }
                 let now = clock::now();
                 let silent = heard.iter().filter(|(_, at)| now.duration_since(**at) > limits::PING_SILENCE);
-                let silent: BTreeSet<Ipv4Addr> = silent.map(|(address, _)| *address).collect();
+                let silent: BTreeSet<IpAddr> = silent.map(|(address, _)| *address).collect();
                 dead.send_if_modified(|dead| *dead != silent && { *dead = silent; true });
             }
             response = receive(&socket, id) => {
@@ -69,14 +78,18 @@ pub async fn run(
 }
 
 /// Waits for a reply to one of our requests, and returns its sender.
-async fn receive(socket: &UdpSocket, id: u16) -> io::Result<Ipv4Addr> {
+async fn receive(socket: &UdpSocket, id: u16) -> io::Result<IpAddr> {
     let mut buffer = [0; 256];
     loop {
         let (length, from) = socket.recv_from(&mut buffer).await?;
-        if let IpAddr::V4(from) = from.ip()
-            && buffer.get(..length).is_some_and(|packet| is_reply(packet, id))
-        {
-            return Ok(from);
+        let is_ours = match buffer.get(..length).unwrap_or_default() {
+            packet if from.is_ipv4() => is_reply(packet, id),
+            // An ICMPv6 socket returns the message without its IP header.
+            [ECHO_REPLY_V6, _, _, _, high, low, ..] => [*high, *low] == id.to_be_bytes(),
+            _ => false,
+        };
+        if is_ours {
+            return Ok(from.ip());
         }
     }
 }
@@ -104,10 +117,15 @@ mod tests {
     use crate::nft::testing::alone;
 
     #[test]
-    fn who_does_not_answer_is_dead_a_second_later() {
-        alone(|| async {
+    fn a_node_that_does_not_reply_is_dead_a_second_later() {
+        only_the_silent_is_dead("127.0.0.1", "192.0.2.1");
+        only_the_silent_is_dead("::1", "2001:db8::1");
+    }
+
+    fn only_the_silent_is_dead(here: &str, nobody: &str) {
+        let [here, nobody] = [here, nobody].map(|address| address.parse::<IpAddr>().expect("an address"));
+        alone(move || async move {
             crate::program::run("ip", &["link", "set", "lo", "up"], None, limits::PROGRAM).await.expect("loopback");
-            let (here, nobody) = (Ipv4Addr::new(127, 0, 0, 1), Ipv4Addr::new(192, 0, 2, 1));
             let (targets, seen) = watch::channel(BTreeSet::from([here, nobody]));
             let (dead, mut found) = watch::channel(BTreeSet::new());
             let began = clock::now();
@@ -119,7 +137,7 @@ mod tests {
                 found.wait_for(BTreeSet::is_empty).await.expect("told");
             };
             tokio::select! {
-                ended = run(seen, &dead) => panic!("it ended: {ended:?}"),
+                ended = run(Family::of(here), seen, &dead) => panic!("it ended: {ended:?}"),
                 () = story => (),
             }
         });

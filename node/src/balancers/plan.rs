@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -25,7 +25,7 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub name: String,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     has_ipv6: bool,
     ready: bool,
 }
@@ -33,7 +33,7 @@ pub struct Candidate {
 impl Candidate {
     pub fn of(node: &Node) -> Option<Self> {
         let status = node.status.as_ref()?;
-        let IpAddr::V4(address) = of_node(node, "InternalIP", Family::V4)? else { return None };
+        let address = pintle_client::addresses::primary(node)?;
         let has_ipv6 = of_node(node, "InternalIP", Family::V6).is_some();
         let mut conditions = status.conditions.iter().flatten();
         let ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
@@ -62,7 +62,7 @@ pub fn ranks<'a>(
         let ingress = status.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
         for address in ingress.filter_map(|ingress| ingress.ip.as_deref()?.parse::<IpAddr>().ok()) {
             let mut able: Vec<Candidate> = candidates.iter().filter(serves).cloned().collect();
-            able.retain(|candidate| address.is_ipv4() || candidate.has_ipv6);
+            able.retain(|candidate| if address.is_ipv4() { candidate.address.is_ipv4() } else { candidate.has_ipv6 });
             able.sort_by_key(|candidate| (Reverse(candidate.ready), weight(address, &candidate.name)));
             able.truncate(limits::BALANCER_CANDIDATES);
             ranks.insert(address, able);
@@ -92,7 +92,7 @@ fn serving<'s>(service: &Service, slices: &'s [impl AsRef<EndpointSlice>]) -> BT
 }
 
 /// Returns the addresses that `own` holds: those for which no better candidate is alive.
-pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
+pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
     let is_first = |candidates: &Vec<Candidate>| {
         candidates
             .iter()
@@ -103,7 +103,7 @@ pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpA
 }
 
 /// Returns the nodes whose failure would move an address to `own`.
-pub fn watched(ranks: &Ranks, own: &str) -> BTreeSet<Ipv4Addr> {
+pub fn watched(ranks: &Ranks, own: &str) -> BTreeSet<IpAddr> {
     let before = ranks.values().filter_map(|candidates| {
         let rank = candidates.iter().position(|candidate| candidate.name == own)?;
         Some(candidates[..rank].iter().map(|candidate| candidate.address))
@@ -139,7 +139,7 @@ mod tests {
         let candidates: Vec<Candidate> = (1..=3).filter_map(|last| Candidate::of(&node(last, "True"))).collect();
         let services: Vec<Service> = (1..=40).map(|last| service(last, "Cluster", "True")).collect();
         let ranks = ranks(&services, &[] as &[Arc<EndpointSlice>], &candidates);
-        let with = |dead: &BTreeSet<Ipv4Addr>| {
+        let with = |dead: &BTreeSet<IpAddr>| {
             let living = candidates.iter().filter(|candidate| !dead.contains(&candidate.address));
             living.map(|candidate| held(&ranks, &candidate.name, dead)).collect::<Vec<_>>()
         };

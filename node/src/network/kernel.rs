@@ -80,7 +80,7 @@ impl Kernel {
     /// Turns on the settings that are off. The node is NotReady while that fails.
     async fn check(&self, options: &AgentOptions, readiness: &Readiness) {
         let mut results = vec![self.enable(FORWARD_IPV4)];
-        if options.node_ipv6.is_some() && !self.is_on(FORWARD_IPV6) {
+        if options.node_ips().any(|address| address.is_ipv6()) && !self.is_on(FORWARD_IPV6) {
             results.push(self.keep_advertised_routes(&options.network.bridge).and_then(|()| self.enable(FORWARD_IPV6)));
         }
         if options.network.own {

@@ -48,7 +48,7 @@ pub(crate) const COMPONENT: &str = "pod network";
 enum SetupError {
     #[error("write CNI configuration")]
     Configuration(#[source] io::Error),
-    #[error("{cidr:?} is not a range of IPv4 addresses")]
+    #[error("{cidr:?} is not a usable pod CIDR")]
     Range { cidr: String },
     #[error("give the loopback device the address of cluster DNS")]
     DnsAddress(#[source] netlink::Error),
@@ -110,11 +110,15 @@ fn fix(error: &SetupError, options: &AgentOptions) -> String {
 }
 
 async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), SetupError> {
-    if Family::V4.part(cidr).and_then(parse_cidr).is_none() {
+    let is_usable = match Family::primary(&options.network.cluster_cidr) {
+        Family::V4 => Family::V4.part(cidr).and_then(parse_cidr).is_some(),
+        Family::V6 => cidr.parse::<ipnet::Ipv6Net>().is_ok(),
+    };
+    if !is_usable {
         return Err(SetupError::Range { cidr: cidr.to_owned() });
     }
     if options.network.dns {
-        let added = address::replace("lo", options.cluster_dns.into(), address::Options::default()).await;
+        let added = address::replace("lo", options.dns_address(), address::Options::default()).await;
         added.map_err(SetupError::DnsAddress)?;
     }
     let NetworkOptions { cni_conf_dir, bridge, own, .. } = &options.network;
@@ -151,7 +155,6 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
     let mut changes = nodes.changes();
     let (mut made, mut logged) = (BTreeMap::new(), BTreeMap::new());
     let mut verify = clock::now();
-    let second = options.node_ipv6.map(|_| Family::V6);
     loop {
         // The kernel drops routes when their interface goes down, and does not restore them.
         if verify <= clock::now() {
@@ -159,7 +162,7 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
             made.clear();
         }
         let (all, mut has_failed) = (nodes.list(), false);
-        for family in [Family::V4].into_iter().chain(second) {
+        for family in options.node_ips().map(Family::of) {
             let (wanted, refused) = routes::wanted(family, &all, &options.node_name, &options.network.cluster_cidr);
             if logged.insert(family, refused.clone()).unwrap_or_default() != refused {
                 tracing::warn!(?refused, "no routes for these nodes: their pod CIDRs are invalid or overlap");
@@ -167,10 +170,8 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
             if made.get(&family) == Some(&wanted) {
                 continue;
             }
-            let end = match (options.node_ip, routes::own_block(family, &all, &options.node_name)) {
-                (IpAddr::V4(node), Some(block)) => Some(tunnel::End { node, block }),
-                _ => None,
-            };
+            let end = routes::own_block(family, &all, &options.node_name);
+            let end = end.map(|block| tunnel::End { node: options.node_ip, block });
             match routes::apply(family, &wanted, end, options.network.always_tunnel).await {
                 Ok(()) => drop(made.insert(family, wanted)),
                 Err(error) => {
@@ -259,9 +260,9 @@ mod tests {
             ] {
                 ip(line).await;
             }
-            let end = tunnel::End { node: Ipv4Addr::new(10, 0, 0, 1), block: "10.244.1.0/24".parse().expect("range") };
+            let end = tunnel::End { node: [10, 0, 0, 1].into(), block: "10.244.1.0/24".parse().expect("range") };
             let to = |near: u8, far: u8| {
-                let peer = |end: Ipv4Addr| routes::Peer { address: end.into(), end };
+                let peer = |end: Ipv4Addr| routes::Peer { address: end.into(), end: end.into() };
                 let near = ("10.244.2.0/24".parse().expect("range"), peer(Ipv4Addr::new(10, 0, 0, near)));
                 BTreeMap::from([near, ("10.244.3.0/24".parse().expect("range"), peer(Ipv4Addr::new(10, 9, 0, far)))])
             };

@@ -61,8 +61,8 @@ pub async fn remove(options: &AgentOptions) -> Result<(), RemoveError> {
             errors.note(&format!("the interface {interface}"), link::delete(interface).await.err());
         }
     }
-    if network.dns && of("lo").contains(&options.cluster_dns.into()) {
-        errors.note("the address of cluster DNS", address::delete("lo", options.cluster_dns.into()).await.err());
+    if network.dns && of("lo").contains(&options.dns_address()) {
+        errors.note("the address of cluster DNS", address::delete("lo", options.dns_address()).await.err());
     }
     for family in nft::families() {
         let flushed = route::flush(netlink_family(*family), routes::PROTOCOL).await;

@@ -2,7 +2,7 @@
 //! pintle's own protocol number, so that only they are listed and removed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -25,8 +25,8 @@ const FEWEST_BITS: u8 = 2;
 pub struct Peer {
     /// The node's address in the family of the route.
     pub address: IpAddr,
-    /// The node's tunnel endpoint. Both families are encapsulated in IPv4.
-    pub end: Ipv4Addr,
+    /// The node's tunnel endpoint. With dual stack, both families are encapsulated in IPv4.
+    pub end: IpAddr,
 }
 
 /// The peer for each pod CIDR.
@@ -62,8 +62,7 @@ fn block(node: &Node, family: Family) -> Option<IpNet> {
 }
 
 fn peer(node: &Node, family: Family) -> Option<Peer> {
-    let IpAddr::V4(end) = addresses::of_node(node, "InternalIP", Family::V4)? else { return None };
-    Some(Peer { address: addresses::of_node(node, "InternalIP", family)?, end })
+    Some(Peer { address: addresses::of_node(node, "InternalIP", family)?, end: addresses::primary(node)? })
 }
 
 /// The rule for valid pod CIDRs.

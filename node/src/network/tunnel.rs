@@ -5,11 +5,12 @@
 //! take the same path.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use pintle_api::family::Family;
 use pintle_netlink::{self as netlink, Mac, address, link, neighbour, route};
+use sha2::{Digest, Sha256};
 
 use super::{ChangeError, netlink_family};
 use crate::nft;
@@ -21,21 +22,31 @@ pub const TABLE: &str = "pintle-tunnel";
 /// The VXLAN network identifier, which is the same on all nodes, and the standard VXLAN port.
 const ID: u32 = 112;
 const PORT: u16 = 4789;
-/// The encapsulation overhead in bytes.
+/// The encapsulation overhead in bytes, over IPv4 and over IPv6.
 const OVERHEAD: u32 = 50;
+const OVERHEAD_V6: u32 = 70;
 
 /// This node's VXLAN tunnel endpoint (VTEP).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct End {
-    pub node: Ipv4Addr,
+    pub node: IpAddr,
     /// The node's own pod CIDR.
     pub block: IpNet,
 }
 
 /// Derives the locally administered MAC address of the endpoint at `node`.
-fn hardware(node: Ipv4Addr) -> Mac {
-    let [a, b, c, d] = node.octets();
-    [0x02, 0x70, a, b, c, d]
+fn hardware(node: IpAddr) -> Mac {
+    match node {
+        IpAddr::V4(node) => {
+            let [a, b, c, d] = node.octets();
+            [0x02, 0x70, a, b, c, d]
+        }
+        // Nodes in different subnets often have the same last bytes, so all of the address is hashed.
+        IpAddr::V6(node) => {
+            let [a, b, c, d, e, ..] = <[u8; 32]>::from(Sha256::digest(node.octets()));
+            [0x06, a, b, c, d, e]
+        }
+    }
 }
 
 /// Returns the next hop for `block`: an address in it that no pod has. For IPv6 that is the last, because the first is
@@ -81,12 +92,13 @@ impl End {
             link::delete(INTERFACE).await?;
         }
         link::add_vxlan(INTERFACE, ID, PORT, self.node).await?;
-        let around = address::interface_of(self.node.into()).await?.map_or(1500, |interface| interface.mtu);
-        link::set_mac_and_mtu(INTERFACE, hardware(self.node), around.saturating_sub(OVERHEAD)).await
+        let around = address::interface_of(self.node).await?.map_or(1500, |interface| interface.mtu);
+        let overhead = Family::of(self.node).choose(OVERHEAD, OVERHEAD_V6);
+        link::set_mac_and_mtu(INTERFACE, hardware(self.node), around.saturating_sub(overhead)).await
     }
 
     /// Routes `block` through the tunnel to `node`.
-    pub async fn add_route(&self, block: IpNet, node: Ipv4Addr, protocol: u8) -> Result<(), ChangeError> {
+    pub async fn add_route(&self, block: IpNet, node: IpAddr, protocol: u8) -> Result<(), ChangeError> {
         self.open().await?;
         let (other, hop) = (hardware(node), hop(&block));
         neighbour::replace_fdb(INTERFACE, other, node).await?;
@@ -96,10 +108,7 @@ impl End {
 }
 
 /// Returns the hops whose neighbour entry matches `wanted`, and removes the entries of unwanted hops.
-pub async fn right_hops(
-    family: Family,
-    wanted: &BTreeMap<IpAddr, Ipv4Addr>,
-) -> Result<BTreeSet<IpAddr>, netlink::Error> {
+pub async fn right_hops(family: Family, wanted: &BTreeMap<IpAddr, IpAddr>) -> Result<BTreeSet<IpAddr>, netlink::Error> {
     let entries = neighbour::list_permanent(INTERFACE).await?;
     let mut right = BTreeSet::new();
     for entry in entries.iter().filter(|entry| Family::of(entry.address) == family) {

@@ -61,8 +61,10 @@ pub(crate) async fn run_reporting(
         let proxy = Proxy { family, services, slices, settings, health, table: Table::Unknown, hashed_affinities: 0 };
         futures::future::join(proxy.run(alarm), server)
     };
-    let second = Family::V6.part(&settings.borrow().cluster_cidr).map(|_| Family::V6);
-    futures::future::join_all([Family::V4].into_iter().chain(second).map(serve)).await;
+    let cidr = settings.borrow().cluster_cidr.clone();
+    let families =
+        Family::ALL.into_iter().filter(|family| *family == Family::primary(&cidr) || family.part(&cidr).is_some());
+    futures::future::join_all(families.map(serve)).await;
 }
 
 /// The state of the kernel's table, as far as this process knows.

@@ -45,7 +45,7 @@ impl Settings {
             cluster_cidr,
             pod_cidr,
             service_cidr,
-            node_ip: family.choose(self.node_ip, self.node_ipv6),
+            node_ip: self.node_ip.into_iter().chain(self.node_ipv6).find(|address| Family::of(*address) == family),
             ..self.clone()
         }
     }

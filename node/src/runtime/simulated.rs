@@ -27,6 +27,7 @@ const STOPPED: i32 = 143;
 struct State {
     /// With dual stack: a sandbox has the address in this block that ends with its IPv4 address.
     second: Option<ipnet::IpNet>,
+    is_ipv6_only: bool,
     sandboxes: BTreeMap<String, Box<SimulatedSandbox>>,
     containers: BTreeMap<String, Box<SimulatedContainer>>,
     /// First and last usable address of the node's pod CIDR.
@@ -107,8 +108,11 @@ impl SimulatedRuntime {
             let first = base & !(size - 1);
             Some((first + 2, first + size - 2)) // .0 is the network, .1 the gateway, the last one broadcast
         };
-        if let Some(range) = parse() {
+        // IPv6 addresses are derived from IPv4 ones, which without IPv4 are only numbers.
+        let is_ipv6_only = cidr.parse::<ipnet::Ipv6Net>().is_ok();
+        if let Some(range) = parse().or(is_ipv6_only.then_some((2, u16::MAX.into()))) {
             let mut state = self.state.lock();
+            state.is_ipv6_only = is_ipv6_only;
             (state.range, state.second) = (Some(range), Family::V6.part(cidr).and_then(|block| block.parse().ok()));
         }
     }
@@ -224,16 +228,15 @@ impl Runtime for SimulatedRuntime {
         let state = self.state.lock();
         let missing = || RuntimeError::NotFound { call: "PodSandboxStatus", message: id.to_owned() };
         let sandbox = state.sandboxes.get(id).ok_or_else(missing)?;
-        let ip = sandbox.address.map(|address| address.to_string()).unwrap_or_default();
+        let mut second = state.second_address(sandbox);
+        let first = second.take_if(|_| state.is_ipv6_only).map(|only| only.ip);
+        let ip = first.or_else(|| Some(sandbox.address?.to_string())).unwrap_or_default();
         let status = api::PodSandboxStatus {
             id: id.to_owned(),
             metadata: sandbox.config.metadata.clone(),
             state: i32::from(!sandbox.ready),
             created_at: sandbox.created_at,
-            network: Some(api::PodSandboxNetworkStatus {
-                ip,
-                additional_ips: state.second_address(sandbox).into_iter().collect(),
-            }),
+            network: Some(api::PodSandboxNetworkStatus { ip, additional_ips: second.into_iter().collect() }),
             labels: sandbox.config.labels.clone(),
             annotations: sandbox.config.annotations.clone(),
             ..Default::default()

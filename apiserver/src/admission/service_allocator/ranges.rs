@@ -15,9 +15,7 @@ use pintle_base::rng;
 /// Why a range cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RangeError {
-    #[error(
-        "service range {0:?} is not an IPv4 network such as 10.96.0.0/16, with or without one of IPv6 after a comma"
-    )]
+    #[error("service range {0:?} is not a network such as 10.96.0.0/16 or fd00:96::/112, or both with a comma between")]
     Cidr(String),
     #[error("service range {0:?} is smaller than a /30 or larger than a /12")]
     Size(String),
@@ -67,17 +65,17 @@ impl fmt::Display for Network {
 /// The configured ranges, which are the same on every server.
 #[derive(Clone, Debug)]
 pub struct Ranges {
-    /// The IPv4 network, and with dual-stack the IPv6 one.
+    /// One network, or with dual-stack that of IPv4 and that of IPv6.
     pub networks: Vec<Network>,
     ports: RangeInclusive<u16>,
 }
 
 impl Ranges {
     /// # Errors
-    /// [`RangeError`] if `cidr` does not begin with an IPv4 network of 4 to 1,048,576 addresses or `ports` is empty.
+    /// [`RangeError`] if `cidr` is malformed, has an IPv4 network outside 4 to 1,048,576 addresses, or `ports` is empty.
     pub fn new(cidr: &str, ports: RangeInclusive<u16>) -> Result<Self, RangeError> {
         let cidrs: Option<Vec<IpNet>> = family::parts(cidr).map(|part| part.parse().ok()).collect();
-        let Some([IpNet::V4(first)] | [IpNet::V4(first), IpNet::V6(_)]) = cidrs.as_deref() else {
+        let Some([first] | [first @ IpNet::V4(_), IpNet::V6(_)]) = cidrs.as_deref() else {
             return Err(RangeError::Cidr(cidr.to_owned()));
         };
         let networks: Option<Vec<Network>> = family::parts(cidr).map(Network::parse).collect();
@@ -162,7 +160,7 @@ mod tests {
             "10.0.0.0/33",
             "10.0.0.0/31",
             "10.0.0.0/8",
-            "fd00::/108",
+            "fd00::/108,10.0.0.0/24",
             "x/16",
             "10.0.0.0/24,10.1.0.0/24",
             "10.0.0.0/24,fd00::/128",

@@ -70,7 +70,7 @@ pub(super) fn kubernetes_service(config: &Config) -> Value {
         },
         "spec": {
             "type": "ClusterIP", "clusterIP": ip, "clusterIPs": [ip], "sessionAffinity": "None",
-            "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
+            "ipFamilies": [pintle_api::family::Family::of(config.kubernetes_service_ip).name()], "ipFamilyPolicy": "SingleStack",
             "ports": [{
                 "name": "https", "protocol": "TCP", "port": 443, "targetPort": config.advertise.port(),
             }],

@@ -70,20 +70,21 @@ pub fn start(
     slices: SharedReflector<EndpointSlice>,
     group: &Group,
 ) {
-    serve(settings, services, slices, group);
+    serve(settings, settings.address.into(), services, slices, group);
 }
 
-/// As [`start`]. While `address` is an endpoint of the Service `kube-dns`, also serves the clients there that
+/// As [`start`], at `own`, which may be IPv6. While `address` is an endpoint of the Service `kube-dns`, also serves the clients there that
 /// `is_in_cluster` accepts. The network can reach that address, and must not find an open resolver.
 pub fn start_shared(
     settings: &Settings,
+    own: IpAddr,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     address: SocketAddr,
     is_in_cluster: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
     group: &Group,
 ) {
-    let (server, tasks) = (serve(settings, services, slices.clone(), group), group.clone());
+    let (server, tasks) = (serve(settings, own, services, slices.clone(), group), group.clone());
     group.spawn_until_stopped("dns-shared", async move {
         let listen = || server.listen(address, &is_in_cluster, &tasks);
         shared::while_listed(&slices, address.ip(), listen).await;
@@ -92,6 +93,7 @@ pub fn start_shared(
 
 fn serve(
     settings: &Settings,
+    own: IpAddr,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     group: &Group,
@@ -102,7 +104,7 @@ fn serve(
         forward: Forward::new(&settings.upstreams, &settings.stubs, group),
         queries: Permits::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
     });
-    let address = SocketAddr::from((settings.address, settings.port));
+    let address = SocketAddr::from((own, settings.port));
     group.spawn_until_stopped("dns-view", follow(Arc::clone(&server), settings.domain.clone(), services, slices));
     let (listener, tasks) = (Arc::clone(&server), group.clone());
     group.spawn_until_stopped("dns", async move { listener.listen(address, &|_| true, &tasks).await });
@@ -446,7 +448,7 @@ mod tests {
         let group = Group::new("dns-test");
         let services = SharedReflector::<Service>::detached();
         let slices = SharedReflector::<EndpointSlice>::detached();
-        let server = serve(&settings(0, vec![]), services.clone(), slices.clone(), &group);
+        let server = serve(&settings(0, vec![]), Ipv4Addr::LOCALHOST.into(), services.clone(), slices.clone(), &group);
         for name in ["web.default.svc.cluster.local.", "default.svc.cluster.local.", "cluster.local."] {
             assert_eq!(code(&server, name).await, failed, "{name}");
         }
@@ -469,7 +471,7 @@ mod tests {
             json!({ "metadata": { "name": "web", "namespace": "default" }, "spec": { "clusterIP": "10.96.0.5" } });
         services.seed(vec![serde_json::from_value(service).expect("service")]);
         slices.seed(Vec::new());
-        let server = serve(&settings(0, vec![]), services, slices, &group);
+        let server = serve(&settings(0, vec![]), Ipv4Addr::LOCALHOST.into(), services, slices, &group);
         let began = clock::now();
         until(&server, "web.default.svc.cluster.local.", (ResponseCode::NoError, 1)).await;
         assert!(began.elapsed() < limits::CONFIRM_WAIT);

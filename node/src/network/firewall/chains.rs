@@ -37,18 +37,16 @@ fn input_matches(family: Family, options: &AgentOptions) -> Vec<String> {
     let api = options.servers.iter().filter_map(|server| server.rsplit_once(':')?.1.parse().ok());
     let ports: BTreeSet<u16> = api.chain(network.ingress_port).collect();
     matches.extend(ports.iter().map(|port| format!("{from_pods} -p tcp -m tcp --dport {port}")));
-    match family {
-        Family::V4 if network.dns => matches.extend(["udp", "tcp"].map(|protocol| {
-            format!(
-                "-d {}/32 {from_pods} -p {protocol} -m {protocol} --dport {}",
-                options.cluster_dns, network.dns_port
-            )
-        })),
-        Family::V4 => (),
+    let dns = ipnet::IpNet::from(options.dns_address());
+    if network.dns && Family::of(dns.addr()) == family {
+        let port = network.dns_port;
+        matches.extend(
+            ["udp", "tcp"].map(|protocol| format!("-d {dns} {from_pods} -p {protocol} -m {protocol} --dport {port}")),
+        );
+    }
+    if family == Family::V6 {
         // Neighbour solicitations and advertisements.
-        Family::V6 => {
-            matches.extend([135, 136].map(|kind| format!("{from_pods} -p ipv6-icmp -m icmp6 --icmpv6-type {kind}")))
-        }
+        matches.extend([135, 136].map(|kind| format!("{from_pods} -p ipv6-icmp -m icmp6 --icmpv6-type {kind}")));
     }
     matches
 }

@@ -250,7 +250,7 @@ impl Tables {
                 continue;
             }
             let local = local_addresses().unwrap_or_default().into_iter().map(|(_, address)| address);
-            let local: Vec<IpAddr> = local.filter(|address| *address != self.options.cluster_dns).collect();
+            let local: Vec<IpAddr> = local.filter(|address| *address != self.options.dns_address()).collect();
             let stale = rules::stale_flows(&connections::list(family).await, &self.loaded, wanted, &local);
             connections::forget(family, &Vec::from_iter(stale)).await;
         }
