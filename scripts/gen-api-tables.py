@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
 """Writes api/src/schema/tables.txt: what every message of the Kubernetes API is made of.
 
-Run at development time only. Takes numbers, names and types from the published descriptors
-(generated.proto, and the struct tags and markers of types.go) as Debian's packages
-golang-k8s-api-dev, golang-k8s-apimachinery-dev and golang-k8s-apiextensions-apiserver-dev
-install them; no sentence of theirs enters the output. Same input, same output.
+Takes numbers, names and types from the published descriptors (generated.proto, and the struct
+tags and markers of types.go) in the Go modules of the version that tests/conformance/go.mod
+pins; no sentence of theirs enters the output. Needs Go. See docs/internals/kubernetes-version.md.
 
-    scripts/gen-api-tables.py [--src /usr/share/gocode/src/k8s.io] [--out api/src/schema/tables.txt]
+    scripts/gen-api-tables.py [--src DIRECTORY_WITH_THE_MODULES] [--out api/src/schema/tables.txt]
 
 Format of the output, one record per line, words separated by one space:
     P <package of the protobuf names> <prefix of the OpenAPI component names> <Go package name>
@@ -24,6 +23,7 @@ import argparse
 import json
 import pathlib
 import re
+import subprocess
 import sys
 
 # (folder below k8s.io, Go package name). Order is the order of the output.
@@ -34,10 +34,26 @@ PACKAGES = [
     "api/authentication/v1", "api/authorization/v1", "api/autoscaling/v1", "api/autoscaling/v2", "api/batch/v1",
     "api/certificates/v1", "api/coordination/v1", "api/discovery/v1", "api/events/v1", "api/flowcontrol/v1",
     "api/networking/v1", "api/node/v1", "api/policy/v1", "api/rbac/v1", "api/resource/v1", "api/scheduling/v1",
-    "api/scheduling/v1alpha2", "api/storage/v1", "apiextensions-apiserver/pkg/apis/apiextensions/v1",
+    "api/scheduling/v1alpha2", "api/scheduling/v1alpha3", "api/storage/v1", "api/storagemigration/v1",
+    "apiextensions-apiserver/pkg/apis/apiextensions/v1",
 ]
+# Versions that Kubernetes has dropped and pintle keeps serving, with the last release of their module.
+RETIRED = {"api/scheduling/v1alpha2": "v0.36.3"}
+# Fields and messages that Kubernetes has removed and pintle keeps, so that stored objects and manifests stay valid: the lines
+# to add after each message.
+KEPT = {
+    "k8s.io.api.core.v1.NodeAllocatableResourceClaimStatus": ["3 resources {}api.resource.Quantity o"],
+    "k8s.io.api.core.v1.PodStatus": ["M PodStatusResult T", "1 metadata meta.v1.ObjectMeta o", "2 status PodStatus o"],
+    "k8s.io.api.resource.v1.Device": [
+        "13 nodeAllocatableResourceMappings {}NodeAllocatableResourceMapping o",
+        "M NodeAllocatableResourceMapping",
+        "1 capacityKey *s o e=QualifiedName",
+        "2 allocationMultiplier *api.resource.Quantity o",
+    ],
+}
+ROOT = pathlib.Path(__file__).resolve().parent.parent
 
-# kube-aggregator has no Debian package; its one small group is written down here.
+# kube-aggregator has one small group, which is written down here.
 AGGREGATOR = """\
 P k8s.io.kube_aggregator.pkg.apis.apiregistration.v1 io.k8s.kube-aggregator.pkg.apis.apiregistration.v1 v1
 M APIService T
@@ -148,13 +164,23 @@ def lower_first(name):
     return name[0].lower() + name[1:]
 
 
+def locate(folder: str, src: pathlib.Path | None) -> pathlib.Path:
+    """Returns the directory of a package, and downloads its module unless `src` has it."""
+    if src and (src / folder).is_dir():
+        return src / folder
+    module, package = folder.split("/", 1)
+    module = "k8s.io/" + module + ("@" + RETIRED[folder] if folder in RETIRED else "")
+    found = subprocess.check_output(["go", "mod", "download", "-json", module], cwd=ROOT / "tests/conformance")
+    return pathlib.Path(json.loads(found)["Dir"]) / package
+
+
 class Generator:
     def __init__(self, src):
-        self.src, self.protos, self.go = src, {}, {}
+        self.protos, self.go = {}, {}
         for folder in PACKAGES:
-            package, messages = parse_proto((src / folder / "generated.proto").read_text())
-            self.protos[folder] = (package, messages)
-            self.go[folder] = GoPackage(src / folder)
+            directory = locate(folder, src)
+            self.protos[folder] = parse_proto((directory / "generated.proto").read_text())
+            self.go[folder] = GoPackage(directory)
         self.known = {f"{p}.{m}" for p, ms in self.protos.values() for m in ms}
 
     def type_ref(self, package, name):
@@ -192,6 +218,7 @@ class Generator:
             sys.exit(f"cannot read field {line}")
         go_name, go_type, tags = m.groups()
         proto, name_opts = tag(tags, "protobuf"), tag(tags, "json").split(",")
+        inline = go_name is None and not name_opts[0]
         if go_name is None:
             go_name = go_type.split(".")[-1].lstrip("*")
         if not proto or proto == "-":
@@ -202,7 +229,7 @@ class Generator:
             sys.exit(f"{package}: no field {number} for {go_name}")
         _, card, proto_type = protos[named[0]]
         flags = []
-        inline = "inline" in name_opts
+        inline = inline or "inline" in name_opts
         if inline:
             flags.append("^")
         if "omitempty" in name_opts:
@@ -261,7 +288,7 @@ class Generator:
                 if values:
                     out.append(" ".join(["E", e, *sorted(set(values))]))
             for name in sorted(messages):
-                out += self.message(folder, package, name, messages[name])
+                out += self.message(folder, package, name, messages[name]) + KEPT.get(f"{package}.{name}", [])
         return "\n".join(out) + "\n" + AGGREGATOR
 
 
@@ -274,8 +301,8 @@ SPECIAL = {
 
 def main():
     args = argparse.ArgumentParser()
-    args.add_argument("--src", type=pathlib.Path, default="/usr/share/gocode/src/k8s.io")
-    args.add_argument("--out", type=pathlib.Path, default=pathlib.Path(__file__).parent.parent / "api/src/schema/tables.txt")
+    args.add_argument("--src", type=pathlib.Path)
+    args.add_argument("--out", type=pathlib.Path, default=ROOT / "api/src/schema/tables.txt")
     args = args.parse_args()
     args.out.write_text(Generator(args.src).run())
 

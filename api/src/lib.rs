@@ -1,4 +1,4 @@
-//! The Kubernetes object model of v1.36: kinds, schemas, codecs, discovery and OpenAPI documents, selectors,
+//! The Kubernetes object model of v1.37: kinds, schemas, codecs, discovery and OpenAPI documents, selectors,
 //! quantities, patches, defaulting, validation, warnings, quotas, Pod Security, tables, and Status responses.
 //!
 //! Objects are `serde_json::Value` trees. A body enters through [`codec`], which only produces trees whose known fields
@@ -36,3 +36,8 @@ pub mod tree;
 pub mod url;
 pub mod validate;
 pub mod warnings;
+
+/// The minor version of Kubernetes that pintle implements.
+pub const KUBERNETES_MINOR: &str = "37";
+/// The same as a release. pintle does not follow patch releases.
+pub const KUBERNETES_VERSION: &str = "v1.37.0";

@@ -64,6 +64,10 @@ fn golden() -> Vec<Golden> {
         let api_version = word("apiVersion");
         let Some((group, version)) = kinds::split_api_version(&api_version) else { continue };
         let Some(kind) = kinds::by_gvk(group, version, &word("kind")) else { continue };
+        // Debian may still have the files of 1.36, in which a CSINode lacks the status that 1.37 always writes.
+        if kind.kind() == "CSINode" && tree.get("status").is_none() {
+            continue;
+        }
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         let other = |extension: &str| fs::read(path.with_extension(extension)).unwrap();
         all.push(Golden { name, kind, yaml: other("yaml"), pb: other("pb"), json });

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 /// The `gitVersion` that `/version` reports.
-pub const GIT_VERSION: &str = concat!("v1.36.0+pintle.", env!("CARGO_PKG_VERSION"));
+pub const GIT_VERSION: &str = concat!("v1.37.0+pintle.", env!("CARGO_PKG_VERSION"));
 
 /// In minor versions. An agent on a server's machine is upgraded with that server, before the other servers are.
 const AGENT_SKEW: RangeInclusive<i64> = -2..=1;

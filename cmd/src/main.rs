@@ -435,9 +435,14 @@ async fn dispatch(command: Command) -> Result<()> {
 
 fn version(output: output::Format) -> Result<()> {
     match output {
-        output::Format::Table => println!("pintle {VERSION} (kubernetes v1.36, etcd api 3.5)"),
+        output::Format::Table => {
+            println!("pintle {VERSION} (kubernetes v1.{}, etcd api 3.5)", pintle_api::KUBERNETES_MINOR)
+        }
         output::Format::Json => {
-            println!("{}", serde_json::json!({"version": VERSION, "kubernetes": "v1.36.0", "etcdApi": "3.5"}));
+            println!(
+                "{}",
+                serde_json::json!({"version": VERSION, "kubernetes": pintle_api::KUBERNETES_VERSION, "etcdApi": "3.5"})
+            );
         }
     }
     Ok(())

@@ -38,6 +38,7 @@ pub mod cronjob;
 pub mod csr;
 pub mod daemonset;
 pub mod deployment;
+mod device_taints;
 pub mod disruption;
 pub mod endpoints;
 pub mod endpointslice;
@@ -55,6 +56,7 @@ pub mod network_policies;
 pub mod node_ipam;
 pub mod node_lifecycle;
 pub mod persistent_volumes;
+mod pod_certificate_cleaner;
 pub mod pod_gc;
 pub mod podautoscaler;
 mod replaceable;
@@ -68,7 +70,9 @@ pub mod service_account_token;
 pub mod serviceaccount;
 pub mod servicecidrs;
 pub mod statefulset;
+mod storage_migration;
 pub mod token_cleaner;
+mod trust_bundle;
 pub mod ttl_after_finished;
 pub mod volume_attachments;
 pub mod volume_protection;
@@ -156,6 +160,7 @@ pub fn start(
     runtime.add(servicecidrs::ServiceRanges::new(&context));
     let certificate = &options.authority.certificate;
     let root_ca = root_ca::RootCa::new(&context, certificate.clone());
+    let bundle = trust_bundle::ServingBundle::new(&context, root_ca.certificate.clone());
     let tokens = service_account_token::ServiceAccountTokens::new(&context, options.token_keys, certificate.clone());
     let requests = csr::CertificateRequests::new(&context, options.authority);
     let keys = KeyUpdates {
@@ -164,6 +169,9 @@ pub fn start(
         published: [root_ca.certificate.clone(), tokens.certificate.clone()],
     };
     runtime.add(root_ca);
+    runtime.add(bundle);
+    runtime.add(pod_certificate_cleaner::PodCertificateCleaner::new(&context));
+    runtime.add(storage_migration::Migrations::new(&context));
     runtime.add(tokens);
     runtime.add(token_cleaner::TokenCleaner::new(&context));
     runtime.add(requests);
@@ -176,9 +184,13 @@ pub fn start(
     runtime.add(persistent_volumes::ephemeral::EphemeralClaims::new(&context));
     runtime.add(resource_claim::Templates::new(&context));
     runtime.add(resource_claim::Reservations::new(&context));
+    let devices = Arc::new(device_taints::Caches::new(&context));
+    runtime.add(device_taints::Evictions::new(&context, Arc::clone(&devices)));
+    runtime.add(device_taints::RuleStatus::new(devices));
     runtime.add(volume_attachments::Attachments::new(&context));
     runtime.add(volume_attachments::AttachedVolumes::new(&context));
     runtime.add(volume_protection::Claims::new(&context));
+    runtime.add(volume_protection::UnusedClaims::new(&context));
     runtime.add(volume_protection::Volumes::new(&context));
     runtime.add(volume_protection::Classes::new(&context));
     let departures = garbage_collector::Departures::default();

@@ -158,17 +158,17 @@ def main():
     helper_program = os.path.join(programs, "agnhost")
     helper = maker.layer("agnhost", agnhost(work, helper_program, suite))
     served = {"Entrypoint": ["/agnhost"], "Cmd": ["pause"], "ExposedPorts": {"80/tcp": {}, "8080/tcp": {}}}
-    tags = [E2E + "agnhost:2.63.0", E2E + "agnhost:2.55", E2E + "glibc-dns-testing:2.0.0"]
+    tags = [E2E + "agnhost:2.66.1", E2E + "agnhost:2.55", E2E + "glibc-dns-testing:2.1.1"]
     maker.image("agnhost", tags, [base, helper], served)
-    maker.image("iptables", ["registry.k8s.io/build-image/distroless-iptables:v0.9.6"], [base], {"Cmd": ["sh"]})
+    maker.image("iptables", ["registry.k8s.io/build-image/distroless-iptables:v0.9.9"], [base], {"Cmd": ["sh"]})
     for name in ("kitten", "nautilus"):
         directory = os.path.join(suite, name, "html")
         layer = maker.layer(name, pages(directory, sorted(os.listdir(directory))))
         maker.image(name, [E2E + name + ":1.8"], [base, helper, layer], {**served, "Cmd": ["test-webserver"]})
-    tags = [E2E + "nginx:1.15-4", E2E + "nginx:1.27-0", "docker.io/library/nginx:latest"]
+    tags = [E2E + "nginx:1.27.0-2", E2E + "nginx:1.28.0-2", "docker.io/library/nginx:latest"]
     start = {"Cmd": ["nginx", "-g", "daemon off;"], "ExposedPorts": {"80/tcp": {}}}
     maker.image("nginx", tags, [base, maker.layer("nginx", nginx)], start)
-    tags = [E2E + "busybox:1.37.0-1", "docker.io/library/busybox:latest", "docker.io/library/busybox:1.36"]
+    tags = [E2E + "busybox:1.37.0-2", "docker.io/library/busybox:latest", "docker.io/library/busybox:1.36"]
     shell = maker.layer("busybox", busybox(work))
     maker.image("busybox", tags, [shell], {"Cmd": ["sh"]})
     proxy = maker.layer("socket-proxy", program(os.path.join(programs, "socket-proxy"), "hostpathplugin", 0o755))
@@ -179,8 +179,8 @@ def main():
     maker.image("pause", tags, [pause], {"Entrypoint": ["/agnhost", "pause"]})
     for name, tags, target, start, mode in (
         ("sample-apiserver", [E2E + "sample-apiserver:1.29.2"], "sample-apiserver", "Entrypoint", 0o755),
-        ("boom-server", [E2E + "regression-issue-74839:1.4"], "regression-issue-74839", "Entrypoint", 0o755),
-        ("etcd", ["registry.k8s.io/etcd:3.6.8-0"], "usr/local/bin/etcd", "Cmd", 0o755),
+        ("boom-server", [E2E + "regression-issue-74839:1.5"], "regression-issue-74839", "Entrypoint", 0o755),
+        ("etcd", ["registry.k8s.io/etcd:3.7.0-0"], "usr/local/bin/etcd", "Cmd", 0o755),
         ("nnp", [E2E + "nonewprivs:1.4"], "usr/local/bin/nnp", "Cmd", 0o6755),
     ):
         layer = maker.layer(name, program(os.path.join(programs, name), target, mode))

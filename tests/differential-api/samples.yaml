@@ -76,6 +76,12 @@ objects:
     - {name: e, persistentVolumeClaim: {claimName: a}}
     - {name: f, downwardAPI: {items: [{path: a, fieldRef: {fieldPath: metadata.labels}}]}}
     - {name: g, projected: {sources: [{serviceAccountToken: {path: t, expirationSeconds: 600}}, {secret: {name: a, items: [{key: a, path: a}]}}]}}
+    - name: certificates
+      projected:
+        sources:
+        - clusterTrustBundle: {name: "example.com:a:sample", path: a}
+        - clusterTrustBundle: {signerName: example.com/a, labelSelector: *selector, path: b}
+        - podCertificate: {signerName: example.com/a, keyType: ED25519, keyPath: c, certificateChainPath: other}
     - {name: h, csi: {driver: d.example.com, nodePublishSecretRef: {name: a}}}
     - {name: i, nfs: {server: a, path: /a}}
     - {name: j, ephemeral: {volumeClaimTemplate: {spec: *claim}}}
@@ -447,14 +453,41 @@ objects:
     mutations: [{patchType: ApplyConfiguration, applyConfiguration: {expression: "Object{}"}}, {patchType: JSONPatch, jsonPatch: {expression: "[JSONPatch{op: 'remove', path: '/a'}]"}}]
 - {apiVersion: admissionregistration.k8s.io/v1, kind: MutatingAdmissionPolicyBinding, spec: {policyName: none, matchResources: {resourceRules: [*rule]}}}
 - apiVersion: certificates.k8s.io/v1
+  kind: ClusterTrustBundle
+  metadata: {name: "example.com:a:sample"}
+  spec:
+    signerName: example.com/a
+    trustBundle: |
+      -----BEGIN CERTIFICATE-----
+      MIIBODCB66ADAgECAhQdhyaNckJhBOXE4GB3322Cvfd2jTAFBgMrZXAwETEPMA0G
+      A1UEAwwGc2FtcGxlMCAXDTI2MTIzMDEyMzEzMloYDzIxMjYxMjA2MTIzMTMyWjAR
+      MQ8wDQYDVQQDDAZzYW1wbGUwKjAFBgMrZXADIQChhAdeM5sAZtZZznUJin5vL9xl
+      nai+dLX8lKw5f9UC7qNTMFEwHQYDVR0OBBYEFCF+rqrFKLfpgq9n9fXUDZg2rbii
+      MB8GA1UdIwQYMBaAFCF+rqrFKLfpgq9n9fXUDZg2rbiiMA8GA1UdEwEB/wQFMAMB
+      Af8wBQYDK2VwA0EAUfwLvzFAZ51/fvsJWgfSFA/HXymS5YneWIhGSEpkucvXWl0m
+      nsYS1qqVOoT2X8kH8hDFNIH6CtXbyNqc0dmfBg==
+      -----END CERTIFICATE-----
+- apiVersion: certificates.k8s.io/v1
+  kind: PodCertificateRequest
+  spec:
+    {signerName: example.com/a, podName: a, podUID: a, serviceAccountName: a, serviceAccountUID: a, nodeName: a, nodeUID: a,
+     unverifiedUserAnnotations: {example.com/a: b}, stubPKCS10Request: MH8wMwIBADAAMCowBQYDK2VwAyEAoYQHXjObAGbWWc51CYp+by/cZZ2ovnS1/JSsOX/VAu6gADAFBgMrZXADQQCrnwVK0V9oErhfXPoPmQZwrfd4g7cTZhkXFxVUTpLM+MJTOJWdpPCUVYLLesHL6LEh0FABs0ib9F+8si/fcyYM}
+  status: {conditions: [{<<: *condition, type: Denied, status: "True"}]}
+- apiVersion: resource.k8s.io/v1
+  kind: DeviceTaintRule
+  spec: {deviceSelector: {driver: d.example.com, pool: a, device: a}, taint: {key: a, effect: NoSchedule, timeAdded: "2024-01-01T00:00:00Z"}}
+  status: {conditions: [*condition]}
+- apiVersion: storagemigration.k8s.io/v1
+  kind: StorageVersionMigration
+  spec: {resource: {group: none.example.com, resource: nothings}}
+  status: {conditions: [*condition]}
+- apiVersion: certificates.k8s.io/v1
   kind: CertificateSigningRequest
   spec:
     signerName: example.com/a
     usages: [client auth]
     request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlITE1ITUNBUUF3RVRFUE1BMEdBMVVFQXd3R2MyRnRjR3hsTUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowRApBUWNEUWdBRWJXQlJEZm9HZXBESmZRZ2IxOTEzVWV1cU4zNjB0NFo2ZER3emx5K3Fwc25kc0JzQjk4QzNodmRTClpjWEtjZ2htOVl2SitKR2h4cWhuM2xSazRHaTQzYUFBTUFvR0NDcUdTTTQ5QkFNQ0EwZ0FNRVVDSVFEVmdDMWgKZ1l1VHhYV3E1ZnE4ajRscE0vdFBzM1gwWFJXUVZHQXRyTkxYREFJZ2NBKzhSMVJUcnpjQ1BuejA0N3RxaEtnWApQUHN0eFREVVgrVGZRQW91bTAwPQotLS0tLUVORCBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K
   status: {conditions: [*condition]}
-- {apiVersion: scheduling.k8s.io/v1alpha2, kind: PodGroup, spec: {schedulingPolicy: {gang: {minCount: 2}}}, status: {conditions: [*condition]}}
-- {apiVersion: scheduling.k8s.io/v1alpha2, kind: Workload, spec: {podGroupTemplates: [{name: a, schedulingPolicy: {basic: {}}}]}}
 - {apiVersion: authorization.k8s.io/v1, kind: SelfSubjectAccessReview, metadata: {name: ""}, spec: {nonResourceAttributes: {verb: get, path: /a}}}
 - apiVersion: authorization.k8s.io/v1
   kind: LocalSubjectAccessReview

@@ -16,10 +16,9 @@ from common import ROOT, TOOLS, Cluster, output, run
 # Off by default. pintle has no feature gates: it implements these, or stores their fields with a warning.
 FEATURE_GATES = """
     ContainerStopSignals CoordinatedLeaderElection CrossNamespaceVolumeDataSource DRAListTypeAttributes
-    DRANodeAllocatableResources GangScheduling GenericWorkload MaxUnavailableStatefulSet SELinuxMount
-    TaintTolerationComparisonOperators VolumeLimitScaling
+    GenericWorkload TaintTolerationComparisonOperators
 """.split()
-API_VERSIONS = ["scheduling.k8s.io/v1alpha2", "coordination.k8s.io/v1beta1"]
+API_VERSIONS = ["scheduling.k8s.io/v1beta1", "coordination.k8s.io/v1beta1"]
 START_SECONDS = 240
 
 

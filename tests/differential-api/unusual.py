@@ -26,7 +26,7 @@ REQUESTS: list[tuple[Any, ...]] = [
         "/api/v1/services": "spec.clusterIP spec.type", "/api/v1/replicationcontrollers": "status.replicas",
         "/apis/apps/v1/replicasets": "status.replicas", "/apis/apps/v1/statefulsets": "status.successful", "/apis/batch/v1/jobs": "status.successful",
         "/apis/certificates.k8s.io/v1/certificatesigningrequests": "spec.signerName",
-        "/apis/resource.k8s.io/v1/resourceslices": "spec.nodeName spec.driver", "/apis/sample.example.com/v1/things": "spec.mode spec.replicas",
+        "/apis/resource.k8s.io/v1/resourceslices": "spec.nodeName spec.driver spec.pool.name", "/apis/sample.example.com/v1/things": "spec.mode spec.replicas",
     }.items() for field in fields.split()],
     *[("GET", path) for path in """
         /version /version/ /api/ /apis/ /apis/apps/ /apis/apps/v1/ / /healthz/etcd /healthz/ping /livez/ping /readyz/etcd /readyz/informer-sync

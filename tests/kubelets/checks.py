@@ -11,7 +11,7 @@ from common import PINTLE
 from kubectl import Kubectl, until
 from machine import Machine
 
-AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.63.0"
+AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.66.1"
 COREFILE = ".:53 {\n errors\n ready\n hosts {\n  192.0.2.7 corefile.example\n  fallthrough\n }\n kubernetes cluster.local in-addr.arpa\n}\n"
 
 

@@ -293,7 +293,7 @@ fn commands_without_a_cluster_say_so_and_leave_nothing() {
 #[test]
 fn version_completion_and_exit_codes_are_printed() {
     let version: Value = serde_json::from_str(&alone(&["version", "-o", "json"]).ok()).expect("the version is JSON");
-    assert_eq!((&version["kubernetes"], &version["etcdApi"]), (&json!("v1.36.0"), &json!("3.5")));
+    assert_eq!((&version["kubernetes"], &version["etcdApi"]), (&json!("v1.37.0"), &json!("3.5")));
     let number = version["version"].as_str().expect("a version").to_owned();
     assert!(alone(&["version"]).ok().contains(&number));
     assert_eq!(alone(&["--version"]).ok(), format!("pintle {number}\n"));

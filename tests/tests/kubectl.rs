@@ -49,7 +49,7 @@ fn what_is_served(cluster: &Cluster) {
     }
     assert!(cluster.kubectl(&["api-versions"]).ok().contains("rbac.authorization.k8s.io/v1"));
     assert!(cluster.kubectl(&["cluster-info"]).ok().contains("control plane"));
-    assert!(cluster.kubectl(&["version"]).ok().contains("Server Version: v1.36"));
+    assert!(cluster.kubectl(&["version"]).ok().contains("Server Version: v1.37"));
 }
 
 fn objects_are_changed_in_every_way(cluster: &Cluster) {

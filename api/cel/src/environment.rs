@@ -14,7 +14,7 @@ use crate::schema::{Field, ObjectSchema, Schema};
 use crate::syntax::{Options, parse};
 use crate::types::{self, Type};
 
-/// Compiles expressions. Every environment has the base libraries of Kubernetes 1.36. Cheap to build.
+/// Compiles expressions. Every environment has the base libraries of Kubernetes 1.37. Cheap to build.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     pub(crate) variables: Vec<Arc<Variable>>,

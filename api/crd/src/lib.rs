@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions (CRDs; apiextensions.k8s.io/v1, as of Kubernetes v1.36) and the custom resources that they
+//! CustomResourceDefinitions (CRDs; apiextensions.k8s.io/v1, as of Kubernetes v1.37) and the custom resources that they
 //! define.
 //!
 //! A CRD is validated ([`validate`]), has its names accepted ([`conditions`]), and is compiled once into a

@@ -5,6 +5,8 @@
 //! - [`claims`] covers the matching of PVCs to PersistentVolumes.
 //! - [`policies`] covers NetworkPolicies.
 //! - [`gateways`] covers the Gateway API types, and the configuration that agents serve.
+//! - [`device_taints`] covers the taints of DRA devices.
+//! - [`promoted`] has the kinds that are newer than our version of `k8s-openapi`.
 //! - [`selector`] covers label selectors.
 //!
 //! These are pure functions over the typed objects of `k8s-openapi`. They are not part of `pintle-api`, because the API
@@ -12,10 +14,12 @@
 
 pub mod claims;
 mod compat;
+pub mod device_taints;
 pub mod gateways;
 mod object;
 pub mod placement;
 pub mod policies;
+pub mod promoted;
 pub mod selector;
 
 pub use object::{Key, controller_of};

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use super::first_of_list;
 use super::rules::{self, Rules, To};
-use crate::amounts::{self, Amounts, Side};
 use crate::tree;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -85,34 +84,6 @@ pub(super) fn pod(object: &mut Value) {
                 host_ports(container);
             }
         }
-    }
-    if !tree::same(spec.get("resources"), None) {
-        pod_level_resources(spec);
-    }
-}
-
-/// A pod's limit of huge pages defaults to the sum of its containers'. If it has limits, its requests default to the
-/// sum of its containers', or else to its limits.
-fn pod_level_resources(spec: &mut Value) {
-    let is_huge = |name: &str| name.starts_with("hugepages-");
-    let own = |pointer| Amounts::at(spec, pointer);
-    let own_requests = own("/resources/requests");
-    let mut limits =
-        amounts::of_containers(spec, Side::Limits).only(|name| is_huge(name) && own_requests.get(name).is_none());
-    limits.extend(&own("/resources/limits"));
-    if limits.is_empty() {
-        return;
-    }
-    let mut requests = limits.only(amounts::is_pod_level);
-    requests.extend(
-        &amounts::of_containers(spec, Side::Requests).only(|name| amounts::is_pod_level(name) && !is_huge(name)),
-    );
-    requests.extend(&own_requests);
-    let Some(resources) = spec.get_mut("resources") else { return };
-    for (key, amounts) in
-        [("limits", limits), ("requests", requests)].into_iter().filter(|(_, amounts)| !amounts.is_empty())
-    {
-        tree::set(resources, key, amounts.to_value());
     }
 }
 

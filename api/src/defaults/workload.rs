@@ -37,6 +37,11 @@ static STATEFUL_SET: Rules = &[
     ("spec+/volumeClaimTemplates/*/status+/phase", To::Text("Pending")),
 ];
 
+static STATEFUL_SET_ROLLING: Rules = &[
+    ("spec/updateStrategy/rollingUpdate/partition", To::Int(0)),
+    ("spec/updateStrategy/rollingUpdate/maxUnavailable", To::Int(1)),
+];
+
 static JOB: Rules = &[
     ("spec+/completionMode", To::OptionalText("NonIndexed")),
     ("spec+/suspend", To::Flag(false)),
@@ -105,7 +110,7 @@ pub(super) fn stateful_set(object: &mut Value) {
         tree::set(claim, "kind", "PersistentVolumeClaim");
     }
     if tree::text(object, "/spec/updateStrategy/type") == "RollingUpdate" {
-        rules::apply(object, &[("spec/updateStrategy/rollingUpdate/partition", To::Int(0))]);
+        rules::apply(object, STATEFUL_SET_ROLLING);
     }
     template(object);
 }

@@ -1,6 +1,6 @@
 //! The registry of kinds: their names, verbs, subresources and storage prefixes.
 //!
-//! [`KINDS`] lists the resources that every server serves: each generally available resource of Kubernetes v1.36, and
+//! [`KINDS`] lists the resources that every server serves: each generally available resource of Kubernetes v1.37, and
 //! the alpha kinds of gang scheduling. [`BODIES`] are the kinds that appear only as request or response bodies
 //! (options, subresource bodies, `Status`). Both are built once from plain tables. Custom kinds come and go with their
 //! CRDs; [`Kinds`] is a snapshot of all kinds.

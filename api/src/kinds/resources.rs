@@ -89,7 +89,7 @@ impl Row {
     }
 }
 
-/// Every generally available resource of v1.36, and those of gang scheduling. The first version of a group is its
+/// Every generally available resource of v1.37, and those of gang scheduling. The first version of a group is its
 /// preferred one.
 pub(super) static ROWS: &[Row] = &[
     namespaced(("", "v1", "Binding"), ("bindings", "binding"), "core.v1.Binding", "").verbs(CREATE),
@@ -298,6 +298,19 @@ pub(super) static ROWS: &[Row] = &[
         status("certificates.k8s.io", "v1", "CertificateSigningRequest"),
     ]),
     cluster(
+        ("certificates.k8s.io", "v1", "ClusterTrustBundle"),
+        ("clustertrustbundles", "clustertrustbundle"),
+        "certificates.v1.ClusterTrustBundle",
+        "/registry/clustertrustbundles",
+    ),
+    namespaced(
+        ("certificates.k8s.io", "v1", "PodCertificateRequest"),
+        ("podcertificaterequests", "podcertificaterequest"),
+        "certificates.v1.PodCertificateRequest",
+        "/registry/podcertificaterequests",
+    )
+    .with(&[status("certificates.k8s.io", "v1", "PodCertificateRequest")]),
+    cluster(
         ("networking.k8s.io", "v1", "IngressClass"),
         ("ingressclasses", "ingressclass"),
         "networking.v1.IngressClass",
@@ -365,7 +378,8 @@ pub(super) static ROWS: &[Row] = &[
         "storage.v1.CSIDriver",
         "/registry/csidrivers",
     ),
-    cluster(("storage.k8s.io", "v1", "CSINode"), ("csinodes", "csinode"), "storage.v1.CSINode", "/registry/csinodes"),
+    cluster(("storage.k8s.io", "v1", "CSINode"), ("csinodes", "csinode"), "storage.v1.CSINode", "/registry/csinodes")
+        .with(&[status("storage.k8s.io", "v1", "CSINode")]),
     namespaced(
         ("storage.k8s.io", "v1", "CSIStorageCapacity"),
         ("csistoragecapacities", "csistoragecapacity"),
@@ -489,6 +503,13 @@ pub(super) static ROWS: &[Row] = &[
         "resource.v1.DeviceClass",
         "/registry/deviceclasses",
     ),
+    cluster(
+        ("resource.k8s.io", "v1", "DeviceTaintRule"),
+        ("devicetaintrules", "devicetaintrule"),
+        "resource.v1.DeviceTaintRule",
+        "/registry/devicetaintrules",
+    )
+    .with(&[status("resource.k8s.io", "v1", "DeviceTaintRule")]),
     namespaced(
         ("resource.k8s.io", "v1", "ResourceClaim"),
         ("resourceclaims", "resourceclaim"),
@@ -522,4 +543,11 @@ pub(super) static ROWS: &[Row] = &[
         "/registry/prioritylevelconfigurations",
     )
     .with(&[status("flowcontrol.apiserver.k8s.io", "v1", "PriorityLevelConfiguration")]),
+    cluster(
+        ("storagemigration.k8s.io", "v1", "StorageVersionMigration"),
+        ("storageversionmigrations", "storageversionmigration"),
+        "storagemigration.v1.StorageVersionMigration",
+        "/registry/storageversionmigrations",
+    )
+    .with(&[status("storagemigration.k8s.io", "v1", "StorageVersionMigration")]),
 ];

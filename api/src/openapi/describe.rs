@@ -17,7 +17,14 @@ pub(super) fn definitions(versions: &[(&str, &str)]) -> Map<String, Value> {
     for (group, version) in versions {
         add_version(group, version, &mut generator);
     }
-    generator.take_definitions(false).into_iter().collect()
+    let mut definitions: Map<String, Value> = generator.take_definitions(false).into_iter().collect();
+    // Kinds that are newer than our version of `k8s-openapi` get the descriptions of their beta versions.
+    let promoted = definitions.iter().filter(|(name, _)| name.contains(".v1beta"));
+    let promoted = promoted.map(|(name, schema)| (name.replace("beta1.", ".").replace("beta2.", "."), schema.clone()));
+    for (name, schema) in promoted.collect::<Vec<_>>() {
+        definitions.entry(name).or_insert(schema);
+    }
+    definitions
 }
 
 fn add<T: JsonSchema>(generator: &mut SchemaGenerator) {
@@ -73,7 +80,11 @@ fn add_extension(group: &str, version: &str, g: &mut SchemaGenerator) {
         }
         ("authorization.k8s.io", "v1") => add_all!(g, api::authorization::v1: LocalSubjectAccessReview
             SelfSubjectAccessReview SelfSubjectRulesReview SubjectAccessReview),
-        ("certificates.k8s.io", "v1") => add_all!(g, api::certificates::v1: CertificateSigningRequest),
+        ("certificates.k8s.io", "v1") => {
+            add_all!(g, api::certificates::v1: CertificateSigningRequest);
+            add_all!(g, api::certificates::v1beta1: ClusterTrustBundle PodCertificateRequest);
+        }
+        ("storagemigration.k8s.io", "v1") => add_all!(g, api::storagemigration::v1beta1: StorageVersionMigration),
         ("admissionregistration.k8s.io", "v1") => add_all!(g, api::admissionregistration::v1: MutatingAdmissionPolicy
             MutatingAdmissionPolicyBinding MutatingWebhookConfiguration ValidatingAdmissionPolicy
             ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration),
@@ -81,7 +92,8 @@ fn add_extension(group: &str, version: &str, g: &mut SchemaGenerator) {
             add_all!(g, api::flowcontrol::v1: FlowSchema PriorityLevelConfiguration)
         }
         ("resource.k8s.io", "v1") => {
-            add_all!(g, api::resource::v1: DeviceClass ResourceClaim ResourceClaimTemplate ResourceSlice)
+            add_all!(g, api::resource::v1: DeviceClass ResourceClaim ResourceClaimTemplate ResourceSlice);
+            add_all!(g, api::resource::v1beta2: DeviceTaintRule);
         }
         ("apiextensions.k8s.io", "v1") => {
             add_all!(g, apiextensions_apiserver::pkg::apis::apiextensions::v1: CustomResourceDefinition)

@@ -197,7 +197,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn info() -> Value {
-    json!({"title": "Kubernetes", "version": "v1.36.0"})
+    json!({"title": "Kubernetes", "version": crate::KUBERNETES_VERSION})
 }
 
 fn security() -> Value {

@@ -84,7 +84,11 @@ static TABLE: &[(&str, &str, &[Selectable])] = &[
     (
         "resource.k8s.io",
         "ResourceSlice",
-        &[at("spec.nodeName", "/spec/nodeName", Read::Scalar), at("spec.driver", "/spec/driver", Read::Scalar)],
+        &[
+            at("spec.nodeName", "/spec/nodeName", Read::Scalar),
+            at("spec.driver", "/spec/driver", Read::Scalar),
+            at("spec.pool.name", "/spec/pool/name", Read::Scalar),
+        ],
     ),
     ("", "Event", EVENT),
     ("events.k8s.io", "Event", EVENT),

@@ -1,4 +1,4 @@
-//! ResourceClaims and ResourceSlices.
+//! ResourceClaims, ResourceSlices and DeviceTaintRules.
 
 use std::collections::HashSet;
 
@@ -34,4 +34,14 @@ pub fn stamp_taints(slice: &mut Value, now: Timestamp) {
             tree::set_default(taint, "timeAdded", format_time(now));
         }
     }
+}
+
+/// Sets `timeAdded` of a DeviceTaintRule that has none, or whose effect changes: tolerations count from that time.
+pub fn stamp_taint_rule(rule: &mut Value, old: Option<&Value>, now: Timestamp) {
+    let Some(taint) = rule.get_mut("spec").and_then(|spec| tree::object(spec, "taint")) else { return };
+    let before = old.map(|old| &old["spec"]["taint"]);
+    if before.is_some_and(|before| before["effect"] != taint["effect"] && before["timeAdded"] == taint["timeAdded"]) {
+        tree::remove(taint, "timeAdded");
+    }
+    tree::set_default(taint, "timeAdded", format_time(now));
 }

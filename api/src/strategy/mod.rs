@@ -10,6 +10,7 @@ mod deletion;
 mod devices;
 mod job;
 mod pod;
+mod pod_resources;
 mod rows;
 mod scale;
 mod service;
@@ -25,7 +26,7 @@ use crate::{codec, limits, tree};
 pub use api_service::local_condition;
 pub use deletion::{Deletion, begin_deletion};
 pub(crate) use devices::device_id;
-pub use devices::stamp_taints;
+pub use devices::{stamp_taint_rule, stamp_taints};
 pub use job::select_own_pods;
 pub(crate) use pod::APPARMOR_PREFIX;
 pub use pod::{apparmor_fields, gated_condition, qos_class};
@@ -71,6 +72,7 @@ pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
     match (kind.group(), kind.kind()) {
         ("", "Pod") => {
             pod::merge_label_keys(object);
+            pod_resources::default(object);
             let status = json!({"phase": "Pending", "qosClass": qos_class(object)});
             tree::set(object, "status", status);
         }
@@ -153,6 +155,7 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
     }
     normalize(kind, new);
     match (kind.group(), kind.kind()) {
+        ("", "Pod") => pod_resources::keep(new, old),
         ("", "Service") => service::normalize(new, Some(old)),
         // Finalizers of namespaces have a subresource of their own.
         ("", "Namespace") => keep(new, old, "spec"),
@@ -229,7 +232,11 @@ pub fn prepare_for_subresource(kind: &Kind, subresource: &str, new: &mut Value, 
             }
         }
         ("", "Pod", "ephemeralcontainers") => spec_fields_only(new, old, &["ephemeralContainers"]),
-        ("", "Pod", "resize") => pod::resized_only(new, old),
+        ("", "Pod", "resize") => {
+            pod::resized_only(new, old);
+            pod_resources::keep(new, old);
+            pod_resources::default(new);
+        }
         ("certificates.k8s.io", "CertificateSigningRequest", "approval") => {
             let conditions = tree::list(new, "/status/conditions").to_vec();
             take_from_old(new, old, &[]);

@@ -142,14 +142,19 @@ pub fn apparmor_fields(pod: &mut Value) -> Vec<String> {
     warnings
 }
 
-/// Preserves fields across a status write: the QoS class, and `observedGeneration` of the status and of each
-/// condition, if the write omits them.
+/// Preserves fields across a status write: the QoS class, the pod's ResourceClaims, and `observedGeneration` of the
+/// status and of each condition, if the write omits them.
 pub(super) fn keep_status(new: &mut Value, old: &Value) {
     let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else { return };
     if let Some(class) = tree::some_text(old, "/status/qosClass") {
         tree::set_default(status, "qosClass", class);
     }
     let Some(before) = old.get("status") else { return };
+    for key in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
+        if let Some(value) = before.get(key) {
+            tree::set_default(status, key, value.clone());
+        }
+    }
     keep_observed(status, before);
     let mut known: HashMap<&str, VecDeque<&Value>> = HashMap::new();
     for condition in tree::list(before, "/conditions") {

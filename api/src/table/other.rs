@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::cells::{self, NONE, UNSET};
-use super::columns::{AGE, Column, NAME, flag, number, text};
+use super::columns::{AGE, CREATED_AT, Column, NAME, flag, number, text, wide};
 use super::{Table, duration, table_of};
 use crate::tree;
 
@@ -17,6 +17,9 @@ pub(super) static TABLES: &[Table] = &[
     table_of("autoscaling", "HorizontalPodAutoscaler", AUTOSCALER, autoscaler),
     table_of(CERTIFICATES, "CertificateSigningRequest", REQUEST, request),
     table_of(CERTIFICATES, "ClusterTrustBundle", BUNDLE, bundle),
+    table_of(CERTIFICATES, "PodCertificateRequest", POD_CERTIFICATE, pod_certificate),
+    table_of("storagemigration.k8s.io", "StorageVersionMigration", MIGRATION, migration),
+    table_of(RESOURCE, "DeviceTaintRule", TAINT_RULE, taint_rule),
     table_of(ADMISSION, "MutatingWebhookConfiguration", WEBHOOKS, webhooks),
     table_of(ADMISSION, "ValidatingWebhookConfiguration", WEBHOOKS, webhooks),
     table_of(ADMISSION, "ValidatingAdmissionPolicy", VALIDATING_POLICY, validating_policy),
@@ -33,12 +36,22 @@ pub(super) static TABLES: &[Table] = &[
     table_of(RESOURCE, "ResourceClaimTemplate", PLAIN, plain),
     table_of(RESOURCE, "ResourceClaim", CLAIM, claim),
     table_of(RESOURCE, "ResourceSlice", SLICE, slice),
-    table_of("apiextensions.k8s.io", "CustomResourceDefinition", CREATED, created),
+    table_of("apiextensions.k8s.io", "CustomResourceDefinition", DEFINITION, definition),
     table_of("apiregistration.k8s.io", "APIService", API_SERVICE, api_service),
 ];
 
 static PLAIN: &[Column] = &[NAME, AGE];
-static CREATED: &[Column] = &[NAME, super::columns::CREATED_AT];
+
+static DEFINITION: &[Column] = &[
+    NAME,
+    text("Scope", "Cluster or Namespaced."),
+    text("Versions", "Served versions."),
+    CREATED_AT,
+    wide("Group", "API group."),
+    wide("Kind", "Kind of the custom resources."),
+    wide("ShortNames", "Short names of the resource."),
+    Column { priority: 1, ..flag("Established", "Whether the resource is served.") },
+];
 
 static AUTOSCALER: &[Column] = &[
     NAME,
@@ -57,6 +70,28 @@ static REQUEST: &[Column] = &[
     text("Requestor", "User who made the request."),
     text("RequestedDuration", "Requested lifetime of the certificate."),
     text("Condition", "State of the request."),
+];
+
+static POD_CERTIFICATE: &[Column] = &[
+    NAME,
+    text("PodName", "Pod that the certificate is for."),
+    text("ServiceAccountName", "ServiceAccount of the pod."),
+    text("NodeName", "Node of the pod."),
+    text("SignerName", "Signer that is asked to sign."),
+    text("State", "State of the request."),
+    text("UnverifiedUserAnnotations", "What the pod's author passes to the signer."),
+];
+
+static MIGRATION: &[Column] =
+    &[NAME, text("Resource", "Resource that is migrated."), text("Status", "State of the migration.")];
+
+static TAINT_RULE: &[Column] = &[
+    NAME,
+    text("Key", "Key of the taint."),
+    text("Value", "Value of the taint."),
+    text("Effect", "Effect of the taint."),
+    text("TimeAdded", "Time since the taint has had this effect."),
+    AGE,
 ];
 
 static BUNDLE: &[Column] = &[NAME, text("SignerName", "Whose certificates the bundle holds.")];
@@ -136,8 +171,25 @@ fn plain(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![cells::name(object), cells::age(object, now)]
 }
 
-fn created(object: &Value, _now: Timestamp) -> Vec<Value> {
-    vec![cells::name(object), cells::text_or(object, "/metadata/creationTimestamp", "<unknown>")]
+fn definition(object: &Value, _now: Timestamp) -> Vec<Value> {
+    let served = tree::list(object, "/spec/versions").iter().filter(|version| tree::flag(version, "/served"));
+    let label = |version| {
+        [tree::text(version, "/name"), if tree::flag(version, "/storage") { "(storage)" } else { "" }].concat()
+    };
+    let mut versions: Vec<String> = served.map(label).collect();
+    versions.sort();
+    let short_names: Vec<&str> =
+        tree::list(object, "/spec/names/shortNames").iter().filter_map(Value::as_str).collect();
+    vec![
+        cells::name(object),
+        json!(tree::text(object, "/spec/scope")),
+        json!(versions.join(",")),
+        cells::text_or(object, "/metadata/creationTimestamp", "<unknown>"),
+        json!(tree::text(object, "/spec/group")),
+        json!(tree::text(object, "/spec/names/kind")),
+        json!(short_names.join(",")),
+        json!(cells::is_true(object, "Established")),
+    ]
 }
 
 fn autoscaler(object: &Value, now: Timestamp) -> Vec<Value> {
@@ -250,6 +302,33 @@ fn request_condition(object: &Value) -> String {
 
 fn bundle(object: &Value, _now: Timestamp) -> Vec<Value> {
     vec![cells::name(object), cells::text_or(object, "/spec/signerName", NONE)]
+}
+
+/// The last of `states` that is a true condition of the object.
+fn state(object: &Value, states: [&str; 3], default: &str) -> Value {
+    json!(states.into_iter().rfind(|state| cells::is_true(object, state)).unwrap_or(default))
+}
+
+fn pod_certificate(object: &Value, _now: Timestamp) -> Vec<Value> {
+    let names = ["/metadata/name", "/spec/podName", "/spec/serviceAccountName", "/spec/nodeName", "/spec/signerName"];
+    let rest = [
+        state(object, ["Issued", "Denied", "Failed"], "Pending"),
+        cells::labels(tree::map(object, "/spec/unverifiedUserAnnotations")),
+    ];
+    names.into_iter().map(|pointer| json!(tree::text(object, pointer))).chain(rest).collect()
+}
+
+fn migration(object: &Value, _now: Timestamp) -> Vec<Value> {
+    let parts = ["/spec/resource/resource", "/spec/resource/group"].into_iter();
+    let resource: Vec<&str> = parts.filter_map(|pointer| tree::some_text(object, pointer)).collect();
+    vec![cells::name(object), json!(resource.join(".")), state(object, ["Running", "Failed", "Succeeded"], "Unknown")]
+}
+
+fn taint_rule(object: &Value, now: Timestamp) -> Vec<Value> {
+    let taint = &object["spec"]["taint"];
+    let [key, value, effect] = ["/key", "/value", "/effect"].map(|pointer| json!(tree::text(taint, pointer)));
+    let added = cells::age(&json!({"metadata": {"creationTimestamp": taint["timeAdded"]}}), now);
+    vec![cells::name(object), key, value, effect, added, cells::age(object, now)]
 }
 
 fn webhooks(object: &Value, now: Timestamp) -> Vec<Value> {

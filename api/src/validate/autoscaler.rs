@@ -27,8 +27,13 @@ pub(super) fn object(object: &Value, errors: &mut Errors) {
     let (spec, path) = (spec_of(&object), spec());
     let min = tree::int(spec, "/minReplicas");
     let max = tree::int(spec, "/maxReplicas").unwrap_or(0);
-    if let Some(min) = min.filter(|min| *min < 1) {
-        errors.push(FieldError::invalid(&path.child("minReplicas"), min, "must be greater than or equal to 1"));
+    if let Some(min) = min.filter(|min| *min < 0) {
+        errors.push(FieldError::invalid(&path.child("minReplicas"), min, "must be greater than or equal to 0"));
+    }
+    let needs_no_pods = |metric: &Value| matches!(tree::text(metric, "/type"), "Object" | "External");
+    if min == Some(0) && !tree::list(spec, "/metrics").iter().any(needs_no_pods) {
+        let text = "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.push(FieldError::forbidden(&path.child("metrics"), text));
     }
     let at = path.child("maxReplicas");
     if max == 0 {
@@ -49,6 +54,9 @@ pub(super) fn object(object: &Value, errors: &mut Errors) {
 pub(super) fn status(new: &Value, _: &Value, errors: &mut Errors) {
     for key in ["currentReplicas", "desiredReplicas"] {
         checks::not_negative(errors, &new["status"], key, &Path::new("status"));
+    }
+    for (condition, path) in checks::items(&new["status"], "conditions", &Path::new("status")) {
+        checks::not_negative(errors, condition, "observedGeneration", &path);
     }
 }
 

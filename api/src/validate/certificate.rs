@@ -15,6 +15,7 @@ use crate::status::{FieldError, Path};
 use crate::strategy::{DENIED, VERDICTS};
 use crate::tree;
 
+const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const FAILED: &str = "Failed";
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 const SIGNER_BYTES_MAX: usize = 571;
@@ -55,20 +56,26 @@ pub(super) fn object(object: &Value, errors: &mut Errors) {
     checks::unique(errors, tree::list(spec, "/usages").iter().filter_map(Value::as_str), |index| {
         path.child("usages").index(index)
     });
-    checks::required_name(errors, spec, "signerName", &path, signer_name);
-    checks::max_bytes(errors, spec, "signerName", &path, SIGNER_BYTES_MAX);
+    signer(errors, spec, &path);
+    if spec["signerName"] == LEGACY_SIGNER {
+        let text = "the legacy signerName is not allowed via this API version";
+        errors.push(FieldError::invalid(&path.child("signerName"), LEGACY_SIGNER, text));
+    }
     if let Some(seconds @ ..EXPIRATION_SECONDS_MIN) = tree::int(spec, "/expirationSeconds") {
         let text = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.push(FieldError::invalid(&path.child("expirationSeconds"), seconds, text));
     }
 }
 
+/// The required field `signerName` of `holder`.
+pub(super) fn signer(errors: &mut Errors, holder: &Value, path: &Path) {
+    checks::required_name(errors, holder, "signerName", path, signer_name);
+    checks::max_bytes(errors, holder, "signerName", path, SIGNER_BYTES_MAX);
+}
+
 fn signer_name(name: &str) -> Vec<String> {
     match name.split_once('/').filter(|(_, rest)| !rest.contains('/')) {
         None => vec!["must be a fully qualified domain and path of the form 'example.com/signer-name'".into()],
-        Some(("kubernetes.io", "legacy-unknown")) => {
-            vec!["the legacy signerName is not allowed via this API version".into()]
-        }
         Some((domain, _)) if !domain.contains('.') => {
             vec!["should be a domain with at least two segments separated by dots".into()]
         }

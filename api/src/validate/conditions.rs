@@ -15,7 +15,7 @@ const REASON: &str = "a condition reason must start with alphabetic character, o
 /// The field `conditions` of a status.
 pub(super) fn list(errors: &mut Errors, status: &Value, path: &Path) {
     let types = checks::list(status, "conditions").iter().map(|one| tree::text(one, "/type"));
-    checks::unique(errors, types, |index| path.child("conditions").index(index).child("type"));
+    checks::unique(errors, types, |index| path.child("conditions").index(index));
     for (one, path) in checks::items(status, "conditions", path) {
         condition(errors, one, &path);
     }

@@ -237,7 +237,7 @@ pub(super) fn level(object: &Value, errors: &mut Errors) {
                 Some(limited) => self::limited(limited, &path.child("limited"), errors),
             }
         }
-        _ => (),
+        _ => checks::forbid(errors, spec, &["exempt", "limited"], &path, "requires the matching type"),
     }
     fixed(object, flow_control::levels(), errors);
 }
@@ -261,15 +261,15 @@ fn limited(level: &Value, path: &Path, errors: &mut Errors) {
     checks::choice(errors, response, "type", &path, &["Queue", "Reject"], false);
     let (queuing, at) = (tree::at(response, "/queuing"), path.child("queuing"));
     match (tree::text(response, "/type"), queuing) {
-        ("Reject", Some(_)) => {
-            let text = "must be nil if limited.limitResponse.type is not Limited";
-            errors.push(FieldError::forbidden(&at, text));
-        }
         ("Queue", None) => {
             let text = "must not be empty if limited.limitResponse.type is Limited";
             errors.push(FieldError::required(&at, text));
         }
         ("Queue", Some(queuing)) => self::queuing(queuing, &at, errors),
+        (_, Some(_)) => {
+            let text = "must be nil if limited.limitResponse.type is not Limited";
+            errors.push(FieldError::forbidden(&at, text));
+        }
         _ => (),
     }
 }

@@ -14,21 +14,31 @@ use crate::tree;
 
 /// Most bytes of all annotations of an object, keys and values.
 const ANNOTATIONS_MAX: usize = limits::ANNOTATIONS_BYTES;
+const STATIC_SUFFIX: &str = ".static.k8s.io";
 const FIELD_MANAGER_MAX: usize = 128;
 
 /// Rules for an object that is to be created.
 pub(super) fn object(kind: &Kind, object: &Value, errors: &mut Errors) {
     let path = Path::new("metadata");
     let meta = Meta::of(object);
-    let rule = names::Rule::of(kind);
+    let check = |name, is_prefix| match kind.is("certificates.k8s.io", "ClusterTrustBundle") {
+        true => super::trust_bundle::name(tree::text(object, "/spec/signerName"), name, is_prefix),
+        false => names::Rule::of(kind).check(name, is_prefix),
+    };
     if !meta.generate_name().is_empty() {
-        let texts = rule.check(meta.generate_name(), true);
+        let texts = check(meta.generate_name(), true);
         checks::invalid(errors, &path.child("generateName"), meta.generate_name(), texts);
     }
     if meta.name().is_empty() {
         errors.push(FieldError::required(&path.child("name"), "name or generateName is required"));
     } else {
-        checks::invalid(errors, &path.child("name"), meta.name(), rule.check(meta.name(), false));
+        checks::invalid(errors, &path.child("name"), meta.name(), check(meta.name(), false));
+    }
+    if kind.group() == "admissionregistration.k8s.io" && meta.name().ends_with(STATIC_SUFFIX) {
+        let text = format!(
+            "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed via the API"
+        );
+        errors.push(FieldError::invalid(&path.child("name"), meta.name(), text));
     }
     namespace(kind, meta, &path, errors);
     checks::not_negative(errors, tree::at(object, "/metadata").unwrap_or(&Value::Null), "generation", &path);
@@ -82,8 +92,8 @@ pub(super) fn template(errors: &mut Errors, template: &Value, path: &Path) {
 fn owners(object: &Value, path: &Path, errors: &mut Errors) {
     let owners = tree::list(object, "/metadata/ownerReferences");
     let mut controller: Option<String> = None;
-    for owner in owners {
-        owner_reference(owner, path, errors);
+    for (index, owner) in owners.iter().enumerate() {
+        owner_reference(owner, &path.index(index), errors);
         if !tree::flag(owner, "/controller") {
             continue;
         }
@@ -101,12 +111,12 @@ fn owners(object: &Value, path: &Path, errors: &mut Errors) {
 
 fn owner_reference(owner: &Value, path: &Path, errors: &mut Errors) {
     let version = tree::text(owner, "/apiVersion");
-    if crate::kinds::split_api_version(version).is_none_or(|(_, version)| version.is_empty()) {
-        errors.push(FieldError::invalid(&path.child("apiVersion"), version, "version must not be empty"));
+    if !version.is_empty() && crate::kinds::split_api_version(version).is_none_or(|(_, version)| version.is_empty()) {
+        errors.push(FieldError::invalid(&path.child("apiVersion"), version, "must be <group>/<version> or <version>"));
     }
-    for key in ["kind", "name", "uid"] {
+    for key in ["apiVersion", "kind", "name", "uid"] {
         if owner.get(key).and_then(Value::as_str).unwrap_or_default().is_empty() {
-            errors.push(FieldError::invalid(&path.child(key), "", "must not be empty"));
+            errors.push(FieldError::required(&path.child(key), "must not be empty"));
         }
     }
     if (version, tree::text(owner, "/kind")) == ("v1", "Event") {

@@ -98,8 +98,8 @@ fn claims(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
                 "no mapping found in pod reference",
             ));
         }
-        for key in ["containers", "resources"].into_iter().filter(|key| tree::same(claim.get(key), None)) {
-            errors.push(FieldError::required(&path.child(key), "must not be empty"));
+        if tree::same(claim.get("containers"), None) {
+            errors.push(FieldError::required(&path.child("containers"), "must not be empty"));
         }
     }
 }

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::{
     Errors, address, api_service, autoscaler, batch, certificate, core, csi, devices, endpoints, event, flow_control,
-    ingress, network_policy, node, pod, pod_group, pod_status, pod_update, policy, quota, rbac, service, spec, storage,
-    webhook, workload, workload_status,
+    ingress, migration, network_policy, node, pod, pod_certificate, pod_group, pod_status, pod_update, policy, quota,
+    rbac, service, spec, storage, trust_bundle, webhook, workload, workload_status,
 };
 use crate::kinds::Kind;
 use crate::status::FieldError;
@@ -117,6 +117,7 @@ static RULES: &[Rules] = &[
     rules(STORAGE, "CSIDriver", csi::driver).update(csi::driver_update),
     rules(STORAGE, "CSIStorageCapacity", csi::capacity).update(csi::capacity_update),
     rules(RESOURCE, "DeviceClass", devices::class),
+    rules(RESOURCE, "DeviceTaintRule", devices::taint_rule).status(devices::taint_rule_status),
     rules(RESOURCE, "ResourceClaim", devices::claim::object).update(immutable_spec).status(devices::claim::status),
     rules(RESOURCE, "ResourceClaimTemplate", devices::claim::template).update(immutable_spec),
     rules(RESOURCE, "ResourceSlice", devices::slice::object).update(devices::slice::update),
@@ -130,6 +131,14 @@ static RULES: &[Rules] = &[
     rules(FLOW_CONTROL, "FlowSchema", flow_control::schema).status(flow_control::status),
     rules(FLOW_CONTROL, "PriorityLevelConfiguration", flow_control::level).status(flow_control::status),
     rules("certificates.k8s.io", "CertificateSigningRequest", certificate::object).status(certificate::status),
+    rules("certificates.k8s.io", "ClusterTrustBundle", trust_bundle::object).update(trust_bundle::update),
+    rules("certificates.k8s.io", "PodCertificateRequest", nothing)
+        .create(pod_certificate::request)
+        .update(immutable_spec)
+        .status(pod_certificate::status),
+    rules("storagemigration.k8s.io", "StorageVersionMigration", migration::object)
+        .update(immutable_spec)
+        .status(migration::status),
     rules("apiregistration.k8s.io", "APIService", api_service::object).status(api_service::status),
 ];
 

@@ -123,11 +123,14 @@ fn projected(errors: &mut Errors, source: &Value, volume: &Path) {
                     checks::file_path(errors, projection, "path", volume);
                     continue;
                 }
-                "clusterTrustBundle" => checks::file_path(errors, projection, "path", &path),
+                "clusterTrustBundle" => super::trust_bundle::projection(errors, projection, &path),
+                "podCertificate" => super::pod_certificate::projection(errors, projection, &path),
                 _ => {}
             }
             let holders = tree::list(projection, "/items").iter().chain([projection]);
-            for file in holders.filter_map(|item| tree::some_text(item, "/path")).filter(|file| !files.insert(*file)) {
+            let credentials = super::pod_certificate::PATHS.iter().filter_map(|key| checks::string(projection, key));
+            let paths = holders.filter_map(|item| tree::some_text(item, "/path")).chain(credentials);
+            for file in paths.filter(|file| !file.is_empty() && !files.insert(*file)) {
                 errors.push(FieldError::invalid(volume, file, "conflicting duplicate paths"));
             }
         }

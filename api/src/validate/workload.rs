@@ -272,27 +272,8 @@ pub(super) fn selector_update(new: &Value, old: &Value, errors: &mut Errors) {
 }
 
 pub(super) fn stateful_set_update(new: &Value, old: &Value, errors: &mut Errors) {
-    let mut expected = old.clone();
-    let mutable = [
-        "replicas",
-        "template",
-        "updateStrategy",
-        "minReadySeconds",
-        "ordinals",
-        "revisionHistoryLimit",
-        "persistentVolumeClaimRetentionPolicy",
-    ];
-    if let Some(spec) = expected.get_mut("spec") {
-        for key in mutable {
-            match tree::at(new, &format!("/spec/{key}")) {
-                Some(value) => tree::set(spec, key, value.clone()),
-                None => drop(tree::remove(spec, key)),
-            }
-        }
-    }
-    if !tree::same(tree::at(new, "/spec"), tree::at(&expected, "/spec")) {
-        let text = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
-        errors.push(FieldError::forbidden(&spec(), text));
+    for key in ["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"] {
+        checks::immutable(errors, new, old, &format!("/spec/{key}"), &spec().child(key));
     }
 }
 

@@ -24,6 +24,8 @@ use crate::meta::Meta;
 use crate::status::Path;
 use crate::{names, tree};
 
+pub use ineffective::drop_alpha_fields;
+
 /// The warnings of one write.
 #[derive(Default)]
 struct Warnings(Vec<String>);
@@ -97,12 +99,8 @@ static ROWS: &[Row] = &[
     row("", "ServiceAccount", other::service_account),
     row("", "ResourceQuota", other::quota),
     row("resource.k8s.io", "ResourceSlice", other::resource_slice),
-    row(ADMISSION, "MutatingAdmissionPolicy", other::static_suffix),
-    row(ADMISSION, "MutatingAdmissionPolicyBinding", other::static_suffix),
-    row(ADMISSION, "MutatingWebhookConfiguration", other::static_suffix),
-    row(ADMISSION, "ValidatingAdmissionPolicy", other::static_suffix),
-    row(ADMISSION, "ValidatingAdmissionPolicyBinding", other::static_suffix),
-    row(ADMISSION, "ValidatingWebhookConfiguration", other::static_suffix),
+    row(ADMISSION, "MutatingWebhookConfiguration", other::webhooks),
+    row(ADMISSION, "ValidatingWebhookConfiguration", other::webhooks),
 ];
 
 /// The warnings for an object that is created, or updated from `old`.

@@ -1,5 +1,8 @@
 //! Warnings for kinds that have only a few.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
@@ -8,6 +11,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 
 use super::{Warnings, Write};
+use crate::kinds::{KINDS, Kind};
 use crate::meta::Meta;
 use crate::quantity::Quantity;
 use crate::tree;
@@ -62,12 +66,24 @@ pub(super) fn resource_slice(write: &Write<'_>, warnings: &mut Warnings) {
     }
 }
 
-pub(super) fn static_suffix(write: &Write<'_>, warnings: &mut Warnings) {
-    const SUFFIX: &str = ".static.k8s.io";
-    if Meta::of(write.new).name().ends_with(SUFFIX) {
-        warnings.warn(format!(
-            "metadata.name: names ending with {SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed via the API"
-        ));
+/// Warns about rules that name a review, for which no webhook is called.
+pub(super) fn webhooks(write: &Write<'_>, warnings: &mut Warnings) {
+    fn words<'a>(rule: &'a Value, list: &str) -> BTreeSet<&'a str> {
+        tree::list(rule, list).iter().filter_map(Value::as_str).collect()
+    }
+    let is_review = |kind: &&Arc<Kind>| matches!(kind.group(), "authentication.k8s.io" | "authorization.k8s.io");
+    for (index, hook) in tree::list(write.new, "/webhooks").iter().enumerate() {
+        for (at, rule) in tree::list(hook, "/rules").iter().enumerate() {
+            let (groups, resources) = (words(rule, "/apiGroups"), words(rule, "/resources"));
+            let named = KINDS.iter().filter(is_review);
+            for kind in named.filter(|kind| groups.contains(kind.group()) && resources.contains(kind.resource())) {
+                warnings.warn(format!(
+                    "webhooks[{index}].rules[{at}]: {}.{} is excluded from admission webhooks; this rule will have no effect",
+                    kind.resource(),
+                    kind.group()
+                ));
+            }
+        }
     }
 }
 

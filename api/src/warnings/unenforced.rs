@@ -149,6 +149,8 @@ mod tests {
         ("batch", "CronJob"),
         ("batch", "Job"),
         ("certificates.k8s.io", "CertificateSigningRequest"),
+        ("certificates.k8s.io", "ClusterTrustBundle"),
+        ("certificates.k8s.io", "PodCertificateRequest"),
         ("coordination.k8s.io", "Lease"),
         ("discovery.k8s.io", "EndpointSlice"),
         ("flowcontrol.apiserver.k8s.io", "FlowSchema"),
@@ -165,6 +167,7 @@ mod tests {
         ("rbac.authorization.k8s.io", "Role"),
         ("rbac.authorization.k8s.io", "RoleBinding"),
         (RESOURCE, "DeviceClass"),
+        (RESOURCE, "DeviceTaintRule"),
         (RESOURCE, "ResourceClaim"),
         (RESOURCE, "ResourceClaimTemplate"),
         (RESOURCE, "ResourceSlice"),
@@ -177,6 +180,7 @@ mod tests {
         (STORAGE, "StorageClass"),
         (STORAGE, "VolumeAttachment"),
         (STORAGE, "VolumeAttributesClass"),
+        ("storagemigration.k8s.io", "StorageVersionMigration"),
     ];
 
     /// A new kind either works from its first day or has a row here.

@@ -1,5 +1,6 @@
 //! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: approving or signing a CSR requires the
-//! verb `approve` or `sign` on its signer, and some subjects are forbidden.
+//! verb `approve` or `sign` on its signer, and some subjects are forbidden. ClusterTrustBundleAttest: writing a signer's
+//! trust bundle requires the verb `attest`.
 //!
 //! Invariant: no CSR yields a server identity of this cluster, whoever approves it.
 
@@ -38,17 +39,30 @@ fn changed(review: &Review<'_>, pointer: &str) -> bool {
     review.old.as_deref().and_then(|old| old.pointer(pointer)) != review.object.pointer(pointer)
 }
 
-/// Requires `verb` on this signer, or on all signers of its domain.
-fn permit(chain: &Chain, review: &Review<'_>, verb: &'static str, signer: &str) -> Result<(), Status> {
+/// Whether the user has `verb` on this signer, or on all signers of its domain.
+pub(super) fn may(chain: &Chain, review: &Review<'_>, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
-    let allowed = [signer, domain.as_str()].into_iter().any(|name| {
+    [signer, domain.as_str()].into_iter().any(|name| {
         let action = Action { verb, group: GROUP, resource: "signers", name, ..Action::default() };
         chain.authorizer.decide(review.user, &action).allowed
-    });
-    if allowed {
+    })
+}
+
+fn permit(chain: &Chain, review: &Review<'_>, verb: &str, signer: &str) -> Result<(), Status> {
+    if may(chain, review, verb, signer) {
         return Ok(());
     }
     Err(forbidden(review, &format!("user not permitted to {verb} requests with signerName {signer:?}")))
+}
+
+pub(super) fn check_bundle(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
+    let signer = text(&review.object, "/spec/signerName");
+    // Pods select bundles by label. The garbage collector and storage migrations change none of these.
+    let is_changed = ["/spec", "/metadata/labels", "/metadata/annotations"].iter().any(|at| changed(review, at));
+    if signer.is_empty() || !is_changed || may(chain, review, "attest", signer) {
+        return Ok(());
+    }
+    Err(forbidden(review, &format!("user not permitted to attest for signerName {signer:?}")))
 }
 
 /// Rejects a client certificate for `system:masters`, whose access could never be withdrawn. Also rejects server
@@ -99,7 +113,7 @@ mod tests {
     use base64::Engine as _;
     use serde_json::{Value, json};
 
-    use super::super::tests::{chain, creation, kind};
+    use super::super::tests::{chain, creation, granting, kind};
     use super::*;
     use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
@@ -178,6 +192,21 @@ mod tests {
             object["spec"]["request"] = request.into();
             let refused = check(&chain(FakeLister::default()), &creation(kind, &object, &user)).expect_err("refused");
             assert_eq!(refused.code, 422);
+        }
+    }
+
+    #[test]
+    fn a_trust_bundle_of_a_signer_needs_the_verb_attest() {
+        let rules =
+            json!([{"verbs": ["attest"], "apiGroups": [GROUP], "resources": ["signers"], "resourceNames": ["a.io/*"]}]);
+        let (chain, user) =
+            (granting(FakeLister::default(), rules), UserInfo { name: "ann".into(), ..UserInfo::default() });
+        for (signer, want) in [("a.io/x", true), ("b.io/x", false), ("", true)] {
+            let bundle = json!({"metadata": {"name": "b"}, "spec": {"signerName": signer}});
+            let mut review = creation(kind(GROUP, "clustertrustbundles"), &bundle, &user);
+            assert_eq!(check_bundle(&chain, &review).is_ok(), want, "{signer}");
+            review.old = Some(Arc::new(bundle.clone()));
+            assert!(check_bundle(&chain, &review).is_ok(), "{signer}, unchanged");
         }
     }
 

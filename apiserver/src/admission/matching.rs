@@ -52,9 +52,9 @@ impl Versions for Registry {
 }
 
 /// Returns true for admission configuration, which bypasses webhooks. Otherwise a webhook that denies everything could
-/// not be removed.
+/// not be removed. So do reviews, on which the authentication of the webhook's own server may depend.
 pub(super) fn is_exempt(review: &Review<'_>) -> bool {
-    review.kind.group() == ADMISSION
+    matches!(review.kind.group(), ADMISSION | "authentication.k8s.io" | "authorization.k8s.io")
 }
 
 /// The rules and selectors that decide which requests match.

@@ -11,6 +11,7 @@
 //! `pintle_api` decides whether an object is well-formed; admission decides whether this cluster allows it.
 
 mod certificates;
+mod claim_status;
 mod classes;
 mod derived;
 mod devices;
@@ -22,6 +23,7 @@ mod limit_range;
 pub(crate) mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
+mod pod_certificates;
 mod pod_defaults;
 mod pod_security;
 pub(crate) mod policies;
@@ -114,6 +116,8 @@ static STEPS: &[Row] = &[
     row("RuntimeClass", "", "pods", CREATE, Step::WaitAndChange(|chain, review| Box::pin(runtime_class::complete(chain, review)))),
     row("RuntimeClass", "", "pods", CREATE, Step::Validate(|chain, review| Box::pin(runtime_class::check(chain, review)))),
     row("CertificateApproval", CERTIFICATES, "certificatesigningrequests", WRITE, Step::Refuse(certificates::check)),
+    row("ClusterTrustBundleAttest", CERTIFICATES, "clustertrustbundles", WRITE, Step::Refuse(certificates::check_bundle)),
+    row("PodCertificateSigning", CERTIFICATES, "podcertificaterequests", UPDATE, Step::Refuse(pod_certificates::check_status)),
     row("DefaultIngressClass", "networking.k8s.io", "ingresses", CREATE, Step::Change(classes::complete_ingress)),
     row("IngressHostOwnership", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(ingress_hosts::check(chain, review)))),
     row("IngressHostOwnership", "networking.k8s.io", "ingressclasses", WRITE, Step::Refuse(ingress_hosts::check_class)),
@@ -124,6 +128,7 @@ static STEPS: &[Row] = &[
     row("ServiceAllocation", "", "services", WRITE, Step::Allocate(|chain, review| Box::pin(service_allocator::allocate(chain, review)))),
     row("RoleEscalation", rbac::GROUP, "", WRITE, Step::Refuse(|chain, review| escalation::check(&chain.authorizer, review))),
     row("Devices", "resource.k8s.io", "", WRITE, Step::Validate(|chain, review| Box::pin(devices::check(chain, review)))),
+    row("ResourceClaimStatus", "resource.k8s.io", "resourceclaims", UPDATE, Step::Refuse(claim_status::check)),
     row("WebhookConditions", ADMISSION, webhooks::MUTATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),
     row("WebhookConditions", ADMISSION, webhooks::VALIDATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),
     row("PolicyExpressions", ADMISSION, policies::MUTATING.1, WRITE, Step::Refuse(policies::check_policy)),
@@ -300,6 +305,15 @@ pub(crate) mod tests {
 
     pub(crate) fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
         by_resource(group, "v1", resource).expect("served")
+    }
+
+    /// A chain in which the user `ann` and the group `drivers` have these RBAC rules.
+    pub(crate) fn granting(lister: FakeLister, rules: Value) -> Chain {
+        use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
+        let binding = serde_json::json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
+            "subjects": [{"kind": "User", "name": "ann"}, {"kind": "Group", "name": "drivers"}]});
+        let role = serde_json::json!({"metadata": {"name": "r"}, "rules": rules});
+        chain(lister.with(CLUSTER_ROLES, role).with(CLUSTER_ROLE_BINDINGS, binding))
     }
 
     pub(crate) fn chain(lister: FakeLister) -> Chain {

@@ -30,6 +30,9 @@ pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), 
         ("", "pods", Operation::Delete) => check_pod_delete(node, review),
         ("", "persistentvolumeclaims", Operation::Update) => check_claim_status(node, review),
         ("", "nodes", _) => check_node(node, review),
+        ("certificates.k8s.io", "podcertificaterequests", _) => {
+            super::pod_certificates::check_node(chain, node, review).await
+        }
         ("coordination.k8s.io", "leases", _) => own_name(node, review, "lease"),
         ("storage.k8s.io", "csinodes", _) => own_name(node, review, "CSINode"),
         _ => Ok(()),

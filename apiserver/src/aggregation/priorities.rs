@@ -34,6 +34,7 @@ const BUILT_IN: &[(&str, &str, Priority)] = &[
     ("scheduling.k8s.io", "v1", (16_600, 15)),
     ("scheduling.k8s.io", "v1alpha2", (16_600, 2)),
     ("storage.k8s.io", "v1", (16_800, 15)),
+    ("storagemigration.k8s.io", "v1", (15_800, 15)),
 ];
 
 /// Returns the priority of a local group version.

@@ -135,7 +135,7 @@ impl Default for Metrics {
             "Kubernetes version and build of the server.",
             &["major", "minor", "git_version"],
         );
-        build.with_label_values(&["1", "36", skew::GIT_VERSION]).set(1);
+        build.with_label_values(&["1", pintle_api::KUBERNETES_MINOR, skew::GIT_VERSION]).set(1);
         let revision = IntGauge::new("pintle_watch_cache_revision", "Revision of the watch cache.");
         let sizes = exponential_buckets(1000.0, 10.0, 7).expect("growing");
         let flows = Flows::default();

@@ -92,6 +92,13 @@ impl Registry {
         Ok(Arc::new(Event { change: event.change, revision: event.revision, object, previous }))
     }
 
+    /// Whether a custom resource was stored before its CRD's storage version changed.
+    pub(super) fn has_old_storage_version(&self, kind: &Arc<Kind>, stored: &Object) -> bool {
+        let served = self.served();
+        let storage = served.definition(kind).and_then(|definition| definition.storage());
+        storage.is_some_and(|storage| !conversion::is_at(&stored.tree(), &format!("{}/{}", kind.group(), storage.name)))
+    }
+
     /// The stored form of an object of `kind`.
     ///
     /// # Errors

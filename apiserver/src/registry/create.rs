@@ -62,6 +62,7 @@ impl Registry {
         review.managers = managers;
         review.warnings.extend(duplicates);
         self.mutate(&mut review, options).await?;
+        review.warnings.extend(pintle_api::warnings::drop_alpha_fields(kind, &mut review.object));
         let Review { mut object, managers, warnings, .. } = review;
         if inherits_labels {
             strategy::clear_inherited_labels(&mut object);

@@ -256,7 +256,8 @@ fn review<'a>(
 /// Refuses an object whose name or namespace is not the one in the path.
 fn check_identity(object: &Value, namespace: &str, name: &str) -> Result<(), Status> {
     let meta = Meta::of(object);
-    if !meta.namespace().is_empty() && meta.namespace() != namespace {
+    // The namespace of a cluster-scoped object is cleared instead.
+    if !namespace.is_empty() && !meta.namespace().is_empty() && meta.namespace() != namespace {
         return Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));

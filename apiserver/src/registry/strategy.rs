@@ -29,6 +29,10 @@ fn is_slice(kind: &Kind) -> bool {
     kind.is("resource.k8s.io", "ResourceSlice")
 }
 
+fn is_taint_rule(kind: &Kind) -> bool {
+    kind.is("resource.k8s.io", "DeviceTaintRule")
+}
+
 /// The wall-clock time now, as objects carry it.
 pub fn now() -> Timestamp {
     Timestamp::try_from(clock::wall()).unwrap_or(Timestamp::UNIX_EPOCH)
@@ -87,6 +91,9 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
     if is_slice(kind) {
         strategy::stamp_taints(object, now());
     }
+    if is_taint_rule(kind) {
+        strategy::stamp_taint_rule(object, None, now());
+    }
     if kind.is("", "PersistentVolume") {
         object["status"]["lastPhaseTransitionTime"] = format_time(now()).into();
     }
@@ -124,14 +131,15 @@ fn sign_request(object: &mut Value, user: &UserInfo) {
 /// Prepares an update of `old` through `subresource` (empty for the main resource), like upstream's `BeforeUpdate`.
 pub fn before_update(kind: &Kind, subresource: &str, object: &mut Value, old: &Value) {
     MetaMut::of(object).clear("managedFields");
-    if let Some(namespace) = tree::some_text(old, "/metadata/namespace") {
-        MetaMut::of(object).set_namespace(namespace);
-    }
+    set_scope(kind, tree::text(old, "/metadata/namespace"), object);
     match subresource {
         // A scale changes the spec, so it is an update of the main resource.
         "" | "scale" => {
             if is_slice(kind) {
                 strategy::stamp_taints(object, now());
+            }
+            if is_taint_rule(kind) {
+                strategy::stamp_taint_rule(object, Some(old), now());
             }
             strategy::prepare_for_update(kind, object, old);
             if is_crd(kind) {

@@ -177,8 +177,9 @@ impl Registry {
                     continue;
                 }
             }
-            if prepared.outcome == Outcome::Same && old.stale {
-                // Key rotation relies on this: a no-op update rewrites the object with the current key.
+            if prepared.outcome == Outcome::Same && (old.stale || self.has_old_storage_version(kind, &old)) {
+                // Key rotation and storage version migration rely on this: a no-op update rewrites the object with the
+                // current key, in the current storage version.
                 prepared.outcome = Outcome::Put;
             }
             cached = false;
@@ -226,6 +227,7 @@ impl Registry {
         (review.managers, review.old_managers) = (managers, old_managers);
         review.warnings.extend(duplicates);
         self.mutate(&mut review, options).await?;
+        review.warnings.extend(warnings::drop_alpha_fields(kind, &mut review.object));
         strategy::before_update(kind, subresource, &mut review.object, &old_tree);
         self.admission().allocate(&mut review).await?;
         MetaMut::of(&mut review.object).set_resource_version(u64::try_from(old.revision).unwrap_or(0));

@@ -21,7 +21,7 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Api;
-use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_client::object::reference;
@@ -29,7 +29,7 @@ use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 use serde_json::json;
 
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found, is_refused,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, evict, is_not_found, is_refused,
 };
 use plan::{Census, Eviction, Memory, Stay};
 use zones::{Turn, Zones};
@@ -332,18 +332,7 @@ impl NodeLifecycle {
             "TaintManagerEviction",
             format!("Marking for deletion Pod {namespace}/{name}"),
         );
-        let pods: Api<Pod> = Api::namespaced(lead.client.clone(), namespace);
-        // The condition tells pod failure policies that this was not the pod's fault.
-        let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
-            "message": "Taint manager: deleting due to NoExecute taint", "lastTransitionTime": Time(now())});
-        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-        match pods.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-            // Gone, or another pod of the name.
-            Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
-            Err(error) => return Err(api("mark a pod that is evicted")(error)),
-            Ok(_) => (),
-        }
-        delete_same(&pods, &pod.metadata, DeleteParams::default()).await.map(drop).map_err(api("evict a pod"))
+        evict(pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", lead).await
     }
 }
 

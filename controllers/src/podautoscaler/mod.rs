@@ -129,7 +129,7 @@ impl Autoscalers {
         report.has_scale();
         let replicas = target.wanted();
         self.remember(key, autoscaler, replicas);
-        let evaluated = match plan::course(spec, replicas) {
+        let evaluated = match report.course(spec, replicas) {
             Course::Metrics => self.evaluate(key, autoscaler, &target, report, lead).await,
             Course::Rest | Course::Bound(..) => Ok(Vec::new()),
         };

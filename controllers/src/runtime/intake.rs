@@ -56,6 +56,12 @@ impl Intake {
         value.on_change(move || reflector.keys().into_iter().for_each(|key| intake.add(key)));
     }
 
+    /// Enqueues `key` whenever `value` is replaced.
+    pub(crate) fn when_replaced<T>(&self, key: Key, value: &Replaceable<T>) {
+        let intake = self.clone();
+        value.on_change(move || intake.add(key.clone()));
+    }
+
     /// Registers a handler that enqueues `keys_of` each changed object of `reflector`, for both its old and its new
     /// version.
     pub fn mapped<K, I>(&self, reflector: &SharedReflector<K>, keys_of: impl Fn(&K) -> I + Send + Sync + 'static)

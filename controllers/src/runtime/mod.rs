@@ -8,6 +8,7 @@
 
 mod delete;
 mod error;
+mod evict;
 mod expectations;
 mod finalizer;
 mod intake;
@@ -31,6 +32,7 @@ use tokio::task::JoinSet;
 pub use delete::{Deleted, delete_same};
 pub use error::{ReconcileError, api, is_already_exists, is_conflict, is_not_found};
 pub(crate) use error::{is_refused, is_terminating, message};
+pub(crate) use evict::evict;
 pub use expectations::Expectations;
 pub use finalizer::{hold, release};
 pub use intake::Intake;

@@ -6,6 +6,7 @@
 //! from the API, because the cache may not have a pod that was just created.
 
 pub mod plan;
+mod unused;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
@@ -16,6 +17,7 @@ use pintle_client::reflector::Reflected;
 use pintle_client::{Key, SharedReflector};
 
 use self::plan::Need;
+pub(crate) use self::unused::UnusedClaims;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, hold, release};
 
 /// Protects PVCs that pods use.

@@ -5,7 +5,7 @@
 pub struct Allowed(Vec<String>);
 
 /// The safe sysctls: they affect only the pod's own namespaces, and their misuse cannot harm other pods.
-const SAFE: [&str; 12] = [
+const SAFE: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",
@@ -18,6 +18,8 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_notsent_lowat",
 ];
 
 /// The kernel namespace that a sysctl belongs to.

@@ -59,7 +59,10 @@ async fn send_http(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
     let path = get.path.as_deref().unwrap_or("/");
     let mut headers = get.http_headers.clone().unwrap_or_default();
     if !headers.iter().any(|header| header.name.eq_ignore_ascii_case("user-agent")) {
-        headers.push(HTTPHeader { name: "User-Agent".to_owned(), value: "kube-lifecycle/1.36".to_owned() });
+        headers.push(HTTPHeader {
+            name: "User-Agent".to_owned(),
+            value: format!("kube-lifecycle/1.{}", pintle_api::KUBERNETES_MINOR),
+        });
     }
     match probes::http_request(host, port, path, https, &headers).await {
         // If an HTTPS hook reaches a plain HTTP server, retry over HTTP, but without credentials.

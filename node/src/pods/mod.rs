@@ -7,6 +7,7 @@
 //! only from a checkpoint (I10).
 
 pub mod admission;
+mod certificates;
 pub mod config;
 mod credential_plugin;
 mod csi_volumes;
@@ -109,6 +110,7 @@ pub struct Context {
     deferred: Mutex<deferred::Deferred>,
     pull_records: pull_records::PullRecords,
     pub(crate) node_logins: node_logins::NodeLogins,
+    certificates: certificates::Certificates,
     pub(crate) dra: Arc<Dra>,
     pub(crate) clones: crate::volumes::clones::Clones,
     /// The cluster CIDRs.
@@ -134,6 +136,7 @@ impl Context {
             node_logins: node_logins::NodeLogins::default(),
             dra: Arc::new(Dra::new(client.clone(), &node.data_dir, &node.name)),
             clones: Default::default(),
+            certificates: Default::default(),
             pod_networks: Vec::new(),
             node_name: node.name,
             data_dir: node.data_dir,

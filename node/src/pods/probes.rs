@@ -289,7 +289,7 @@ async fn get_once(
         request = request.header("Host", format!("{shown}:{port}"));
     }
     if !own("user-agent") {
-        request = request.header("User-Agent", "kube-probe/1.36");
+        request = request.header("User-Agent", format!("kube-probe/1.{}", pintle_api::KUBERNETES_MINOR));
     }
     if !own("accept") {
         request = request.header("Accept", "*/*");

@@ -27,7 +27,7 @@ use super::probes::Target;
 use super::references::{Loaded, Part};
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
-use super::{Context, hooks, log_files, names, userns};
+use super::{Context, certificates, hooks, log_files, names, userns};
 use crate::devices::allocator::DeviceRequest;
 use crate::limits;
 use crate::pod_spec::downward::DownwardContext;
@@ -87,6 +87,8 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
             }
         }
     }
+    let (mut credentials, refreshed) = Box::pin(certificates::files(context, pod, dirs, stage)).await?;
+    let unready = unready.and(refreshed);
     let (pod, dirs) = (Arc::clone(pod), dirs.clone());
     let work = move || {
         let known = Known { sources: &loaded, around: &around, tokens: &tokens };
@@ -102,7 +104,8 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
                     .map_err(|error| Chain(&error).to_string())?;
                 continue;
             }
-            let payload = volumes::payload::payload(&pod, volume, &known)
+            let given = credentials.remove(&volume.name).unwrap_or_default();
+            let payload = volumes::payload::payload_with(&pod, volume, &known, given)
                 .map_err(|error| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name))?;
             volumes::set_up(&dirs, &pod, volume, payload.as_ref(), stage).map_err(|error| Chain(&error).to_string())?;
         }

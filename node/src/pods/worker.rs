@@ -591,6 +591,7 @@ impl Worker {
             self.context.runtime.remove_sandbox(&sandbox.id).await?;
         }
         self.context.tokens.forget(&self.id.uid);
+        self.context.certificates.forget(&self.id.uid);
         if self.context.runtime.is_real() {
             self.context.drivers.release(&self.dirs).await?;
             self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;

@@ -23,7 +23,9 @@ static REFUSAL_LOGGED: Once = Once::new();
 /// Whether the volume has files that must stay off disk: Secret keys and tokens.
 pub fn is_secret(volume: &Volume) -> bool {
     let mut sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
-    volume.secret.is_some() || sources.any(|source| source.secret.is_some() || source.service_account_token.is_some())
+    volume.secret.is_some()
+        || sources
+            .any(|one| one.secret.is_some() || one.service_account_token.is_some() || one.pod_certificate.is_some())
 }
 
 /// Mounts a tmpfs at `target`, unless there is one.

@@ -29,6 +29,14 @@ pub struct Payload {
     pub files: BTreeMap<String, File>,
 }
 
+impl Payload {
+    /// Adds a file of a `clusterTrustBundle` or `podCertificate` source. It is protected like a token.
+    pub(crate) fn add_credential(&mut self, pod: &Pod, volume: &Volume, path: &str, data: Vec<u8>) {
+        let (mode, owner) = token_mode(pod, volume.projected.as_ref().and_then(|source| source.default_mode));
+        put(self, path, data, mode, owner);
+    }
+}
+
 /// The audience and lifetime of a requested service account token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenSpec {
@@ -76,7 +84,16 @@ pub struct Known<'a> {
 
 /// Returns the files of `volume`; `None` if it is not a projected volume.
 pub fn payload(pod: &Pod, volume: &Volume, known: &Known<'_>) -> Result<Option<Payload>, PayloadError> {
-    let mut made = Payload::default();
+    payload_with(pod, volume, known, Payload::default())
+}
+
+/// Like [`payload`], starting from `made`, the files of the volume's trust bundles and pod certificates.
+pub(crate) fn payload_with(
+    pod: &Pod,
+    volume: &Volume,
+    known: &Known<'_>,
+    mut made: Payload,
+) -> Result<Option<Payload>, PayloadError> {
     if let Some(source) = &volume.config_map {
         let data = config_map(known, &source.name, source.optional)?;
         keys("configmap", data, source.items.as_deref(), source.default_mode, source.optional, &mut made)?;
@@ -190,13 +207,24 @@ fn projection(
         let (mode, owner) = token_mode(pod, default);
         put(made, &source.path, token.clone().into_bytes(), mode, owner);
         Ok(())
-    } else if part.cluster_trust_bundle.is_some() {
-        Err(PayloadError::Unsupported("clusterTrustBundle"))
-    } else if part.pod_certificate.is_some() {
-        Err(PayloadError::Unsupported("podCertificate"))
+    } else if credential_paths(part).any(|path| !made.files.contains_key(path)) {
+        Err(PayloadError::Unsupported(if part.pod_certificate.is_some() {
+            "podCertificate"
+        } else {
+            "clusterTrustBundle"
+        }))
     } else {
         Ok(()) // an empty source is valid, and has no files
     }
+}
+
+/// The files of a `clusterTrustBundle` or `podCertificate` source.
+pub(crate) fn credential_paths(part: &VolumeProjection) -> impl Iterator<Item = &str> {
+    let of_certificate = part.pod_certificate.iter().flat_map(|source| {
+        [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path].into_iter().flatten()
+    });
+    let paths = part.cluster_trust_bundle.iter().map(|source| &source.path).chain(of_certificate);
+    paths.map(String::as_str).filter(|path| !path.is_empty())
 }
 
 /// Returns the mode and owner of a token file. It is readable only by the user that all containers run as, and by the
@@ -303,12 +331,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_source_has_no_files_and_an_unsupported_one_fails() {
+    fn an_empty_source_has_no_files_and_one_whose_files_are_not_given_fails() {
         let of = |source: Value| files(json!({ "name": "v", "projected": { "sources": [source] } }));
         assert_eq!(of(json!({})), Ok(String::new()));
         let bundle = json!({ "clusterTrustBundle": { "name": "roots", "path": "ca.crt" } });
         assert_eq!(of(bundle), Err(PayloadError::Unsupported("clusterTrustBundle")));
-        let certificate = json!({ "podCertificate": { "signerName": "example.com/pods", "keyType": "ED25519" } });
+        let certificate =
+            json!({ "podCertificate": { "signerName": "example.com/pods", "keyType": "ED25519", "keyPath": "key" } });
         assert_eq!(of(certificate), Err(PayloadError::Unsupported("podCertificate")));
     }
 

@@ -39,7 +39,7 @@ impl ClusterEvent {
     pub const NODE_GONE: Self = Self(1 << 7);
     /// A PVC was bound, a PV became available, or a StorageClass was added.
     pub const STORAGE: Self = Self(1 << 8);
-    /// A ResourceClaim, DeviceClass or ResourceSlice changed.
+    /// A ResourceClaim, DeviceClass, ResourceSlice or DeviceTaintRule changed.
     pub const DEVICES: Self = Self(1 << 9);
     /// The node's annotations under `pintle.io/`, or the features that it declares.
     pub const NODE_NOTES: Self = Self(1 << 10);

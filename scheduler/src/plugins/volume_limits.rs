@@ -1,4 +1,5 @@
-//! NodeVolumeLimits: keeps pods off nodes that have reached a CSI driver's volume limit.
+//! NodeVolumeLimits: keeps pods off nodes that have reached a CSI driver's volume limit, or lack a driver that asks for
+//! this check.
 //!
 //! Invariant: a volume that several pods of a node share counts once.
 
@@ -78,6 +79,8 @@ impl NodeVolumeLimits {
                 wake.wake(ClusterEvent::STORAGE);
             }
         });
+        let wake = waker.clone();
+        storage.drivers.on_event(move |_| wake.wake(ClusterEvent::STORAGE));
         Self { storage, nodes }
     }
 
@@ -93,6 +96,15 @@ impl NodeVolumeLimits {
         }
         let class = self.storage.classes.get(&Key::cluster(claims::class_of_claim(claim)))?;
         Some((class.provisioner.clone(), format!("claim {key}")))
+    }
+
+    fn is_missing(&self, driver: &str, node: &str) -> bool {
+        let is_installed = || {
+            let installed = self.storage.node_drivers.get(&Key::cluster(node));
+            installed.is_some_and(|installed| installed.spec.drivers.iter().any(|one| one.name == driver))
+        };
+        let known = self.storage.drivers.get(&Key::cluster(driver));
+        known.is_some_and(|known| known.spec.prevent_pod_scheduling_if_missing == Some(true)) && !is_installed()
     }
 
     fn volumes(&self, pod: &PodInfo) -> BTreeSet<Mounted> {
@@ -145,6 +157,9 @@ impl Filter for NodeVolumeLimits {
 
     fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(Brought(brought)) = state.get::<Brought>() else { return Ok(()) };
+        if let Some((driver, _)) = brought.iter().find(|(driver, _)| self.is_missing(driver, &node.name)) {
+            return Err(Rejection::new(format!("{driver} CSI driver is not installed on the node")));
+        }
         let nodes = self.nodes.read();
         let Some(limits) = nodes.get(&node.name) else { return Ok(()) };
         // Most nodes are far below their limit even if all their volumes had one driver, so skip the lookups for them.
@@ -209,5 +224,8 @@ mod tests {
             .attachments
             .apply(serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec})).expect("valid"));
         assert!(!takes("n", &["a"], &["c"]) && takes("n", &["a"], &["b"]), "one that is still attached counts");
+        let strict = json!({"metadata": {"name": "d"}, "spec": {"preventPodSchedulingIfMissing": true}});
+        storage.drivers.apply(serde_json::from_value(strict).expect("a driver"));
+        assert!(takes("n", &[], &["a"]) && !takes("without-driver", &[], &["a"]));
     }
 }

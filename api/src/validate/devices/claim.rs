@@ -71,15 +71,18 @@ fn claim_spec(errors: &mut Errors, spec: &Value, path: &Path) {
     }
     for (constraint, path) in checks::at_most(errors, devices, "constraints", &path, REQUESTS_MAX) {
         requests.check_list(errors, constraint, &path);
-        match ["matchAttribute", "distinctAttribute"].into_iter().find(|key| checks::get(constraint, key).is_some()) {
-            None => errors.push(FieldError::required(
+        let keys = ["matchAttribute", "distinctAttribute"];
+        if keys.iter().all(|key| checks::get(constraint, key).is_none()) {
+            errors.push(FieldError::required(
                 &path,
                 r#"exactly one of "matchAttribute" or "distinctAttribute" is required"#,
-            )),
-            Some(key) => checks::name(errors, constraint, key, &path, |name| match name.contains('/') {
+            ));
+        }
+        for key in keys {
+            checks::name(errors, constraint, key, &path, |name| match name.contains('/') {
                 true => attribute_name(name),
                 false => vec!["a fully qualified name must be a domain and a name separated by a slash".into()],
-            }),
+            });
         }
     }
     for (config, path) in checks::at_most(errors, devices, "config", &path, CONFIGS_MAX) {

@@ -7,12 +7,13 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Errors, checks, resources, spec};
+use super::{Errors, checks, conditions, resources, spec};
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
 const SELECTORS_MAX: usize = 32;
+const RULE_CONDITIONS_MAX: usize = 8;
 const CONFIGS_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 /// Of a CEL expression, of a driver's opaque parameters, and of the data in a device's status.
@@ -33,6 +34,35 @@ pub(super) fn class(object: &Value, errors: &mut Errors) {
             "must be a valid extended resource name",
         ));
     }
+}
+
+pub(super) fn taint_rule(object: &Value, errors: &mut Errors) {
+    let (selector, path) = (&object["spec"]["deviceSelector"], spec().child("deviceSelector"));
+    if checks::get(selector, "driver").is_some() {
+        checks::driver_name(errors, selector, "driver", &path);
+    }
+    if checks::get(selector, "pool").is_some() {
+        pool_name(errors, selector, "pool", &path);
+    }
+    if checks::get(selector, "device").is_some() {
+        checks::required_name(errors, selector, "device", &path, names::dns_label);
+    }
+    taint(errors, &object["spec"]["taint"], &spec().child("taint"));
+}
+
+pub(super) fn taint_rule_status(new: &Value, _: &Value, errors: &mut Errors) {
+    let path = Path::new("status");
+    let count = tree::list(new, "/status/conditions").len();
+    if count > RULE_CONDITIONS_MAX {
+        return errors.push(FieldError::too_many(&path.child("conditions"), count, RULE_CONDITIONS_MAX));
+    }
+    conditions::list(errors, &new["status"], &path);
+}
+
+fn taint(errors: &mut Errors, taint: &Value, path: &Path) {
+    checks::required_name(errors, taint, "key", path, names::qualified_name);
+    checks::name(errors, taint, "value", path, names::label_value);
+    checks::choice(errors, taint, "effect", path, &TAINT_EFFECTS, false);
 }
 
 /// Like [`checks::at_most`], for a list whose elements differ in the string at `pointer`.

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::Value;
 
-use super::{TAINT_EFFECTS, attribute_name, binding_conditions, pool_name, set};
+use super::{attribute_name, binding_conditions, pool_name, set, taint};
 use crate::names;
 use crate::quantity::Quantity;
 use crate::status::{FieldError, Path};
@@ -93,10 +93,8 @@ fn nodes(errors: &mut Errors, holder: &Value, fields: &[&str], path: &Path) {
 fn device(errors: &mut Errors, device: &Value, selects_nodes: bool, path: &Path) {
     checks::required_name(errors, device, "name", path, names::dns_label);
     properties(errors, device, path);
-    for (taint, path) in checks::at_most(errors, device, "taints", path, TAINTS_MAX) {
-        checks::required_name(errors, taint, "key", &path, names::qualified_name);
-        checks::name(errors, taint, "value", &path, names::label_value);
-        checks::choice(errors, taint, "effect", &path, &TAINT_EFFECTS, false);
+    for (one, path) in checks::at_most(errors, device, "taints", path, TAINTS_MAX) {
+        taint(errors, one, &path);
     }
     for (one, path) in set(errors, device, ("consumesCounters", "/counterSet"), path, CONSUMED_SETS_MAX) {
         counters(errors, one, "counterSet", &path);
@@ -245,14 +243,24 @@ fn valid_range(errors: &mut Errors, range: &Value, default: Quantity, capacity: 
         }
     };
     at_most("min", ("min", min), ("capacity value", capacity));
-    at_most("min", ("min", min), ("default", default));
+    at_most("default", ("min", min), ("default", default));
     if let Some(max) = max {
         at_most("max", ("min", min), ("max", max));
         at_most("max", ("max", max), ("capacity value", capacity));
-        at_most("max", ("default", default), ("max", max));
+        at_most("default", ("default", default), ("max", max));
     }
     let Some(step) = step else { return };
     at_most("step", ("one step", min.plus(step)), ("capacity value", capacity));
+    if min.is_negative() {
+        return errors.push(FieldError::invalid(
+            &path.child("min"),
+            min.to_string(),
+            "must be greater than or equal to 0",
+        ));
+    }
+    if step <= Quantity::ZERO {
+        return errors.push(FieldError::invalid(&path.child("step"), step.to_string(), "must be greater than zero"));
+    }
     for value in [Some(default), max].into_iter().flatten() {
         if value.units().saturating_sub(min.units()).checked_rem(step.units()) != Some(0) {
             let text = format!("value is not a multiple of a given step ({step}) from ({min})");

@@ -43,7 +43,8 @@ fn replicas_and_target() {
         json!({"minReplicas": 6}),
         &["maxReplicas: Invalid value: 5: must be greater than or equal to `minReplicas`"],
     );
-    check(json!({"minReplicas": 0}), &["minReplicas: Invalid value: 0: must be greater than or equal to 1"]);
+    check(json!({"minReplicas": -1}), &["minReplicas: Invalid value: -1: must be greater than or equal to 0"]);
+    check(json!({"minReplicas": 0}), &["metrics: Forbidden: must specify at least one Object or External metric"]);
     let target = |version: &str, kind: &str| json!({"scaleTargetRef": {"apiVersion": version, "kind": kind}});
     check(target("v1", "Deployment"), &["scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify"]);
     check(target("v1", "ReplicationController"), &[]);

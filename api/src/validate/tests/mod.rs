@@ -167,7 +167,7 @@ fn metadata() {
         "",
         "ConfigMap",
         json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}]}}),
-        &["metadata.ownerReferences.uid: Invalid value: \"\": must not be empty"],
+        &["metadata.ownerReferences[0].uid: Required value: must not be empty"],
     );
     check(
         "",
@@ -280,7 +280,7 @@ fn workloads() {
         "apps",
         "StatefulSet",
         json!({"spec": {"serviceName": "x"}}),
-        &["updates to statefulset spec for fields other than"],
+        &["spec.serviceName: Invalid value: \"x\": field is immutable"],
     );
     check_update("apps", "StatefulSet", json!({"spec": {"replicas": 3}}), &[]);
     let deployment = kind("apps", "Deployment");

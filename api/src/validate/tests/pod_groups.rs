@@ -65,7 +65,7 @@ fn conditions_are_whole() {
         compare(update_status(of, &with(of, &json!({"status": {"conditions": conditions}})), &good(of)), want);
     };
     check(vec![condition(json!({}))], &[]);
-    check(vec![condition(json!({})); 2], &["status.conditions[1].type: Duplicate value"]);
+    check(vec![condition(json!({})); 2], &["status.conditions[1]: Duplicate value"]);
     check(
         vec![condition(json!({"lastTransitionTime": null, "reason": null}))],
         &["Time: Required", "reason: Required"],

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::super::{Warnings, unenforced};
-use super::{rows, warn};
+use super::{alpha, drop_alpha_fields, rows, warn};
 use crate::kinds::{self, KINDS, Kind};
 use crate::schema::{self, Cardinality, Field, Message, Shape};
 
@@ -46,11 +46,14 @@ fn entries() -> Entries {
             assert!(entries.insert(name.clone(), entry).is_none(), "{name} is listed twice");
         }
     }
+    for row in alpha::ROWS {
+        entries.insert(format!("{}.{}", row.message, row.field), ("alpha".to_owned(), String::new()));
+    }
     entries
 }
 
-/// Returns the fields of all served kinds and their subresources, except those below a field that is `info`, `warns`
-/// or `rejected`.
+/// Returns the fields of all served kinds and their subresources, except those below a field that is `info`, `warns`,
+/// `rejected` or `alpha`.
 fn reachable(entries: &Entries) -> Vec<Reached> {
     let bodies = KINDS.iter().flat_map(|kind| kind.subresources().iter().map(|sub| kind.gvk_of(sub)));
     let bodies = bodies.filter(|(.., kind)| !kind.ends_with("Options"));
@@ -70,7 +73,10 @@ fn reachable(entries: &Entries) -> Vec<Reached> {
                 continue;
             }
             let (name, path) = (format!("{}.{}", message.short_name(), field.json), [&path[..], &[field]].concat());
-            if !entries.get(&name).is_some_and(|(class, _)| matches!(&class[..], "info" | "warns" | "rejected")) {
+            if !entries
+                .get(&name)
+                .is_some_and(|(class, _)| matches!(&class[..], "info" | "warns" | "rejected" | "alpha"))
+            {
                 todo.extend(field.message().map(|child| (kind, child, path.clone())));
             }
             reached.push(Reached { name, kind, path });
@@ -97,6 +103,10 @@ fn check(reached: &Reached, class: &str, evidence: &str) -> Result<(), String> {
             let squeezed = source.replace('_', "").to_lowercase();
             let name = field.json.replace(['-', '$'], "").to_lowercase();
             holds(squeezed.replace('-', "").contains(&name), &format!("{file} never names the field"))
+        }
+        "alpha" => {
+            let mut object = object_with(&reached.path, json!(1));
+            holds(drop_alpha_fields(reached.kind, &mut object).len() == 1, "it is not dropped")
         }
         "warns" => {
             let value = serde_json::from_str(evidence).map_err(|_| "give a JSON value that gets the warning")?;
@@ -125,6 +135,8 @@ fn problems(mut entries: Entries) -> Vec<String> {
         let (class, evidence) = entries.remove(&reached.name).unwrap_or_default();
         problems.extend(check(&reached, &class, &evidence).err().map(|why| format!("{}: {why}", reached.name)));
     }
+    // An alpha field may lie below a status that is not listed.
+    entries.retain(|_, (class, _)| class != "alpha");
     problems.extend(entries.into_keys().map(|name| format!("{name}: no served kind has this field")));
     problems
 }
@@ -150,7 +162,7 @@ fn a_new_field_and_false_evidence_are_reported() {
 #[test]
 fn every_row_names_a_field_and_is_in_the_manual() {
     let manual = read("docs/reference/ineffective-fields.md").expect("the page");
-    for row in rows() {
+    for row in rows().chain(alpha::ROWS) {
         let name = format!("{}.{}", row.message, row.field);
         assert!(schema::message(row.message).and_then(|message| message.field(row.field)).is_some(), "{name}");
         assert!(manual.contains(&format!("{}`", row.field)), "{name} is not in the manual");

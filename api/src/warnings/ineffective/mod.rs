@@ -3,6 +3,7 @@
 //! A row names a field of a message, so it applies wherever that message occurs: in a Pod and in every template.
 //! `audit` checks that every field of the API either has a row, has a test of its effect, or is only information.
 
+mod alpha;
 #[cfg(test)]
 mod audit;
 mod cluster;
@@ -19,6 +20,8 @@ use super::Warnings;
 use crate::kinds::Kind;
 use crate::schema::{self, Cardinality, Field, Message, MessageId};
 use crate::status::Path;
+
+pub use alpha::drop_alpha_fields;
 
 struct Row {
     /// The message's short name, such as `core.v1.PodSpec`.
@@ -63,9 +66,13 @@ struct Step {
 }
 
 /// The steps of each message that has any. A write looks at no other fields.
-static STEPS: LazyLock<BTreeMap<MessageId, Vec<Step>>> = LazyLock::new(|| {
-    let mut steps: BTreeMap<MessageId, Vec<Step>> = BTreeMap::new();
-    for row in rows() {
+type Steps = BTreeMap<MessageId, Vec<Step>>;
+
+static STEPS: LazyLock<Steps> = LazyLock::new(|| steps_to(rows()));
+
+fn steps_to(rows: impl Iterator<Item = &'static Row>) -> Steps {
+    let mut steps = Steps::new();
+    for row in rows {
         let Some(field) = schema::message(row.message).and_then(|message| message.field(row.field)) else { continue };
         // Messages that inline this one have the same field.
         for message in schema::messages().iter().filter(|message| message.flat().any(|one| std::ptr::eq(one, field))) {
@@ -84,7 +91,7 @@ static STEPS: LazyLock<BTreeMap<MessageId, Vec<Step>>> = LazyLock::new(|| {
         }
     }
     steps
-});
+}
 
 /// Adds a warning for each field of `object` that has no effect.
 pub(super) fn warn(kind: &Kind, object: &Value, warnings: &mut Warnings) {

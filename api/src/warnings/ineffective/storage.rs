@@ -2,11 +2,7 @@
 
 use super::{Row, row};
 
-const NOT_PROJECTED: &str = "is not supported: the pod will not start";
-
 pub(super) static ROWS: &[Row] = &[
-    row("core.v1.VolumeProjection", "clusterTrustBundle", NOT_PROJECTED),
-    row("core.v1.VolumeProjection", "podCertificate", NOT_PROJECTED),
     row(
         "core.v1.LocalVolumeSource",
         "fsType",
@@ -22,10 +18,5 @@ pub(super) static ROWS: &[Row] = &[
         "storage.v1.CSIDriverSpec",
         "seLinuxMount",
         "has no effect: the driver gets no SELinux context option, and the container runtime relabels the files instead",
-    ),
-    row(
-        "storage.v1.CSIDriverSpec",
-        "preventPodSchedulingIfMissing",
-        "has no effect: pods are also scheduled to nodes without the driver",
     ),
 ];

@@ -4,7 +4,6 @@ use super::{Row, row};
 
 const NO_ELECTION: &str = "has no effect: coordinated leader election is not implemented";
 const NO_LISTS: &str = "is not supported: selectors fail on a device that has a list attribute";
-const NO_EVICTION: &str = "has no effect: device taints evict no pods";
 
 pub(super) static ROWS: &[Row] = &[
     row("coordination.v1.LeaseSpec", "strategy", NO_ELECTION),
@@ -30,8 +29,4 @@ pub(super) static ROWS: &[Row] = &[
         "extendedResourceName",
         "has no effect: a pod that requests this extended resource gets no device of the class",
     ),
-    row("resource.v1.DeviceTaint", "effect", "NoExecute acts as NoSchedule: pods that use the device are not evicted")
-        .when(|effect| effect.as_str() == Some("NoExecute")),
-    row("resource.v1.DeviceTaint", "timeAdded", NO_EVICTION),
-    row("resource.v1.DeviceToleration", "tolerationSeconds", NO_EVICTION).when(|_| true),
 ];

@@ -21,6 +21,7 @@ use crate::types::{NODE_SERVICE_PREFIX, UserInfo};
 pub(crate) const NODES_GROUP: &str = "system:nodes";
 pub(crate) const NODE_USER_PREFIX: &str = "system:node:";
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
+const POD_CERTIFICATES: GroupResource = GroupResource("certificates.k8s.io", "podcertificaterequests");
 const RESOURCE_SLICES: GroupResource = GroupResource("resource.k8s.io", "resourceslices");
 
 /// The objects that a row of the table applies to.
@@ -38,6 +39,10 @@ enum Scope {
     SelectedPods,
     /// The same for ResourceSlices.
     SelectedSlices,
+    /// The same for PodCertificateRequests.
+    SelectedRequests,
+    /// A PodCertificateRequest of the node.
+    OwnRequest,
     /// An object named by a pod bound to the node.
     Referenced(Reference),
     /// A PersistentVolume bound to a PVC of one of the node's pods.
@@ -93,6 +98,10 @@ const TABLE: &[(&str, &str, &[&str], Scope)] = &[
     ("networking.k8s.io", "ingressclasses", READ, Scope::Any),
     ("coordination.k8s.io", "leases", &["get", "create", "update", "patch", "delete"], Scope::OwnLease),
     ("certificates.k8s.io", "certificatesigningrequests", &["create", "get", "list", "watch"], Scope::Any),
+    ("certificates.k8s.io", "clustertrustbundles", READ, Scope::Any),
+    ("certificates.k8s.io", "podcertificaterequests", &["create"], Scope::Any),
+    ("certificates.k8s.io", "podcertificaterequests", &["get"], Scope::OwnRequest),
+    ("certificates.k8s.io", "podcertificaterequests", &["list", "watch"], Scope::SelectedRequests),
     ("authentication.k8s.io", "tokenreviews", &["create"], Scope::Any),
     ("authorization.k8s.io", "subjectaccessreviews", &["create"], Scope::Any),
     ("authorization.k8s.io", "localsubjectaccessreviews", &["create"], Scope::Any),
@@ -139,6 +148,10 @@ fn in_scope(lister: &dyn Lister, scope: Scope, node: &str, action: &Action<'_>) 
         Scope::OwnPod => lister.get(PODS, action.namespace, action.name).is_some_and(|pod| bound_to(&pod, node)),
         Scope::SelectedPods => selects_node(PODS, node, action.field_selector),
         Scope::SelectedSlices => selects_node(RESOURCE_SLICES, node, action.field_selector),
+        Scope::SelectedRequests => selects_node(POD_CERTIFICATES, node, action.field_selector),
+        Scope::OwnRequest => {
+            lister.get(POD_CERTIFICATES, action.namespace, action.name).is_some_and(|request| bound_to(&request, node))
+        }
         Scope::Referenced(reference) => {
             !action.name.is_empty()
                 && !action.namespace.is_empty()

@@ -98,6 +98,9 @@ impl Spec {
             let text = format!("may not name more than {AUDIENCES_MAX} audiences");
             errors.push(FieldError::invalid(&spec.child("audiences"), audiences.len(), text));
         }
+        if pintle_api::tree::entries(request, "/spec/attestations").next().is_some() {
+            errors.push(FieldError::forbidden(&spec.child("attestations"), "tokens for webhooks are not supported"));
+        }
         let bound = request.pointer("/spec/boundObjectRef").filter(|bound| bound.is_object()).map(|bound| Bound {
             kind: format!("{}/{}", text(bound, "/apiVersion"), text(bound, "/kind")),
             name: text(bound, "/name").into(),
@@ -273,6 +276,12 @@ mod tests {
         let stamp = Stamp { now: NOW, token_id: String::new() };
         let missing = issue(&issuer, &cluster(), "a", "nobody", json!({}), stamp).await.expect_err("missing");
         assert_eq!(missing.message, r#"serviceaccounts "nobody" not found"#);
+    }
+
+    #[tokio::test]
+    async fn attestations_are_rejected() {
+        let spec = json!({"attestations": {"admissionReviewAPIGroups": ["apps"]}});
+        assert_eq!(ask(&issuer(), spec).await.expect_err("rejected").code, 422);
     }
 
     #[tokio::test]

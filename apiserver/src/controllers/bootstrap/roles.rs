@@ -36,6 +36,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("create", "authentication.k8s.io", "selfsubjectreviews"),
     ]),
     ("system:service-account-issuer-discovery", &[("get", "url", "/.well-known/openid-configuration,/.well-known/openid-configuration/,/openid/v1/jwks,/openid/v1/jwks/")]),
+    ("system:cluster-trust-bundle-discovery", &[(R, CERTIFICATES, "clustertrustbundles")]),
     ("system:auth-delegator", &[
         ("create", "authentication.k8s.io", "tokenreviews"),
         ("create", "authorization.k8s.io", "subjectaccessreviews"),
@@ -57,6 +58,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         (R, "storage.k8s.io", "csidrivers"), ("create,delete,get,patch,update", "storage.k8s.io", "csinodes"),
         (R, "node.k8s.io", "runtimeclasses"), ("list,watch", "discovery.k8s.io", "endpointslices"),
         ("get", "", "serviceaccounts"), ("get", "resource.k8s.io", "resourceclaims"), ("deletecollection", "resource.k8s.io", "resourceslices"),
+        (R, CERTIFICATES, "clustertrustbundles"), ("create,get,list,watch", CERTIFICATES, "podcertificaterequests"),
     ]),
     ("system:kubelet-api-admin", &[
         (R, "", "nodes"), ("proxy", "", "nodes"), ("*", "", "nodes/log,nodes/metrics,nodes/proxy,nodes/stats"),
@@ -73,7 +75,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         (R, "apps", "replicasets,statefulsets"), (R, "policy", "poddisruptionbudgets"), (R, "scheduling.k8s.io", "priorityclasses"),
         ("get,list,patch,update,watch", "", "persistentvolumeclaims,persistentvolumes"),
         (R, "storage.k8s.io", "csidrivers,csinodes,csistoragecapacities,storageclasses,volumeattachments"),
-        (R, "resource.k8s.io", "deviceclasses,resourceclaims,resourceslices"),
+        (R, "resource.k8s.io", "deviceclasses,devicetaintrules,resourceclaims,resourceslices"),
         ("create,delete,patch,update", "resource.k8s.io", "resourceclaims"), ("get,list,patch,update,watch", "resource.k8s.io", "resourceclaims/status"),
         ("patch,update", "resource.k8s.io", "resourceclaims/binding"), ("update", "", "pods/finalizers"),
         (R, "scheduling.k8s.io", "podgroups,workloads"), ("patch,update", "scheduling.k8s.io", "podgroups/status"),
@@ -190,6 +192,9 @@ const CONTROLLERS: &[(&str, &[Grant])] = &[
         ("get,list,patch,update,watch", "batch", "jobs"), ("patch,update", "batch", "jobs/status"), ("update", "batch", "jobs/finalizers"),
         ("create,delete,list,patch,watch", "", "pods"), ("create,delete,get,list,watch", "scheduling.k8s.io", "podgroups,workloads"), EVENTS,
     ]),
+    ("kube-apiserver-serving-clustertrustbundle-publisher", &[
+        ("create,delete,list,update,watch", CERTIFICATES, "clustertrustbundles"), ("attest", CERTIFICATES, "signers"), EVENTS,
+    ]),
     ("namespace-controller", &[
         ("delete,get,list,patch,update,watch", "", "namespaces"), ("patch,update", "", "namespaces/finalize,namespaces/status"),
         ("delete,deletecollection,get,list", "*", "*"),
@@ -244,6 +249,7 @@ const CLUSTER_BINDINGS: &[(&str, &str, &[(&str, &str)])] = &[
     ("system:kube-dns", "system:kube-dns", &[("ServiceAccount", "kube-dns")]),
     ("system:node", "system:node", &[]),
     ("system:service-account-issuer-discovery", "system:service-account-issuer-discovery", &[("Group", "system:serviceaccounts")]),
+    ("system:cluster-trust-bundle-discovery", "system:cluster-trust-bundle-discovery", &[("Group", "system:serviceaccounts")]),
     ("pintle:node-bootstrap", "system:node-bootstrapper", &[("Group", "system:bootstrappers")]),
     ("pintle:node-autoapprove-bootstrap", "system:certificates.k8s.io:certificatesigningrequests:nodeclient", &[("Group", "system:bootstrappers")]),
     ("pintle:node-autoapprove-certificate-rotation", "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient", &[("Group", "system:nodes")]),

@@ -112,7 +112,7 @@ pub(crate) async fn serve(server: &Server<'_>, path: &str, call: &Call) -> Resul
 fn version() -> serde_json::Value {
     json!({
         "major": "1",
-        "minor": "36",
+        "minor": pintle_api::KUBERNETES_MINOR,
         "gitVersion": skew::GIT_VERSION,
         "gitCommit": option_env!("PINTLE_COMMIT").unwrap_or("unknown"),
         "gitTreeState": "clean",

@@ -184,18 +184,11 @@ fn check_subject(review: &Value, user: &UserInfo) -> Vec<FieldError> {
 }
 
 fn check_attributes(review: &Value) -> Vec<FieldError> {
-    let spec = Path::new("spec");
-    match (present(review, "resourceAttributes"), present(review, "nonResourceAttributes")) {
-        (true, true) => {
-            let why = "cannot be specified in combination with resourceAttributes";
-            vec![FieldError::invalid(&spec.child("nonResourceAttributes"), "", why)]
-        }
-        (false, false) => {
-            let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            vec![FieldError::invalid(&spec.child("resourceAttributes"), Value::Null, why)]
-        }
-        _ => validate::access_review(review),
+    if present(review, "resourceAttributes") == present(review, "nonResourceAttributes") {
+        let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+        return vec![FieldError::invalid(&Path::new("spec"), Value::Null, why)];
     }
+    validate::access_review(review)
 }
 
 fn refuse(kind: &str, errors: Vec<FieldError>) -> Result<(), Status> {

@@ -16,6 +16,10 @@ use super::pace::{Bounds, History};
 const ABLE: &str = "AbleToScale";
 pub const ACTIVE: &str = "ScalingActive";
 const LIMITED: &str = "ScalingLimited";
+/// Tells a target that the HPA scaled to zero from one that a user paused that way.
+const SCALED_TO_ZERO: &str = "ScaledToZero";
+
+const BELOW_MINIMUM: &str = "Current number of replicas below Spec.MinReplicas";
 
 /// The API's default CPU target for an HPA without metrics. It is needed for HPAs that were stored before the API
 /// applied it.
@@ -39,7 +43,23 @@ pub struct Report {
 
 impl Report {
     pub fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
-        Self { status: autoscaler.status.clone().unwrap_or_default(), notes: Vec::new(), now }
+        let mut status = autoscaler.status.clone().unwrap_or_default();
+        status.observed_generation = autoscaler.metadata.generation;
+        Self { status, notes: Vec::new(), now }
+    }
+
+    /// Like [`course`], except that a target which this HPA scaled to zero is scaled up again.
+    pub(super) fn course(&self, spec: &HorizontalPodAutoscalerSpec, replicas: i32) -> Course {
+        let mut conditions = self.status.conditions.iter().flatten();
+        match course(spec, replicas) {
+            Course::Rest if conditions.any(|one| one.type_ == SCALED_TO_ZERO && one.status == "True") => {
+                match least(spec) {
+                    0 => Course::Metrics,
+                    least => Course::Bound(least, BELOW_MINIMUM),
+                }
+            }
+            other => other,
+        }
     }
 
     pub fn condition(&mut self, kind: &str, holds: bool, reason: &str, message: impl Into<String>) {
@@ -68,7 +88,6 @@ impl Report {
         self.status.current_replicas = Some(current);
         self.status.desired_replicas = desired.unwrap_or(self.status.desired_replicas);
         self.status.current_metrics = Some(metrics).filter(|metrics| !metrics.is_empty());
-        self.status.observed_generation = None;
     }
 
     pub fn has_scale(&mut self) {
@@ -90,8 +109,20 @@ impl Report {
         self.condition(ABLE, true, "SucceededRescale", message);
         let message = format!("New size: {to}; reason: {reason}");
         self.notes.push(Note { warning: false, reason: "SuccessfulRescale", message });
+        if *to == 0 {
+            self.condition(SCALED_TO_ZERO, true, "ScaledToZero", "the HPA controller scaled the workload to zero");
+        } else {
+            self.not_at_zero();
+        }
         self.status.desired_replicas = *to;
         self.status.last_scale_time = Some(Time(self.now));
+    }
+
+    fn not_at_zero(&mut self) {
+        if self.status.conditions.iter().flatten().any(|condition| condition.type_ == SCALED_TO_ZERO) {
+            let message = "the HPA controller did not scale the workload to zero";
+            self.condition(SCALED_TO_ZERO, false, "NotScaledToZero", message);
+        }
     }
 
     /// The workload could not be scaled.
@@ -130,7 +161,7 @@ pub fn course(spec: &HorizontalPodAutoscalerSpec, replicas: i32) -> Course {
         _ if replicas > spec.max_replicas => {
             Course::Bound(spec.max_replicas, "Current number of replicas above Spec.MaxReplicas")
         }
-        _ if replicas < least(spec) => Course::Bound(least(spec), "Current number of replicas below Spec.MinReplicas"),
+        _ if replicas < least(spec) => Course::Bound(least(spec), BELOW_MINIMUM),
         _ => Course::Metrics,
     }
 }
@@ -162,7 +193,10 @@ pub fn plan(
     now: Instant,
     report: &mut Report,
 ) -> Option<Resize> {
-    match course(spec, replicas) {
+    if replicas > 0 {
+        report.not_at_zero();
+    }
+    match report.course(spec, replicas) {
         Course::Rest => {
             let message = "scaling is disabled since the replica count of the target is zero";
             report.condition(ACTIVE, false, "ScalingDisabled", message);

@@ -84,3 +84,21 @@ fn a_condition_keeps_its_time_until_its_status_changes() {
     report.condition(ABLE, false, "B", "b");
     assert_eq!(condition(&report).last_transition_time, Some(Time(report.now)));
 }
+
+#[test]
+fn a_target_is_scaled_from_zero_only_if_the_autoscaler_scaled_it_there() {
+    let spec = json!({"minReplicas": 0, "maxReplicas": 5, "scaleTargetRef": {"kind": "Deployment", "name": "web"}});
+    let autoscaler: HorizontalPodAutoscaler =
+        serde_json::from_value(json!({"metadata": {"generation": 3}, "spec": spec})).expect("autoscaler");
+    let (mut report, now) = (Report::new(&autoscaler, Timestamp::UNIX_EPOCH), clock::now());
+    let from_zero = |report: &mut Report| {
+        plan(&autoscaler.spec, 0, Ok(vec![offer(2, "queue")]), &mut History::new(0, now), now, report)
+    };
+    assert_eq!(from_zero(&mut report), None, "paused by a user");
+    report.scaled(&Resize { to: 0, reason: String::new() });
+    let resize = from_zero(&mut report);
+    assert_eq!(resize, to(2, "queue above target"));
+    report.scaled(&resize.expect("checked"));
+    assert_eq!(from_zero(&mut report), None, "paused again");
+    assert_eq!(report.status.observed_generation, Some(3));
+}

@@ -140,6 +140,9 @@ pub fn by_pods(workload: &Workload<'_>, samples: &Samples, goal: Goal<'_>, cpu: 
 pub fn by_value(workload: &Workload<'_>, usage: i64, target: i64) -> Result<Found, String> {
     let ratio = usage as f64 / target as f64;
     let found = |replicas| Found { replicas, usage, percent: None };
+    if workload.wanted == 0 {
+        return Ok(found(whole(ratio)));
+    }
     if workload.tolerance.covers(ratio) {
         return Ok(found(workload.wanted));
     }

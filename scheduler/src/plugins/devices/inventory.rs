@@ -11,6 +11,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{AllocationResult, Device, DeviceRequestAllocationResult, ResourceSlice};
 use pintle_api::quantity::Quantity;
+use pintle_rules::device_taints::{selects, selects_pool};
+use pintle_rules::promoted::DeviceTaintRule;
 use smallvec::SmallVec;
 
 use super::capacity::{Capacity, amount};
@@ -31,6 +33,8 @@ pub struct Inventory {
     roaming: BTreeMap<usize, Option<NodeQuery>>,
     /// Pools whose groups must be rebuilt from their slices.
     stale: BTreeSet<usize>,
+    /// By name.
+    taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     /// By node id.
     views: Vec<View>,
     /// Incremented whenever the groups change.
@@ -129,6 +133,16 @@ impl Inventory {
         self.changed(pool);
     }
 
+    /// Adds or replaces the DeviceTaintRule with this name, or removes it.
+    pub fn set_taint_rule(&mut self, name: &str, rule: Option<&Arc<DeviceTaintRule>>) {
+        let old = self.taint_rules.remove(name);
+        self.taint_rules.extend(rule.map(|rule| (name.to_owned(), Arc::clone(rule))));
+        let affected = self.by_name.iter().filter(|((driver, pool), number)| {
+            !self.pools[**number].slices.is_empty() && old.iter().chain(rule).any(|one| selects_pool(one, driver, pool))
+        });
+        self.stale.extend(affected.map(|(_, number)| *number));
+    }
+
     /// Counts the devices of `allocation` as taken (`by` is 1) or released (-1). Admin access takes nothing.
     pub fn count_allocation(&mut self, allocation: &AllocationResult, by: i64) {
         for result in results(allocation).iter().filter(|result| result.admin_access != Some(true)) {
@@ -220,7 +234,7 @@ impl Inventory {
         let pool = &mut self.pools[number];
         let newest = pool.slices.values().map(|slice| slice.spec.pool.generation).max();
         let current = pool.slices.values().filter(|slice| Some(slice.spec.pool.generation) == newest);
-        let slices: Vec<_> = current.cloned().collect();
+        let slices: Vec<_> = current.map(|slice| with_taints(slice, self.taint_rules.values())).collect();
         let read = read_pool(&slices);
         let flaw = read.as_ref().err().copied();
         let (counters, items) = read.unwrap_or_default();
@@ -320,6 +334,21 @@ impl Item {
 
 pub fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
     allocation.devices.as_ref().and_then(|devices| devices.results.as_deref()).unwrap_or_default()
+}
+
+/// Returns the slice with the taints of `rules` added to the devices that they select.
+fn with_taints<'a>(
+    slice: &Arc<ResourceSlice>,
+    rules: impl Iterator<Item = &'a Arc<DeviceTaintRule>>,
+) -> Arc<ResourceSlice> {
+    let (mut tainted, driver, pool) = (Arc::clone(slice), &slice.spec.driver, &slice.spec.pool.name);
+    for rule in rules.filter(|rule| selects_pool(rule, driver, pool)) {
+        let devices = Arc::make_mut(&mut tainted).spec.devices.iter_mut().flatten();
+        for device in devices.filter(|device| selects(rule, driver, pool, &device.name)) {
+            device.taints.get_or_insert_default().push(rule.spec.taint.clone());
+        }
+    }
+    tainted
 }
 
 fn devices(slice: &ResourceSlice) -> &[Device] {

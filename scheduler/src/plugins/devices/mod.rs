@@ -31,6 +31,7 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::controller_of;
 use pintle_client::{Key, ObjectEvent, SharedReflector};
+use pintle_rules::promoted::DeviceTaintRule;
 use serde_json::Value;
 
 use self::allocation::{Readiness, allocation, allocation_of, consumers_of, readiness};
@@ -458,6 +459,15 @@ fn follow(sources: &Sources) -> Arc<Mutex<ClaimTracker>> {
                 inventory.add_slice(new);
             }
         }
+        waker.wake(ClusterEvent::DEVICES);
+    });
+    let (shared, waker) = (Arc::clone(&tracker), sources.waker());
+    sources.of::<DeviceTaintRule>().on_event(move |event| {
+        if matches!(event, ObjectEvent::Updated { old, new } if old.spec == new.spec) {
+            return;
+        }
+        let (rule, name) = (event.object(), event.object().metadata.name.as_deref().unwrap_or_default());
+        shared.lock().inventory.set_taint_rule(name, (!event.is_deleted()).then_some(rule));
         waker.wake(ClusterEvent::DEVICES);
     });
     let waker = sources.waker();

@@ -5,8 +5,9 @@
 //!
 //! Invariants: a search changes nothing but the cached selector results, and charges all its work to [`Steps`].
 
-use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceTaint, DeviceToleration};
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 use pintle_api::quantity::Quantity;
+use pintle_rules::device_taints::tolerates;
 use smallvec::SmallVec;
 
 use super::inventory::{DeviceGroup, Flaw, Inventory, Item, SelectorResults};
@@ -376,13 +377,4 @@ fn sum<K: PartialEq>(parts: &[(K, Quantity)], key: K) -> Quantity {
 fn attribute<'a>(driver: &str, device: &'a Device, name: &str) -> Option<&'a DeviceAttribute> {
     let attributes = device.attributes.as_ref()?;
     attributes.get(name).or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))
-}
-
-fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let [effect, key, operator, wanted, value] =
-        [&toleration.effect, &toleration.key, &toleration.operator, &toleration.value, &taint.value]
-            .map(|field| field.as_deref().unwrap_or_default());
-    (effect.is_empty() || effect == taint.effect)
-        && (key.is_empty() || key == taint.key)
-        && (operator == "Exists" || matches!(operator, "" | "Equal") && wanted == value)
 }

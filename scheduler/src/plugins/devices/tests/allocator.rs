@@ -188,6 +188,21 @@ fn a_tainted_device_needs_a_toleration() {
 }
 
 #[test]
+fn a_taint_rule_taints_the_devices_that_it_selects_while_it_exists() {
+    let world = World::new(1);
+    world.offer("n0", plain(2));
+    let spec = json!({"deviceSelector": {"driver": "gpu.io", "device": "d0"}, "taint": {"key": "hot", "effect": "NoSchedule"}});
+    let rule: DeviceTaintRule = from(json!({"metadata": {"name": "hot"}, "spec": spec}));
+    world.sources.of().apply(rule.clone());
+    assert_eq!(world.give("1", asking(json!({}))), "n0 r=d1");
+    assert_eq!(world.give("2", asking(json!({}))), NO_DEVICES);
+    world.woken();
+    world.sources.of().remove(rule);
+    assert!(world.woken());
+    assert_eq!(world.give("2", asking(json!({}))), "n0 r=d0");
+}
+
+#[test]
 fn partitions_draw_on_shared_counters() {
     let world = World::new(1);
     let (pool, memory) = (json!({"name": "p", "resourceSliceCount": 2}), |value| json!({"memory": {"value": value}}));

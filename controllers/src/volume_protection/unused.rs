@@ -1,0 +1,67 @@
+//! Maintains the `Unused` condition of bound PVCs. Its `lastTransitionTime` tells since when no pod has used one.
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use pintle_client::object::time_now;
+use pintle_client::reflector::Index;
+use pintle_client::{Key, SharedReflector};
+use pintle_rules::claims::claims_of;
+use serde_json::json;
+
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, pods};
+
+pub(crate) struct UnusedClaims {
+    claims: SharedReflector<PersistentVolumeClaim>,
+    pods: SharedReflector<Pod>,
+    /// The unfinished pods, by the keys of their PVCs.
+    users: Index<Pod>,
+}
+
+impl UnusedClaims {
+    pub(crate) fn new(context: &Context) -> Self {
+        let all: SharedReflector<Pod> = context.reflectors.of();
+        let users = Index::new(&all, |pod| {
+            let is_finished = pods::is_finished(pod);
+            claims_of(pod).into_keys().filter(move |_| !is_finished).map(|claim| claim.to_string())
+        });
+        Self { claims: context.reflectors.of(), pods: all, users }
+    }
+}
+
+impl Controller for UnusedClaims {
+    const NAME: &'static str = "persistentvolumeclaim-usage";
+
+    fn watch(&self, intake: &Intake) {
+        intake.every(&self.claims);
+        intake.mapped(&self.pods, |pod| claims_of(pod).into_keys());
+    }
+
+    fn all(&self) -> Vec<Key> {
+        self.claims.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Outcome::Done) };
+        let bound = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"));
+        let Some(known) = bound.filter(|_| claim.metadata.deletion_timestamp.is_none()) else {
+            return Ok(Outcome::Done);
+        };
+        let (status, reason, message) = match self.users.count(&key.to_string()) {
+            0 => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+            _ => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        };
+        if known.conditions.iter().flatten().any(|condition| condition.type_ == "Unused" && condition.status == status)
+        {
+            return Ok(Outcome::Done);
+        }
+        let condition = json!({"type": "Unused", "status": status, "reason": reason, "message": message, "lastTransitionTime": time_now()});
+        let metadata = json!({"resourceVersion": claim.metadata.resource_version});
+        let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));
+        let stored: Api<PersistentVolumeClaim> = super::namespaced(lead, key);
+        match stored.patch_status(&key.name, &PatchParams::default(), &patch).await {
+            Err(error) if !is_not_found(&error) => Err(api("write the Unused condition of a PVC")(error)),
+            _ => Ok(Outcome::Done),
+        }
+    }
+}

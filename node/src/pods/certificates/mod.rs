@@ -1,0 +1,96 @@
+//! The files of the projected volume sources `clusterTrustBundle` ([`bundles`]) and `podCertificate` ([`requests`]).
+//!
+//! Invariants: a pod starts only with all of them. A running pod keeps a file that cannot be refreshed. A private key
+//! exists only in memory and in the volume's tmpfs.
+
+mod bundles;
+mod keys;
+mod requests;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Pod, Volume, VolumeProjection};
+use pintle_base::clock;
+
+use super::Context;
+use super::csi_volumes::Unready;
+use crate::limits;
+use crate::volumes::payload::credential_paths;
+use crate::volumes::{Payload, PodDirs, Stage};
+
+pub(super) use requests::Certificates;
+
+/// Returns the files by volume name, and the first error of a refresh.
+///
+/// # Errors
+/// If a file is neither available nor left from before.
+pub(super) async fn files(
+    context: &Context,
+    pod: &Pod,
+    dirs: &PodDirs,
+    stage: Stage,
+) -> Result<(BTreeMap<String, Payload>, Result<(), Unready>), Unready> {
+    let (mut payloads, mut refreshed) = (BTreeMap::<String, Payload>::new(), Ok(()));
+    let mut missing = Ok(());
+    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        for (index, source) in sources.enumerate().filter(|(_, source)| credential_paths(source).next().is_some()) {
+            let in_time = clock::timeout(limits::REFERENCE_READ, fetch(context, pod, volume, (index, source))).await;
+            let fetched = in_time.unwrap_or_else(|_| Err("the API server did not respond in time".to_owned().into()));
+            let files = match fetched.map_err(|unready| about(volume, unready)) {
+                Ok(files) => files,
+                // The other certificates of a starting pod are requested meanwhile.
+                Err(unready @ Unready::Awaited(_)) if stage == Stage::Start => {
+                    missing = missing.and(Err(unready));
+                    continue;
+                }
+                Err(unready) if stage == Stage::Start => return Err(unready),
+                Err(unready) => {
+                    let Some(files) = written(dirs, volume, source).await else { return Err(unready) };
+                    refreshed = refreshed.and(Err(unready));
+                    files
+                }
+            };
+            let payload = payloads.entry(volume.name.clone()).or_default();
+            files.into_iter().for_each(|(path, data)| payload.add_credential(pod, volume, path, data));
+        }
+    }
+    missing.map(|()| (payloads, refreshed))
+}
+
+type Files<'a> = Vec<(&'a str, Vec<u8>)>;
+
+async fn fetch<'a>(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    (index, source): (usize, &'a VolumeProjection),
+) -> Result<Files<'a>, Unready> {
+    if let Some(source) = &source.cluster_trust_bundle {
+        return Ok(vec![(&source.path, bundles::read(&context.client, source).await?.into_bytes())]);
+    }
+    let Some(source) = &source.pod_certificate else { return Ok(Vec::new()) };
+    let (key, chain) = context.certificates.get(context, pod, (&volume.name, index), source).await?;
+    let both = format!("{key}{chain}");
+    let files =
+        [(&source.credential_bundle_path, both), (&source.key_path, key), (&source.certificate_chain_path, chain)];
+    let named = files.into_iter().filter_map(|(path, text)| Some((path.as_deref()?, text.into_bytes())));
+    Ok(named.filter(|(path, _)| !path.is_empty()).collect())
+}
+
+/// The files of `source` as they are in the volume now.
+async fn written<'a>(dirs: &PodDirs, volume: &Volume, source: &'a VolumeProjection) -> Option<Files<'a>> {
+    let mut files = Vec::new();
+    for path in credential_paths(source).collect::<Vec<_>>() {
+        files.push((path, tokio::fs::read(dirs.volume(&volume.name).join(path)).await.ok()?));
+    }
+    Some(files)
+}
+
+fn about(volume: &Volume, unready: Unready) -> Unready {
+    let text = format!("MountVolume.SetUp failed for volume \"{}\" : {unready}", volume.name);
+    match unready {
+        Unready::Awaited(_) => Unready::Awaited(text),
+        Unready::Failed(_) => Unready::Failed(text),
+    }
+}
