@@ -131,8 +131,8 @@ jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a 
 drill: setup-migration build ## Compare the failover of three servers with that of upstream's control plane (ROUNDS=10, an hour); needs root and Go
 	tests/drill/run
 
-conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance suite (FOCUS=regex), and write docs/reference/conformance.md
-	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)')
+conformance: setup-run setup-tools build ## Run the Kubernetes v1.37 conformance suite (FOCUS=regex, PREVIOUS=binary to upgrade from), and write docs/reference/conformance.md
+	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)') $(if $(PREVIOUS),--upgrade-from '$(PREVIOUS)')
 
 e2e: setup-run setup-tools build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
 	scripts/e2e $(if $(FOCUS),--focus '$(FOCUS)')

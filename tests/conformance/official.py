@@ -59,10 +59,14 @@ def build() -> None:
     )
     for file in ("go.mod", "go.sum", "tools.go"):
         shutil.copy(os.path.join(HERE, file), WORK)
+    # Some tests ask their own binary for the Kubernetes version.
+    version = output("go", "list", "-m", "-f", "{{.Version}}", "k8s.io/kubernetes", cwd=WORK).strip()
+    stamps = {"gitVersion": version, "gitMajor": "1", "gitMinor": version.split(".")[1]}
+    flags = "-s -w" + "".join(f" -X k8s.io/component-base/version.{key}={value}" for key, value in stamps.items())
     for name, verb, package in binaries:
         say(f"{name} ({int(time.time() - begin) // 60} min so far)")
         # The images need static binaries. Building the others with cgo would compile the shared packages twice.
-        go(*verb, "-ldflags", "-s -w", "-o", name, package, cwd=WORK)
+        go(*verb, "-ldflags", flags, "-o", name, package, cwd=WORK)
     for name in ("socket-proxy", "coredns"):
         go("build", "-ldflags", "-s -w", "-o", os.path.join(WORK, name), cwd=os.path.join(HERE, name))
 
