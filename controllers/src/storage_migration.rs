@@ -61,7 +61,9 @@ impl Controller for Migrations {
         });
         let Some((resource, _)) = found else {
             let age = migration.creation_timestamp().map_or(DISCOVERY_WAIT, |at| pods::since(pods::now(), at.0));
-            if age < DISCOVERY_WAIT || kinds.failed.keys().any(|version| version.starts_with(&wanted.group)) {
+            if age < DISCOVERY_WAIT
+                || kinds.failed.keys().any(|version| version.split('/').next() == Some(&wanted.group))
+            {
                 return Ok(Outcome::After(DISCOVERY_RETRY));
             }
             return report(&migration, "Failed", "the resource does not exist, or cannot be listed and patched", lead)

@@ -15,40 +15,41 @@ use pintle_api::tree;
 use serde_json::{Value, json};
 
 use super::Chain;
-use crate::auth::authz::rules::Action;
+use crate::auth::authz::{self, rules::Action};
 use crate::types::{Review, UserInfo};
 
 const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
+const ON_OWN_NODE: [&str; 2] = ["associated-node:update", "associated-node:patch"];
+const ON_ANY_NODE: [&str; 2] = ["arbitrary-node:update", "arbitrary-node:patch"];
 
 pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let (new, Some(old)) = (&review.object["status"], review.old.as_deref().map(|old| &old["status"])) else {
         return Ok(());
     };
     let (group, resource) = (review.kind.group(), review.kind.resource());
-    // Admission sees a patch as an update. The request's own verb on `status` is authorized already.
-    let may = |prefix: &str, subresource, namespace, name| {
-        ["update", "patch"].into_iter().any(|verb| {
-            let verb = &format!("{prefix}{verb}");
-            let action = Action { verb, group, resource, subresource, namespace, name, ..Action::default() };
-            chain.authorizer.decide(review.user, &action).allowed
-        })
+    // Returns the denial, unless one of `verbs` is allowed. Admission sees a patch as an update, so either counts.
+    let denial = |verbs: &[&'static str], subresource, namespace, name| {
+        let action = |verb| Action { verb, group, resource, subresource, namespace, name, ..Action::default() };
+        let is_allowed = verbs.iter().any(|verb| chain.authorizer.decide(review.user, &action(verb)).allowed);
+        (!is_allowed).then(|| authz::forbidden(review.user, &action(verbs[0]), "").message.clone())
     };
-    let mut errors = Vec::new();
-    let mut forbid =
-        |field: &str, why: String| errors.push(FieldError::forbidden(&Path::new("status").child(field), why));
+    let (mut errors, path) = (Vec::new(), Path::new("status"));
     let is_rebound = ["allocation", "reservedFor"].into_iter().any(|key| !tree::same(new.get(key), old.get(key)));
-    if is_rebound && !may("", "binding", "", "") {
-        let why = r#"changing status.allocation or status.reservedFor requires resource="resourceclaims/binding", verb="update" permission"#;
-        forbid("allocation", why.to_owned());
+    if is_rebound && let Some(why) = denial(&["update", "patch"], "binding", "", "") {
+        let needs = r#"requires resource="resourceclaims/binding", verb="update" permission"#;
+        let text = format!("changing status.allocation or status.reservedFor {needs}: {why}");
+        errors.push(FieldError::forbidden(&path.child("allocation"), text));
     }
-    let scopes = ["associated-node:", "arbitrary-node:"];
-    let scopes = &scopes[usize::from(!runs_on_allocated_node(review.user, new))..];
+    let verbs = match runs_on_allocated_node(review.user, new) {
+        true => [ON_OWN_NODE, ON_ANY_NODE].concat(),
+        false => ON_ANY_NODE.to_vec(),
+    };
     // Deallocation drops what the drivers reported.
     for driver in changed_drivers(new, old).into_iter().filter(|_| new.get("allocation").is_some()) {
-        if !scopes.iter().any(|scope| may(scope, "driver", review.namespace, driver)) {
-            let verbs = scopes.iter().map(|scope| format!("{scope}update")).collect::<Vec<_>>().join(" ");
-            let needed = format!(r#"resource="resourceclaims/driver", verb="[{verbs}]" permission"#);
-            forbid("devices", format!("changing status.devices requires {needed} for {driver:?}"));
+        if let Some(why) = denial(&verbs, "driver", review.namespace, driver) {
+            let needs = format!(r#"requires resource="resourceclaims/driver", verb="[{}]" permission"#, verbs[0]);
+            errors
+                .push(FieldError::forbidden(&path.child("devices"), format!("changing status.devices {needs}: {why}")));
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(group, review.kind.kind(), review.name, &errors)) }
@@ -89,7 +90,7 @@ mod tests {
         let reported = json!([{"driver": "nic.io"}, {"driver": "gpu.io"}]);
         for (node, field, value, want) in [
             ("n1", "devices", reported.clone(), ""),
-            ("n2", "devices", reported, "[arbitrary-node:update]"),
+            ("n2", "devices", reported, "cannot arbitrary-node:update"),
             ("n1", "devices", json!([{"driver": "gpu.io"}]), "nic.io"),
             ("n1", "reservedFor", json!([{"name": "p"}]), "resourceclaims/binding"),
         ] {

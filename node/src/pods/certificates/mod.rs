@@ -35,8 +35,7 @@ pub(super) async fn files(
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
         for (index, source) in sources.enumerate().filter(|(_, source)| credential_paths(source).next().is_some()) {
-            let in_time = clock::timeout(limits::REFERENCE_READ, fetch(context, pod, volume, (index, source))).await;
-            let fetched = in_time.unwrap_or_else(|_| Err("the API server did not respond in time".to_owned().into()));
+            let fetched = fetch(context, pod, volume, (index, source), stage).await;
             let files = match fetched.map_err(|unready| about(volume, unready)) {
                 Ok(files) => files,
                 // The other certificates of a starting pod are requested meanwhile.
@@ -65,9 +64,14 @@ async fn fetch<'a>(
     pod: &Pod,
     volume: &Volume,
     (index, source): (usize, &'a VolumeProjection),
+    stage: Stage,
 ) -> Result<Files<'a>, Unready> {
     if let Some(source) = &source.cluster_trust_bundle {
-        return Ok(vec![(&source.path, bundles::read(&context.client, source).await?.into_bytes())]);
+        // A running pod has the file already, and its worker must not wait long for a server that is down.
+        let timeout = if stage == Stage::Start { limits::REFERENCE_READ } else { limits::REFERENCE_WAIT };
+        let read = clock::timeout(timeout, bundles::read(&context.client, source)).await;
+        let anchors = read.map_err(|_| "timed out while getting ClusterTrustBundle".to_owned())??;
+        return Ok(vec![(&source.path, anchors.into_bytes())]);
     }
     let Some(source) = &source.pod_certificate else { return Ok(Vec::new()) };
     let (key, chain) = context.certificates.get(context, pod, (&volume.name, index), source).await?;

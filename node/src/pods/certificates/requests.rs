@@ -20,6 +20,7 @@ use pintle_client::object::{controller_reference, time_now};
 use pintle_rules::promoted::PodCertificateRequest;
 
 use super::keys;
+use crate::limits;
 use crate::pods::Context;
 use crate::pods::csi_volumes::Unready;
 
@@ -100,11 +101,16 @@ fn requests(context: &Context, pod: &Pod) -> Api<PodCertificateRequest> {
     Api::namespaced(context.client.clone(), &pod.namespace().unwrap_or_default())
 }
 
+/// Only API calls have a timeout: on a slow machine, an RSA key may take longer than any.
+async fn call<T>(what: &str, request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+    let response = clock::timeout(limits::REFERENCE_READ, request).await.map_err(|_| format!("{what}: timed out"))?;
+    response.map_err(|error| format!("{what}: {}", Chain(&error)))
+}
+
 async fn request(context: &Context, pod: &Pod, source: &PodCertificateProjection) -> Result<Pending, String> {
-    let failed = |error: kube::Error| format!("create a PodCertificateRequest: {}", Chain(&error));
     let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_default();
     let accounts: Api<ServiceAccount> = Api::namespaced(context.client.clone(), &pod.namespace().unwrap_or_default());
-    let service_account_uid = accounts.get(&account).await.map_err(failed)?.uid().unwrap_or_default();
+    let service_account_uid = call("read the ServiceAccount", accounts.get(&account)).await?.uid().unwrap_or_default();
     let node = context.nodes.get(&Key::cluster(&context.node_name)).ok_or("this node is not registered")?;
     let key_type = source.key_type.clone();
     let generated = tokio::task::spawn_blocking(move || keys::generate(&key_type)).await;
@@ -121,15 +127,15 @@ async fn request(context: &Context, pod: &Pod, source: &PodCertificateProjection
     spec.unverified_user_annotations.clone_from(&source.user_annotations);
     spec.max_expiration_seconds = source.max_expiration_seconds;
     spec.stub = ByteString(key.stub);
-    let created = requests(context, pod).create(&PostParams::default(), &wanted).await.map_err(failed)?;
+    let created =
+        call("create a PodCertificateRequest", requests(context, pod).create(&PostParams::default(), &wanted)).await?;
     Ok(Pending { name: created.name_any(), key: key.private, since: clock::now() })
 }
 
 /// Lists by node, because a get is forbidden for a request that is deleted, or too new for the authorizer's cache.
 async fn read(context: &Context, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>, String> {
     let own = ListParams::default().fields(&format!("spec.nodeName={},metadata.name={name}", context.node_name));
-    let found = requests(context, pod).list(&own).await;
-    Ok(found.map_err(|error| format!("read PodCertificateRequest {name}: {}", Chain(&error)))?.items.pop())
+    Ok(call("read the PodCertificateRequest", requests(context, pod).list(&own)).await?.items.pop())
 }
 
 fn outcome(request: &PodCertificateRequest, key: String) -> Result<Issued, Unready> {
