@@ -11,6 +11,7 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -35,7 +36,10 @@ func main() {
 			fmt.Println(scenario.name)
 		}
 	case is("describe", 2):
-		check(out.Encode(scenarioNamed(os.Args[2]).load(number(3))))
+		text := must(json.Marshal(scenarioNamed(os.Args[2]).load(number(3))))
+		// pintle has PodGroups in the version that Kubernetes has dropped.
+		text = bytes.ReplaceAll(text, []byte(apiVersions["PodGroup"]), []byte("scheduling.k8s.io/v1alpha2"))
+		check(out.Encode(json.RawMessage(text)))
 	case is("speed", 2):
 		rate, p99 := measure(scenarioNamed(os.Args[2]), number(3))
 		fmt.Println(rate, p99)

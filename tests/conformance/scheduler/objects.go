@@ -46,7 +46,7 @@ var apiVersions = map[string]string{
 	"ReplicaSet":          "apps/v1",
 	"StatefulSet":         "apps/v1",
 	"PodDisruptionBudget": "policy/v1",
-	"PodGroup":            "scheduling.k8s.io/v1alpha2",
+	"PodGroup":            "scheduling.k8s.io/v1beta1",
 	"StorageClass":        "storage.k8s.io/v1",
 	"CSINode":             "storage.k8s.io/v1",
 	"CSIDriver":           "storage.k8s.io/v1",
@@ -114,7 +114,7 @@ func internal[T any](object runtime.Object) *T {
 
 // start makes a scheduler that knows all that the client holds. It schedules nothing before Run, and discards its events.
 func start(ctx context.Context, client *fake.Clientset, options ...scheduler.Option) *scheduler.Scheduler {
-	informers := scheduler.NewInformerFactory(client, 0)
+	informers := scheduler.NewInformerFactory(client, 0, nil)
 	recorder := func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }
 	sched := must(scheduler.New(ctx, client, informers, nil, recorder, options...))
 	informers.Start(ctx.Done())

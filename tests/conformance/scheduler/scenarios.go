@@ -41,7 +41,7 @@ var scenarios = []scenario{
 	{name: "TopologySpreading", zones: 3, setUpPods: 5000, measured: spread},
 	{name: "PreemptionBasic", setUpPods: 20000, setUp: sized("900m", 0), measured: sized("3", 10)},
 	{name: "SchedulingCSIPVs", setUpPods: 5000, setUp: withVolume, measured: withVolume, limits: true},
-	{name: "GangScheduling", setUpPods: 1000, measured: inGang, gates: map[string]bool{"GenericWorkload": true, "GangScheduling": true}},
+	{name: "GangScheduling", setUpPods: 1000, measured: inGang, gates: map[string]bool{"GenericWorkload": true}},
 }
 
 // workload is what both schedulers get.
