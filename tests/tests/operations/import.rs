@@ -129,6 +129,14 @@ fn record(servers: &Servers) {
     servers.kill("e");
 }
 
+/// The recording is of Kubernetes 1.36. Like an upgraded kube-apiserver, pintle applies its defaults to what it reads.
+fn add_newer_defaults(objects: &mut BTreeMap<String, Value>) {
+    let stateful_sets = objects.get_mut("/apis/apps/v1/statefulsets").and_then(Value::as_object_mut).expect("recorded");
+    for stateful_set in stateful_sets.values_mut() {
+        stateful_set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 1.into();
+    }
+}
+
 /// The JSON pointers at which two documents differ.
 fn differences(pointer: &str, old: &Value, new: &Value) -> Vec<String> {
     let keys: Vec<String> = match (old, new) {
@@ -184,7 +192,8 @@ fn every_object_of_a_kubeadm_cluster_is_equal_and_its_credentials_work() {
     // At the revision of the import, before pintle's controllers have acted.
     let (api, query) =
         (servers.api('a'), format!("?resourceVersionMatch=Exact&resourceVersion={}", revision.expect("printed")));
-    let expected: BTreeMap<String, Value> = serde_json::from_str(&servers.read("old/objects.json")).expect("recorded");
+    let mut expected = serde_json::from_str(&servers.read("old/objects.json")).expect("recorded");
+    add_newer_defaults(&mut expected);
     let mut found = Vec::new();
     for (path, old) in &expected {
         let new = objects(&servers, &api, &format!("{path}{query}"));
