@@ -63,6 +63,7 @@ mod status;
 mod storage;
 mod succession;
 mod thread;
+mod timers;
 mod transport;
 mod waiting;
 mod wire;

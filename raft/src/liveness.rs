@@ -27,6 +27,15 @@ pub(crate) struct Liveness {
     agreed: Mutex<Option<Agreement>>,
 }
 
+/// Signals the heartbeats of this member.
+#[derive(Default)]
+pub(crate) struct Heartbeats {
+    /// As a follower, it has accepted one. One from a deposed leader does not count.
+    pub accepted: Notify,
+    /// As the leader, it sends one. A leader's other periodic checks wait for this, and so share its wakeup.
+    pub sent: Notify,
+}
+
 /// The candidate that this member last agreed to as the successor of a leader.
 #[derive(Clone, Copy, Debug)]
 struct Agreement {

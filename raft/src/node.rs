@@ -20,7 +20,7 @@ use crate::fatal::{Fatal, FatalCell};
 use crate::identity::Identity;
 use crate::leading::Leading;
 use crate::limits;
-use crate::liveness::Liveness;
+use crate::liveness::{Heartbeats, Liveness};
 use crate::log::Shared;
 use crate::machine::LeaderHandler;
 use crate::snapshot::Snapshots;
@@ -75,6 +75,7 @@ pub(crate) struct Node {
     pub lease: Duration,
     /// Detects that the leader's process has ended.
     pub liveness: Liveness,
+    pub heartbeats: Heartbeats,
     pub leading: Leading,
     pub leader_handler: OnceLock<LeaderHandler>,
     /// The directory is marked, so that releases up to `db24b0b` refuse it.
@@ -118,6 +119,7 @@ impl Node {
             fatal,
             lease,
             liveness: Liveness::new(heartbeat, lease),
+            heartbeats: Heartbeats::default(),
             leading,
             leader_handler: OnceLock::new(),
             is_upgraded: AtomicBool::new(false),

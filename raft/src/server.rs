@@ -365,6 +365,9 @@ async fn heartbeat(node: &Node, leader: Tag, append: pb::AppendRequest) -> Resul
         (true, None) => return Err(Status::internal("conflict before the first entry")),
         (false, _) => response.into_stream_result(previous, last),
     };
+    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        node.heartbeats.accepted.notify_one();
+    }
     Ok(wire::to_appended(result, node.applying.is_watched()))
 }
 

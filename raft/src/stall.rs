@@ -14,14 +14,15 @@ use crate::node::Node;
 /// Watches the log's writes until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
-        let (mut ticker, mut logged) = (clock::ticker(node.lease / 8), false);
-        // The entry that waits for a majority, and since when. Time under another leader does not count.
-        let mut waits: Option<(u64, clock::Instant)> = None;
+        let mut logged = false;
+        // The term and entry that wait for a majority, and since when. Time under another leader does not count.
+        let mut waits: Option<((u64, u64), clock::Instant)> = None;
         loop {
-            ticker.tick().await;
+            node.heartbeats.sent.notified().await;
+            let term = node.status.borrow().term;
             waits = node.uncommitted().filter(|_| node.leads()).map(|entry| match waits {
-                Some((before, since)) if before == entry => (entry, since),
-                _ => (entry, clock::now()),
+                Some((before, since)) if before == (term, entry) => (before, since),
+                _ => ((term, entry), clock::now()),
             });
             let trouble = if node.write_takes() >= node.lease {
                 "the disk does not respond"

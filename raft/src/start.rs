@@ -36,7 +36,9 @@ use crate::server;
 use crate::storage::{self, Opened, Storage};
 use crate::transport::client::NetworkFactory;
 use crate::transport::{Links, Me, over_tcp};
-use crate::{apply, bootstrap, entries, history_guard, limits, log, propose, read, round_trips, stall, succession};
+use crate::{
+    apply, bootstrap, entries, history_guard, limits, log, propose, read, round_trips, stall, succession, timers,
+};
 
 /// Starts a member. It runs until [`Handle::shutdown`], or until `group` stops, which shuts it down.
 ///
@@ -229,6 +231,7 @@ pub(crate) async fn compose(
     tokio::spawn(entries::run(parts, Arc::clone(&node)));
     tokio::spawn(succession::run(Arc::clone(&node)));
     tokio::spawn(stall::run(Arc::clone(&node)));
+    tokio::spawn(timers::run(Arc::clone(&node), heartbeat, options.election_min));
     tokio::spawn(history_guard::run(Arc::clone(&node)));
     tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, heartbeat));
     Ok((node, proposals, reads))

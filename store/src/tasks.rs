@@ -249,13 +249,10 @@ pub(crate) fn count_quotas(store: &Store, group: &task::Group) {
     let store = store.clone();
     group.spawn_until_stopped("store-quotas", async move {
         let mut ticker = clock::ticker(limits::QUOTA_TICK);
-        let leadership = store.leadership();
+        let mut leadership = store.leadership();
         loop {
             ticker.tick().await;
-            let now = *leadership.borrow();
-            if !now.leading {
-                continue;
-            }
+            let Ok(now) = leadership.wait_for(|now| now.leading).await.map(|now| *now) else { return };
             for (prefix, since) in store.uncounted_quotas() {
                 match store.count_quota(prefix, since, now.term).await {
                     Ok(()) | Err(StoreError::Fenced { .. }) => (),

@@ -19,7 +19,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          inspect refusal
          leading readiness waiting
          node
-         confirm describe entries fence history_guard leader_call members propose read round_trips stall
+         confirm describe entries fence history_guard leader_call members propose read round_trips stall timers
          bootstrap handle server succession
          start
          simulated
