@@ -8,7 +8,7 @@ mod plan;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use kube::Api;
 use kube::api::PostParams;
-use pintle_api::node_agent::DNS_MANAGER;
+use pintle_api::node_agent::{DNS_MANAGER, DNS_SERVICE};
 use pintle_client::{Key, ObjectEvent, SharedReflector};
 use serde_json::json;
 
@@ -19,8 +19,8 @@ use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_not_found,
 };
 
-const NAMESPACE: &str = "kube-system";
-const NAME: &str = "kube-dns";
+const NAMESPACE: &str = DNS_SERVICE.0;
+const NAME: &str = DNS_SERVICE.1;
 
 pub struct ClusterDns {
     namespaces: SharedReflector<Namespace>,

@@ -1,6 +1,7 @@
 //! Explains why a Service does not work, by checking its selector, its pods, what listens in them,
 //! NetworkPolicies, a connection to it, and its external address.
 
+use pintle_api::node_agent::DNS_SERVICE;
 use pintle_api::selector::Labels;
 use serde_json::Value;
 
@@ -12,8 +13,6 @@ use crate::{dns, pod, policy};
 
 /// The pods that are inspected, each of another owner.
 const INSPECTED: usize = 3;
-/// The namespace and name of the Service at whose address agents serve DNS.
-const CLUSTER_DNS: (&str, &str) = ("kube-system", "kube-dns");
 
 pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
     let me = ObjectRef::of(Kind::Service, service);
@@ -248,7 +247,7 @@ async fn without_selector(inquiry: &mut Inquiry<'_>, me: &ObjectRef, service: &V
         );
     };
     slices.retain(|slice| !items(slice, "/endpoints").is_empty());
-    if slices.is_empty() && (me.namespace.as_str(), me.name.as_str()) == CLUSTER_DNS {
+    if slices.is_empty() && (me.namespace.as_str(), me.name.as_str()) == DNS_SERVICE {
         inquiry.skip("whether cluster DNS responds");
         return Finding::fine("Each agent serves cluster DNS at its address, so it needs no endpoints.");
     }
