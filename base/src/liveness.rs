@@ -29,6 +29,8 @@ struct State {
     behind: Duration,
     /// The monotonic time at which it stops, unless the monitor extends it.
     limit: Option<Instant>,
+    /// When the monitor began the current pause.
+    paused_since: Option<Instant>,
 }
 
 impl State {
@@ -55,10 +57,15 @@ impl LivenessClock {
         if is_paused { remaining.max(TICK) } else { remaining }
     }
 
+    /// The duration of the current pause; zero if the clock runs.
+    pub fn paused_for(&self) -> Duration {
+        self.0.lock().paused_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Pauses the clock while `is_overloaded` returns true or this process stalls. Runs until dropped, once per clock.
     pub async fn monitor<F: Future<Output = bool>>(&self, is_overloaded: impl Fn() -> F) {
         let _resume = Resume(self);
-        let (mut checked, mut recovered, mut paused_since) = (clock::now(), clock::now(), None);
+        let (mut checked, mut recovered) = (clock::now(), clock::now());
         loop {
             let is_overloaded = is_overloaded().await;
             let now = clock::now();
@@ -67,17 +74,19 @@ impl LivenessClock {
                 recovered = recovered.max(now + (gap - TICK).min(RECOVERY));
             }
             let pauses = is_overloaded || now < recovered;
-            self.0.lock().set_limit(now, Some(if pauses { now } else { now + STALL }));
+            let paused_since = {
+                let mut state = self.0.lock();
+                state.set_limit(now, Some(if pauses { now } else { now + STALL }));
+                let before = state.paused_since;
+                state.paused_since = pauses.then(|| before.unwrap_or(now));
+                before
+            };
             match (pauses, paused_since) {
                 (true, None) => {
                     let reason = if is_overloaded { "nodes are queued at a server" } else { "this server has stalled" };
                     tracing::warn!(reason, "node failure detection is paused");
-                    paused_since = Some(now);
                 }
-                (false, Some(since)) => {
-                    tracing::info!(paused = ?now - since, "node failure detection has resumed");
-                    paused_since = None;
-                }
+                (false, Some(since)) => tracing::info!(paused = ?now - since, "node failure detection has resumed"),
                 (true, Some(_)) | (false, None) => (),
             }
             clock::sleep(TICK).await;
@@ -91,6 +100,7 @@ impl Drop for Resume<'_> {
     fn drop(&mut self) {
         let mut state = self.0.0.lock();
         state.set_limit(clock::now(), None);
+        state.paused_since = None;
     }
 }
 
@@ -125,9 +135,11 @@ mod tests {
         IS_OVERLOADED.store(true, Ordering::Relaxed);
         assert_eq!(counted(&liveness, clock::sleep(seconds(300))).await, 1);
         assert_eq!(liveness.delay(Duration::ZERO), TICK);
+        assert_eq!(liveness.paused_for().as_secs(), 299);
 
         monitor.abort();
         assert!(monitor.await.is_err());
+        assert_eq!(liveness.paused_for(), Duration::ZERO);
         assert_eq!(counted(&liveness, clock::sleep(seconds(30))).await, 30);
     }
 }

@@ -209,6 +209,10 @@ impl pintle_records::Server for Server {
         self.api.unreadable_keys()
     }
 
+    fn node_detection_paused_for(&self) -> Duration {
+        self.api.liveness().paused_for()
+    }
+
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>> {
         match target {
             Target::Node(name) => Box::pin(self.collector.of_node(name, path, most)),

@@ -146,6 +146,10 @@ pub trait Server: Send + Sync + 'static {
     fn unreadable_keys(&self) -> Vec<String> {
         Vec::new()
     }
+    /// For how long overload has paused this server's detection of node failures.
+    fn node_detection_paused_for(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Sends `GET path` to `target`, and returns a body of up to `most` bytes. It has no timeout.
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>>;
     /// As [`Server::ask`], for the pod `[SCHEME:]NAME[:PORT]`, with `host` as the `Host` header.

@@ -174,5 +174,7 @@ pub const TEXT_ALERTS: usize = 10;
 pub const ROUND_NOTIFICATIONS: usize = 5;
 /// A namespace's notifications are this many times `alerts.after` apart: by default five minutes, as in Alertmanager.
 pub const GROUP_INTERVALS: u32 = 10;
+/// How long node failure detection may be paused before `NodeMonitoringPaused` fires. Recovering from an outage takes less.
+pub(crate) const DETECTION_PAUSE: Duration = Duration::from_secs(300);
 /// The number of names listed in an alert's message; the rest are counted.
 pub const ALERT_NAMES: usize = 5;

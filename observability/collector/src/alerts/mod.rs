@@ -253,6 +253,7 @@ impl Evaluator {
             key_conflicts: self.cluster.server.key_conflicts(),
             unreadable_keys: self.cluster.server.unreadable_keys(),
             unready_nodes: named("Ready", false),
+            detection_paused: self.cluster.server.node_detection_paused_for(),
             nodes_short_of_disk: named("DiskPressure", true),
             founded: home.and_then(|home| Some(home.metadata.creation_timestamp.as_ref()?.0.as_second())),
             last_backup: saved.map(Timestamp::as_second),

@@ -46,6 +46,8 @@ pub(super) struct Facts {
     pub key_conflicts: Vec<String>,
     pub unreadable_keys: Vec<String>,
     pub unready_nodes: Vec<String>,
+    /// For how long overload has paused the detection of node failures.
+    pub detection_paused: Duration,
     pub nodes_short_of_disk: Vec<String>,
     pub founded: Option<i64>,
     pub last_backup: Option<i64>,
@@ -60,7 +62,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 11] = [
+pub(super) static RULES: [Rule; 12] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -110,6 +112,12 @@ pub(super) static RULES: [Rule; 11] = [
         next: "Run `pintle backup save`; `pintle status` says why scheduled backups fail.",
     },
     Rule { name: "NodeNotReady", severity: "warning", check: nodes, next: "Run `pintle why node/NAME`." },
+    Rule {
+        name: "NodeMonitoringPaused",
+        severity: "warning",
+        check: detection,
+        next: "The servers are overloaded. Give them more CPU or faster disks: docs/operate/sizing.md.",
+    },
     Rule {
         name: "CollectorDown",
         severity: "warning",
@@ -191,6 +199,11 @@ fn nodes(facts: &Facts) -> Option<String> {
     listed("Not ready", facts.unready_nodes.iter().cloned())
 }
 
+fn detection(facts: &Facts) -> Option<String> {
+    (facts.detection_paused >= limits::DETECTION_PAUSE)
+        .then(|| "Node failure detection is paused: a failed node stays Ready, and keeps its pods.".to_owned())
+}
+
 fn collectors(facts: &Facts) -> Option<String> {
     listed("Metrics and logs are unavailable, or their process keeps exiting", facts.collectors_down.iter().cloned())
 }
@@ -268,6 +281,13 @@ mod tests {
         assert_eq!(check(None, 2), "BackupTooOld: No backup of this cluster is known.");
         assert_eq!(check(Some(9), 2), "BackupTooOld: The last backup was saved on 1970-01-01.");
         assert_eq!([check(Some(2 * 86_400), 2), check(None, 4), check(None, 0)], ["", "", ""]);
+    }
+
+    #[test]
+    fn only_a_lasting_pause_of_failure_detection_is_an_alert() {
+        let check = |seconds| firing(&Facts { detection_paused: Duration::from_secs(seconds), ..servers("u") });
+        assert_eq!(check(200), "");
+        assert!(check(300).starts_with("NodeMonitoringPaused: "));
     }
 
     #[test]
