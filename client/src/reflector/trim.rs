@@ -47,6 +47,10 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
         volumes.retain(is_storage);
         volumes.shrink_to_fit();
     }
+    // Without pod-level resources, these only repeat the containers' totals.
+    if let Some(status) = pod.status.as_mut().filter(|_| spec.resources.is_none()) {
+        (status.resources, status.allocated_resources) = (None, None);
+    }
     for status in pod.status.iter_mut().flat_map(|status| status.container_statuses.iter_mut().flatten()) {
         status.volume_mounts = None;
         if spec.containers.iter().any(|container| status_matches_spec(container, status)) {
@@ -106,6 +110,18 @@ mod tests {
             status.resources.is_some() && status.allocated_resources.is_some()
         };
         assert_eq!([kept("1", "1"), kept("2", "1"), kept("1", "2"), kept("2", "2")], [false, true, true, true]);
+    }
+
+    #[test]
+    fn controllers_see_the_totals_in_a_status_only_with_pod_level_resources() {
+        let kept = |resources: serde_json::Value| {
+            let status = json!({"resources": {"requests": {"cpu": "1"}}, "allocatedResources": {"cpu": "1"}});
+            let pod = json!({"spec": {"containers": [], "resources": resources}, "status": status});
+            let mut pod: Pod = serde_json::from_value(pod).expect("a pod");
+            for_controllers(&mut pod);
+            pod.status.is_some_and(|status| status.resources.is_some() && status.allocated_resources.is_some())
+        };
+        assert_eq!([kept(json!(null)), kept(json!({"requests": {"cpu": "2"}}))], [false, true]);
     }
 
     #[test]
