@@ -56,13 +56,14 @@ impl Registry {
         let mut indices = indices.as_slice();
         while !indices.is_empty() {
             let (now, later) = indices.split_at(at_once(indices.iter().map(|index| objects[*index].size())));
-            let trees = now.iter().map(|index| Value::clone(&objects[*index].tree())).collect();
+            let stored: Vec<_> = now.iter().map(|index| objects[*index].tree()).collect();
+            let trees = stored.iter().map(|tree| Value::clone(tree)).collect();
             let trees = self.convert(served.definition(kind), trees, &api_version).await?;
-            for (index, mut tree) in now.iter().zip(trees) {
+            for ((index, stored), mut tree) in now.iter().zip(stored).zip(trees) {
                 rules.prune(&mut tree);
                 rules.default(&mut tree);
                 let object = &objects[*index];
-                let new = match tree == *object.tree() {
+                let new = match tree == *stored {
                     true => None,
                     false => {
                         let made = Object::from_tree(object.slot, &object.key, object.revision, tree);

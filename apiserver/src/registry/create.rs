@@ -169,15 +169,16 @@ impl Registry {
             Err(status) => return Ok(Err(status)),
         };
         let key = keys::local_key(namespace, name);
-        let encoded = match managed_fields::stored(&object, &review.managers, false) {
-            Ok(encoded) => encoded,
+        let encoded = managed_fields::stored(&object, &review.managers, false);
+        let draft = match encoded.and_then(|encoded| encoded.draft(slot, &key, &object)) {
+            Ok(draft) => draft,
             Err(status) => return Ok(Err(status)),
         };
         if options.dry_run {
             if self.cache().get(kind, namespace, name).is_some() {
                 return Err(Refused::Changed(None));
             }
-            return Ok(encoded.object(slot, &key, 0, &object));
+            return Ok(Ok(draft.at(0)));
         }
         let lease = match strategy::is_event(kind) {
             true => self.storage().event_lease().await?,
@@ -185,18 +186,11 @@ impl Registry {
         };
         let store_key = Bytes::from(keys::store_key(kind, namespace, name));
         let extra = &review.extra;
-        let write = Write {
-            key: store_key,
-            expected: 0,
-            value: Some(encoded.value.clone()),
-            lease,
-            extra,
-            fence: options.fence,
-        };
-        let revision = self.storage().write(write).await?;
-        let written = encoded.object(slot, &key, revision, &object);
-        review.written(revision);
-        Ok(written)
+        let write =
+            Write { key: store_key, expected: 0, value: Some(draft.value()), lease, extra, fence: options.fence };
+        let written = self.write_draft(write, &draft).await?;
+        review.written(written.revision);
+        Ok(Ok(written))
     }
 }
 

@@ -163,10 +163,12 @@ impl Registry {
         let marked = match step {
             Step::Nothing => return Ok(Ok(Deleted::Pending(Arc::clone(old)))),
             Step::Remove => None,
-            Step::Mark(tree) => match Encoded::of(&tree, &managers) {
-                Ok(encoded) => Some((encoded, tree)),
-                Err(status) => return Ok(Err(status)),
-            },
+            Step::Mark(tree) => {
+                match Encoded::of(&tree, &managers).and_then(|new| new.draft(old.slot, &old.key, &tree)) {
+                    Ok(draft) => Some(draft),
+                    Err(status) => return Ok(Err(status)),
+                }
+            }
         };
         let extra = match &marked {
             None => self.admission().released(kind, &old.tree()),
@@ -175,7 +177,7 @@ impl Registry {
         let mut revision = old.revision;
         if !options.dry_run {
             let key = Bytes::from(keys::store_key(kind, namespace, name));
-            let value = marked.as_ref().map(|(encoded, _)| encoded.value.clone());
+            let value = marked.as_ref().map(|draft| draft.value());
             let write = Write { key, expected: old.revision, value, lease: 0, extra: &extra, fence: options.fence };
             revision = self.storage().write(write).await?;
             self.record((kind, ""), Action::Delete, old, options);
@@ -183,7 +185,7 @@ impl Registry {
         Ok(match marked {
             None if options.dry_run => Ok(Deleted::Gone(Arc::clone(old))),
             None => Ok(Deleted::Gone(Arc::new(old.deleted_at(revision)))),
-            Some((encoded, tree)) => encoded.object(old.slot, &old.key, revision, &tree).map(Deleted::Pending),
+            Some(draft) => Ok(Deleted::Pending(draft.at(revision))),
         })
     }
 

@@ -1,4 +1,4 @@
-//! Encodes an object for the store, and builds the response object once it is written.
+//! Encodes an object, writes it to the store, and builds the response object.
 
 use std::sync::Arc;
 
@@ -6,8 +6,10 @@ use bytes::Bytes;
 use pintle_api::status::Status;
 use serde_json::Value;
 
+use super::Registry;
 use crate::limits;
-use crate::storage::watch_cache::{Object, Slot, Text};
+use crate::storage::transaction::{Refused, Write};
+use crate::storage::watch_cache::{Draft, Object, Slot, Text, Unversioned};
 
 /// An object encoded for writing.
 pub struct Encoded<'m> {
@@ -29,10 +31,21 @@ impl<'m> Encoded<'m> {
         Ok(Self { value: value.into(), text, managers })
     }
 
-    /// Builds the written object, which was encoded from `tree`, at `revision`. Revision 0 (a dry-run create) sets no
-    /// resourceVersion.
-    pub fn object(&self, slot: Slot, key: &str, revision: i64, tree: &Value) -> Result<Arc<Object>, Status> {
-        let object = Object::written(slot, key, revision, &self.text, tree).map_err(Status::internal)?;
-        Ok(Arc::new(object.managed_by(self.managers)))
+    /// Returns the draft of the object at the local `key`, which was encoded from `tree`.
+    pub(super) fn draft(self, slot: Slot, key: &str, tree: &Value) -> Result<Arc<Draft>, Status> {
+        let object = Unversioned::new(slot, key, self.text, self.managers, tree).map_err(Status::internal)?;
+        Ok(Draft::new(self.value, object))
+    }
+}
+
+impl Registry {
+    /// Does `write`, which stores `draft` or deletes its key, and returns the draft at the revision of the write.
+    pub(super) async fn write_draft(&self, write: Write<'_>, draft: &Arc<Draft>) -> Result<Arc<Object>, Refused> {
+        let pending = write.value.as_ref().and_then(|_| self.cache().announce(write.key.clone(), draft));
+        let revision = self.storage().write(write).await?;
+        if let Some(pending) = pending {
+            pending.committed();
+        }
+        Ok(draft.at(revision))
     }
 }

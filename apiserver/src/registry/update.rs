@@ -297,12 +297,13 @@ impl Registry {
             Ok(object) => object,
             Err(status) => return Ok(Err(status)),
         };
-        let encoded = match (stored_slot(kind), managed_fields::stored(&object, &review.managers, *applied)) {
-            (Ok(_), Ok(encoded)) => encoded,
-            (Err(status), _) | (_, Err(status)) => return Ok(Err(status)),
+        let encoded = stored_slot(kind).and_then(|_| managed_fields::stored(&object, &review.managers, *applied));
+        let draft = match encoded.and_then(|encoded| encoded.draft(old.slot, &old.key, &object)) {
+            Ok(draft) => draft,
+            Err(status) => return Ok(Err(status)),
         };
         if options.dry_run {
-            return Ok(encoded.object(old.slot, &old.key, old.revision, &object));
+            return Ok(Ok(draft.at(old.revision)));
         }
         let put = *outcome == Outcome::Put;
         if let (false, Some(old)) = (put, &review.old) {
@@ -315,15 +316,14 @@ impl Registry {
         let write = Write {
             key: Bytes::from(keys::store_key(kind, review.namespace, review.name)),
             expected: old.revision,
-            value: put.then(|| encoded.value.clone()),
+            value: put.then(|| draft.value()),
             lease,
             extra: &extra,
             fence: options.fence,
         };
-        let revision = self.storage().write(write).await?;
-        let written = encoded.object(old.slot, &old.key, revision, &object);
-        review.written(revision);
-        Ok(written)
+        let written = self.write_draft(write, &draft).await?;
+        review.written(written.revision);
+        Ok(Ok(written))
     }
 }
 

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::state::{Input, State};
 use super::unreadable::Unreadable;
-use super::{Cache, Object};
+use super::{Cache, Draft, Object};
 use crate::limits;
 use crate::storage::encryption::{Encryption, Sealed};
 use crate::storage::keys;
@@ -244,8 +244,25 @@ pub fn after(key: &[u8]) -> Bytes {
 /// # Errors
 /// [`Sealed`] if the value cannot be decrypted.
 pub async fn object(encryption: &Encryption, kv: &mvccpb::KeyValue) -> Result<Option<Arc<Object>>, Sealed> {
+    drafted_or_decoded(encryption, kv, None).await
+}
+
+async fn drafted_or_decoded(
+    encryption: &Encryption,
+    kv: &mvccpb::KeyValue,
+    draft: Option<Arc<Draft>>,
+) -> Result<Option<Arc<Object>>, Sealed> {
     let Some((slot, local)) = keys::split(&kv.key) else { return Ok(None) };
     let opened = encryption.open(&kv.key, &kv.value).await?;
+    if let Some(draft) = draft.filter(|draft| !opened.stale && draft.is_stored_as(&opened.value)) {
+        let object = draft.at(kv.mod_revision);
+        debug_assert_eq!(
+            Object::decode(slot, local, kv.mod_revision, &opened.value).ok().map(|decoded| decoded.text(true)),
+            Some(object.text(true)),
+            "other servers would cache something else"
+        );
+        return Ok(Some(object));
+    }
     Ok(match Object::decode(slot, local, kv.mod_revision, &opened.value) {
         Ok(mut object) => {
             object.stale = opened.stale;
@@ -270,7 +287,8 @@ async fn input(cache: &Cache, event: &mvccpb::Event) -> Option<Input> {
     let kv = event.kv.as_ref()?;
     let (slot, local) = keys::split(&kv.key)?;
     let deleted = event.r#type == EventType::Delete as i32;
-    let object = if deleted { Ok(None) } else { object(&cache.encryption, kv).await };
+    let draft = cache.pending.take(&kv.key);
+    let object = if deleted { Ok(None) } else { drafted_or_decoded(&cache.encryption, kv, draft).await };
     cache.unreadable.set(&kv.key, !deleted && matches!(object, Ok(None)));
     Some(Input { slot, key: local.into(), revision: kv.mod_revision, object })
 }

@@ -6,9 +6,11 @@
 //!
 //! Invariant: a snapshot and the watcher registered with it have no gap and no overlap (I8).
 
+mod by_key;
 pub mod feed;
 mod object;
 mod packed;
+mod pending;
 mod selected;
 mod state;
 pub mod text;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use pintle_api::kinds::Kind;
 
@@ -26,7 +29,10 @@ use crate::limits;
 use crate::storage::encryption::{Encryption, Sealed};
 use crate::storage::keys;
 pub use crate::storage::keys::Slot;
+pub(crate) use object::Unversioned;
 pub use object::{DecodeError, Object};
+pub(crate) use pending::Draft;
+use pending::{Pending, PendingWrite};
 pub use state::{Change, Event, Input, Interest, Part, TooOld};
 use state::{KindState, State};
 pub use text::Text;
@@ -39,6 +45,7 @@ pub struct Cache {
     pub(crate) encryption: Encryption,
     state: RwLock<State>,
     backlogs: Mutex<Backlogs>,
+    pending: Pending,
     /// True if some objects cannot be decrypted on this server.
     hides: AtomicBool,
     unreadable: unreadable::Unreadable,
@@ -86,6 +93,11 @@ impl Cache {
             Ok(Ok(at)) => Ok(*at),
             _ => Err(Behind { asked: revision, current: self.revision() }),
         }
+    }
+
+    /// Announces that `draft` is about to be written to the store's `key`. `None` if no feed would collect it.
+    pub(crate) fn announce(&self, key: Bytes, draft: &Arc<Draft>) -> Option<PendingWrite<'_>> {
+        self.is_ready().then(|| self.pending.add(key, draft))
     }
 
     /// Returns the cached object, which may be stale.
@@ -230,6 +242,7 @@ impl Cache {
     }
 
     fn replace(&self, mut state: State) {
+        self.pending.clear();
         let mut current = self.state.write();
         self.hides.store(state.sealed().next().is_some(), Ordering::Release);
         current.end_watchers();

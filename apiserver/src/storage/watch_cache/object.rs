@@ -49,6 +49,13 @@ pub struct Object {
     /// Offset after the leading `kind` and `apiVersion`; 0 if the JSON does not start with them.
     typed: usize,
     selected: Selected,
+    /// Boxed, because most objects of a large cluster never need it.
+    derived: OnceLock<Box<Derived>>,
+}
+
+/// The cached results of decoding and converting an object.
+#[derive(Debug, Default)]
+struct Derived {
     tree: Mutex<Weak<Value>>,
     protobuf: OnceLock<Bytes>,
     /// For a custom resource, its conversions to the most recently requested versions.
@@ -130,6 +137,34 @@ impl Presented {
     }
 }
 
+/// All that an [`Object`] is made of, except its revision.
+pub(crate) struct Unversioned {
+    slot: Slot,
+    key: Box<str>,
+    text: Text,
+    managers: Box<str>,
+    selected: Selected,
+}
+
+impl Unversioned {
+    /// As [`Object::written`].
+    pub fn new(slot: Slot, key: &str, text: Text, managers: &str, tree: &Value) -> Result<Self, DecodeError> {
+        if text.metadata.is_empty() {
+            return Err(DecodeError::Shape);
+        }
+        Ok(Self { slot, key: key.into(), text, managers: managers.into(), selected: select(slot, tree) })
+    }
+
+    /// Revision 0, for an object that was never stored, sets no resourceVersion.
+    pub fn at(&self, revision: i64) -> Object {
+        Object::new(self.slot, &self.key, revision, &self.text, &self.managers, self.selected.clone())
+    }
+}
+
+fn select(slot: Slot, tree: &Value) -> Selected {
+    Selected::of(keys::stored_kind(slot).map(|kind| &**kind), tree)
+}
+
 impl Object {
     /// Reads a stored value.
     ///
@@ -170,20 +205,22 @@ impl Object {
         if text.metadata.is_empty() {
             return Err(DecodeError::Shape);
         }
+        Ok(Self::new(slot, key, revision, text, "", select(slot, tree)))
+    }
+
+    fn new(slot: Slot, key: &str, revision: i64, text: &Text, managers: &str, selected: Selected) -> Self {
         let Text { bytes, metadata } = text.versioned(revision);
-        Ok(Self {
+        Self {
             slot,
             key: key.into(),
             revision,
             stale: false,
             metadata,
             typed: typed(&bytes),
-            texts: Texts::Plain(Plain { json: bytes.into(), managers: Box::default() }),
-            selected: Selected::of(keys::stored_kind(slot).map(|kind| &**kind), tree),
-            tree: Mutex::default(),
-            protobuf: OnceLock::new(),
-            presented: Mutex::default(),
-        })
+            texts: Texts::Plain(Plain { json: bytes.into(), managers: managers.into() }),
+            selected,
+            derived: OnceLock::new(),
+        }
     }
 
     /// Returns the final state of a deleted object: the same content, at the revision of the deletion.
@@ -222,9 +259,7 @@ impl Object {
             metadata: self.metadata.clone(),
             typed: self.typed,
             selected: self.selected.clone(),
-            tree: Mutex::default(),
-            protobuf: OnceLock::new(),
-            presented: Mutex::default(),
+            derived: OnceLock::new(),
         }
     }
 
@@ -318,9 +353,13 @@ impl Object {
         }
     }
 
+    fn derived(&self) -> &Derived {
+        self.derived.get_or_init(Box::default)
+    }
+
     /// Returns the decoded object, which is shared for as long as any caller holds it.
     pub fn tree(&self) -> Arc<Value> {
-        let mut weak = self.tree.lock();
+        let mut weak = self.derived().tree.lock();
         if let Some(tree) = weak.upgrade() {
             return tree;
         }
@@ -332,14 +371,14 @@ impl Object {
 
     /// Returns the cached conversion of this object for `rules`.
     pub fn presented(self: &Arc<Self>, rules: &Arc<dyn Rules>) -> Option<Arc<Self>> {
-        let presented = self.presented.lock();
+        let presented = self.derived.get()?.presented.lock();
         let known = presented.iter().find(|known| known.is_by(rules))?;
         Some(known.object.clone().unwrap_or_else(|| Arc::clone(self)))
     }
 
     /// Caches the conversion of this object for `rules`. `None` means that it is served unchanged.
     pub fn present_as(&self, rules: &Arc<dyn Rules>, object: Option<Arc<Self>>) {
-        let mut presented = self.presented.lock();
+        let mut presented = self.derived().presented.lock();
         presented.retain(|known| !known.is_by(rules) && known.rules.strong_count() > 0);
         if presented.len() >= limits::PRESENTED {
             presented.remove(0);
@@ -350,7 +389,7 @@ impl Object {
     /// Returns the protobuf encoding in the storage version, with `managedFields`. It is made at most once per object
     /// version.
     pub fn protobuf(&self, make: impl FnOnce(&Value) -> Bytes) -> Bytes {
-        self.protobuf.get_or_init(|| make(&self.managed_tree())).clone()
+        self.derived().protobuf.get_or_init(|| make(&self.managed_tree())).clone()
     }
 
     pub fn namespace(&self) -> &str {

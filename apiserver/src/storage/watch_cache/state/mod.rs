@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::by_key::ByKey;
 use super::object::Object;
 use super::watcher::Queue;
 use crate::limits;
@@ -100,7 +101,7 @@ pub struct Input {
 
 #[derive(Default)]
 pub(super) struct KindState {
-    pub objects: BTreeMap<Box<str>, Arc<Object>>,
+    pub objects: ByKey,
     /// Stored objects that cannot be decrypted. A read that would include one fails, because a controller would take an
     /// incomplete list as a deletion.
     sealed: BTreeMap<Box<str>, Arc<Sealed>>,
@@ -162,7 +163,7 @@ impl State {
         for object in objects {
             if let Some(kind) = self.kind_mut(object.slot) {
                 kind.index(&object);
-                kind.objects.insert(object.key.clone(), Arc::clone(&object));
+                kind.objects.insert(Arc::clone(&object));
                 kind.pack(&object);
             }
         }
@@ -238,7 +239,7 @@ impl State {
             && kind.sealed.remove(&object.key).is_some()
         {
             kind.index(&object);
-            kind.objects.insert(object.key.clone(), object);
+            kind.objects.insert(object);
             kind.forget_all(revision);
         }
     }
@@ -278,14 +279,14 @@ impl KindState {
             // The previous version is unknown, so no event can be built. No watcher covers the key.
             if let Some(object) = written {
                 self.index(&object);
-                self.objects.insert(input.key, object);
+                self.objects.insert(object);
             }
             return self.forget_all(input.revision);
         }
         let (change, object) = match (written, &previous) {
             (Some(object), previous) => {
                 self.index(&object);
-                self.objects.insert(input.key, Arc::clone(&object));
+                self.objects.insert(Arc::clone(&object));
                 (if previous.is_some() { Change::Modified } else { Change::Added }, object)
             }
             (None, Some(previous)) => (Change::Deleted, Arc::new(previous.deleted_at(input.revision))),
@@ -368,15 +369,13 @@ impl KindState {
         {
             return;
         }
-        let side = |bounds: (Bound<&str>, Bound<&str>)| self.objects.range::<str, _>(bounds).map(|(_, other)| &**other);
+        let side = |bounds: (Bound<&str>, Bound<&str>)| self.objects.range(bounds).map(|other| &**other);
         let is_packed = |other: &&Object| other.is_packed();
         let before =
             side((Bound::Unbounded, Bound::Excluded(key))).rev().take(limits::PACKED_NEIGHBOURS).find(is_packed);
         let after = side((Bound::Excluded(key), Bound::Unbounded)).take(limits::PACKED_NEIGHBOURS).find(is_packed);
-        if let Some(packed) = object.packed([before, after])
-            && let Some(entry) = self.objects.get_mut(key)
-        {
-            *entry = Arc::new(packed);
+        if let Some(packed) = object.packed([before, after]) {
+            self.objects.insert(Arc::new(packed));
         }
     }
 
@@ -460,7 +459,7 @@ impl KindState {
     pub fn count_at(&self, part: &Part<'_>, revision: i64) -> Option<usize> {
         let then = self.changed_since(revision)?;
         let were = then.values().flatten().filter(|object| part.holds(object)).count();
-        let are = then.keys().filter_map(|key| self.objects.get(*key)).filter(|object| part.holds(object)).count();
+        let are = then.keys().filter_map(|key| self.objects.get(key)).filter(|object| part.holds(object)).count();
         Some(self.walk(part.interest, part.after).count() + were - are)
     }
 
@@ -481,7 +480,7 @@ impl KindState {
         after: Option<&'a str>,
     ) -> Box<dyn Iterator<Item = &'a Arc<Object>> + 'a> {
         let lower = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let range = |bounds: (Bound<&str>, Bound<&str>)| self.objects.range::<str, _>(bounds).map(|(_, object)| object);
+        let range = |bounds: (Bound<&str>, Bound<&str>)| self.objects.range(bounds);
         match interest {
             Interest::All => Box::new(range((lower, Bound::Unbounded))),
             Interest::Object(key) => {

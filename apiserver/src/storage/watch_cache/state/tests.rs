@@ -58,11 +58,11 @@ fn old_objects_of_a_large_kind_take_little_memory_and_read_as_before() {
     assert!(written.age(0));
     while !written.age(limits::AGED_AT_ONCE) {}
     for state in [written, State::filled(0, pods.clone())] {
-        let kept = &state.kind(slot).expect("pods").objects;
-        assert!(pods.iter().all(|pod| kept[&pod.key].managers_text() == pod.managers()));
-        let (takes, whole) = kept.values().fold((0, 0), |sum, pod| (sum.0 + pod.takes(), sum.1 + pod.size()));
+        let kept = |pod: &Object| state.kind(slot).and_then(|kind| kind.objects.get(&pod.key)).expect("cached");
+        assert!(pods.iter().all(|pod| kept(pod).managers_text() == pod.managers()));
+        let (takes, whole) = pods.iter().fold((0, 0), |sum, pod| (sum.0 + kept(pod).takes(), sum.1 + pod.size()));
         assert!(takes * 5 < whole * 2, "{takes} of {whole}");
-        pods.iter().step_by(97).for_each(|pod| assert_eq!(readings(&kept[&pod.key]), readings(pod)));
+        pods.iter().step_by(97).for_each(|pod| assert_eq!(readings(kept(pod)), readings(pod)));
     }
 }
 
