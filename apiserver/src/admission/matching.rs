@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::request::{is_namespace, namespace, operation};
 use super::{ADMISSION, Chain};
-use crate::registry::Registry;
+use crate::registry::WeakRegistry;
 use crate::storage::lister::{NAMESPACES, get_or_fresh, text};
 use crate::types::{Operation, Review};
 
@@ -30,17 +30,18 @@ pub(crate) trait Versions: Send + Sync {
     fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>>;
 }
 
-impl Versions for Registry {
+impl Versions for WeakRegistry {
     fn others(&self, kind: &Arc<Kind>) -> Vec<Arc<Kind>> {
-        let kinds = self.kinds();
+        let Ok(kinds) = self.upgrade().map(|registry| registry.kinds()) else { return Vec::new() };
         let same = |other: &&Arc<Kind>| (other.group(), other.resource()) == (kind.group(), kind.resource());
         kinds.custom().filter(same).filter(|other| *other != kind).cloned().collect()
     }
 
     fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>> {
         Box::pin(async move {
-            let served = self.served();
-            let converted = self.convert(served.definition(kind), vec![object], &kind.api_version()).await?.pop();
+            let registry = self.upgrade()?;
+            let served = registry.served();
+            let converted = registry.convert(served.definition(kind), vec![object], &kind.api_version()).await?.pop();
             let mut object = converted.ok_or_else(|| Status::internal("an object was lost in its conversion"))?;
             if let Some(rules) = kind.rules() {
                 rules.prune(&mut object);

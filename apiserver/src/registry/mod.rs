@@ -22,7 +22,7 @@ mod read;
 mod strategy;
 mod update;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use pintle_api::kinds::{Kind, Kinds};
@@ -60,6 +60,18 @@ pub struct Registry {
     inner: Arc<Inner>,
 }
 
+/// The registry as its own hooks hold it. A strong reference would be a cycle, which keeps the store open.
+#[derive(Clone)]
+pub(crate) struct WeakRegistry(Weak<Inner>);
+
+impl WeakRegistry {
+    /// Succeeds during every call from the registry.
+    pub fn upgrade(&self) -> Result<Registry, Status> {
+        let inner = self.0.upgrade().ok_or_else(|| Status::service_unavailable("the server has stopped"))?;
+        Ok(Registry { inner })
+    }
+}
+
 struct Inner {
     storage: Storage,
     store: Store,
@@ -84,6 +96,10 @@ impl Registry {
         let storage = Storage::new(store.clone(), cache.encryption.clone());
         let (definitions, hooks, history) = Default::default();
         Self { inner: Arc::new(Inner { storage, store, cache, definitions, hooks, history }) }
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakRegistry {
+        WeakRegistry(Arc::downgrade(&self.inner))
     }
 
     /// Installs the hooks; the first call wins.

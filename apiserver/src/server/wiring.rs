@@ -58,15 +58,15 @@ pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildE
         claims,
         external_ips,
         quotas: Default::default(),
-        versions: Arc::new(ctx.registry.clone()),
-        policies: Policies::new(Arc::new(ctx.registry.clone())),
+        versions: Arc::new(ctx.registry.downgrade()),
+        policies: Policies::new(Arc::new(ctx.registry.downgrade())),
         webhooks: Webhooks::new(webhooks.clone()),
     };
     let virtuals = VirtualResources {
         authenticator: Arc::clone(&authenticator),
         authorizer: Arc::clone(&authorizer),
         lister: Arc::clone(&lister),
-        registry: ctx.registry.clone(),
+        registry: ctx.registry.downgrade(),
     };
     Ok(Hooks {
         authn: authenticator,

@@ -108,7 +108,7 @@ fn server_with(hooks: Hooks) -> ApiServer {
 /// A server whose admission is the real one; everybody of `system:masters` may do everything.
 fn admitting() -> ApiServer {
     let harness = harness();
-    let registry = Arc::new(harness.server.ctx().registry.clone());
+    let registry = Arc::new(harness.server.ctx().registry.downgrade());
     let lister: Arc<dyn Lister> =
         Arc::new(CacheLister::new(Arc::clone(&harness.server.ctx().cache), harness.store.clone()));
     let admission = Chain {

@@ -9,7 +9,7 @@ use pintle_api::selector::{Fields, Labels};
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::registry::{ListOptions, Registry, is_stored_form};
+use crate::registry::{ListOptions, WeakRegistry, is_stored_form};
 use crate::storage::lister::text;
 use crate::storage::watch_cache::Object;
 
@@ -25,15 +25,15 @@ pub(crate) trait Parameters: Send + Sync {
     fn select(&self, kind: Arc<Kind>, options: ListOptions) -> BoxFuture<'_, Result<Vec<Arc<Value>>, Status>>;
 }
 
-impl Parameters for Registry {
+impl Parameters for WeakRegistry {
     fn kind(&self, api_version: &str, kind: &str) -> Option<Arc<Kind>> {
         let (group, version) = split_api_version(api_version)?;
-        self.kinds().by_gvk(group, version, kind).filter(|kind| kind.is_stored()).cloned()
+        self.upgrade().ok()?.kinds().by_gvk(group, version, kind).filter(|kind| kind.is_stored()).cloned()
     }
 
     fn select(&self, kind: Arc<Kind>, options: ListOptions) -> BoxFuture<'_, Result<Vec<Arc<Value>>, Status>> {
         Box::pin(async move {
-            let objects = self.list(&kind, &options).await?.objects;
+            let objects = self.upgrade()?.list(&kind, &options).await?.objects;
             let tree = |object: &Arc<Object>| match is_stored_form(&kind) {
                 true => object.tree(),
                 false => Arc::new(codec::from_storage(&kind, Value::clone(&object.tree()))),

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::auth::authn::Authenticator;
 use crate::auth::authz::{Authorizer, node};
 use crate::auth::tokens;
-use crate::registry::Registry;
+use crate::registry::WeakRegistry;
 use crate::storage::lister::{Lister, items, text};
 use crate::subresources::{binding, eviction};
 use crate::types::{UserInfo, Virtual, VirtualCall};
@@ -27,7 +27,7 @@ pub struct VirtualResources {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) lister: Arc<dyn Lister>,
-    pub(crate) registry: Registry,
+    pub(crate) registry: WeakRegistry,
 }
 
 type Outcome = Result<(StatusCode, Value), Status>;
@@ -58,8 +58,10 @@ impl VirtualResources {
             ("authentication.k8s.io", "tokenreviews", "") => created(self.token(call.body).await?),
             ("authentication.k8s.io", "selfsubjectreviews", "") => created(own_identity(&call.user, call.body)),
             ("", "serviceaccounts", "token") => created(self.issue(call).await?),
-            ("", "pods", "binding") | ("", "bindings", "") => binding::bind(&self.registry, &*self.lister, call).await,
-            ("", "pods", "eviction") => eviction::evict(&self.registry, &*self.lister, call).await,
+            ("", "pods", "binding") | ("", "bindings", "") => {
+                binding::bind(&self.registry.upgrade()?, &*self.lister, call).await
+            }
+            ("", "pods", "eviction") => eviction::evict(&self.registry.upgrade()?, &*self.lister, call).await,
             (group, resource, _) => Err(Status::method_not_supported(group, resource, &info.verb)),
         }
     }
