@@ -88,6 +88,18 @@ fn a_watch_resumes_after_a_version() {
 }
 
 #[test]
+fn a_resumed_watch_of_one_object_gets_a_bookmark_at_once() {
+    let (version, newer) = (create("watch-one", "one", "x"), create("watch-one", "two", "x"));
+    // A consistent read waits for the cache.
+    assert_eq!(ask("GET /api/v1/namespaces/watch-one/configmaps", "").code, 200);
+    let options = "watch=true&allowWatchBookmarks=true&fieldSelector=metadata.name%3Done";
+    let mut events = open(&format!("GET /api/v1/namespaces/watch-one/configmaps?{options}&resourceVersion={version}"));
+    let bookmark = events.check("BOOKMARK -");
+    let revision = |text: &str| text.parse::<i64>().expect("a revision");
+    assert!(revision(bookmark["object"]["metadata"]["resourceVersion"].as_str().unwrap_or("")) >= revision(&newer));
+}
+
+#[test]
 fn selectors_turn_changes_into_additions_and_deletions() {
     create("watch-c", "one", "x");
     let version = create("watch-c", "two", "y");

@@ -24,7 +24,7 @@ use crate::limits;
 use crate::protocol::request::Query;
 use crate::registry::{ListOptions, Registry, VersionMatch};
 use crate::storage::keys;
-use crate::storage::watch_cache::{Cache, Change, Event, Next, Object, Snapshot, TooOld, Watcher};
+use crate::storage::watch_cache::{Cache, Change, Event, Interest, Next, Object, Snapshot, TooOld, Watcher};
 use history::{History, Lost};
 
 /// The options of a watch, other than its selectors.
@@ -164,6 +164,10 @@ impl Session {
         };
         registry.check_readable(kind, &interest)?;
         let now = clock::now();
+        // A watch of a few objects advances only by bookmarks. Without an early one, a node that changes servers twice
+        // within the interval would fall behind their history, and have to list.
+        let resumes_few = !from_now && matches!(interest, Interest::Node(_) | Interest::Object(_));
+        let first_bookmark = if resumes_few { Duration::ZERO } else { rng::jitter(limits::BOOKMARK, 0.25) };
         Ok(Self {
             registry: registry.clone(),
             form,
@@ -173,7 +177,7 @@ impl Session {
             history,
             watcher,
             bookmarks: options.bookmarks,
-            next_bookmark: now + rng::jitter(limits::BOOKMARK, 0.25),
+            next_bookmark: now + first_bookmark,
             ends: now + options.timeout,
             stop,
             last_sent,
