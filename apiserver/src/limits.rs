@@ -87,9 +87,13 @@ pub const SEATS: usize = 1_200;
 pub const TOKENS_REMEMBERED: usize = 4_096;
 /// Longest time that a request queues for a seat in its priority level. As upstream, a quarter of the request timeout.
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
-/// Watches and streams at once.
+/// Watches and streams at once, of users other than nodes.
 pub const LONG_RUNNING: usize = 20_000;
-/// One in this many permits of each class, and of the body bytes, is reserved for nodes. Their Lease and status updates
+/// Watches and streams of all nodes. Each node has up to eight, and one for each ConfigMap and Secret that its pods use.
+pub(crate) const NODE_WATCHES: usize = 500_000;
+/// Watches and streams of one node: those of two full connections, because an old one may still be draining.
+pub(crate) const WATCHES_PER_NODE: usize = 2 * STREAMS as usize;
+/// One in this many permits for reads and writes, and of the body bytes, is reserved for nodes. Their Lease and status updates
 /// must get through under any load, or their pods are evicted.
 pub const NODES_PART: usize = 4;
 

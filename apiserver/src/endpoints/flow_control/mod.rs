@@ -59,6 +59,7 @@ pub struct Throttle {
     reading: Arc<Shares>,
     mutating: Arc<Shares>,
     long: Arc<Shares>,
+    long_of_nodes: Arc<Shares>,
     bodies: Arc<Shares>,
     responses: Arc<Shares>,
     responses_bytes: usize,
@@ -95,7 +96,8 @@ impl Throttle {
             streams: Arc::new(Shares::new(responses_bytes / limits::STREAMS_PART, 0)),
             reading: shares(limits::READING),
             mutating: shares(limits::MUTATING),
-            long: shares(limits::LONG_RUNNING),
+            long: Arc::new(Shares::new(limits::LONG_RUNNING, 0)),
+            long_of_nodes: Arc::new(Shares::new(limits::NODE_WATCHES, 0).at_most_per_user(limits::WATCHES_PER_NODE)),
             bodies: shares(limits::BODIES_BYTES),
             fairness: Fairness::new(flows),
         }
@@ -109,6 +111,7 @@ impl Throttle {
         let permits = match class {
             Class::Read => &self.reading,
             Class::Mutating => &self.mutating,
+            Class::LongRunning if user.in_group(NODES_GROUP) => &self.long_of_nodes,
             Class::LongRunning => &self.long,
         };
         permits.take(user, 1).map(Permit).ok_or_else(too_many)
@@ -193,5 +196,23 @@ impl Permit {
     /// Moves the permit into the body of `response`, so that it is released when the body ends.
     pub fn until_end_of(self, response: Response) -> Response {
         response_body::until_end_of(response, self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_watches_of_five_thousand_nodes_fit_and_leave_users_theirs() {
+        let throttle = Throttle::new(Flows::default());
+        let watches = |name: &str, group: &str, most| -> Vec<Permit> {
+            let user = UserInfo { name: name.into(), groups: vec![group.into()], ..UserInfo::default() };
+            std::iter::from_fn(|| throttle.enter(Class::LongRunning, &user).ok()).take(most).collect()
+        };
+        let nodes: Vec<_> = (0..5000).flat_map(|node| watches(&node.to_string(), NODES_GROUP, 50)).collect();
+        assert_eq!(nodes.len(), 5000 * 50);
+        assert_eq!(watches("greedy", NODES_GROUP, usize::MAX).len(), limits::WATCHES_PER_NODE);
+        assert_eq!(watches("ann", "dev", usize::MAX).len(), limits::LONG_RUNNING / 2);
     }
 }

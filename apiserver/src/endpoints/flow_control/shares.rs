@@ -19,6 +19,8 @@ pub(super) struct Shares {
     total: usize,
     /// The part of the total that only nodes may use.
     reserve: usize,
+    /// The most that one user may hold, however much is free.
+    per_user: usize,
     held: Mutex<Held>,
 }
 
@@ -65,7 +67,11 @@ impl Holder {
 
 impl Shares {
     pub fn new(total: usize, reserve: usize) -> Self {
-        Self { total, reserve, held: Mutex::default() }
+        Self { total, reserve, per_user: usize::MAX, held: Mutex::default() }
+    }
+
+    pub fn at_most_per_user(self, per_user: usize) -> Self {
+        Self { per_user, ..self }
     }
 
     /// `None` if the user has their share, or nothing is free.
@@ -92,7 +98,8 @@ impl Shares {
         let reserve = if holder.is_node { 0 } else { self.reserve };
         let free = self.total.saturating_sub(held.all + reserve);
         let with = |name: &Arc<str>| held.by.get(name).copied().unwrap_or_default() + amount;
-        with(&holder.user) <= free && holder.namespace.as_ref().is_none_or(|name| with(name) <= free * 2)
+        with(&holder.user) <= free.min(self.per_user)
+            && holder.namespace.as_ref().is_none_or(|name| with(name) <= free * 2)
     }
 
     fn give_back(&self, holder: &Holder, amount: usize) {
