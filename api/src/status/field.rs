@@ -21,17 +21,24 @@ impl Path {
 
     #[must_use]
     pub fn child(&self, name: &str) -> Self {
-        if self.0.is_empty() { Self(name.to_owned()) } else { Self(format!("{}.{name}", self.0)) }
+        if self.0.is_empty() { Self(name.to_owned()) } else { self.extended(".", name, "") }
     }
 
     #[must_use]
     pub fn index(&self, index: usize) -> Self {
-        Self(format!("{}[{index}]", self.0))
+        self.extended("[", itoa::Buffer::new().format(index), "]")
     }
 
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Self(format!("{}[{key}]", self.0))
+        self.extended("[", key, "]")
+    }
+
+    /// Validating a pod builds hundreds of paths, and `format!` would reallocate for most.
+    fn extended(&self, open: &str, part: &str, close: &str) -> Self {
+        let mut path = String::with_capacity(self.0.len() + open.len() + part.len() + close.len());
+        path.extend([self.0.as_str(), open, part, close]);
+        Self(path)
     }
 
     pub fn as_str(&self) -> &str {

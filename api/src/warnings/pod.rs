@@ -151,6 +151,9 @@ fn placement(spec: &Value, path: &Path, warnings: &mut Warnings) {
             warnings.at(&path.child("nodeSelector").key(label), text);
         }
     }
+    if tree::at(spec, "/affinity").is_none() && tree::at(spec, "/topologySpreadConstraints").is_none() {
+        return;
+    }
     let affinity = path.child("affinity");
     let on_nodes = affinity.child("nodeAffinity");
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
