@@ -141,6 +141,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "pintle-common",
             "pintle-apiserver",
+            "pintle-controllers",
             "pintle-store",
             "pintle-raft",
             "pintle-client",

@@ -27,6 +27,7 @@ use crate::auth::tokens::{Issuer, KeyError};
 use crate::config::Config;
 use crate::context::Ctx;
 use crate::endpoints::flow_control::Throttle;
+use crate::endpoints::flow_control::node_queue::Admitted;
 use crate::endpoints::handlers::{Handler, Identity};
 use crate::endpoints::metrics::Metrics;
 use crate::endpoints::mounts::{Mount, Mounts};
@@ -169,7 +170,7 @@ impl ApiServer {
 
     /// A service for callers in this process, who act as `user`. No sockets; watches stream.
     pub fn local(&self, user: UserInfo) -> Local {
-        Local { handler: Arc::clone(&self.handler), user }
+        Local { handler: Arc::clone(&self.handler), user: Arc::new(user), admitted: Arc::default() }
     }
 
     /// Serves `mount` at its path until the server stops.
@@ -214,11 +215,13 @@ impl ApiServer {
     }
 }
 
-/// The service that in-process clients call. Authorization and admission apply as for any other client.
+/// The service that in-process clients call. Authorization and admission apply as for any other client. Clones count
+/// as one connection.
 #[derive(Clone)]
 pub struct Local {
     handler: Arc<Handler>,
-    user: UserInfo,
+    user: Arc<UserInfo>,
+    admitted: Arc<Admitted>,
 }
 
 impl<B> tower::Service<http::Request<B>> for Local
@@ -236,8 +239,8 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let mut request = request.map(Body::new);
-        request.extensions_mut().insert(Identity(self.user.clone()));
-        let handler = Arc::clone(&self.handler);
-        Box::pin(async move { Ok(handler.handle(request).await) })
+        request.extensions_mut().insert(Identity(UserInfo::clone(&self.user)));
+        let Self { handler, user, admitted } = self.clone();
+        Box::pin(async move { Ok(handler.handle_in_turn(&user, &admitted, request).await) })
     }
 }

@@ -74,7 +74,9 @@ impl NodeLifecycle {
         }
     }
 
-    pub(crate) fn with_clock(self, liveness: LivenessClock) -> Self {
+    /// Measures the silence of nodes with `liveness`.
+    #[must_use]
+    pub fn with_clock(self, liveness: LivenessClock) -> Self {
         Self { liveness, ..self }
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn serve(store: &Store, group: &Group, alive: &CancellationToken) -> 
 }
 
 #[cfg(feature = "api-server")]
-fn config() -> Option<pintle_apiserver::Config> {
+pub(super) fn config() -> Option<pintle_apiserver::Config> {
     use pintle_apiserver::types::ServiceAccountConfig;
 
     let service_accounts = ServiceAccountConfig {

@@ -15,6 +15,8 @@ mod cluster;
 mod faults;
 mod holders;
 mod leaders;
+#[cfg(feature = "sim-nodes")]
+pub mod nodes;
 pub mod planted;
 pub mod seeds;
 
@@ -62,15 +64,19 @@ pub struct Plan {
 /// # Errors
 /// If the simulation itself fails: no memory for files, a history that cannot be written.
 pub fn run(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
-    rng::seed(members_seed(plan.seed));
+    on_simulated_clock(plan.seed, simulate(plan, dir, history))
+}
+
+fn on_simulated_clock<T>(seed: u64, simulation: impl Future<Output = Result<T>>) -> Result<T> {
+    rng::seed(members_seed(seed));
     // Without sockets: a runtime that has them asks the kernel at every step of the clock.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
-    let ran = runtime.block_on(async {
+    let result = runtime.block_on(async {
         clock::simulate_wall(SystemTime::now());
-        simulate(plan, dir, history).await
+        simulation.await
     });
     runtime.shutdown_timeout(Duration::from_secs(10));
-    ran
+    result
 }
 
 /// Not the clients' seed: from the same numbers, the store would give out lease ids that a client has chosen too.

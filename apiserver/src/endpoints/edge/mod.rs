@@ -32,11 +32,9 @@ use tokio_util::task::TaskTracker;
 
 pub use crate::auth::authn::certificate_policy::{CertificatePolicy, serial_number};
 use crate::auth::authn::x509;
-use crate::auth::authz::node::node_name;
 use crate::endpoints::flow_control::node_queue::Admitted;
 use crate::endpoints::handlers::Handler;
 use crate::limits;
-use crate::protocol::request::probe;
 use crate::protocol::response_body::MustBeRead;
 use crate::types::{Body, PeerAddr, PeerCerts, Request, Response};
 use activity::Activity;
@@ -124,11 +122,12 @@ async fn accept_connections(
                 let acceptor = TlsAcceptor::from(with_protocols(tls.server.get()));
                 let connection = Connection { handler, clients, address, deadlines, stop };
                 let work = AssertUnwindSafe(connection.run(stream, acceptor, permit)).catch_unwind();
-                connections.spawn(async move {
-                    if work.await.is_err() {
+                // An async block would hold the connection's state twice.
+                connections.spawn(work.map(move |ended| {
+                    if ended.is_err() {
                         tracing::error!(peer = %address, "connection panicked");
                     }
-                });
+                }));
             }
             Err(error) => {
                 // Out of file descriptors, most likely: wait for some to be closed.
@@ -250,14 +249,12 @@ impl Connection {
     }
 }
 
-/// Queues the first requests on a node's connection. Probes pass, so that a node can leave a server that is not ready.
 async fn handle_in_turn(handler: Arc<Handler>, admitted: &Admitted, request: Request) -> Response {
-    let is_exempt = admitted.get() || probe(request.uri().path()).is_some();
-    let certs = request.extensions().get::<PeerCerts>().filter(|_| !is_exempt);
-    let user = certs.and_then(|certs| x509::of_request(certs, request.extensions())?.ok());
-    let Some(node) = user.as_ref().and_then(node_name) else { return handler.handle(request).await };
-    let ready = async { while handler.ctx.cache.wait(1, limits::CACHE_WAIT).await.is_err() {} };
-    Box::pin(handler.throttle.nodes.serve(node, admitted, ready, Arc::clone(&handler).handle(request))).await
+    let certs = request.extensions().get::<PeerCerts>().filter(|_| !admitted.get());
+    match certs.and_then(|certs| x509::of_request(certs, request.extensions())?.ok()) {
+        Some(user) => handler.handle_in_turn(&user, admitted, request).await,
+        None => handler.handle(request).await,
+    }
 }
 
 fn builder() -> Builder<TokioExecutor> {

@@ -61,8 +61,8 @@ impl NodeQueue {
         ready: impl Future<Output = ()>,
         request: impl Future<Output = T>,
     ) -> T {
-        let place = self.join(node);
-        if let Some(turn) = place.turn.clone() {
+        let entry = self.join(node);
+        if let Some(turn) = entry.turn.clone() {
             turn.await;
         }
         let end = clock::now() + TURN;
@@ -71,7 +71,7 @@ impl NodeQueue {
         }
         let mut request = pin!(request);
         let response = clock::timeout_at(end, &mut request).await;
-        drop(place);
+        drop(entry);
         match response {
             Ok(response) => response,
             Err(_) => request.await,
@@ -83,7 +83,7 @@ impl NodeQueue {
         self.has_backlog.subscribe()
     }
 
-    fn join<'a>(&'a self, node: &'a str) -> Place<'a> {
+    fn join<'a>(&'a self, node: &'a str) -> Entry<'a> {
         let mut nodes = self.nodes.lock();
         let turn = nodes.get(node).and_then(WeakShared::upgrade).unwrap_or_else(|| {
             let permit = Arc::clone(&self.turns).acquire_owned();
@@ -92,7 +92,7 @@ impl NodeQueue {
             turn
         });
         self.publish(nodes.len());
-        Place { queue: self, node, turn: Some(turn) }
+        Entry { queue: self, node, turn: Some(turn) }
     }
 
     fn publish(&self, nodes: usize) {
@@ -100,14 +100,14 @@ impl NodeQueue {
     }
 }
 
-/// One request's share of its node's place in the queue. The last one to be dropped passes the turn on.
-struct Place<'a> {
+/// One request's share of its node's queue entry. The last one to be dropped passes the turn on.
+struct Entry<'a> {
     queue: &'a NodeQueue,
     node: &'a str,
     turn: Option<Shared<Turn>>,
 }
 
-impl Drop for Place<'_> {
+impl Drop for Entry<'_> {
     fn drop(&mut self) {
         let mut nodes = self.queue.nodes.lock();
         self.turn = None;

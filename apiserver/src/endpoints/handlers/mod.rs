@@ -32,6 +32,7 @@ use crate::auth::authn::x509::Expiring;
 use crate::auth::{audit, authz};
 use crate::context::Ctx;
 use crate::endpoints::call::Call;
+use crate::endpoints::flow_control::node_queue::Admitted;
 use crate::endpoints::flow_control::{Charge, Class, MatchedUids, Throttle};
 use crate::endpoints::metrics::{Metrics, RequestLabels};
 use crate::endpoints::mounts::{Access, Mounts};
@@ -61,6 +62,20 @@ impl Handler {
     /// The future is boxed, or each crate that awaits it would compile every handler again.
     pub fn handle(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
         Box::pin(self.handle_request(request))
+    }
+
+    /// Like [`handle`](Self::handle), but queues the first requests on a node's connection. Probes pass, so that a node
+    /// can leave a server that is not ready.
+    pub(crate) async fn handle_in_turn(
+        self: Arc<Self>,
+        user: &UserInfo,
+        admitted: &Admitted,
+        request: Request,
+    ) -> Response {
+        let waits = |_: &&str| !admitted.get() && request::probe(request.uri().path()).is_none();
+        let Some(node) = authz::node::node_name(user).filter(waits) else { return self.handle(request).await };
+        let ready = async { while self.ctx.cache.wait(1, limits::CACHE_WAIT).await.is_err() {} };
+        Box::pin(self.throttle.nodes.serve(node, admitted, ready, Arc::clone(&self).handle(request))).await
     }
 
     async fn handle_request(self: Arc<Self>, request: Request) -> Response {

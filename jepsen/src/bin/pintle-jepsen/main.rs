@@ -81,6 +81,14 @@ enum Command {
     Export { history: PathBuf },
     /// Run whole members in one thread on simulated time, network and disks, from a seed
     Sim(SimArgs),
+    /// Simulate how thousands of nodes come through leader kills and outages, where CPU time is no limit
+    SimNodes {
+        #[command(flatten)]
+        args: sim::nodes::Args,
+        /// Log level of the servers, on standard error: info, debug
+        #[arg(long, value_name = "LEVEL")]
+        log: Option<String>,
+    },
     /// Remove the processes and directories that killed runs left behind
     Clean,
     /// Kill the leader of a local cluster with SIGKILL under load and measure what clients notice
@@ -168,6 +176,7 @@ fn dispatch(cli: Cli) -> Result<u8> {
             result => result.map(|()| 0),
         },
         Some(Command::Sim(args)) => simulate(&args),
+        Some(Command::SimNodes { args, log }) => simulate_nodes(&args, log.as_deref()),
         Some(Command::Clean) => {
             let taken = seeds::places().iter().map(|place| guard::clean(place)).collect::<Result<Vec<_>>>()?.concat();
             taken.iter().for_each(|line| println!("{line}"));
@@ -264,6 +273,18 @@ fn simulate(args: &SimArgs) -> Result<u8> {
         (0, _) => Outcome::Unknown.exit_code(),
         _ => Outcome::Violated.exit_code(),
     })
+}
+
+fn simulate_nodes(args: &sim::nodes::Args, log: Option<&str>) -> Result<u8> {
+    if let Some(level) = log {
+        telemetry::init(level, telemetry::Format::Text, &[])?;
+    }
+    let guard = Guard::begin(&seeds::place())?;
+    let report = sim::nodes::run(args, guard.dir(), &|line| eprintln!("{line}"));
+    guard.end();
+    let report = report?;
+    println!("{report}");
+    Ok(if report.not_ready == 0 { Outcome::Passed } else { Outcome::Violated }.exit_code())
 }
 
 /// The requested output directory, or a new one in the current directory.

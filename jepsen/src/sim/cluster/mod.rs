@@ -49,6 +49,7 @@ pub(super) struct Cluster {
     seed: u64,
     /// Members have the Kubernetes API.
     serves_api: bool,
+    engine: EngineOptions,
     /// Failures that the injected faults do not explain.
     pub troubles: Arc<Mutex<Vec<String>>>,
 }
@@ -73,6 +74,14 @@ struct Running {
     alive: CancellationToken,
 }
 
+/// What further components of a member need. They must drop the store when `group` stops.
+#[cfg(feature = "sim-nodes")]
+pub(super) struct Process {
+    pub store: Store,
+    pub group: Group,
+    pub alive: CancellationToken,
+}
+
 impl Cluster {
     pub fn new(members: usize, seed: u64, dir: &Path, serves_api: bool) -> Result<Self> {
         let peer = |id: u64| Peer {
@@ -91,7 +100,27 @@ impl Cluster {
             Ok(Member { raft, disk, running, starts: 0, history: 0, acting: None })
         };
         let members = peers.iter().map(member).collect::<Result<_>>()?;
-        Ok(Self { net: Net::new(seed), members, peers, history: 0, seed, serves_api, troubles: Arc::default() })
+        let (net, engine, troubles) = (Net::new(seed), engine(), Arc::default());
+        Ok(Self { net, members, peers, history: 0, seed, serves_api, engine, troubles })
+    }
+
+    /// Gives the members the timing and buffer sizes of a server, instead of small ones that provoke rare events.
+    #[cfg(feature = "sim-nodes")]
+    pub fn with_server_defaults(mut self) -> Self {
+        for Member { raft, .. } in &mut self.members {
+            let Options { id, cluster_id, data_dir, listen, peers, .. } = raft.clone();
+            *raft = Options::new(id, cluster_id, data_dir, listen, peers, Peering::Plain);
+            [raft.heartbeat, raft.election_min, raft.election_max] = [50, 160, 320].map(Duration::from_millis);
+        }
+        Self { engine: EngineOptions { simulated: true, ..EngineOptions::default() }, ..self }
+    }
+
+    /// The process that runs at a member.
+    #[cfg(feature = "sim-nodes")]
+    pub fn process(&self, member: usize) -> Option<Process> {
+        let running = self.members[member].running.lock();
+        let Running { store, group, alive, .. } = running.as_ref()?;
+        Some(Process { store: store.clone(), group: group.clone(), alive: alive.clone() })
     }
 
     pub fn count(&self) -> usize {
@@ -158,7 +187,8 @@ impl Cluster {
         one.starts += 1;
         let id = one.raft.id;
         let dir = one.raft.data_dir.with_file_name("state");
-        let (store, machine) = open(&dir, id).await.with_context(|| format!("m{member} does not start"))?;
+        let (store, machine) =
+            open(&dir, id, self.engine.clone()).await.with_context(|| format!("m{member} does not start"))?;
         one.raft.registry = store.registry().clone();
         let dice = Dice::new(seed ^ id.wrapping_mul(0x5851_f42d_4c95_7f2d), one.starts);
         let raft = simulated::start(&one.raft, Box::new(machine), &net, &one.disk, dice).await;
@@ -274,15 +304,9 @@ fn engine() -> EngineOptions {
 }
 
 /// Opens the state, whose last user may just be closing it.
-async fn open(dir: &Path, id: u64) -> Result<(Store, pintle_store::StoreMachine)> {
-    let options = StoreOptions {
-        cluster_id: CLUSTER,
-        member_id: id,
-        engine: engine(),
-
-        scheme: "http",
-        ..StoreOptions::default()
-    };
+async fn open(dir: &Path, id: u64, engine: EngineOptions) -> Result<(Store, pintle_store::StoreMachine)> {
+    let options =
+        StoreOptions { cluster_id: CLUSTER, member_id: id, engine, scheme: "http", ..StoreOptions::default() };
     let mut tried = 0;
     loop {
         match Store::open(dir, options.clone()) {
