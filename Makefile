@@ -10,13 +10,14 @@ export PINTLE_TOOLS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/pintle/tools
 CARGO := scripts/cargo
 PINTLE := target/release/pintle
 BENCH_SCRIPTS := tools/bench/scripts
+PACKAGED := PINTLE=$(CURDIR)/target/unpacked/pintle JEPSEN=$(CURDIR)/target/unpacked/pintle-jepsen
 DEB = $(shell scripts/package --deb-path)
 
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
-	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
+	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus
 
 help: ## Show this list
@@ -169,8 +170,8 @@ corpus: setup-run setup-tools build ## Apply sets of public manifests and delete
 bench: setup-run setup-tools build ## Benchmark 500 simulated nodes with 5,000 pods, real pod startup, and idle resource use
 	$(BENCH_SCRIPTS)/save-results cluster $(BENCH_SCRIPTS)/bench
 
-bench-api: setup-run setup-tools build ## Benchmark the API against kube-apiserver (BENCH_API="--only create"), which is built the first time
-	$(BENCH_SCRIPTS)/bench-api $(BENCH_API)
+bench-api: setup-run setup-tools unpacked ## Benchmark the API against kube-apiserver (BENCH_API="--only create"), which is built the first time
+	$(PACKAGED) $(BENCH_SCRIPTS)/bench-api $(BENCH_API)
 
 bench-services: setup-run setup-tools build ## Benchmark the service proxy against kube-proxy, which is built the first time; needs root
 	$(BENCH_SCRIPTS)/save-results services $(BENCH_SCRIPTS)/bench-services
@@ -188,14 +189,18 @@ bench-scheduler: setup-build ## Compare the scheduler with upstream's code, buil
 	$(BENCH_SCRIPTS)/save-results decisions $(BENCH_SCRIPTS)/bench-scheduler equal
 	$(BENCH_SCRIPTS)/save-results scheduler $(BENCH_SCRIPTS)/bench-scheduler speed
 
-bench-idle: setup-migration build ## Measure three idle servers beside three idle upstream control planes: 8 minutes; needs root and Go
-	$(BENCH_SCRIPTS)/save-results idle $(BENCH_SCRIPTS)/bench-idle
+bench-idle: setup-migration unpacked ## Measure three idle servers beside three idle upstream control planes: 8 minutes; needs root and Go
+	$(PACKAGED) $(BENCH_SCRIPTS)/save-results idle $(BENCH_SCRIPTS)/bench-idle
 
-bench-soak: setup-tools build ## Create and delete pods, Jobs and namespaces for an hour, and check that the servers do not grow; needs root
-	$(BENCH_SCRIPTS)/save-results soak $(BENCH_SCRIPTS)/bench-soak
+bench-soak: setup-tools unpacked ## Create and delete pods, Jobs and namespaces for an hour, and check that the servers do not grow; needs root
+	$(PACKAGED) $(BENCH_SCRIPTS)/save-results soak $(BENCH_SCRIPTS)/bench-soak
 
-bench-scale: setup-run setup-tools build ## Benchmark 5,000 simulated nodes with 100,000 pods: 20 minutes, 10 GB (SERVERS=3 adds a failover)
-	$(BENCH_SCRIPTS)/save-results scale $(BENCH_SCRIPTS)/bench-scale
+bench-scale: setup-run setup-tools unpacked ## Benchmark 5,000 simulated nodes with 100,000 pods: 20 minutes, 10 GB (SERVERS=3 adds a failover)
+	$(PACKAGED) $(BENCH_SCRIPTS)/save-results scale $(BENCH_SCRIPTS)/bench-scale
+
+bench-sim-nodes: unpacked ## Simulate leader kills and outages with 5,000 and 50,000 nodes: 15 minutes, 8 GB
+	$(BENCH_SCRIPTS)/save-results sim-5000 target/unpacked/pintle-jepsen sim-nodes
+	$(BENCH_SCRIPTS)/save-results sim-50000 target/unpacked/pintle-jepsen sim-nodes --nodes 50000 --kills 2
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_ETCD ?= $(if $(filter file,$(origin ETCD)),$(shell scripts/build-etcd 3.7)/etcd,$(ETCD))
