@@ -198,7 +198,7 @@ bench-soak: setup-tools unpacked ## Create and delete pods, Jobs and namespaces 
 bench-scale: setup-run setup-tools unpacked ## Benchmark 5,000 simulated nodes with 100,000 pods: 20 minutes, 10 GB (SERVERS=3 adds a failover)
 	$(PACKAGED) $(BENCH_SCRIPTS)/save-results scale $(BENCH_SCRIPTS)/bench-scale
 
-bench-sim-nodes: unpacked ## Simulate leader kills and outages with 5,000 and 50,000 nodes: 15 minutes, 8 GB
+bench-sim-nodes: unpacked ## Simulate leader kills and outages with 5,000 and 50,000 nodes: 25 minutes, 12 GB
 	$(BENCH_SCRIPTS)/save-results sim-5000 target/unpacked/pintle-jepsen sim-nodes
 	$(BENCH_SCRIPTS)/save-results sim-50000 target/unpacked/pintle-jepsen sim-nodes --nodes 50000 --kills 2
 
