@@ -132,11 +132,18 @@ mod tests {
             responses.into_inner().map_ok(|response| (response.id, response.ttl)).try_collect::<Vec<_>>().await
         };
         for (streams, renewals) in [(1, 12_000), (3_000, 1)] {
-            let (ids, began) = ([1, 3, 2].into_iter().cycle().take(renewals), clock::now());
-            let responses = future::try_join_all((0..streams).map(|_| renew(ids.clone().collect()))).await?;
-            let expected: Vec<_> = ids.map(|id| (id, if id == 3 { 0 } else { 20 })).collect();
-            assert!(responses.iter().all(|responses| *responses == expected));
-            assert!(began.elapsed() < latency * 2 * 3, "{streams} streams took {:?}", began.elapsed());
+            let ids = [1, 3, 2].into_iter().cycle().take(renewals);
+            let expected: Vec<_> = ids.clone().map(|id| (id, if id == 3 { 0 } else { 20 })).collect();
+            // The median, because each message has a random delay, and waits for heartbeats ahead of it.
+            let mut times = [Duration::ZERO; 5];
+            for time in &mut times {
+                let began = clock::now();
+                let responses = future::try_join_all((0..streams).map(|_| renew(ids.clone().collect()))).await?;
+                assert!(responses.iter().all(|responses| *responses == expected));
+                *time = began.elapsed();
+            }
+            times.sort();
+            assert!(times[2] < latency * 2 * 3, "{streams} streams took {times:?}");
         }
         stop(cluster).await
     }
