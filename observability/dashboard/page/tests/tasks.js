@@ -70,9 +70,12 @@ export async function dailyTasks(page, namespace, user) {
   await go("Pods");
   await until("the old pods are gone", async () => (await main.getByRole("row", { name: /^shop-\S+ Running/ }).count()) === 2 && (await main.getByRole("row").count()) === 3);
   const names = () => main.getByRole("region").getByRole("link").allInnerTexts();
-  const ascending = await names();
-  for (const _ of [1, 2]) await press("Name");
-  await until("the order is reversed", async () => `${await names()}` === `${ascending.toReversed()}`);
+  // Unlike the server, the page compares digits as numbers: `shop-4c` sorts before `shop-285w`.
+  const ascending = (await names()).toSorted(new Intl.Collator("en", { numeric: true }).compare);
+  for (const expected of [ascending, ascending.toReversed()]) {
+    await press("Name");
+    await until(`the order is ${expected}`, async () => `${await names()}` === `${expected}`);
+  }
   await press("Memory");
   await see(/^[\d.]+ .iB$/);
   await shoot("pods");
