@@ -134,7 +134,6 @@ mod tests {
         for (streams, renewals) in [(1, 12_000), (3_000, 1)] {
             let ids = [1, 3, 2].into_iter().cycle().take(renewals);
             let expected: Vec<_> = ids.clone().map(|id| (id, if id == 3 { 0 } else { 20 })).collect();
-            // The median, because each message has a random delay, and waits for heartbeats ahead of it.
             let mut times = [Duration::ZERO; 5];
             for time in &mut times {
                 let began = clock::now();
@@ -143,7 +142,10 @@ mod tests {
                 *time = began.elapsed();
             }
             times.sort();
-            assert!(times[2] < latency * 2 * 3, "{streams} streams took {times:?}");
+            // A batch may wait for the running confirmation, and then needs its own. Each has two messages, and each
+            // message may queue behind a heartbeat.
+            let (usual, worst) = (latency * 2 * 3, latency * 2 * 2 * 2);
+            assert!(times[2] < usual && times[4] < worst, "{streams} streams took {times:?}");
         }
         stop(cluster).await
     }
