@@ -35,10 +35,25 @@ pub fn find<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
     Some(found).filter(|_| pointer.starts_with('/'))
 }
 
-/// Most objects have so few members that a linear search is faster than hashing the name.
+/// Up to this many members, a linear search is faster than hashing the name. Most names differ in length.
+const FEW_MEMBERS: usize = 24;
+
+/// Like [`Value::get`], but faster for the objects of the API.
+pub(crate) fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    member(value.as_object()?, name)
+}
+
+pub(crate) fn get_mut<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Value> {
+    let members = value.as_object_mut()?;
+    match members.len() {
+        0..=FEW_MEMBERS => members.iter_mut().find_map(|(other, value)| (other == name).then_some(value)),
+        _ => members.get_mut(name),
+    }
+}
+
 fn member<'a>(members: &'a Object, name: &str) -> Option<&'a Value> {
     match members.len() {
-        0..=12 => members.iter().find_map(|(other, value)| (other == name).then_some(value)),
+        0..=FEW_MEMBERS => members.iter().find_map(|(other, value)| (other == name).then_some(value)),
         _ => members.get(name),
     }
 }
@@ -76,23 +91,25 @@ pub fn entries<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = (&'a
 
 /// The elements of the list at `pointer`, to be changed in place.
 pub fn list_mut<'a>(value: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+    // `pointer_mut` allocates for each step, and most lists are absent.
+    if list(value, pointer).is_empty() {
+        return &mut [];
+    }
     value.pointer_mut(pointer).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
 }
 
 /// The child object `key` of `value`, made if it is not there. `None` only if `value` is not an object.
 pub fn object<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> {
-    let parent = value.as_object_mut()?;
-    let child = parent.entry(key).or_insert_with(|| Value::Object(Object::new()));
-    if !child.is_object() {
-        *child = Value::Object(Object::new());
+    if !get(value, key).is_some_and(Value::is_object) {
+        set(value, key, Object::new());
     }
-    Some(child)
+    get_mut(value, key)
 }
 
 /// Sets `key` of `value` unless it has a value already.
 pub fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
     if let Some(object) = value.as_object_mut()
-        && object.get(key).is_none_or(Value::is_null)
+        && member(object, key).is_none_or(Value::is_null)
     {
         object.insert(key.to_owned(), default.into());
     }
@@ -107,7 +124,8 @@ pub fn set(value: &mut Value, key: &str, new: impl Into<Value>) {
 
 /// Removes `key` of `value`, keeping the order of the others.
 pub fn remove(value: &mut Value, key: &str) -> Option<Value> {
-    value.as_object_mut().and_then(|object| object.shift_remove(key))
+    get(value, key)?;
+    value.as_object_mut()?.shift_remove(key)
 }
 
 /// Fields that are maps with user-defined keys. An entry with an empty value counts, as in

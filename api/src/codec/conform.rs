@@ -65,7 +65,7 @@ impl Walk<'_> {
         message: &'static Message,
         map: Map<String, Value>,
     ) -> Result<Map<String, Value>, ConformError> {
-        let mut members = vec![None; message.flat_len()];
+        let mut members = settle::no_members(message);
         let mut head = Head::default();
         for (key, value) in map {
             if message.type_meta && (key == "kind" || key == "apiVersion") {

@@ -6,6 +6,7 @@
 use std::{cell::Cell, fmt};
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 use serde_saphyr::{Location, Spanned};
 
@@ -110,6 +111,13 @@ impl Notes {
         let count = list.len();
         self.duplicates.set(list);
         count
+    }
+
+    fn repeated_key(&self, key: &str, location: Location) {
+        match self.reports_lines {
+            true => self.add_duplicate(&format!("line {}: key {key:?} already set in map", location.line())),
+            false => self.add_duplicate(key),
+        }
     }
 
     fn add_duplicate(&self, key: &str) {
@@ -237,14 +245,13 @@ impl<'de> Visitor<'de> for Seed<'_> {
             if self.notes.duplicates() > before {
                 self.notes.prefix(before, format_args!("{key}"));
             }
-            match map.contains_key(&key) {
-                true if self.notes.reports_lines => {
-                    self.notes.add_duplicate(&format!("line {}: key {key:?} already set in map", location.line()));
+            match map.entry(key) {
+                Entry::Vacant(entry) => _ = entry.insert(value),
+                Entry::Occupied(mut entry) => {
+                    self.notes.repeated_key(entry.key(), location);
+                    entry.insert(value);
                 }
-                true => self.notes.add_duplicate(&key),
-                false => (),
             }
-            map.insert(key, value);
         }
         Ok(Value::Object(map))
     }

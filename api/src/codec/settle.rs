@@ -15,9 +15,15 @@ pub(super) struct Head {
     pub api_version: Option<String>,
 }
 
+/// The members of an empty message. `vec![None; n]` would call `Value::clone` for each.
+pub(super) fn no_members(message: &Message) -> Vec<Option<Value>> {
+    std::iter::repeat_with(|| None).take(message.flat_len()).collect()
+}
+
 /// Builds the object from its members, which are ordered as in [`Message::flat`].
 pub(super) fn object(message: &Message, head: Head, members: Vec<Option<Value>>) -> Map<String, Value> {
-    let mut map = Map::new();
+    // Growing a map reallocates both its entries and its index.
+    let mut map = Map::with_capacity(members.iter().flatten().count() + if message.type_meta { 2 } else { 0 });
     for (key, value) in [("kind", head.kind), ("apiVersion", head.api_version)] {
         if let Some(value) = value.filter(|v| !v.is_empty()) {
             map.insert(key.to_owned(), Value::String(value));
@@ -75,7 +81,7 @@ fn zero_scalar(ty: Type) -> Option<Value> {
 
 fn zero_message(message: &Message) -> Option<Value> {
     match message.shape {
-        Shape::Struct => Some(Value::Object(object(message, Head::default(), vec![None; message.flat_len()]))),
+        Shape::Struct => Some(Value::Object(object(message, Head::default(), no_members(message)))),
         Shape::Quantity => Some(Value::String("0".into())),
         Shape::IntOrString => Some(Value::from(0)),
         _ => None,

@@ -65,7 +65,7 @@ fn visit(message: &Message, object: &mut Value, place: &Place<'_>, warnings: &mu
             }
             continue;
         }
-        let (Some(child), Some(value)) = (field.message(), object.get_mut(field.json)) else { continue };
+        let (Some(child), Some(value)) = (field.message(), tree::get_mut(object, field.json)) else { continue };
         match (field.cardinality, value) {
             (Cardinality::List, Value::Array(items)) => {
                 for (index, item) in items.iter_mut().enumerate() {

@@ -102,7 +102,7 @@ pub(super) fn warn(kind: &Kind, object: &Value, warnings: &mut Warnings) {
 
 fn visit(message: &Message, object: &Value, place: &Place<'_>, warnings: &mut Warnings) {
     for Step { field, row } in STEPS.get(&message.id).into_iter().flatten() {
-        let Some(value) = object.get(field.json).filter(|value| !value.is_null()) else { continue };
+        let Some(value) = crate::tree::get(object, field.json).filter(|value| !value.is_null()) else { continue };
         let place = Place::Field(place, field.json);
         match (row, field.message(), field.cardinality) {
             (Some(row), ..) if (row.concerns)(value) => warnings.at(&place.path(), row.text),
