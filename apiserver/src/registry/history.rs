@@ -4,14 +4,18 @@
 //! Invariants: no write waits for the history. The content of Secrets, and of all resources that are encrypted at
 //! rest, is never part of it.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use indexmap::IndexMap;
 use jiff::Timestamp;
 use pintle_api::kinds::Kind;
 use pintle_base::clock;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::mpsc;
 
 use super::{Registry, WriteOptions};
@@ -31,7 +35,21 @@ const NOISY: [(&str, &str); 5] = [
 /// The users of the control plane. Their writes follow from those of others.
 const CONTROL_PLANE: [&str; 4] =
     ["system:apiserver", "system:kube-controller-manager", "system:kube-scheduler", "system:pintle:records"];
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The fields that the history omits: what the cluster maintains, and kubectl's copy of the object.
+const OMITTED: &[Omit] = &[
+    Omit("status", &[]),
+    Omit(
+        "metadata",
+        &[
+            Omit("resourceVersion", &[]),
+            Omit("generation", &[]),
+            Omit("annotations", &[Omit("kubectl.kubernetes.io/last-applied-configuration", &[])]),
+        ],
+    ),
+];
+
+/// A field, and the fields to omit below it. Without any, it is omitted itself.
+struct Omit(&'static str, &'static [Omit]);
 
 pub(super) struct History {
     queue: mpsc::Sender<Change>,
@@ -120,35 +138,76 @@ impl Change {
             Action::Update { before } => ("update", Some(before), Some(&self.object)),
             Action::Delete => ("delete", Some(&self.object), None),
         };
-        let mut line = json!({"name": self.object.name(), "verb": verb, "user": self.user, "manager": self.manager});
-        let Some(before) = before else { return line.to_string() };
-        if let Some(after) = after.filter(|_| is_secret(&self.kind)) {
-            line["keys"] = json!(changed_keys(&before.tree()["data"], &after.tree()["data"]));
+        let mut line =
+            Line { name: self.object.name(), verb, user: &self.user, manager: &self.manager, ..Line::default() };
+        if let Some((before, after)) = before.zip(after).filter(|_| is_secret(&self.kind)) {
+            line.keys = Some(changed_keys(&before.tree()["data"], &after.tree()["data"]));
         }
-        let states = [("before", Some(before)), ("after", after)];
-        let mut states = states.into_iter().filter_map(|(name, state)| Some((name, state?)));
-        if self.is_confidential {
-            line["omitted"] = "confidential".into();
-        } else if states.clone().map(|(_, state)| state.json().len()).sum::<usize>() > limits::HISTORY_CHANGE_BYTES {
-            line["omitted"] = "too large".into();
+        let states = [before, after].map(|state| state.map(|state| state.text(false)));
+        if before.is_some() && self.is_confidential {
+            line.omitted = Some("confidential");
+        } else if states.iter().flatten().map(|json| json.len()).sum::<usize>() > limits::HISTORY_CHANGE_BYTES {
+            line.omitted = Some("too large");
         } else {
-            states.by_ref().for_each(|(name, state)| line[name] = declared(&state.tree()));
+            [line.before, line.after] = states.map(|json| without(&json?, OMITTED));
         }
-        line.to_string()
+        serde_json::to_string(&line).expect("invariant: a line has only strings and valid JSON")
     }
 }
 
-/// The object without what the cluster maintains, and without kubectl's copy of it.
-fn declared(object: &Value) -> Value {
-    let mut object = object.clone();
-    let unwanted = [("", "status"), ("/metadata", "resourceVersion"), ("/metadata", "generation")];
-    for (parent, field) in unwanted.into_iter().chain([("/metadata/annotations", LAST_APPLIED)]) {
-        object.pointer_mut(parent).and_then(Value::as_object_mut).map(|parent| parent.shift_remove(field));
-    }
-    object
+#[derive(Default, Serialize)]
+struct Line<'a> {
+    name: &'a str,
+    verb: &'a str,
+    user: &'a str,
+    manager: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<BTreeSet<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<Box<RawValue>>,
+}
+
+/// Copies a JSON object without some fields; `None` if it is not an object. The others are not decoded, which would cost
+/// about as much as the write itself.
+fn without(json: &[u8], omitted: &[Omit]) -> Option<Box<RawValue>> {
+    let members: IndexMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
+    let kept = members.into_iter().filter_map(|(name, value)| {
+        let changed = match omitted.iter().find(|omit| omit.0 == name) {
+            Some(Omit(_, [])) => return None,
+            Some(Omit(_, below)) => without(value.get().as_bytes(), below),
+            None => None,
+        };
+        Some((name, changed.map_or(Cow::Borrowed(value), Cow::Owned)))
+    });
+    to_raw_value(&kept.collect::<IndexMap<_, _>>()).ok()
 }
 
 fn changed_keys(before: &Value, after: &Value) -> BTreeSet<String> {
     let keys = [before, after].into_iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys);
     keys.filter(|key| before[key] != after[key]).take(limits::HISTORY_KEYS).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_listed_fields_are_omitted() {
+        let declared = |object: &Value| without(object.to_string().as_bytes(), OMITTED).map(|json| json.to_string());
+        let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": "{}", "a\"b": "\n"});
+        let metadata = json!({"name": "a", "generation": 2, "annotations": annotations, "resourceVersion": "7"});
+        let expected = json!({"metadata": {"name": "a", "annotations": {"a\"b": "\n"}}, "spec": {"status": 1}});
+        assert_eq!(
+            declared(&json!({"metadata": metadata, "status": {}, "spec": {"status": 1}})),
+            Some(expected.to_string())
+        );
+        let odd = json!({"metadata": {"annotations": null}});
+        assert_eq!(declared(&odd), Some(odd.to_string()));
+    }
 }
