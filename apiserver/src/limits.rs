@@ -270,7 +270,7 @@ pub const CERTIFICATE_IN_USE: i64 = 7 * 86_400;
 /// Maximum number of users tracked for expiring certificates. An alert names only a few.
 pub const CERTIFICATES_EXPIRING: usize = 100;
 /// Idle connections pooled per peer server for collecting metrics and logs: as many as are used concurrently.
-pub const COLLECTING_CONNECTIONS: usize = 8;
+pub const COLLECTING_CONNECTIONS: usize = 64;
 
 /// Changes that wait to be written to the object history. Further ones are missing from it.
 pub(crate) const HISTORY_QUEUE: usize = 4096;

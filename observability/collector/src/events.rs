@@ -45,7 +45,20 @@ impl EventCollector {
         if !self.records.storage.has_free_space() {
             return Ok(());
         }
-        let mut version = self.list().await?;
+        // A large cluster has hundreds of thousands of Events, too many to list after each restart.
+        let cursor = self.cursor().await?;
+        if !cursor.is_empty() {
+            match self.watch(cursor).await {
+                Err(error) if needs_list(&*error) => tracing::debug!(%error, "cannot resume the watch of events"),
+                ended => return ended,
+            }
+        }
+        let version = self.list().await?;
+        self.watch(version).await
+    }
+
+    /// Stores the changes after `version`, until an error.
+    async fn watch(&self, mut version: String) -> Outcome {
         loop {
             let watch = self.events.watch(&WatchParams::default(), &version).await?;
             let mut changes = std::pin::pin!(watch.ready_chunks(limits::EVENTS));
@@ -59,7 +72,7 @@ impl EventCollector {
                         }
                         WatchEvent::Bookmark(mark) => version = mark.metadata.resource_version,
                         WatchEvent::Deleted(_) => (),
-                        WatchEvent::Error(status) => return Err(status.message.into()),
+                        WatchEvent::Error(status) => return Err(kube::Error::Api(status).into()),
                     }
                 }
                 self.store(version.clone(), &events).await?;
@@ -107,6 +120,11 @@ impl EventCollector {
     }
 }
 
+/// Whether a watch has failed because its resourceVersion is compacted, or is ahead of a restored store.
+fn needs_list(error: &(dyn Error + 'static)) -> bool {
+    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if matches!(status.code, 410 | 504))
+}
+
 fn line(event: &Event, now: i64) -> EventLine {
     let (about, series) = (&event.involved_object, event.series.as_ref());
     let times = [
@@ -145,5 +163,33 @@ mod tests {
         assert_eq!([lines[0].at, lines[1].at], [1_000_000_000, 5_000_000_000]);
         assert!(!lines[0].text.contains('\n'));
         assert_eq!(serde_json::from_str::<serde_json::Value>(&lines[0].text).expect("JSON")["message"], "one\ntwo");
+    }
+
+    /// Returns the requests of a collector whose cursor is 7, and whose watches fail with `code`.
+    async fn requests_after_a_restart(code: u16) -> Vec<String> {
+        let requests = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let log = Arc::clone(&requests);
+        let clients = crate::testing::clients(move |query| {
+            let version = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion="));
+            log.lock().push(version.map_or("list".to_owned(), |version| format!("watch {version}")));
+            match version {
+                Some(_) => json!({"type": "ERROR", "object": {"status": "Failure", "code": code}}),
+                None => json!({"metadata": {"resourceVersion": "9"}, "items": []}),
+            }
+        });
+        let directory = tempfile::tempdir().expect("directory");
+        let records = Records::new(directory.path().into(), crate::Options::default());
+        let collector = EventCollector { records, events: Api::all(clients.unfenced()) };
+        collector.store("7".to_owned(), &[Event::default()]).await.expect("stored");
+        assert!(collector.follow().await.is_err());
+        requests.lock().clone()
+    }
+
+    #[tokio::test]
+    async fn events_are_listed_only_if_the_watch_cannot_resume() {
+        assert_eq!(requests_after_a_restart(429).await, ["watch 7"]);
+        for code in [410, 504] {
+            assert_eq!(requests_after_a_restart(code).await, ["watch 7", "list", "watch 9"]);
+        }
     }
 }

@@ -27,11 +27,13 @@ mod pull;
 mod reports;
 mod routes;
 mod rules;
+mod sample_batch;
 mod scrape;
-mod shared_scrapes;
 mod state;
 mod storage;
 mod targets;
+#[cfg(test)]
+mod testing;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -212,7 +214,7 @@ pub struct Records {
     alerts: Mutex<alerts::Report>,
     reports: Mutex<reports::Reports>,
     export: export::Export,
-    scrapes: shared_scrapes::SharedScrapes,
+    scrapes: scrape::SharedScrapes,
     /// Set when the collector starts.
     recorder: OnceLock<Recorder>,
     /// Permits for concurrent queries.

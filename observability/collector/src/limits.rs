@@ -21,6 +21,10 @@ pub const SERIES: usize = 1_000_000;
 pub const NODE_SERIES: usize = 30_000;
 /// The size limit of one scrape response.
 pub const SCRAPE_BYTES: usize = 16 << 20;
+/// The moments per interval at which nodes are scraped. With 5,000 nodes and three servers, each has about one batch per server.
+pub const SCRAPE_SLOTS: u32 = 60;
+/// The nodes whose scrapes are passed to another server, and stored, together. Their names must fit into a URI.
+pub const SCRAPE_BATCH: usize = 48;
 /// How long a node's scrape is kept for other servers, whose clocks may differ by this much.
 pub const SCRAPE_SHARED: Duration = Duration::from_secs(3);
 /// A sample this close to its scrape time gets the scrape's timestamp, which takes no extra bytes.
@@ -156,6 +160,8 @@ pub const QUERIES: usize = 3;
 pub const TENANT_QUERIES: usize = 2;
 /// Queries of one tenant that run or wait; further ones get 429. A large Grafana dashboard sends some 50 at once.
 pub const TENANT_QUERIES_QUEUED: usize = 100;
+/// The niceness of the child process, so that the control plane gets the CPU first; and that of its queries.
+pub const PROCESS_NICENESS: i32 = 5;
 pub const QUERY_NICENESS: i32 = 10;
 /// The query timeout, which matches Grafana's.
 pub const QUERY_TIME: Duration = Duration::from_secs(30);

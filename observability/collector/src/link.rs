@@ -29,14 +29,16 @@ pub(crate) enum Location {
 pub(crate) enum Payload<'a> {
     None,
     One(&'a [u8]),
-    /// Chunks of whole frames.
-    Frames(mpsc::Receiver<Vec<u8>>),
+    /// Frames, of which none is empty.
+    Many(Vec<&'a [u8]>),
+    /// Such frames, as they are produced.
+    Stream(mpsc::Receiver<Vec<u8>>),
 }
 
 impl<'a> Payload<'a> {
     /// An empty response is a successful scrape, but an empty frame is no payload.
-    pub fn of_scrape(response: Option<&'a [u8]>) -> Self {
-        response.map_or(Self::None, |text| Self::One(if text.is_empty() { b"\n" } else { text }))
+    pub fn of_scrapes(responses: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        Self::Many(responses.into_iter().map(|text| if text.is_empty() { b"\n" } else { text }).collect())
     }
 }
 
@@ -103,9 +105,14 @@ async fn exchange(
     match payload {
         Payload::None | Payload::One([]) => (),
         Payload::One(frame) => write_frame(&mut stream, frame).await?,
-        Payload::Frames(mut chunks) => {
-            while let Some(chunk) = chunks.recv().await {
-                stream.write_all(&chunk).await?;
+        Payload::Many(frames) => {
+            for frame in frames {
+                write_frame(&mut stream, frame).await?;
+            }
+        }
+        Payload::Stream(mut frames) => {
+            while let Some(frame) = frames.recv().await {
+                write_frame(&mut stream, &frame).await?;
             }
         }
     }

@@ -23,15 +23,17 @@ pub(crate) type Parameters = Vec<(String, String)>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// Stores a scrape. The payload is the target's response, if there was one. Without a response, a target that
-    /// `exists` is recorded as down. Returns the number of refused samples.
-    Scrape {
-        target: Target,
+    /// Stores scrapes, with one payload frame per response. Returns the number of refused samples of each target.
+    Scrapes {
         at: Millis,
-        exists: bool,
-        seconds: f64,
+        targets: Vec<TargetScrape>,
     },
-    /// Stores the object metrics, one [`Sample`] per payload frame. Returns the number of refused samples.
+    /// Ends the series of targets that no longer exist.
+    EndTargets {
+        at: Millis,
+        targets: Vec<Target>,
+    },
+    /// Stores the object metrics, one [batch](crate::sample_batch) per payload frame. Returns the number of refused samples.
     ScrapeObjects {
         at: Millis,
     },
@@ -122,6 +124,14 @@ impl Kind {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TargetScrape {
+    pub target: Target,
+    pub seconds: f64,
+    /// Without a response, the target is recorded as down.
+    pub has_response: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PodScrape {
     /// The labels of the endpoint.
     pub labels: Labels,
@@ -204,38 +214,6 @@ impl ActiveAlert {
     }
 }
 
-/// One object metric. A large cluster has a million, so they are not sent as JSON.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Sample<'a> {
-    pub name: &'a str,
-    pub labels: Vec<(&'a str, &'a str)>,
-    pub value: f64,
-}
-
-impl<'a> Sample<'a> {
-    /// It occurs in no UTF-8 text.
-    const SEPARATOR: u8 = 0xff;
-
-    pub fn encode(name: &str, labels: &[(&str, &str)], value: f64) -> Vec<u8> {
-        let mut frame = [&value.to_be_bytes()[..], name.as_bytes()].concat();
-        for text in labels.iter().flat_map(|(name, value)| [name, value]) {
-            frame.push(Self::SEPARATOR);
-            frame.extend_from_slice(text.as_bytes());
-        }
-        frame
-    }
-
-    pub fn decode(frame: &'a [u8]) -> Option<Self> {
-        let (value, texts) = frame.split_first_chunk()?;
-        let mut texts = texts.split(|byte| *byte == Self::SEPARATOR).map(|text| std::str::from_utf8(text).ok());
-        let mut sample = Self { name: texts.next()??, labels: Vec::new(), value: f64::from_be_bytes(*value) };
-        while let Some(name) = texts.next() {
-            sample.labels.push((name?, texts.next()??));
-        }
-        Some(sample)
-    }
-}
-
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct EventLine {
     pub namespace: String,
@@ -296,16 +274,4 @@ pub(crate) fn read_frame(input: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut frame = vec![0; length(header)?];
     input.read_exact(&mut frame)?;
     Ok(frame)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_sample_keeps_any_text_and_value() {
-        let sample = Sample { name: "a", labels: vec![("empty", ""), ("b", "\0\n\"\u{ff}")], value: f64::INFINITY };
-        assert_eq!(Sample::decode(&Sample::encode(sample.name, &sample.labels, sample.value)), Some(sample));
-        assert_eq!(Sample::decode(b"12345678name\xfflabel"), None);
-    }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pintle_api::status::Status;
-use pintle_base::{clock, priority};
+use pintle_base::priority;
 use pintle_metrics::exposition::{CONTENT_TYPE, Kind, Writer};
 use pintle_metrics::series::Millis;
 use tokio::sync::oneshot;
@@ -16,9 +16,10 @@ use crate::link::Payload;
 use crate::names::{JSON, RECORDS};
 use crate::permissions::Permissions;
 use crate::protocol::{self, Call, Callback, Parameters};
+use crate::scrape::nodes::Round;
 use crate::state::Objects;
 use crate::storage::{blocking, not_retained};
-use crate::{Cluster, Records, Target, Visitor, limits, scrape, shared_scrapes};
+use crate::{Cluster, Records, Visitor, limits};
 
 const PROMETHEUS: &str = "/pintle/v1/prometheus";
 const LOKI: &str = "/pintle/v1/loki";
@@ -132,14 +133,12 @@ impl Records {
                 let server = Arc::clone(&cluster.server);
                 blocking(move || Ok(server.store_metrics().into_bytes())).await
             }
-            "/scrape" => {
-                let node = parameter("node");
-                if !cluster.has(&Target::Node(node.to_owned())) {
-                    return Err(Status::no_such_path());
+            "/scrapes" => {
+                let nodes: Vec<&str> = parameter("nodes").split(',').collect();
+                if nodes.len() > limits::SCRAPE_BATCH {
+                    return Err(Status::bad_request(format!("more than {} nodes", limits::SCRAPE_BATCH)));
                 }
-                let deadline = clock::now() + scrape::scrape_timeout(self.options.interval);
-                let scraped = scrape::shared(self, cluster, node, time("at")?, deadline).await;
-                shared_scrapes::encode(&scraped).map_err(io::Error::other)
+                Round::new(self, cluster, time("at")?).respond(&nodes).await
             }
             "/gaps" => {
                 metrics()?;

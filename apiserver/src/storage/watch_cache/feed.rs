@@ -63,6 +63,7 @@ pub async fn run(cache: Arc<Cache>, store: Store, history: i64, stop: Cancellati
 
 async fn follow(cache: &Cache, store: &Store, history: i64) -> Result<(), FeedError> {
     let newest = store.read_barrier().await.map_err(FeedError::Read)?;
+    tracing::info!("filling the watch cache");
     let history = history * (1 + count_nodes(store).await? / limits::HISTORY_NODES);
     let past = (newest - history).max(store.compact_revision()).max(1);
     let state = match fill(cache, store, past).await {

@@ -99,7 +99,7 @@ impl Scraper {
         let seconds = began.elapsed().as_secs_f64();
         let call = Call::ScrapePod(PodScrape { labels: endpoint.labels.clone(), at, seconds, budget });
         let stored =
-            records.link.write::<Result<(), String>>(call, Payload::of_scrape(text.as_deref().ok()), &|_| None).await;
+            records.link.write::<Result<(), String>>(call, Payload::of_scrapes(text.as_deref().ok()), &|_| None).await;
         let error = text.err().or_else(|| stored.map_or_else(|status| Some(status.message), Result::err));
         let url = endpoint.url.as_ref().map_or_else(|_| endpoint.labels["instance"].clone(), Url::to_string);
         (endpoint, TargetReport { url, at, seconds, error })

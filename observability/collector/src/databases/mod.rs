@@ -86,10 +86,8 @@ impl Databases {
     fn handle(&self, call: Call, caller: &Arc<Caller>) -> Result<Response, Status> {
         let payload = || caller.only_payload().map_err(failed);
         match call {
-            Call::Scrape { target, at, exists, seconds } => {
-                let (tsdb, seconds) = (self.metrics.open()?, exists.then_some(seconds));
-                result(samples::store_scrape(tsdb, &target, at, seconds, payload()?.as_deref()))
-            }
+            Call::Scrapes { at, targets } => result(samples::store_scrapes(self.metrics.open()?, at, &targets, caller)),
+            Call::EndTargets { at, targets } => result(samples::end_targets(self.metrics.open()?, at, &targets)),
             Call::ScrapePod(scrape) => {
                 result(apps::store(self.metrics.open()?, &self.budgets, &scrape, payload()?.as_deref()))
             }

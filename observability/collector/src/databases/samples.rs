@@ -11,8 +11,8 @@ use pintle_metrics::tsdb::Tsdb;
 
 use super::caller::Caller;
 use crate::names::{SERVER_JOB, STATE_JOB};
-use crate::protocol::Sample;
-use crate::{Target, limits};
+use crate::protocol::TargetScrape;
+use crate::{Target, limits, sample_batch};
 
 /// A scrape job: the prefixes of its metric names, and its labels.
 type Job = (&'static [&'static str], &'static [(&'static str, &'static str)]);
@@ -39,22 +39,26 @@ const DROPPED: [&str; 2] = ["id", "name"];
 /// Receives a sample: its labels including the name, its own timestamp if any, and its value.
 type Add<'a> = &'a mut dyn FnMut(&[(&str, &str)], Option<Millis>, f64);
 
-/// Stores a target's response, which took `seconds`. Without them the target no longer exists, and all its series end.
-/// Returns the number of refused samples.
-pub(super) fn store_scrape(
+/// Stores the responses of `targets` as they arrive. Returns the number of refused samples of each.
+pub(super) fn store_scrapes(
     tsdb: &Tsdb,
-    target: &Target,
     at: Millis,
-    seconds: Option<f64>,
-    text: Option<&[u8]>,
-) -> io::Result<usize> {
-    let counts = tsdb.scrape(&target.to_string(), at, |scrape| {
-        if let Some(seconds) = seconds {
-            let text = text.and_then(|text| std::str::from_utf8(text).ok());
-            samples(target, text, (at, seconds), &mut |labels, at, value| scrape.add(labels, at, value));
-        }
-    });
-    Ok(counts?.refused)
+    targets: &[TargetScrape],
+    caller: &Caller,
+) -> io::Result<Vec<usize>> {
+    let store = |TargetScrape { target, seconds, has_response }: &TargetScrape| {
+        let response = if *has_response { caller.payload()? } else { None };
+        let text = response.as_deref().and_then(|text| std::str::from_utf8(text).ok());
+        let counts = tsdb.scrape(&target.to_string(), at, |scrape| {
+            samples(target, text, (at, *seconds), &mut |labels, at, value| scrape.add(labels, at, value));
+        });
+        Ok(counts?.refused)
+    };
+    targets.iter().map(store).collect()
+}
+
+pub(super) fn end_targets(tsdb: &Tsdb, at: Millis, targets: &[Target]) -> io::Result<()> {
+    targets.iter().try_for_each(|target| tsdb.scrape(&target.to_string(), at, |_| ()).map(drop))
 }
 
 /// Stores the object metrics as they arrive. Returns the number of refused samples.
@@ -63,10 +67,8 @@ pub(super) fn store_objects(tsdb: &Tsdb, at: Millis, caller: &Caller) -> io::Res
     let counts = tsdb.scrape(STATE_JOB, at, |scrape| {
         let mut frames = std::iter::from_fn(|| caller.payload().transpose());
         received = frames.try_for_each(|frame| {
-            let frame = frame?;
-            let Sample { name, labels, value } = Sample::decode(&frame).ok_or(io::ErrorKind::InvalidData)?;
-            scrape.add(&[&[(NAME, name)], &labels[..], &[("job", STATE_JOB)]].concat(), None, value);
-            io::Result::Ok(())
+            sample_batch::decode(&frame?, ("job", STATE_JOB), |labels, value| scrape.add(labels, None, value))
+                .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
         });
     });
     received.and(counts).map(|counts| counts.refused)

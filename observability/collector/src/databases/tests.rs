@@ -8,7 +8,7 @@ use pintle_metrics::series::{Matcher, Source as _};
 
 use super::*;
 use crate::link::{Link, Location, Payload};
-use crate::protocol::Callback;
+use crate::protocol::{Callback, TargetScrape};
 
 /// `data/version-1` has a sealed and an open part of each kind, as the first version of their formats wrote them.
 #[test]
@@ -63,9 +63,10 @@ fn slow_query() -> Call {
 async fn a_query_sees_what_the_server_permits() {
     let directory = tempfile::tempdir().expect("directory");
     let (_, link) = linked(directory.path(), &Options::default());
-    let call = Call::Scrape { target: Target::Node("w1".into()), at: now_millis(), exists: true, seconds: 0.0 };
+    let targets = vec![TargetScrape { target: Target::Node("w1".into()), seconds: 0.0, has_response: true }];
+    let call = Call::Scrapes { at: now_millis(), targets };
     let text = b"container_a{namespace=\"own\"} 1\ncontainer_a{namespace=\"other\"} 2\n";
-    assert_eq!(link.write::<usize>(call, Payload::One(text), &|_| None).await, Ok(0));
+    assert_eq!(link.write::<Vec<usize>>(call, Payload::One(text), &|_| None).await, Ok(vec![0]));
     let answers = |callback| {
         matches!(callback, Callback::MayGet(path) if path == "/api/v1/namespaces/own/pods").then(|| "yes".to_owned())
     };

@@ -12,7 +12,7 @@ use std::{process, thread};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::getppid;
-use pintle_base::rng;
+use pintle_base::{priority, rng};
 
 use super::Settings;
 use super::watchdog::Watchdog;
@@ -28,6 +28,8 @@ pub fn run_child() -> io::Result<()> {
     // A terminal and systemd signal all of a server's processes, but the server stops this one itself.
     SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]).thread_block()?;
     nix::sys::prctl::set_name(c"pintle-records")?;
+    // Threads inherit it.
+    priority::set_niceness(limits::PROCESS_NICENESS);
     // The inherited value protects the server from the OOM killer, which must choose this process instead.
     if let Err(error) = fs::write("/proc/self/oom_score_adj", "1000") {
         tracing::warn!(%error, "cannot raise oom_score_adj; the OOM killer may choose the server before this process");

@@ -195,6 +195,11 @@ fn of_service(
     Ok(if preferred(&first.node) { first } else { backends.find(|backend| preferred(&backend.node)).unwrap_or(first) })
 }
 
+/// The API of a node's agent, which is reached through its session.
+pub(super) fn of_agent(node: &str) -> Backend {
+    Backend::new(node, None, "", 0, false)
+}
+
 fn of_node(node: &Value, proxy_id: ProxyId<'_>) -> Result<Backend, Status> {
     let address = items(node, "/status/addresses").find(|address| text(address, "/type") == "InternalIP");
     let address = address.map_or("", |address| text(address, "/address"));

@@ -65,7 +65,12 @@ pub(super) async fn serve(
     // The forwarding server chose an endpoint behind this one. Choosing freely again would bounce the request between
     // servers.
     let preferred = |node: &str| call.passes == 0 || node_streams.sessions.holds(node);
-    let backend = backend::find(&*node_streams.lister, &info.resource, &info.namespace, &info.name, preferred).await?;
+    let is_collecting = forward::is_from_collector(&request);
+    // Decoding the Node would be much of a scrape's cost, and the agent's own API needs nothing of it.
+    let backend = match is_collecting && info.resource == "nodes" && node_streams.sessions.holds(&info.name) {
+        true => backend::of_agent(&info.name),
+        false => backend::find(&*node_streams.lister, &info.resource, &info.namespace, &info.name, preferred).await?,
+    };
     let path = request.uri().path().to_owned();
     let (prefix, rest) = path.split_at(request::proxied(&path).unwrap_or(path.len()));
     let is_upgrade = is_upgrade(request.headers());
@@ -76,7 +81,7 @@ pub(super) async fn serve(
         add_client(&mut request);
     }
     let kubelet = Kubelet::find(node_streams, &backend.node);
-    let holder = match (&kubelet, forward::is_from_collector(&request)) {
+    let holder = match (&kubelet, is_collecting) {
         (Some(_), _) => None,
         // A collector retries by itself, so it waits neither for a reconnecting agent nor for the leader.
         (None, true) => node_streams.holder(&backend.node, call.passes, Read::Local).await?,
