@@ -8,6 +8,14 @@ use std::time::Duration;
 /// out users' requests.
 pub const WORKERS: usize = 5;
 
+/// The latest changes that each controller of a follower remembers. After a failover, it reconciles them before all others.
+pub(crate) const RECENT_KEYS: usize = 64;
+
+/// After a controller of a new leader has listed its keys, the next one waits this many times as long as that took.
+pub(crate) const RESYNC_PAUSE_FACTOR: u32 = 3;
+/// The longest such pause, in case the process was stopped meanwhile.
+pub(crate) const RESYNC_PAUSE_MAX: Duration = Duration::from_millis(500);
+
 /// Longest backoff for a key that keeps failing, as upstream. The shorter one applies where users wait for the result:
 /// namespace deletion and Jobs.
 pub const RETRY_LONGEST: Duration = Duration::from_secs(1000);

@@ -243,8 +243,8 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
             while let Some(key) = self.next().await {
                 work(key.clone()).await;
                 self.done(&key);
-                // Most reconciles of a resync never wait, and would hold the thread until the queue is empty.
-                tokio::task::coop::consume_budget().await;
+                // Most reconciles of a resync never wait. Tokio's budget would let 128 of them hold the thread.
+                tokio::task::yield_now().await;
             }
             self.inner.changed.notify_one(); // closing stores one permit only: wake the next worker
         };

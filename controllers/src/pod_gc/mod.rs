@@ -8,7 +8,7 @@
 
 pub mod plan;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -83,8 +83,8 @@ impl PodGc {
         now: Instant,
         lead: &Lead,
     ) -> BTreeSet<String> {
-        let named = all.iter().filter_map(|pod| plan::node_of(pod));
-        let missing = named.filter(|name| self.node(name).is_none()).map(str::to_owned).collect();
+        let named: HashSet<&str> = all.iter().filter_map(|pod| plan::node_of(pod)).collect();
+        let missing = named.into_iter().filter(|name| self.node(name).is_none()).map(str::to_owned).collect();
         let nodes: Api<Node> = Api::all(lead.client.clone());
         let mut gone = BTreeSet::new();
         for name in quarantine.step(&missing, now) {

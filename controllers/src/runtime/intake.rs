@@ -1,18 +1,23 @@
-//! Where event handlers put keys: the work queue of the present term, or nowhere while not leading.
+//! Where event handlers put keys: the work queue of the present term, or a short list of the latest ones while not
+//! leading.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, ObjectEvent, SharedReflector, WorkQueue};
 
+use crate::limits;
 use crate::replaceable::Replaceable;
 
 /// A handle to the current term's work queue. Cheap to clone; clones share the queue.
 #[derive(Clone, Default)]
 pub struct Intake {
     queue: Arc<RwLock<Option<WorkQueue<Key>>>>,
+    /// The latest keys that were added without a queue, newest first.
+    recent: Arc<Mutex<VecDeque<Key>>>,
 }
 
 /// Closes the intake and its queue when the term ends, however it ends.
@@ -32,10 +37,20 @@ impl Intake {
         Open(self)
     }
 
+    /// Returns the keys that the previous leader is least likely to have reconciled, newest first.
+    pub(super) fn take_recent(&self) -> Vec<Key> {
+        std::mem::take(&mut *self.recent.lock()).into()
+    }
+
     /// Enqueues `key`.
     pub fn add(&self, key: Key) {
         if let Some(queue) = &*self.queue.read() {
-            queue.add(key);
+            return queue.add(key);
+        }
+        let mut recent = self.recent.lock();
+        if recent.front() != Some(&key) {
+            recent.truncate(limits::RECENT_KEYS - 1);
+            recent.push_front(key);
         }
     }
 

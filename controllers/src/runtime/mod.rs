@@ -4,7 +4,8 @@
 //! write.
 //!
 //! Invariants: handlers are registered once; queues, workers and clients live for one term. A term begins when the
-//! caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes.
+//! caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes. Each controller
+//! reconciles recent and new changes at once, and all of its keys when its turn comes ([`resync`]).
 
 mod delete;
 mod error;
@@ -16,6 +17,9 @@ mod kinds;
 mod owned_pods;
 pub mod ownership;
 pub mod pods;
+mod resync;
+#[cfg(test)]
+mod tests;
 mod written;
 
 use std::future::Future;
@@ -39,6 +43,7 @@ pub use intake::Intake;
 pub use kinds::Kinds;
 pub use owned_pods::PodOwner;
 pub(crate) use owned_pods::{Failure, OwnedPods, availability_delay, offer, owner_of, pause};
+use resync::Turns;
 pub use written::Written;
 
 use crate::limits;
@@ -102,7 +107,7 @@ pub trait Controller: Send + Sync + 'static {
 /// Something that runs while leading.
 trait Led: Send + Sync {
     fn name(&self) -> &'static str;
-    fn lead(self: Arc<Self>, lead: Lead) -> BoxFuture<'static, ()>;
+    fn lead(self: Arc<Self>, lead: Lead, turn: resync::Turn) -> BoxFuture<'static, ()>;
 }
 
 /// The controllers of this process.
@@ -155,8 +160,9 @@ impl Runtime {
         self.context.reflectors.ready().await;
         self.context.reflectors.catch_up().await;
         tracing::info!(term, controllers = self.led.len(), waited = ?started.elapsed(), "controllers lead");
+        let mut turns = Turns::default();
         for led in &self.led {
-            tasks.spawn(Arc::clone(led).lead(lead.clone()));
+            tasks.spawn(Arc::clone(led).lead(lead.clone(), turns.take()));
         }
         while let Some(ended) = tasks.join_next().await {
             match ended {
@@ -202,14 +208,15 @@ impl Led for Keyed {
         self.name
     }
 
-    fn lead(self: Arc<Self>, lead: Lead) -> BoxFuture<'static, ()> {
+    fn lead(self: Arc<Self>, lead: Lead, turn: resync::Turn) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.controller.begin();
             let queue = WorkQueue::named(self.name);
             // Open the queue before adding all keys: an event in between causes at worst a second reconcile.
             let _open = self.intake.open(queue.clone());
-            queue.resync(self.controller.all());
-            queue.drain(self.workers, |key| self.work(key, &queue, &lead)).await;
+            queue.resync(self.intake.take_recent());
+            let resync = turn.run(|| queue.resync(self.controller.all()));
+            tokio::join!(resync, queue.drain(self.workers, |key| self.work(key, &queue, &lead)));
         })
     }
 }
@@ -253,8 +260,9 @@ where
         self.name
     }
 
-    fn lead(self: Arc<Self>, lead: Lead) -> BoxFuture<'static, ()> {
+    fn lead(self: Arc<Self>, lead: Lead, turn: resync::Turn) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            turn.run(|| ()).await;
             (self.run)(lead).await;
             tracing::debug!(controller = self.name(), "loop ended before its term");
         })
