@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pintle_api::family::{self, Family};
 use pintle_base::{clock, rng};
 use pintle_proto::cri_v1 as api;
@@ -34,6 +34,8 @@ struct State {
     range: Option<(u32, u32)>,
     used: BTreeMap<u32, String>,
     next: u32,
+    /// The result of [`State::hash`], and the time at which a container exits by itself and changes it.
+    hashed: Option<(u64, i64)>,
 }
 
 struct SimulatedSandbox {
@@ -71,6 +73,22 @@ fn matches(labels: &HashMap<String, String>, pod_uid: Option<&str>) -> bool {
 }
 
 impl State {
+    /// Hashes the states of sandboxes and containers. It is cached, because thousands of nodes ask every second.
+    fn hash(&mut self, now: i64) -> u64 {
+        if let Some((hash, _)) = self.hashed.filter(|(_, next_exit)| now < *next_exit) {
+            return hash;
+        }
+        let mut hasher = DefaultHasher::new();
+        self.sandboxes.values().for_each(|sandbox| (sandbox.created_at, sandbox.ready).hash(&mut hasher));
+        for container in self.containers.values_mut() {
+            container.pass(now);
+            (container.created_at, container.state).hash(&mut hasher);
+        }
+        let next_exit = self.containers.values().filter_map(|container| Some(container.next_exit()?.0)).min();
+        self.hashed = Some((hasher.finish(), next_exit.unwrap_or(i64::MAX)));
+        hasher.finish()
+    }
+
     /// Allocates the next free address round-robin, as host-local does, so that addresses are not reused at once.
     fn allocate(&mut self, owner: &str) -> Option<Ipv4Addr> {
         let (first, last) = self.range?;
@@ -98,6 +116,12 @@ impl State {
 }
 
 impl SimulatedRuntime {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        state.hashed = None;
+        state
+    }
+
     /// Sets the CIDR (`10.244.3.0/24`) that new sandboxes get addresses from. An invalid one is ignored.
     pub fn set_pod_cidr(&self, cidr: &str) {
         let parse = || {
@@ -111,7 +135,7 @@ impl SimulatedRuntime {
         // IPv6 addresses are derived from IPv4 ones, which without IPv4 are only numbers.
         let is_ipv6_only = cidr.parse::<ipnet::Ipv6Net>().is_ok();
         if let Some(range) = parse().or(is_ipv6_only.then_some((2, u16::MAX.into()))) {
-            let mut state = self.state.lock();
+            let mut state = self.lock();
             state.is_ipv6_only = is_ipv6_only;
             (state.range, state.second) = (Some(range), Family::V6.part(cidr).and_then(|block| block.parse().ok()));
         }
@@ -158,18 +182,12 @@ impl Runtime for SimulatedRuntime {
     }
 
     fn state(&self) -> Option<u64> {
-        let (mut state, now, mut hasher) = (self.state.lock(), nanos(), DefaultHasher::new());
-        state.sandboxes.values().for_each(|sandbox| (sandbox.created_at, sandbox.ready).hash(&mut hasher));
-        for container in state.containers.values_mut() {
-            container.pass(now);
-            (container.created_at, container.state).hash(&mut hasher);
-        }
-        Some(hasher.finish())
+        Some(self.state.lock().hash(nanos()))
     }
 
     async fn run_sandbox(&self, config: api::PodSandboxConfig, _handler: &str) -> Result<String, RuntimeError> {
         let id = rng::uuid().replace('-', "");
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let network = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let network = network.and_then(|context| context.namespace_options.as_ref()).map(|options| options.network);
         let address = if network == Some(api::NamespaceMode::Node as i32) {
@@ -187,7 +205,7 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let Some(sandbox) = state.sandboxes.get_mut(id) else { return Ok(()) };
         sandbox.ready = false;
         if let Some(address) = sandbox.address.take() {
@@ -202,14 +220,14 @@ impl Runtime for SimulatedRuntime {
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
         self.stop_sandbox(id).await?;
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         state.sandboxes.remove(id);
         state.containers.retain(|_, container| container.sandbox_id != id);
         Ok(())
     }
 
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<api::PodSandbox>, RuntimeError> {
-        let state = self.state.lock();
+        let state = self.lock();
         let ours = state.sandboxes.iter().filter(|(_, sandbox)| matches(&sandbox.config.labels, pod_uid));
         Ok(ours
             .map(|(id, sandbox)| api::PodSandbox {
@@ -225,7 +243,7 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn sandbox(&self, id: &str) -> Result<Sandbox, RuntimeError> {
-        let state = self.state.lock();
+        let state = self.lock();
         let missing = || RuntimeError::NotFound { call: "PodSandboxStatus", message: id.to_owned() };
         let sandbox = state.sandboxes.get(id).ok_or_else(missing)?;
         let mut second = state.second_address(sandbox);
@@ -250,7 +268,7 @@ impl Runtime for SimulatedRuntime {
         config: api::ContainerConfig,
         _sandbox: api::PodSandboxConfig,
     ) -> Result<String, RuntimeError> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if !state.sandboxes.get(sandbox_id).is_some_and(|sandbox| sandbox.ready) {
             return Err(RuntimeError::NotFound { call: "CreateContainer", message: sandbox_id.to_owned() });
         }
@@ -271,7 +289,7 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let container = state.container("StartContainer", id)?;
         container.state = api::ContainerState::ContainerRunning;
         container.started_at = nanos();
@@ -279,14 +297,14 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn stop_container(&self, id: &str, _grace: Duration) -> Result<(), RuntimeError> {
-        if let Some(container) = self.state.lock().containers.get_mut(id) {
+        if let Some(container) = self.lock().containers.get_mut(id) {
             container.stop(nanos());
         }
         Ok(())
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
-        self.state.lock().containers.remove(id);
+        self.lock().containers.remove(id);
         Ok(())
     }
 
@@ -310,7 +328,7 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<api::Container>, RuntimeError> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let now = nanos();
         state.containers.values_mut().for_each(|container| container.pass(now));
         let ours = state.containers.iter().filter(|(_, container)| matches(&container.config.labels, pod_uid));
@@ -331,7 +349,7 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn container(&self, id: &str) -> Result<api::ContainerStatus, RuntimeError> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let container = state.container("ContainerStatus", id)?;
         container.pass(nanos());
         let exited = container.state == api::ContainerState::ContainerExited;
@@ -422,15 +440,15 @@ impl SimulatedContainer {
 
     /// Advances the container to `now`.
     fn pass(&mut self, now: i64) {
-        if self.state != api::ContainerState::ContainerRunning {
-            return;
+        if let Some((end, code)) = self.next_exit().filter(|(end, _)| *end <= now) {
+            self.exit(end, code);
         }
-        if let Some((seconds, code)) = self.end {
-            let end = self.started_at.saturating_add(seconds.saturating_mul(1_000_000_000));
-            if end <= now {
-                self.exit(end, code);
-            }
-        }
+    }
+
+    /// When a running container will exit by itself, and with which code.
+    fn next_exit(&self) -> Option<(i64, i32)> {
+        let (seconds, code) = self.end.filter(|_| self.state == api::ContainerState::ContainerRunning)?;
+        Some((self.started_at.saturating_add(seconds.saturating_mul(1_000_000_000)), code))
     }
 
     fn image_name(&self) -> String {
