@@ -10,7 +10,7 @@ use crate::kinds::Kind;
 use crate::tree;
 
 fn zeros(kind: &Kind) -> impl Iterator<Item = (&'static str, Value)> {
-    let status = kind.schema().filter(|_| kind.has_status()).and_then(|message| message.field("status")?.message());
+    let status = kind.has_status().then(|| kind.schema()?.field("status")?.message()).flatten();
     let scalars = status.into_iter().flat_map(|status| status.flat()).filter(|field| field.message().is_none());
     scalars.filter_map(|field| Some((field.json, settle::zero(field)?)))
 }

@@ -51,7 +51,7 @@ pub fn apply(kind: &Kind, object: &mut Value) {
         ("resource.k8s.io", "ResourceClaimTemplate") => devices::claim_template(object),
         ("resource.k8s.io", "ResourceSlice") => devices::slice(object),
         (group, name) => {
-            if let Some((.., table)) = other::TABLES.iter().find(|(g, k, _)| *g == group && *k == name) {
+            if let Some((.., table)) = other::TABLES.iter().find(|(g, k, _)| *k == name && *g == group) {
                 rules::apply(object, table);
             }
         }

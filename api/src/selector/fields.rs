@@ -205,7 +205,7 @@ pub fn pointers(kind: &Kind) -> impl Iterator<Item = &'static str> + Clone {
 }
 
 fn own(kind: &Kind) -> &'static [Selectable] {
-    let own = TABLE.iter().find(|(group, of, _)| *group == kind.group() && *of == kind.kind());
+    let own = TABLE.iter().find(|(group, of, _)| kind.is(group, of));
     own.map(|(.., fields)| *fields).unwrap_or_default()
 }
 

@@ -172,7 +172,7 @@ pub(super) fn of(kind: &Kind) -> &'static Row {
     if kind.rules().is_some() {
         return &CUSTOM;
     }
-    ROWS.iter().find(|row| row.group == kind.group() && row.kind == kind.kind()).unwrap_or(&DEFAULT)
+    ROWS.iter().find(|row| kind.is(row.group, row.kind)).unwrap_or(&DEFAULT)
 }
 
 #[cfg(test)]

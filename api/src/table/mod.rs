@@ -75,7 +75,7 @@ fn find(kind: &Kind) -> Option<&'static Table> {
     [workload::TABLES, network::TABLES, cluster::TABLES, storage::TABLES, other::TABLES]
         .into_iter()
         .flatten()
-        .find(|table| table.group == kind.group() && table.kind == kind.kind())
+        .find(|table| kind.is(table.group, table.kind))
 }
 
 static DEFAULT: &[Column] = &[columns::NAME, columns::CREATED_AT];

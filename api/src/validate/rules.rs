@@ -145,7 +145,7 @@ static RULES: &[Rules] = &[
 static NONE: Rules = rules("", "", nothing);
 
 pub(super) fn of(kind: &Kind) -> &'static Rules {
-    RULES.iter().find(|rules| rules.group == kind.group() && rules.kind == kind.kind()).unwrap_or(&NONE)
+    RULES.iter().find(|rules| kind.is(rules.group, rules.kind)).unwrap_or(&NONE)
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub fn of_write(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Warnings::default();
     unenforced::warn(kind, new, &mut warnings);
     ineffective::warn(kind, new, &mut warnings);
-    if let Some(row) = ROWS.iter().find(|row| row.group == kind.group() && row.kind == kind.kind()) {
+    if let Some(row) = ROWS.iter().find(|row| kind.is(row.group, row.kind)) {
         (row.warn)(&Write { kind, new, old }, &mut warnings);
     }
     warnings.0

@@ -96,7 +96,7 @@ pub(super) fn warn(kind: &Kind, object: &Value, warnings: &mut Warnings) {
     let pod = template_of(kind.kind()).and_then(|at| tree::at(object, &format!("{at}/spec")));
     for row in ROWS {
         let concerned = match row.about {
-            About::Some(group, name) => (group, name) == (kind.group(), kind.kind()) && (row.concerns)(object),
+            About::Some(group, name) => kind.is(group, name) && (row.concerns)(object),
             About::Pods => pod.is_some_and(row.concerns),
         };
         if concerned {

@@ -156,9 +156,12 @@ const fn row(
 
 impl Row {
     fn applies_to(&self, review: &Review<'_>) -> bool {
-        let everything = self.resource.is_empty() && (self.group.is_empty() || self.group == review.kind.group());
-        let one = self.group == review.kind.group() && self.resource == review.kind.resource();
-        self.operations.contains(&review.operation) && (everything || one)
+        let is_of_kind = || match (self.group, self.resource) {
+            ("", "") => true,
+            (group, "") => group == review.kind.group(),
+            (group, resource) => resource == review.kind.resource() && group == review.kind.group(),
+        };
+        self.operations.contains(&review.operation) && is_of_kind()
     }
 }
 

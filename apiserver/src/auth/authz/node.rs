@@ -125,7 +125,7 @@ pub(crate) fn allows(lister: &dyn Lister, node: &str, action: &Action<'_>) -> bo
         return path.starts_with(NODE_SERVICE_PREFIX);
     }
     let rows = TABLE.iter().filter(|(group, entry, verbs, _)| {
-        *group == action.group && names(entry, action) && verbs.contains(&action.verb)
+        names(entry, action) && *group == action.group && verbs.contains(&action.verb)
     });
     rows.map(|row| row.3).any(|scope| in_scope(lister, scope, node, action))
 }

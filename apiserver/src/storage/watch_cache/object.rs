@@ -173,7 +173,8 @@ impl Object {
     pub fn decode(slot: Slot, key: &str, revision: i64, stored: &[u8]) -> Result<Self, DecodeError> {
         let kind = keys::stored_kind(slot).map(|kind| &**kind);
         let counted = kind.filter(|kind| codec::has_mandatory_status(kind));
-        let wanted = counted.map(|_| "/status").into_iter().chain(kind.into_iter().flat_map(fields::pointers));
+        // Not `flat_map`, which would look the kind up again in each clone of the iterator.
+        let wanted = counted.map(|_| "/status").into_iter().chain(kind.map(fields::pointers).into_iter().flatten());
         let mut read = text::read(stored, wanted).map_err(DecodeError::Json)?;
         // Earlier releases stored new objects with `status: {}`, which generated clients reject.
         if let Some(kind) = counted
