@@ -4,8 +4,8 @@
 //! detected through the session instead, which closes with the process or goes silent with the machine. The leader runs
 //! this from the directory's changes, so it also notices the nodes of a dead server.
 //!
-//! Invariants: a Lease that was renewed after the session ended is not touched. Time in which nodes wait in the queue
-//! of any server does not count as absence.
+//! Invariants: a Lease that was renewed after the session ended is not touched. Time in which any server is overloaded
+//! does not count as absence.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ struct Absent {
     lease: i64,
 }
 
-/// Releases Leases, and pauses `liveness` while any server has a backlog of nodes. Runs until dropped.
+/// Releases Leases, and pauses `liveness` while any server is overloaded. Runs until dropped.
 pub(crate) async fn run(ctx: &Ctx, liveness: &LivenessClock, term: u64) {
     let directory = Directory::new(ctx.store.clone(), ctx.config.server_id, ctx.config.advertise);
     let releases = async {

@@ -36,7 +36,7 @@ use crate::hooks::Hooks;
 use crate::protocol::request::{self, Query};
 use crate::registry::Registry;
 use crate::storage::watch_cache::{self, Cache};
-use crate::subresources::node_session::directory::Directory;
+use crate::subresources::node_session::{self, directory::Directory};
 use crate::types::{Body, Decision, UserInfo};
 use crate::{controllers, limits};
 pub use collector::Collector;
@@ -50,6 +50,7 @@ pub struct ApiServer {
     /// `None` if the server was built with custom hooks.
     issuer: Option<Arc<Issuer>>,
     liveness: LivenessClock,
+    is_overloaded: tokio::sync::watch::Sender<bool>,
 }
 
 impl ApiServer {
@@ -88,7 +89,13 @@ impl ApiServer {
             expiring: Expiring::default(),
             stop: CancellationToken::new(),
         };
-        Self { handler: Arc::new(handler), ca_pem, issuer: None, liveness: LivenessClock::default() }
+        Self {
+            handler: Arc::new(handler),
+            ca_pem,
+            issuer: None,
+            liveness: LivenessClock::default(),
+            is_overloaded: Default::default(),
+        }
     }
 
     /// Starts the background tasks: the watch cache, the bootstrap controllers and the discovery of aggregated API
@@ -103,7 +110,20 @@ impl ApiServer {
         controllers::start(&self.handler.ctx, Current::new(move || ca_pem.load_full()), self.liveness(), group);
         let Ctx { store, config, .. } = &*self.handler.ctx;
         let directory = Directory::new(store.clone(), config.server_id, config.advertise);
-        group.spawn_until_stopped("node-backlog", directory.report_backlog(self.handler.throttle.nodes.backlog()));
+        let cache = Arc::clone(&self.handler.ctx.cache);
+        let is_large = move || node_session::pace(&cache) != node_session::limits::Pace::USUAL;
+        let monitor = node_session::overload::monitor(
+            self.handler.throttle.nodes.backlog(),
+            is_large,
+            self.is_overloaded.clone(),
+        );
+        group.spawn_until_stopped("overload", monitor);
+        group.spawn_until_stopped("node-backlog", directory.report_backlog(self.is_overloaded.subscribe()));
+    }
+
+    /// Whether nodes wait for this server.
+    pub fn is_overloaded(&self) -> bool {
+        *self.is_overloaded.borrow()
     }
 
     /// The clock that measures the silence of nodes. While this server leads, it pauses for overload on any server.

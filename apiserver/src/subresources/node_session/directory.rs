@@ -33,7 +33,7 @@ pub(crate) const SERVERS_END: &str = "/pintle/servers0";
 /// Servers of earlier releases do not.
 const ATTENTIVE: &str = "/pintle/attentive/";
 const ATTENTIVE_END: &str = "/pintle/attentive0";
-/// Key prefix of the servers at which nodes wait to be admitted.
+/// Key prefix of the servers that are [overloaded](super::overload).
 const BACKLOGS: &str = "/pintle/backlogs/";
 const BACKLOGS_END: &str = "/pintle/backlogs0";
 
@@ -95,7 +95,7 @@ impl Directory {
         matches!((servers, attentive), (Ok(servers), Ok(attentive)) if servers > 0 && servers == attentive)
     }
 
-    /// Returns true if any server reports that nodes wait to be admitted.
+    /// Returns true if any server reports that it is overloaded.
     pub async fn has_backlog(&self) -> bool {
         self.count(BACKLOGS, BACKLOGS_END).await.is_ok_and(|servers| servers > 0)
     }
@@ -112,7 +112,7 @@ impl Directory {
     pub async fn report_backlog(self, mut backlog: watch::Receiver<bool>) {
         while backlog.wait_for(|has_backlog| *has_backlog).await.is_ok() {
             let began = clock::now();
-            tracing::info!("nodes connect faster than they are admitted; queueing them");
+            tracing::info!("this server is overloaded; its nodes have to wait");
             loop {
                 // The lease is not renewed. Once it has expired, this grants another.
                 if let Err(error) =
@@ -125,7 +125,7 @@ impl Directory {
                     break;
                 }
             }
-            tracing::info!(took = ?began.elapsed(), "all queued nodes are admitted");
+            tracing::info!(took = ?began.elapsed(), "the overload has ended");
             self.close().await;
         }
     }

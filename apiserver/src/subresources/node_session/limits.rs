@@ -56,7 +56,13 @@ pub const LEASE_RENEW: Duration = Duration::from_secs(7);
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Concurrent writes of a directory repair, which share log syncs.
 pub const DIRECTORY_REPAIRS: usize = 64;
-/// The interval at which a server reports that nodes wait to be admitted.
+/// The interval at which a server of a large cluster measures how long its tasks wait for a thread.
+pub const LAG_CHECK: Duration = Duration::from_secs(1);
+/// A server whose tasks wait longer than this is overloaded. A new session needs several such waits in a row.
+pub const LAG_MAX: Duration = Duration::from_secs(1);
+/// It stays so for this long afterwards: the time that agents take to reconnect.
+pub const LAG_RECOVERY: Duration = Duration::from_secs(10);
+/// The interval at which a server reports that it is overloaded.
 pub const BACKLOG_REPORT: Duration = Duration::from_secs(1);
 /// A session begins without its directory entry if the write takes longer than this.
 pub const REGISTER_WAIT: Duration = Duration::from_millis(500);

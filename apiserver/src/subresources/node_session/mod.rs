@@ -9,6 +9,7 @@
 
 pub(crate) mod directory;
 pub(crate) mod limits;
+pub(crate) mod overload;
 mod service;
 
 use std::collections::HashMap;
