@@ -209,6 +209,10 @@ impl pintle_records::Server for Server {
         self.api.unreadable_keys()
     }
 
+    fn is_overloaded(&self) -> bool {
+        self.api.is_overloaded()
+    }
+
     fn node_detection_paused_for(&self) -> Duration {
         self.api.liveness().paused_for()
     }

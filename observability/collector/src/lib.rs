@@ -148,6 +148,10 @@ pub trait Server: Send + Sync + 'static {
     fn unreadable_keys(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Whether nodes wait for this server.
+    fn is_overloaded(&self) -> bool {
+        false
+    }
     /// For how long overload has paused this server's detection of node failures.
     fn node_detection_paused_for(&self) -> Duration {
         Duration::ZERO
@@ -252,15 +256,19 @@ impl Records {
         let (features, metrics) = (cluster.server.features(), self.retains(Kind::Metrics));
         let tasks: [(_, _, fn(Context) -> BoxFuture<'static, ()>); 11] = [
             ("alerts", true, |context| alerts::run(context).boxed()),
-            ("kept-metrics", metrics, |context| scrape::run(context).boxed()),
-            ("kept-metrics-gaps", metrics, |context| gaps::run(context).boxed()),
-            ("kept-logs", self.retains(Kind::Logs), |context| pull::of_nodes(context).boxed()),
+            ("kept-metrics", metrics, |context| after_startup(context, scrape::run).boxed()),
+            ("kept-metrics-gaps", metrics, |context| after_startup(context, gaps::run).boxed()),
+            ("kept-logs", self.retains(Kind::Logs), |context| after_startup(context, pull::of_nodes).boxed()),
             ("kept-audit", self.retains(Kind::Audit), |context| pull::of_servers(context, Kind::Audit).boxed()),
             ("kept-changes", self.retains(Kind::Changes), |context| pull::of_servers(context, Kind::Changes).boxed()),
             ("kept-events", self.retains(Kind::Events), |context| events::run(context).boxed()),
-            ("application-metrics", metrics && features.namespace_series > 0, |context| apps::run(context).boxed()),
-            ("rules", metrics, |context| rules::run(context).boxed()),
-            ("export-metrics", features.exports_metrics, |context| export::metrics::run(context).boxed()),
+            ("application-metrics", metrics && features.namespace_series > 0, |context| {
+                after_startup(context, apps::run).boxed()
+            }),
+            ("rules", metrics, |context| after_startup(context, rules::run).boxed()),
+            ("export-metrics", features.exports_metrics, |context| {
+                after_startup(context, export::metrics::run).boxed()
+            }),
             ("export-logs", features.exports_logs, |context| export::logs::run(context).boxed()),
         ];
         for (name, _, run) in tasks.into_iter().filter(|(_, is_wanted, _)| *is_wanted) {
@@ -343,6 +351,23 @@ impl Records {
 
 /// The state that each task gets.
 type Context = (Arc<Records>, Cluster);
+
+/// Runs `task` once the server has filled its caches and admitted its nodes. Opening a large cluster's metrics and
+/// scraping it would take much of the CPU for that. Without a quorum there is nothing to wait for.
+async fn after_startup<F: Future<Output = ()>>(context: Context, task: fn(Context) -> F) {
+    let Cluster { server, reflectors, .. } = &context.1;
+    if clock::timeout(limits::LEADER_TIMEOUT, server.reaches_leader()).await.unwrap_or(false) {
+        let started = async {
+            reflectors.ready().await;
+            while server.is_overloaded() {
+                clock::sleep(limits::DISCOVERY_INTERVAL).await;
+            }
+        };
+        // If the trouble lasts, its metrics are wanted.
+        let _ = clock::timeout(limits::STARTUP_DELAY, started).await;
+    }
+    task(context).await;
+}
 
 /// Keeps a panic from reaching the task group, which would stop the server.
 async fn restart_after_panic(task: &'static str, start: impl Fn() -> BoxFuture<'static, ()> + Send) {

@@ -31,6 +31,8 @@ pub const SCRAPE_SHARED: Duration = Duration::from_secs(3);
 pub const SAME_TIME_MILLIS: i64 = 500;
 /// The timeout of one request to a node or server. A scrape may take until shortly before the next one, if that is longer.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the collection of metrics and container logs waits for a starting server.
+pub const STARTUP_DELAY: Duration = Duration::from_secs(90);
 /// The interval of target discovery.
 pub const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 

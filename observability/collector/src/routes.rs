@@ -7,10 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pintle_api::status::Status;
-use pintle_base::priority;
 use pintle_metrics::exposition::{CONTENT_TYPE, Kind, Writer};
 use pintle_metrics::series::Millis;
-use tokio::sync::oneshot;
 
 use crate::link::Payload;
 use crate::names::{JSON, RECORDS};
@@ -18,7 +16,7 @@ use crate::permissions::Permissions;
 use crate::protocol::{self, Call, Callback, Parameters};
 use crate::scrape::nodes::Round;
 use crate::state::Objects;
-use crate::storage::{blocking, not_retained};
+use crate::storage::{blocking, in_background, not_retained};
 use crate::{Cluster, Records, Visitor, limits};
 
 const PROMETHEUS: &str = "/pintle/v1/prometheus";
@@ -165,14 +163,8 @@ impl Records {
 
     /// Runs `work` in a low-priority thread, and counts it as a query.
     async fn in_thread(&self, work: impl FnOnce() -> Response + Send + 'static) -> Result<Response, Status> {
-        let (permit, (reply, receiver)) = (Arc::clone(&self.queries).acquire_owned().await, oneshot::channel());
-        let run = move || {
-            let _permit = permit;
-            priority::set_niceness(limits::QUERY_NICENESS);
-            let _ = reply.send(work()); // fails if the client has left
-        };
-        std::thread::Builder::new().name("query".to_owned()).spawn(run).map_err(failed)?;
-        receiver.await.map_err(|_| Status::internal("the query has failed; the server's log says why"))
+        let permit = Arc::clone(&self.queries).acquire_owned().await;
+        in_background("query", limits::QUERY_NICENESS, move || (work(), permit).0).await.map_err(failed)
     }
 }
 

@@ -97,6 +97,20 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await?
 }
 
+/// As [`blocking`], in a new thread with `niceness`. A thread of the pool could not get its priority back.
+pub(crate) async fn in_background<T: Send + 'static>(
+    name: &str,
+    niceness: i32,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (reply, result) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        pintle_base::priority::set_niceness(niceness);
+        let _ = reply.send(work()); // fails if the caller has left
+    })?;
+    result.await.map_err(|_| io::Error::other("its thread has panicked; the server's log says why"))
+}
+
 pub(crate) fn now_millis() -> i64 {
     clock::unix_millis() as i64
 }

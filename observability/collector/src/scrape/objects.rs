@@ -14,7 +14,7 @@ use crate::names::STATE_JOB;
 use crate::protocol::{Call, Kind};
 use crate::sample_batch::SampleBatch;
 use crate::state::Objects;
-use crate::storage::{FailureLog, blocking};
+use crate::storage::{FailureLog, in_background};
 use crate::{Context, Records, limits};
 
 /// Samples the cluster's objects and this server's alerts once per interval, and then syncs the database.
@@ -33,7 +33,7 @@ pub(super) async fn run((records, cluster): &Context) {
 /// Sends the samples in chunks, because those of a large cluster have a hundred megabytes.
 async fn store_objects(records: &Records, objects: Arc<Objects>, at: Millis) -> Result<(), Status> {
     let ((sender, chunks), alerts) = (mpsc::channel(1), records.alerts.lock().clone());
-    let produce = blocking(move || {
+    let produce = in_background("object-metrics", limits::PROCESS_NICENESS, move || {
         let (mut batch, mut outcome) = (SampleBatch::default(), Ok(()));
         let send = |frame| sender.blocking_send(frame).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
         let mut add = |name: &str, labels: &[(&str, &str)], value: f64| {
@@ -50,5 +50,5 @@ async fn store_objects(records: &Records, objects: Arc<Objects>, at: Millis) -> 
     let store = records.link.write(Call::ScrapeObjects { at }, Payload::Stream(chunks), &|_| None);
     let (produced, stored) = tokio::join!(produce, store);
     check_refused(STATE_JOB, stored?)?;
-    produced.map_err(|error| Status::internal(error.to_string()))
+    produced.flatten().map_err(|error| Status::internal(error.to_string()))
 }

@@ -173,3 +173,14 @@ async fn an_overloaded_server_gets_one_request_and_an_earlier_release_one_per_no
         assert_eq!(*other.server.requests.lock(), requests);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn collecting_waits_for_the_caches_but_not_for_ever() {
+    let collector = Collector::new("holder", Err(500), ["w1"]);
+    let began = clock::now();
+    crate::after_startup(collector.context.clone(), |_| async {}).await;
+    assert_eq!(began.elapsed(), limits::STARTUP_DELAY);
+    collector.context.1.reflectors.of::<Node>().replace(Vec::new());
+    crate::after_startup(collector.context.clone(), |_| async {}).await;
+    assert_eq!(began.elapsed(), limits::STARTUP_DELAY);
+}
