@@ -81,7 +81,11 @@ impl Feed {
         self.begin_list();
         loop {
             match Event::parse(&watch.next_line().await?.ok_or(Error::Ended)?)? {
-                Event::Applied(json) => self.apply(Change::Listed, json)?,
+                Event::Applied(json) => {
+                    self.apply(Change::Listed, json)?;
+                    // In process, a list never has to wait, and would hold the thread for seconds.
+                    tokio::task::coop::consume_budget().await;
+                }
                 Event::Bookmark { version, ends_list: true } => {
                     self.end_list(version);
                     return Ok(watch);
