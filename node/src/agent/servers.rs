@@ -31,8 +31,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff between two failovers. If no server has a quorum, thousands of agents must not keep reconnecting.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// How long an agent waits for the second starting server in a row.
+/// How long an agent waits for the second starting server in a row, or for the first after an outage.
 const STARTING_PATIENCE: Duration = Duration::from_secs(120);
+/// An agent that has no connection for this long has tried every server.
+const OUTAGE: Duration = Duration::from_secs(20);
 
 /// Runs for ever.
 pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<AgentOptions>, connection: Connection) {
@@ -88,9 +90,19 @@ impl Unready {
 pub(super) async fn leave_without_quorum(connection: Connection, is_late: Arc<Notify>) {
     let (client, mut server) = (connection.kube_client(), connection.current());
     let (mut backoff, mut moved) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), None::<(Unready, clock::Instant)>);
+    let mut unchanged_since = clock::now();
     loop {
         is_late.notified().await;
-        let Some(endpoint) = server.borrow_and_update().clone() else { continue };
+        if server.has_changed().unwrap_or(true) {
+            unchanged_since = clock::now();
+        }
+        let Some(endpoint) = server.borrow_and_update().clone() else {
+            // All servers are down, so the next one will be starting, and so will the others.
+            if unchanged_since.elapsed() > OUTAGE {
+                moved = Some((Unready::Starting, clock::now()));
+            }
+            continue;
+        };
         let Ok(Some(why)) = clock::timeout(READY_TIMEOUT, check_readiness(&client)).await else { continue };
         if server.has_changed().unwrap_or(true) {
             continue;
