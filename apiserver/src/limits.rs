@@ -89,7 +89,7 @@ pub const TOKENS_REMEMBERED: usize = 4_096;
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
 /// Watches and streams at once, of users other than nodes.
 pub const LONG_RUNNING: usize = 20_000;
-/// Watches and streams of all nodes. Each node has up to eight, and one for each ConfigMap and Secret that its pods use.
+/// Watches and streams of all nodes. Each node has about ten, and one for each ConfigMap and Secret that its pods use.
 pub(crate) const NODE_WATCHES: usize = 500_000;
 /// Watches and streams of one node: those of two full connections, because an old one may still be draining.
 pub(crate) const WATCHES_PER_NODE: usize = 2 * STREAMS as usize;

@@ -83,7 +83,7 @@ impl LivenessClock {
             };
             match (pauses, paused_since) {
                 (true, None) => {
-                    let reason = if is_overloaded { "nodes are queued at a server" } else { "this server has stalled" };
+                    let reason = if is_overloaded { "a server is overloaded" } else { "this server has stalled" };
                     tracing::warn!(reason, "node failure detection is paused");
                 }
                 (false, Some(since)) => tracing::info!(paused = ?now - since, "node failure detection has resumed"),
