@@ -176,7 +176,7 @@ pub fn conform_metadata(metadata: Value) -> Result<(Value, Vec<String>), String>
 /// An object of this kind in which nothing is set.
 pub fn blank(kind: &Kind) -> Value {
     let head = settle::Head { kind: Some(kind.kind().to_owned()), api_version: Some(kind.api_version()) };
-    let members = |message: &Message| settle::object(message, head, vec![None; message.flat_len()]);
+    let members = |message: &Message| settle::object(message, head, settle::no_members(message));
     Value::Object(kind.schema().map(members).unwrap_or_default())
 }
 

@@ -36,7 +36,7 @@ impl Walk<'_> {
     }
 
     fn object(&mut self, message: &'static Message, bytes: &[u8], head: Head) -> Result<Map<String, Value>, WireError> {
-        let mut members = vec![None; message.flat_len()];
+        let mut members = settle::no_members(message);
         self.deeper()?.members(message, bytes, &mut members, 0)?;
         for (member, field) in members.iter_mut().zip(message.flat()) {
             if let (Cardinality::Map, Some(Value::Object(map))) = (field.cardinality, member) {
@@ -151,7 +151,7 @@ impl Walk<'_> {
 
     /// The list inside a wrapper; an empty one reads as unset, whether its message is empty or missing.
     fn wrapped(&mut self, message: &'static Message, bytes: &[u8]) -> Result<Option<Value>, WireError> {
-        let mut members = vec![None; message.flat_len()];
+        let mut members = settle::no_members(message);
         self.deeper()?.members(message, bytes, &mut members, 0)?;
         Ok(members.into_iter().next().flatten())
     }
