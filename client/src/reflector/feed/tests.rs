@@ -310,3 +310,25 @@ async fn a_large_cache_that_was_listed_after_the_last_change_has_caught_up() {
         assert_eq!(caught_up.is_ok(), has_caught_up);
     }
 }
+
+#[tokio::test]
+async fn a_long_list_that_never_waits_yields_to_other_tasks() {
+    let objects: String = (1..=2_000).map(|version| event("ADDED", &format!("a{version}"), version)).collect();
+    let (body, requested) = (Bytes::from(objects + &end_of_list(2_000)), tokio::sync::watch::Sender::new(false));
+    let mut is_requested = requested.subscribe();
+    let service = tower::service_fn(move |_: Request<Body>| {
+        let body = if requested.send_replace(true) { Bytes::new() } else { body.clone() };
+        std::future::ready(Ok::<_, tower::BoxError>(Response::new(Full::new(body))))
+    });
+    let group = task::Group::new("test");
+    let reflector = SharedReflector::<ConfigMap>::start(in_process(service, None), Selection::all(), &group);
+    is_requested.changed().await.expect("a request");
+    let mut turns = 0;
+    while !reflector.is_ready() && turns < 10_000 {
+        turns += 1;
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(reflector.len(), 2_000);
+    assert!(turns >= 8, "this task ran {turns} times during the list");
+    group.stop(Duration::from_secs(1)).await.expect("stops");
+}
