@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_base::backoff::Backoff;
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use pintle_client::remote::Endpoint;
 use pintle_client::{Connection, SharedReflector};
 use tokio::net::TcpStream;
@@ -77,10 +77,39 @@ impl Unready {
         let has = |start: &str| report.lines().any(|line| line.starts_with(start));
         if has("[+]etcd-readiness ok") && has("[-]informer-sync ") { Self::Starting } else { Self::Other }
     }
+}
 
-    /// If the last server was starting too, probably all are. Moving on would only slow them down with handshakes.
-    fn is_worth_leaving(self, last: Option<(Self, Duration)>) -> bool {
-        self == Self::Other || last.is_none_or(|(why, ago)| why == Self::Other || ago > STARTING_PATIENCE)
+/// Decides when to leave a server that is not ready. Pure.
+struct Failovers {
+    /// Why and when the last server was left.
+    last: Option<(Unready, Instant)>,
+    backoff: Backoff,
+}
+
+impl Failovers {
+    fn new() -> Self {
+        Self { last: None, backoff: Backoff::new(FIRST_PAUSE, LONGEST_PAUSE) }
+    }
+
+    /// Records that there has been no connection `since` then.
+    fn disconnected(&mut self, since: Instant, now: Instant) {
+        // All servers are down, so the next one will be starting, and so will the others.
+        if now - since > OUTAGE {
+            self.last = Some((Unready::Starting, now));
+        }
+    }
+
+    /// Returns true if the agent is to leave its server, and records that.
+    fn leave(&mut self, why: Unready, now: Instant) -> bool {
+        // If the last server was starting too, probably all are. Moving on would only slow them down with handshakes.
+        let was_starting = self.last.is_some_and(|(why, at)| why == Unready::Starting && now - at <= STARTING_PATIENCE);
+        if why == Unready::Starting && was_starting {
+            return false;
+        }
+        if self.last.replace((why, now)).is_none_or(|(_, at)| now - at > LONGEST_PAUSE * 2) {
+            self.backoff.reset();
+        }
+        true
     }
 }
 
@@ -89,34 +118,25 @@ impl Unready {
 /// not left.
 pub(super) async fn leave_without_quorum(connection: Connection, is_late: Arc<Notify>) {
     let (client, mut server) = (connection.kube_client(), connection.current());
-    let (mut backoff, mut moved) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), None::<(Unready, clock::Instant)>);
-    let mut unchanged_since = clock::now();
+    let (mut failovers, mut unchanged_since) = (Failovers::new(), clock::now());
     loop {
         is_late.notified().await;
         if server.has_changed().unwrap_or(true) {
             unchanged_since = clock::now();
         }
         let Some(endpoint) = server.borrow_and_update().clone() else {
-            // All servers are down, so the next one will be starting, and so will the others.
-            if unchanged_since.elapsed() > OUTAGE {
-                moved = Some((Unready::Starting, clock::now()));
-            }
+            failovers.disconnected(unchanged_since, clock::now());
             continue;
         };
         let Ok(Some(why)) = clock::timeout(READY_TIMEOUT, check_readiness(&client)).await else { continue };
         if server.has_changed().unwrap_or(true) {
             continue;
         }
-        let last = moved.map(|(why, at)| (why, at.elapsed()));
-        if why.is_worth_leaving(last) {
+        if failovers.leave(why, clock::now()) {
             tracing::warn!(%endpoint, ?why, "the server is not ready, and may have no quorum; trying another one");
             connection.leave_server().await;
-            moved = Some((why, clock::now()));
-            if last.is_none_or(|(_, ago)| ago > LONGEST_PAUSE * 2) {
-                backoff.reset();
-            }
         }
-        clock::sleep(backoff.next_delay()).await;
+        clock::sleep(failovers.backoff.next_delay()).await;
     }
 }
 
@@ -167,10 +187,22 @@ mod tests {
         let starting = Unready::of(&report("[+]etcd-readiness ok"));
         let cut_off = Unready::of(&report("[-]etcd-readiness failed: reason withheld"));
         assert_eq!([starting, cut_off, Unready::of("")], [Unready::Starting, Unready::Other, Unready::Other]);
-        let after = |why, seconds| Some((why, Duration::from_secs(seconds)));
-        let lasts = [None, after(starting, 10), after(starting, 121), after(cut_off, 10)];
-        assert_eq!(lasts.map(|last| starting.is_worth_leaving(last)), [true, false, true, true]);
-        assert_eq!(lasts.map(|last| cut_off.is_worth_leaving(last)), [true; 4]);
+        let (mut failovers, began) = (Failovers::new(), clock::now());
+        let steps = [(starting, 0), (starting, 10), (starting, 121), (cut_off, 122), (cut_off, 123), (starting, 124)];
+        let leaves = steps.map(|(why, second)| failovers.leave(why, began + Duration::from_secs(second)));
+        assert_eq!(leaves, [true, false, true, true, true, true]);
+    }
+
+    #[test]
+    fn after_an_outage_an_agent_waits_at_the_first_starting_server() {
+        let leaves = |down: Duration, why| {
+            let (mut failovers, began) = (Failovers::new(), clock::now());
+            failovers.disconnected(began, began + down);
+            failovers.leave(why, began + down + Duration::from_secs(30))
+        };
+        assert!(!leaves(OUTAGE * 15, Unready::Starting));
+        assert!(leaves(OUTAGE * 15, Unready::Other));
+        assert!(leaves(OUTAGE / 2, Unready::Starting));
     }
 
     #[test]
