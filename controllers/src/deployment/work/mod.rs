@@ -24,7 +24,12 @@ impl Deployments {
         let mut noted = false;
         for write in plan.writes {
             match write {
-                Write::Create(set) => self.create(&mut current, &sets, &set, lead).await?,
+                Write::Create(set) => {
+                    if !self.create(&mut current, &sets, &set, lead).await? {
+                        // The plan is from a stale cache. The set's watch event requeues the Deployment.
+                        return Ok(());
+                    }
+                }
                 Write::Update(set) => {
                     let name = set.metadata.name.clone().unwrap_or_default();
                     sets.replace(&name, &PostParams::default(), &set).await.map_err(api(format!("update {name}")))?;
@@ -50,17 +55,18 @@ impl Deployments {
         }
     }
 
-    /// Creates the newest set. If its name is taken by a set of another template, the next try uses another hash.
+    /// Creates the newest set. Returns false if an earlier reconcile already has. If its name is taken by a set of
+    /// another template, the next try uses another hash.
     async fn create(
         &self,
         current: &mut Deployment,
         sets: &Api<ReplicaSet>,
         set: &ReplicaSet,
         lead: &Lead,
-    ) -> Result<(), ReconcileError> {
+    ) -> Result<bool, ReconcileError> {
         let name = set.metadata.name.as_deref().unwrap_or_default();
         let error = match sets.create(&PostParams::default(), set).await {
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(true),
             Err(error) => error,
         };
         if is_already_exists(&error) {
@@ -70,7 +76,10 @@ impl Deployments {
                 controller_of(&taken.metadata).map(|owner| owner.uid.as_str()) == current.metadata.uid.as_deref()
                     && template.is_some_and(|template| revision::runs_template(taken, template))
             });
-            if !ours && taken.is_some() {
+            if ours {
+                return Ok(false);
+            }
+            if taken.is_some() {
                 let mut next = current.status.clone().unwrap_or_default();
                 next.collision_count = Some(next.collision_count.unwrap_or(0).saturating_add(1));
                 write_status(current, next, lead).await?;

@@ -8,17 +8,23 @@ use serde_json::{Value, json};
 use super::*;
 use crate::runtime::Context;
 
-#[tokio::test]
-async fn the_revision_is_noted_with_the_status_and_never_with_the_object() {
+/// Executes `write` for a Deployment with the UID `u`, whose ReplicaSet's name is taken by a set of `owner`. Returns the
+/// result, and the request lines and bodies of all writes.
+async fn execute(write: Write, owner: &'static str) -> (Result<(), ReconcileError>, Vec<(String, Value)>) {
     let log: Arc<Mutex<Vec<(String, Value)>>> = Arc::default();
     let seen = Arc::clone(&log);
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let seen = Arc::clone(&seen);
         async move {
             let line = format!("{} {}", request.method(), request.uri().path());
-            let body = request.into_body().collect_bytes().await?;
-            seen.lock().push((line, serde_json::from_slice(&body).unwrap_or_default()));
-            Ok::<_, tower::BoxError>(http::Response::new(String::from_utf8(body.to_vec())?))
+            let body: Value = serde_json::from_slice(&request.into_body().collect_bytes().await?).unwrap_or_default();
+            let (code, response) = match line.split_once(' ') {
+                Some(("GET", _)) => (200, json!(replica_set(owner))),
+                Some(("POST", _)) => (409, json!({"status": "Failure", "code": 409, "reason": "AlreadyExists"})),
+                _ => (200, body.clone()),
+            };
+            seen.lock().push((line, body));
+            Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
         }
     });
     let clients = Clients::in_process(service);
@@ -30,13 +36,33 @@ async fn the_revision_is_noted_with_the_status_and_never_with_the_object() {
     let context = Context::new(clients.clone(), reflectors, group);
     let lead = Lead { term: 1, client: clients.fenced(1) };
     let controller = Deployments { recorder: Recorder::discarding(), ..Deployments::new(&context) };
-    log.lock().clear();
-    let plan = Plan { writes: vec![Write::Revision(3)], ..Plan::default() };
-    controller.execute(&deployment, plan, &lead).await.expect("written");
-    let log = log.lock();
-    let writes: Vec<_> = log.iter().filter(|(line, _)| !line.starts_with("GET")).collect();
+    let result = controller.execute(&deployment, Plan { writes: vec![write], ..Plan::default() }, &lead).await;
+    let writes = log.lock().drain(..).filter(|(line, _)| !line.starts_with("GET")).collect();
+    (result, writes)
+}
+
+fn replica_set(owner: &str) -> ReplicaSet {
+    let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": owner, "controller": true});
+    let set =
+        json!({"metadata": {"name": "web-1", "ownerReferences": [owner]}, "spec": {"selector": {}, "template": {}}});
+    serde_json::from_value(set).expect("a ReplicaSet")
+}
+
+#[tokio::test]
+async fn the_revision_is_noted_with_the_status_and_never_with_the_object() {
+    let (result, writes) = execute(Write::Revision(3), "u").await;
+    result.expect("written");
     let [(line, body)] = writes.as_slice() else { panic!("one write: {writes:?}") };
     assert_eq!(line, "PUT /apis/apps/v1/namespaces/ns/deployments/web/status");
     assert_eq!(body["metadata"]["annotations"][revision::REVISION], "3");
     assert_eq!((&body["metadata"]["resourceVersion"], &body["status"]["replicas"]), (&json!("7"), &json!(2)));
+}
+
+#[tokio::test]
+async fn an_existing_replica_set_is_an_error_only_if_it_is_a_collision() {
+    let (result, writes) = execute(Write::Create(replica_set("u").into()), "u").await;
+    assert!(result.is_ok() && writes.len() == 1, "{result:?} {writes:?}");
+    let (result, writes) = execute(Write::Create(replica_set("u").into()), "other").await;
+    assert!(result.is_err());
+    assert_eq!(writes[1].1["status"]["collisionCount"], 1);
 }
