@@ -192,12 +192,12 @@ impl Latencies {
 
 /// Starts one task per request, each with its own connection. A late response delays the next request.
 fn start_probes(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Result<()> {
-    for (index, (_, rate)) in PROBES.iter().enumerate() {
+    for (index, (name, rate)) in PROBES.iter().enumerate() {
         let (client, latencies) = (target.client()?, latencies.clone());
         let seconds = if index == PROBES.len() - 1 { (pods / LISTED).max(1) } else { 1 };
         let mut ticker = clock::ticker(Duration::from_secs(seconds.into()) / u32::try_from(*rate).unwrap_or(1));
         let mut number = 0u64;
-        group.spawn_until_stopped("asker", async move {
+        group.spawn_until_stopped("probe", async move {
             loop {
                 ticker.tick().await;
                 number += 1;
@@ -205,8 +205,10 @@ fn start_probes(target: &Target, pods: u32, latencies: &Latencies, group: &Group
                 let started = clock::now();
                 match read(&client, request).await {
                     Ok(()) => latencies.samples.lock()[index].push(started.elapsed()),
+                    // The probes start before the first Deployment exists.
+                    Err(error) if is_not_found(&error) && latencies.samples.lock()[index].is_empty() => (),
                     Err(error) => {
-                        tracing::debug!(%error, "a request failed");
+                        eprintln!("  {name} failed: {error:#}");
                         latencies.failed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -214,6 +216,10 @@ fn start_probes(target: &Target, pods: u32, latencies: &Latencies, group: &Group
         });
     }
     Ok(())
+}
+
+fn is_not_found(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 404)
 }
 
 /// Reads a response to its end and discards it.
