@@ -82,9 +82,6 @@ impl Registry {
 
     /// Converts the objects of an event to the served version `kind`.
     pub(crate) async fn present_event(&self, kind: &Arc<Kind>, event: Arc<Event>) -> Result<Arc<Event>, Status> {
-        if kind.rules().is_none() {
-            return Ok(event);
-        }
         let object = self.present(kind, Arc::clone(&event.object)).await?;
         let previous = match &event.previous {
             Some(previous) => Some(self.present(kind, Arc::clone(previous)).await?),

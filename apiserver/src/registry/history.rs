@@ -171,8 +171,7 @@ struct Line<'a> {
     after: Option<Box<RawValue>>,
 }
 
-/// Copies a JSON object without some fields; `None` if it is not an object. The others are not decoded, which would cost
-/// about as much as the write itself.
+/// Copies a JSON object without some fields; `None` if it is not an object. The others are not decoded.
 fn without(json: &[u8], omitted: &[Omit]) -> Option<Box<RawValue>> {
     let members: IndexMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
     let kept = members.into_iter().filter_map(|(name, value)| {

@@ -64,7 +64,9 @@ impl Puller {
         let round = || if self.kind == Kind::Changes { Duration::ZERO } else { round(cluster) };
         clock::sleep(Duration::from_millis(rng::below(round().as_millis() as u64 + 1))).await;
         while cluster.has(&target) {
-            let pulled = if records.storage.has_free_space() { self.pull(&target).await } else { Ok(Pulled::Nothing) };
+            // Boxed, because there is a task for each node, and it mostly sleeps.
+            let pulled =
+                if records.storage.has_free_space() { Box::pin(self.pull(&target)).await } else { Ok(Pulled::Nothing) };
             pause = match failures.record(&target.to_string(), pulled) {
                 Some(Pulled::Part) => continue,
                 Some(Pulled::Lines) => limits::PULL_BUSY,

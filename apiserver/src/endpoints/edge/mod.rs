@@ -168,7 +168,9 @@ impl Connection {
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(limits::SOCKET_UNSENT_BYTES) {
             tracing::debug!(peer = %self.address, %error, "cannot limit the socket's buffer");
         }
-        let handshake = clock::timeout(self.deadlines.handshake, handshakes::run(acceptor.accept(stream)));
+        // Unboxed, the TLS state would take up space in this future several times, for the life of the connection.
+        let accept = Box::pin(acceptor.accept(stream)).map(|accepted| accepted.map(Box::new));
+        let handshake = clock::timeout(self.deadlines.handshake, handshakes::run(accept));
         let shaken = tokio::select! {
             biased;
             () = self.stop.cancelled() => return,

@@ -91,7 +91,7 @@ pub(crate) struct Session {
     /// The charge for the objects of `start`, until they are sent.
     snapshot_share: Option<Share>,
     /// Replays events from the store's history, if the cache no longer has them all.
-    history: Option<History>,
+    history: Option<Box<History>>,
     watcher: Option<Watcher>,
     bookmarks: bool,
     next_bookmark: Instant,
@@ -156,7 +156,7 @@ impl Session {
             match cache.watch_after(slot, interest.clone(), version) {
                 Ok(watcher) => (Start::Done, Some(watcher)),
                 Err(TooOld { oldest }) => {
-                    history = History::after(version, kind, interest.clone(), registry.store(), cache);
+                    history = History::after(version, kind, interest.clone(), registry.store(), cache).map(Box::new);
                     let start = if history.is_some() { Start::Done } else { Start::Failed(too_old(version, oldest)) };
                     (start, None)
                 }
@@ -206,7 +206,8 @@ impl Session {
     }
 
     pub(crate) fn into_stream(self) -> impl Stream<Item = Result<Bytes, std::convert::Infallible>> + Send + 'static {
-        futures::stream::unfold(self, |mut session| async move {
+        // Each node has several idle watches. What they rarely need is boxed, and the future would hold `self` twice.
+        futures::stream::unfold(Box::new(self), |mut session| async move {
             let chunk = session.next_chunk().await?;
             Some((Ok(chunk), session))
         })
@@ -237,7 +238,7 @@ impl Session {
                 break;
             }
             if self.history.is_some() {
-                self.send_past(&mut out).await;
+                Box::pin(self.send_past(&mut out)).await;
                 continue;
             }
             let Some(watcher) = &self.watcher else { break };
@@ -335,9 +336,13 @@ impl Session {
     /// Sends an event. Returns false if its conversion failed, which ends the watch. A stopping server does not wait
     /// for a webhook.
     async fn send(&mut self, event: Arc<Event>, out: &mut Vec<u8>) -> bool {
+        if self.form.kind.rules().is_none() {
+            self.send_event(&event, out);
+            return true;
+        }
         let shown = tokio::select! {
             biased;
-            shown = self.registry.present_event(&self.form.kind, event) => Some(shown),
+            shown = Box::pin(self.registry.present_event(&self.form.kind, event)) => Some(shown),
             () = self.stop.cancelled() => None,
         };
         match shown {
@@ -499,5 +504,12 @@ mod tests {
         let last = session.next_chunk().await.expect("an event");
         assert_eq!(last.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).count(), 1, "{last:?}");
         assert!(session.next_chunk().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn an_idle_watch_is_small() {
+        let (session, _cache, _dir) = session(&CancellationToken::new());
+        let bytes = size_of_val(&session) + size_of_val(&session.into_stream());
+        assert!(bytes <= 1_536, "{bytes}");
     }
 }

@@ -47,7 +47,7 @@ pub struct Object {
     /// one.
     metadata: Range<usize>,
     /// Offset after the leading `kind` and `apiVersion`; 0 if the JSON does not start with them.
-    typed: usize,
+    typed: u16,
     selected: Selected,
     /// Boxed, because most objects of a large cluster never need it.
     derived: OnceLock<Box<Derived>>,
@@ -58,6 +58,8 @@ pub struct Object {
 struct Derived {
     tree: Mutex<Weak<Value>>,
     protobuf: OnceLock<Bytes>,
+    /// Decompressed on demand for callers that borrow the JSON. The server itself does not.
+    plain: OnceLock<Box<Plain>>,
     /// For a custom resource, its conversions to the most recently requested versions.
     presented: Mutex<Vec<Presented>>,
 }
@@ -70,8 +72,6 @@ enum Texts {
         both: Packed,
         /// Length of the object's JSON.
         json: usize,
-        /// Decompressed on demand for callers that borrow the JSON. The server itself does not.
-        plain: OnceLock<Box<Plain>>,
     },
 }
 
@@ -88,22 +88,11 @@ impl Texts {
     fn read<T>(&self, read: impl FnOnce(&[u8], &str) -> T) -> T {
         match self {
             Self::Plain(plain) => read(&plain.json, &plain.managers),
-            Self::Packed { both, json, .. } => {
+            Self::Packed { both, json } => {
                 let both = both.unpack();
                 let (json, managers) = both.split_at(*json);
                 read(json, str::from_utf8(managers).expect("invariant: the managers were a string"))
             }
-        }
-    }
-
-    fn plain(&self) -> &Plain {
-        match self {
-            Self::Plain(plain) => plain,
-            Self::Packed { plain, .. } => plain.get_or_init(|| {
-                self.read(|json, managers| {
-                    Box::new(Plain { json: Bytes::copy_from_slice(json), managers: managers.into() })
-                })
-            }),
         }
     }
 
@@ -118,7 +107,7 @@ impl Texts {
     fn lengths(&self) -> (usize, usize) {
         match self {
             Self::Plain(plain) => (plain.json.len(), plain.managers.len()),
-            Self::Packed { both, json, .. } => (*json, both.length() - json),
+            Self::Packed { both, json } => (*json, both.length() - json),
         }
     }
 }
@@ -217,7 +206,7 @@ impl Object {
             revision,
             stale: false,
             metadata,
-            typed: typed(&bytes),
+            typed: typed(&bytes).try_into().unwrap_or(0),
             texts: Texts::Plain(Plain { json: bytes.into(), managers: managers.into() }),
             selected,
             derived: OnceLock::new(),
@@ -241,7 +230,7 @@ impl Object {
         (self.size() <= packed::LONGEST).then(|| {
             let neighbours = neighbours.into_iter().filter_map(|other| other?.texts.packed());
             let both = Packed::new(&[json, managers.as_bytes()].concat(), neighbours);
-            self.with(Texts::Packed { both, json: json.len(), plain: OnceLock::new() })
+            self.with(Texts::Packed { both, json: json.len() })
         })
     }
 
@@ -267,13 +256,13 @@ impl Object {
     /// Returns the JSON in the storage version, with resourceVersion and without `managedFields`. Unlike
     /// [`text`](Self::text), this keeps a packed object decompressed.
     pub fn json(&self) -> &Bytes {
-        &self.texts.plain().json
+        &self.plain().json
     }
 
     /// Returns the JSON of `metadata.managedFields`, which may be empty. Unlike [`managers_text`](Self::managers_text),
     /// this keeps a packed object decompressed.
     pub fn managers(&self) -> &str {
-        &self.texts.plain().managers
+        &self.plain().managers
     }
 
     /// The text of `metadata.managedFields`; empty if there are none.
@@ -310,7 +299,7 @@ impl Object {
     pub fn write_untyped(&self, managed: bool, out: &mut Vec<u8>) -> bool {
         if self.typed > 0 {
             out.push(b'{');
-            self.write(self.typed..usize::MAX, managed, out);
+            self.write(self.typed.into()..usize::MAX, managed, out);
         }
         self.typed > 0
     }
@@ -351,6 +340,17 @@ impl Object {
             "/metadata/name" => Some(self.name()),
             "/metadata/namespace" => Some(self.namespace()),
             pointer => self.selected.field(pointer),
+        }
+    }
+
+    fn plain(&self) -> &Plain {
+        match &self.texts {
+            Texts::Plain(plain) => plain,
+            Texts::Packed { .. } => self.derived().plain.get_or_init(|| {
+                self.texts.read(|json, managers| {
+                    Box::new(Plain { json: Bytes::copy_from_slice(json), managers: managers.into() })
+                })
+            }),
         }
     }
 
@@ -417,7 +417,9 @@ impl Object {
     pub(super) fn takes(&self) -> usize {
         match &self.texts {
             Texts::Plain(_) => self.size(),
-            Texts::Packed { both, plain, .. } => both.takes() + plain.get().map_or(0, |_| self.size()),
+            Texts::Packed { both, .. } => {
+                both.takes() + self.derived.get().and_then(|derived| derived.plain.get()).map_or(0, |_| self.size())
+            }
         }
     }
 }
@@ -519,5 +521,10 @@ mod tests {
         check(json!({"kind": "ConfigMap", "metadata": metadata(), "apiVersion": "v1"}), None);
         check(json!({"kind": 1, "apiVersion": "v1", "metadata": metadata()}), None);
         check(json!({"metadata": metadata()}), None);
+    }
+
+    #[test]
+    fn with_its_reference_counts_an_object_fits_the_size_class_of_160_bytes() {
+        assert!(size_of::<Object>() + 2 * size_of::<usize>() <= 160, "{}", size_of::<Object>());
     }
 }

@@ -50,6 +50,9 @@ pub(crate) struct AgentStream {
     pub outbound: mpsc::Sender<Result<Frame, Status>>,
 }
 
+/// A message for an agent. Boxed, because a channel allocates room for 32 at a time.
+type Queued = Box<ServerMessage>;
+
 /// The result of a pending open.
 type Outcome = Result<AgentStream, Refused>;
 
@@ -61,7 +64,7 @@ struct Waiting {
 struct Session {
     /// Tells sessions of the same node apart.
     generation: u64,
-    messages: mpsc::Sender<Result<ServerMessage, Status>>,
+    messages: mpsc::Sender<Queued>,
 }
 
 /// The agents connected to this server. Cheap to clone.
@@ -88,7 +91,7 @@ impl Sessions {
     }
 
     /// Registers a session, which ends the node's previous one. Returns `None` if there are too many.
-    fn enter(&self, node: &str, messages: mpsc::Sender<Result<ServerMessage, Status>>) -> Option<u64> {
+    fn enter(&self, node: &str, messages: mpsc::Sender<Queued>) -> Option<u64> {
         let generation = self.inner.generations.fetch_add(1, Ordering::Relaxed) + 1;
         let mut sessions = self.inner.sessions.lock();
         if sessions.len() >= limits::SESSIONS && !sessions.contains_key(node) {
@@ -119,7 +122,7 @@ impl Sessions {
         open.stream_id = id;
         let message = ServerMessage { message: Some(server_message::Message::Open(open)) };
         let call = async {
-            messages.send(Ok(message)).await.map_err(|_| OpenError::NoSession)?;
+            messages.send(Box::new(message)).await.map_err(|_| OpenError::NoSession)?;
             match response.await {
                 Ok(Ok(stream)) => Ok(stream),
                 Ok(Err(refused)) => Err(OpenError::Refused(refused)),
@@ -169,13 +172,13 @@ impl Drop for Forget<'_> {
 mod tests {
     use super::*;
 
-    fn enter(sessions: &Sessions, node: &str) -> (u64, mpsc::Receiver<Result<ServerMessage, Status>>) {
+    fn enter(sessions: &Sessions, node: &str) -> (u64, mpsc::Receiver<Queued>) {
         let (messages, receiver) = mpsc::channel(4);
         (sessions.enter(node, messages).expect("room"), receiver)
     }
 
-    fn opened(message: Option<Result<ServerMessage, Status>>) -> Open {
-        match message.expect("message").expect("ok").message {
+    fn opened(message: Option<Queued>) -> Open {
+        match message.expect("message").message {
             Some(server_message::Message::Open(open)) => open,
             other => panic!("unexpected {other:?}"),
         }

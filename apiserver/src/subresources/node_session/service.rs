@@ -22,7 +22,7 @@ use tower::Service as _;
 
 use super::directory::Directory;
 use super::limits::{self, Pace};
-use super::{AgentStream, Sessions};
+use super::{AgentStream, Queued, Sessions};
 use crate::auth::authz::node;
 use crate::storage::watch_cache::Cache;
 use crate::types::{Body, UserInfo};
@@ -53,7 +53,7 @@ impl Service {
 
 /// A stream to an agent that ends its reading half when the agent hangs up.
 pub struct Messages {
-    inner: ReceiverStream<Result<ServerMessage, Status>>,
+    inner: ReceiverStream<Queued>,
     _reader: DropGuard,
 }
 
@@ -61,7 +61,7 @@ impl Stream for Messages {
     type Item = Result<ServerMessage, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.inner).poll_next(context)
+        Pin::new(&mut self.inner).poll_next(context).map(|queued| queued.map(|message| Ok(*message)))
     }
 }
 
@@ -82,7 +82,7 @@ impl Node for Service {
         }
         let (messages, receiver) = mpsc::channel(limits::OPENS);
         let pace = self.directory.detects_lost_sessions().await.then(|| super::pace(&self.cache));
-        let _ = messages.try_send(Ok(self.welcome(pace)));
+        let _ = messages.try_send(self.welcome(pace));
         let negotiated = Negotiated { pace, tells_life: hello.tells_life, messages: messages.downgrade() };
         let Some(generation) = self.sessions.enter(&node, messages) else {
             return Err(Status::resource_exhausted("this server has too many sessions"));
@@ -91,16 +91,17 @@ impl Node for Service {
         let stop = self.tasks.token().child_token();
         let guard = stop.clone().drop_guard();
         let (service, (registered, is_registered)) = (self.clone(), oneshot::channel::<()>());
+        // The task lives as long as the session, so its calls to the store are boxed.
         self.tasks.spawn("node-session", async move {
             let serve = async {
-                if let Err(error) = service.directory.enter(&node).await {
+                if let Err(error) = Box::pin(service.directory.enter(&node)).await {
                     tracing::warn!(node, error = %Chain(&error), "registering the session in the directory failed");
                 }
                 drop(registered);
                 service.listen(&node, &mut inbound, negotiated).await;
             };
             stop.run_until_cancelled(serve).await;
-            service.end(&node, generation).await;
+            Box::pin(service.end(&node, generation)).await;
         });
         // The node's turn in the queue lasts until this response, so nodes are admitted no faster than writes commit.
         let _ = clock::timeout(limits::REGISTER_WAIT, is_registered).await;
@@ -129,14 +130,14 @@ struct Negotiated {
     pace: Option<Pace>,
     tells_life: bool,
     /// Weak, so that the session ends when a newer one replaces it.
-    messages: mpsc::WeakSender<Result<ServerMessage, Status>>,
+    messages: mpsc::WeakSender<Queued>,
 }
 
 impl Service {
-    fn welcome(&self, pace: Option<Pace>) -> ServerMessage {
+    fn welcome(&self, pace: Option<Pace>) -> Queued {
         let lease_renew_seconds = pace.map_or(0, |pace| pace.lease_renew);
         let welcome = Welcome { server_name: self.server_name.clone(), server_id: self.server_id, lease_renew_seconds };
-        ServerMessage { message: Some(server_message::Message::Welcome(welcome)) }
+        Box::new(ServerMessage { message: Some(server_message::Message::Welcome(welcome)) })
     }
 
     /// Sends a new welcome once a slower timing applies: the cluster has become large, or all servers have registered.
@@ -144,14 +145,11 @@ impl Service {
     async fn slow_down(&self, negotiated: &mut Negotiated) {
         let pace = match negotiated.pace {
             Some(Pace::USUAL) => super::pace(&self.cache),
-            None if self.directory.detects_lost_sessions().await => super::pace(&self.cache),
+            None if Box::pin(self.directory.detects_lost_sessions()).await => super::pace(&self.cache),
             _ => return,
         };
         if Some(pace) != negotiated.pace
-            && negotiated
-                .messages
-                .upgrade()
-                .is_some_and(|messages| messages.try_send(Ok(self.welcome(Some(pace)))).is_ok())
+            && negotiated.messages.upgrade().is_some_and(|messages| messages.try_send(self.welcome(Some(pace))).is_ok())
         {
             negotiated.pace = Some(pace);
         }
@@ -254,8 +252,7 @@ mod tests {
                     json!({"metadata": {"name": "n"}}),
                 );
                 service.slow_down(&mut negotiated).await;
-                if let Ok(Ok(ServerMessage { message: Some(server_message::Message::Welcome(one)) })) = agent.try_recv()
-                {
+                if let Ok(Some(server_message::Message::Welcome(one))) = agent.try_recv().map(|queued| queued.message) {
                     welcomes.push((nodes, one.lease_renew_seconds));
                 }
             }
