@@ -61,7 +61,7 @@ pub(crate) async fn run(ctx: &Ctx, liveness: &LivenessClock, term: u64) {
         }
     };
     tokio::select! {
-        () = liveness.monitor(|| directory.has_backlog()) => (),
+        () = liveness.monitor(|| directory.is_any_overloaded()) => (),
         () = releases => (),
     }
 }

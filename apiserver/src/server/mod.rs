@@ -118,7 +118,7 @@ impl ApiServer {
             self.is_overloaded.clone(),
         );
         group.spawn_until_stopped("overload", monitor);
-        group.spawn_until_stopped("node-backlog", directory.report_backlog(self.is_overloaded.subscribe()));
+        group.spawn_until_stopped("overload-report", directory.report_overload(self.is_overloaded.subscribe()));
     }
 
     /// Whether nodes wait for this server.

@@ -34,8 +34,8 @@ pub(crate) const SERVERS_END: &str = "/pintle/servers0";
 const ATTENTIVE: &str = "/pintle/attentive/";
 const ATTENTIVE_END: &str = "/pintle/attentive0";
 /// Key prefix of the servers that are [overloaded](super::overload).
-const BACKLOGS: &str = "/pintle/backlogs/";
-const BACKLOGS_END: &str = "/pintle/backlogs0";
+const OVERLOADED: &str = "/pintle/backlogs/";
+const OVERLOADED_END: &str = "/pintle/backlogs0";
 
 /// The consistency of a directory read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,8 +96,8 @@ impl Directory {
     }
 
     /// Returns true if any server reports that it is overloaded.
-    pub async fn has_backlog(&self) -> bool {
-        self.count(BACKLOGS, BACKLOGS_END).await.is_ok_and(|servers| servers > 0)
+    pub async fn is_any_overloaded(&self) -> bool {
+        self.count(OVERLOADED, OVERLOADED_END).await.is_ok_and(|servers| servers > 0)
     }
 
     /// A serializable read, so that it also works during an election.
@@ -107,21 +107,21 @@ impl Directory {
         Ok(self.store.range(request).await?.count)
     }
 
-    /// Keeps a key in the store while `backlog` is true. Runs until dropped. Its lease ends with each backlog, so it
+    /// Keeps a key in the store while `is_overloaded` is true. Runs until dropped. Its lease ends with each overload, so it
     /// needs a directory that holds no sessions.
-    pub async fn report_backlog(self, mut backlog: watch::Receiver<bool>) {
-        while backlog.wait_for(|has_backlog| *has_backlog).await.is_ok() {
+    pub async fn report_overload(self, mut is_overloaded: watch::Receiver<bool>) {
+        while is_overloaded.wait_for(|now| *now).await.is_ok() {
             let began = clock::now();
             tracing::info!("this server is overloaded; its nodes have to wait");
             loop {
                 // The lease is not renewed. Once it has expired, this grants another.
                 if let Err(error) =
-                    self.put(vec![(format!("{BACKLOGS}{}", self.server).into(), Bytes::new())], None).await
+                    self.put(vec![(format!("{OVERLOADED}{}", self.server).into(), Bytes::new())], None).await
                 {
-                    tracing::debug!(error = %Chain(&error), "backlog of nodes not reported, will retry");
+                    tracing::debug!(error = %Chain(&error), "overload not reported, will retry");
                 }
-                clock::sleep(limits::BACKLOG_REPORT).await;
-                if !*backlog.borrow() {
+                clock::sleep(limits::OVERLOAD_REPORT).await;
+                if !*is_overloaded.borrow() {
                     break;
                 }
             }
@@ -391,21 +391,21 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_is_visible_to_other_servers_while_it_lasts() {
+    fn overload_is_visible_to_other_servers_while_it_lasts() {
         crate::tests::with_store(async |store| {
             let of = |server| Directory::new(store.clone(), server, ([127, 0, 0, 1], 0).into());
-            let (backlog, leader) = (watch::Sender::new(false), of(74));
+            let (is_overloaded, leader) = (watch::Sender::new(false), of(74));
             let check = async {
                 for state in [true, false, true, false] {
-                    backlog.send_replace(state);
-                    while leader.has_backlog().await != state {
+                    is_overloaded.send_replace(state);
+                    while leader.is_any_overloaded().await != state {
                         clock::sleep(std::time::Duration::from_millis(20)).await;
                     }
                 }
             };
             tokio::select! {
-                () = of(75).report_backlog(backlog.subscribe()) => panic!("the reporter has ended"),
-                checked = clock::timeout(limits::BACKLOG_REPORT * 12, check) => checked.expect("each change is reported"),
+                () = of(75).report_overload(is_overloaded.subscribe()) => panic!("the reporter has ended"),
+                checked = clock::timeout(limits::OVERLOAD_REPORT * 12, check) => checked.expect("each change is reported"),
             }
         });
     }

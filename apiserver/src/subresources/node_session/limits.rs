@@ -63,7 +63,7 @@ pub const LAG_MAX: Duration = Duration::from_secs(1);
 /// It stays so for this long afterwards: the time that agents take to reconnect.
 pub const LAG_RECOVERY: Duration = Duration::from_secs(10);
 /// The interval at which a server reports that it is overloaded.
-pub const BACKLOG_REPORT: Duration = Duration::from_secs(1);
+pub const OVERLOAD_REPORT: Duration = Duration::from_secs(1);
 /// A session begins without its directory entry if the write takes longer than this.
 pub const REGISTER_WAIT: Duration = Duration::from_millis(500);
 /// A timer that fires this late shows that the server has stalled, so the agent's silence proves nothing.

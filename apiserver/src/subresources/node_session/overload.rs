@@ -82,4 +82,16 @@ mod tests {
             task.abort();
         }
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_lag_includes_the_shared_queue() {
+        let lag = tokio::spawn(measure_lag());
+        let (task_time, excess) = (Duration::from_millis(2), Duration::from_secs(1));
+        // This is no worker thread, so these tasks enter the shared queue.
+        for _ in 0..(limits::LAG_CHECK + excess).as_millis() / task_time.as_millis() {
+            tokio::spawn(async move { std::thread::sleep(task_time) });
+        }
+        let lag = lag.await.expect("the probe ends");
+        assert!(lag > excess / 2, "{lag:?}");
+    }
 }
