@@ -17,6 +17,8 @@ pub const ARCHIVE_SYNC: Duration = Duration::from_secs(10);
 
 /// The maximum number of active series: enough for about 40,000 pods.
 pub const SERIES: usize = 1_000_000;
+/// Further series for the metrics of servers, which must not be crowded out by those of pods.
+pub const SERVER_SERIES_RESERVE: usize = 50_000;
 /// The maximum number of series per node, so that no node crowds out the others: ten times those of 110 pods.
 pub const NODE_SERIES: usize = 30_000;
 /// The size limit of one scrape response.
@@ -33,6 +35,8 @@ pub const SAME_TIME_MILLIS: i64 = 500;
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the collection of metrics and container logs waits for a starting server.
 pub const STARTUP_DELAY: Duration = Duration::from_secs(90);
+/// A longer wait than this is logged.
+pub const STARTUP_NOTICE: Duration = Duration::from_secs(1);
 /// The interval of target discovery.
 pub const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -50,6 +50,9 @@ pub(super) fn store_scrapes(
         let response = if *has_response { caller.payload()? } else { None };
         let text = response.as_deref().and_then(|text| std::str::from_utf8(text).ok());
         let counts = tsdb.scrape(&target.to_string(), at, |scrape| {
+            if matches!(target, Target::Server(_)) {
+                scrape.allow_excess(limits::SERVER_SERIES_RESERVE);
+            }
             samples(target, text, (at, *seconds), &mut |labels, at, value| scrape.add(labels, at, value));
         });
         Ok(counts?.refused)

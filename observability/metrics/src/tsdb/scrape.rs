@@ -59,7 +59,8 @@ impl Tsdb {
         intake.stamp = intake.stamp.checked_add(1).unwrap_or(ENDED + 1);
         let series = Vec::with_capacity(intake.targets.get(target).map_or(0, |last| last.series.len()));
         let (keys, batch, counts) = Default::default();
-        let mut scrape = Scrape { tsdb: self, intake: &mut intake, at, keys, batch, series, counts };
+        let mut scrape =
+            Scrape { tsdb: self, intake: &mut intake, at, max_series: self.policy.series, keys, batch, series, counts };
         fill(&mut scrape);
         Ok(scrape.finish(target))
     }
@@ -70,6 +71,7 @@ pub struct Scrape<'a> {
     tsdb: &'a Tsdb,
     intake: &'a mut Intake,
     at: Millis,
+    max_series: usize,
     keys: Vec<u8>,
     /// Each sample, with the end offset of its key in `keys`.
     batch: Vec<(usize, Sample)>,
@@ -78,6 +80,11 @@ pub struct Scrape<'a> {
 }
 
 impl Scrape<'_> {
+    /// Lets this scrape exceed the limit of live series by `series`, so that other targets cannot crowd it out.
+    pub fn allow_excess(&mut self, series: usize) {
+        self.max_series = self.tsdb.policy.series.saturating_add(series).min(limits::SERIES);
+    }
+
     /// Adds a sample. `labels` are in any order and include `__name__`; the first occurrence of a name wins, and empty
     /// values are dropped.
     ///
@@ -97,7 +104,7 @@ impl Scrape<'_> {
     }
 
     fn take_batch(&mut self, head: &mut Head) {
-        let (most, stamp, mut start) = (self.tsdb.policy.series, self.intake.stamp, 0);
+        let (most, stamp, mut start) = (self.max_series, self.intake.stamp, 0);
         for (end, sample) in self.batch.drain(..) {
             let Some(id) = admit(head, &self.keys[std::mem::replace(&mut start, end)..end], most) else {
                 self.counts.refused += 1;

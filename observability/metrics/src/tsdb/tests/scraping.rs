@@ -70,6 +70,22 @@ fn series_beyond_the_limit_wait_until_others_end() {
 }
 
 #[test]
+fn an_allowed_excess_is_bounded_and_survives_a_restart() {
+    let mut store = Store::new(Options { series: 1, ..OPTIONS });
+    store.scrape("t", START, &[("a", 1.0)]);
+    let counts = store.tsdb.scrape("u", START, |scrape| {
+        scrape.allow_excess(1);
+        scrape.add(&[(NAME, "b")], None, 2.0);
+        scrape.add(&[(NAME, "c")], None, 3.0);
+    });
+    assert_eq!(counts.expect("scraped"), ScrapeCounts { added: 1, refused: 1 });
+    store.scrape("t", START + 1, &[("a", 1.0), ("d", 4.0)]);
+    store.tsdb.maintain(START + 1).expect("synced");
+    store.restart();
+    assert_eq!(store.show(), "a 1@0 1@1; b 2@0");
+}
+
+#[test]
 fn constant_series_take_no_bytes_of_samples() {
     let store = Store::new(OPTIONS);
     (0..1000).for_each(|round| _ = store.scrape("t", START + round * ROUND, &[("a", 0.1)]));
