@@ -29,6 +29,7 @@ mod routes;
 mod rules;
 mod sample_batch;
 mod scrape;
+mod startup;
 mod state;
 mod storage;
 mod targets;
@@ -55,7 +56,7 @@ use pintle_client::{Clients, LeaderGate, Recorder, Reflectors};
 use pintle_kinds as _;
 use pintle_logs::batch::{Batch, Lines, Stream};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 pub use alerts::{Certificate, Health};
 #[doc(hidden)]
@@ -71,6 +72,7 @@ pub use process::run_child;
 use process::{Settings, Supervisor};
 use protocol::{Call, Kind};
 pub use routes::{PATHS, QUERY_PATHS, Response};
+use startup::after_startup;
 use storage::{FailureLog, Storage};
 pub use targets::Target;
 
@@ -221,6 +223,8 @@ pub struct Records {
     scrapes: scrape::SharedScrapes,
     /// Set when the collector starts.
     recorder: OnceLock<Recorder>,
+    /// Set when the wait for the server's [`startup`] has ended.
+    started: OnceCell<()>,
     /// Permits for concurrent queries.
     queries: Arc<Semaphore>,
 }
@@ -242,8 +246,8 @@ impl Records {
 
     fn with(directory: PathBuf, options: Options, location: Location) -> Arc<Self> {
         let (storage, queries) = (Storage::new(directory), Arc::new(Semaphore::new(limits::QUERIES)));
-        let (link, (alerts, reports, export, scrapes, recorder)) = (Link::new(location), Default::default());
-        Arc::new(Self { options, storage, link, alerts, reports, export, scrapes, recorder, queries })
+        let (link, (alerts, reports, export, scrapes, recorder, started)) = (Link::new(location), Default::default());
+        Arc::new(Self { options, storage, link, alerts, reports, export, scrapes, recorder, started, queries })
     }
 
     /// Opens the retained data and starts collecting in the background, until `group` stops.
@@ -351,23 +355,6 @@ impl Records {
 
 /// The state that each task gets.
 type Context = (Arc<Records>, Cluster);
-
-/// Runs `task` once the server has filled its caches and admitted its nodes. Opening a large cluster's metrics and
-/// scraping it would take much of the CPU for that. Without a quorum there is nothing to wait for.
-async fn after_startup<F: Future<Output = ()>>(context: Context, task: fn(Context) -> F) {
-    let Cluster { server, reflectors, .. } = &context.1;
-    if clock::timeout(limits::LEADER_TIMEOUT, server.reaches_leader()).await.unwrap_or(false) {
-        let started = async {
-            reflectors.ready().await;
-            while server.is_overloaded() {
-                clock::sleep(limits::DISCOVERY_INTERVAL).await;
-            }
-        };
-        // If the trouble lasts, its metrics are wanted.
-        let _ = clock::timeout(limits::STARTUP_DELAY, started).await;
-    }
-    task(context).await;
-}
 
 /// Keeps a panic from reaching the task group, which would stop the server.
 async fn restart_after_panic(task: &'static str, start: impl Fn() -> BoxFuture<'static, ()> + Send) {
