@@ -25,6 +25,7 @@ pub(crate) async fn run<T>(user: &UserInfo, work: impl FnOnce() -> T) -> T {
     if !Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         return work();
     }
+    // The control plane never waits for a tenant. Its own worker counts bound it.
     let _turn = if is_control_plane(user) { None } else { Some(QUEUE.turn(user).await) };
     tokio::task::block_in_place(work)
 }
@@ -39,8 +40,8 @@ pub(crate) async fn run_patch<T>(user: &UserInfo, bytes: usize, work: impl FnOnc
     run_if(bytes >= limits::LARGE_PATCH_BYTES, user, work).await
 }
 
-/// The control plane never waits for a tenant. Its own worker counts bound it.
-fn is_control_plane(user: &UserInfo) -> bool {
+/// True for servers, controllers and the scheduler.
+pub(crate) fn is_control_plane(user: &UserInfo) -> bool {
     user.in_group(SERVERS) || (user.in_group(MASTERS) && user.name.starts_with("system:"))
 }
 

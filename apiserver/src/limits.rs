@@ -87,9 +87,13 @@ pub const SEATS: usize = 1_200;
 pub const TOKENS_REMEMBERED: usize = 4_096;
 /// Longest time that a request queues for a seat in its priority level. As upstream, a quarter of the request timeout.
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
+/// Pod writes, node Events and scrapes that start per CPU and pass of the run queue.
+pub(crate) const PACED_PER_CPU: usize = 2;
+/// The longest that they are delayed in favour of other requests.
+pub(crate) const PACING_WAIT: Duration = Duration::from_secs(2);
 /// Watches and streams at once, of users other than nodes.
 pub const LONG_RUNNING: usize = 20_000;
-/// Watches and streams of all nodes. Each node has about ten, and one for each ConfigMap and Secret that its pods use.
+/// Watches and streams of all nodes. Each node has a fixed few, and one for each ConfigMap and Secret that its pods use.
 pub(crate) const NODE_WATCHES: usize = 500_000;
 /// Watches and streams of one node: those of two full connections, because an old one may still be draining.
 pub(crate) const WATCHES_PER_NODE: usize = 2 * STREAMS as usize;

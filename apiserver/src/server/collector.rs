@@ -14,6 +14,7 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use crate::context::Ctx;
+use crate::endpoints::flow_control::pacer::Pacer;
 use crate::endpoints::handlers::{Handler, Identity};
 use crate::protocol::request::{self, Query};
 use crate::subresources::connect::forward::{self, COLLECTOR, Idle};
@@ -27,11 +28,13 @@ const STATUS_BYTES: usize = 1024;
 pub struct Collector {
     handler: Arc<Handler>,
     idle: Idle,
+    /// Its own, so that scrapes do not wait behind a rollout.
+    pacer: Arc<Pacer>,
 }
 
 impl Collector {
     pub(crate) fn new(handler: Arc<Handler>) -> Self {
-        Self { handler, idle: Idle::default() }
+        Self { handler, idle: Idle::default(), pacer: Arc::default() }
     }
 
     /// Fetches `path` from the agent of `node`, up to `most` bytes.
@@ -39,6 +42,7 @@ impl Collector {
     /// # Errors
     /// The status code of an error response, or the reason why there is no response.
     pub async fn of_node(&self, node: &str, path: &str, most: usize) -> Result<Bytes, Status> {
+        self.pacer.wait().await;
         self.proxied("nodes", self.request(&format!("/api/v1/nodes/{node}/proxy{path}"))?, most).await
     }
 

@@ -3,7 +3,7 @@
 //! Reads, writes and long-running requests each have a pool of permits, and request bodies, unsent responses and
 //! [`streams`] have byte budgets. A request that finds its pool exhausted gets 429. [`shares`] divides permits and bytes among users. Among
 //! the requests with a permit, [`fairness`] decides the order by the cluster's FlowSchemas and priority levels.
-//! Before all that, the new connections of nodes wait in the [`node_queue`].
+//! Before all that, the new connections of nodes wait in the [`node_queue`], and bulk writes at the [`pacer`].
 //!
 //! A body is read before its request takes a permit ([`Throttle::bodies`]), so a slow sender holds none. Everything is
 //! released when the request or stream ends, for whatever reason.
@@ -12,6 +12,7 @@ pub(crate) mod fairness;
 mod levels;
 mod metrics;
 pub(crate) mod node_queue;
+pub(crate) mod pacer;
 mod schemas;
 mod shares;
 mod streams;
@@ -29,6 +30,7 @@ use crate::{limits, memory};
 use fairness::Fairness;
 pub use metrics::{Flows, Running};
 use node_queue::NodeQueue;
+use pacer::Pacer;
 pub(crate) use schemas::MatchedUids;
 pub(crate) use shares::Share;
 use shares::Shares;
@@ -66,6 +68,7 @@ pub struct Throttle {
     streams: Arc<Shares>,
     pub(crate) fairness: Fairness,
     pub(crate) nodes: NodeQueue,
+    pub(crate) pacer: Pacer,
 }
 
 /// One in-flight request slot, released on drop.
@@ -93,6 +96,7 @@ impl Throttle {
             responses: shares(responses_bytes),
             responses_bytes,
             nodes: NodeQueue::default(),
+            pacer: Pacer::default(),
             streams: Arc::new(Shares::new(responses_bytes / limits::STREAMS_PART, 0)),
             reading: shares(limits::READING),
             mutating: shares(limits::MUTATING),

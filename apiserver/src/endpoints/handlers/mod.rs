@@ -33,7 +33,7 @@ use crate::auth::{audit, authz};
 use crate::context::Ctx;
 use crate::endpoints::call::Call;
 use crate::endpoints::flow_control::node_queue::Admitted;
-use crate::endpoints::flow_control::{Charge, Class, MatchedUids, Throttle};
+use crate::endpoints::flow_control::{Charge, Class, MatchedUids, Throttle, pacer};
 use crate::endpoints::metrics::{Metrics, RequestLabels};
 use crate::endpoints::mounts::{Access, Mounts};
 use crate::endpoints::{discovery, health, resource_metrics};
@@ -198,6 +198,9 @@ impl Handler {
             && let Some(sealed) = self.ctx.cache.sealed_rule()
         {
             return Err(Status::from(&*sealed));
+        }
+        if pacer::is_bulk(class, &user, &info) {
+            self.throttle.pacer.wait().await;
         }
         // Streams read their bodies as they go.
         let (body, body_share) = match class {
