@@ -74,9 +74,10 @@ impl Driver {
         }
     }
 
+    /// Runs until the last [`Connection`](super::Connection) is dropped.
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::new(limits::REDIAL_FIRST, limits::REDIAL_MAX);
-        loop {
+        while !self.commands.is_closed() {
             let name = self.options.server_name.as_deref();
             match dial_any(&self.ring, &self.options.tls, name, self.timeouts()).await {
                 Ok(dialed) => {

@@ -129,7 +129,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Starts to connect in the background; it is closed when `group` stops.
+    /// Starts to connect in the background; it is closed when `group` stops, and drained when its last clone is dropped.
     ///
     /// # Errors
     /// [`StartError`] if the options cannot work; servers that are down are not an error.

@@ -117,6 +117,21 @@ async fn requests_move_to_the_other_server_when_one_dies() {
     group.stop(DEADLINE).await.expect("client stops");
 }
 
+#[tokio::test]
+async fn a_dropped_connection_stops_dialing() {
+    let (authority, group) = (Authority::new(), task::Group::new("client"));
+    let server = Server::start("a", &authority).await;
+    let options = Options::new(vec![server.address.into()], authority.client_config());
+    let connection = Connection::start(options, &group).expect("starts");
+    ask(&connection).await.expect("a response");
+    let mut current = connection.current();
+    drop(connection);
+    let driver_ends = async { while current.changed().await.is_ok() {} };
+    clock::timeout(DEADLINE, driver_ends).await.expect("the driver ends");
+    group.stop(DEADLINE).await.expect("client stops");
+    server.kill().await;
+}
+
 /// Passes everything on to `target` until it is frozen; then keeps the connections, and is silent.
 async fn freezable(target: SocketAddr, group: &task::Group) -> (SocketAddr, tokio::sync::watch::Sender<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
