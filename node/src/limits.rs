@@ -158,8 +158,8 @@ pub const SPACE_DEPTH: usize = 128;
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 /// Grace period of an evicted pod, in seconds. The node needs its resources at once.
 pub const EVICTION_GRACE: i64 = 1;
-/// Time during node shutdown for the final pod statuses to reach a server.
-pub const SHUTDOWN_STATUS_WAIT: Duration = Duration::from_secs(1);
+/// Longest wait after the grace period of a node shutdown for the final pod statuses to reach a server.
+pub const SHUTDOWN_STATUS_WAIT: Duration = Duration::from_secs(5);
 /// Interval of image garbage collection while there is no disk pressure.
 pub const IMAGE_GC_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum time since an image was pulled or used before it may be garbage collected.

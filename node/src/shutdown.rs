@@ -3,7 +3,8 @@
 //! Flow: the process learns that the machine is shutting down → [`Shutdown::prepare`] → the agent evicts its pods, as
 //! under memory pressure (`pods::shutdown`) → the process exits.
 //!
-//! Invariant: it takes no longer than the configured grace period. Without one, pods stop with the machine.
+//! Invariant: it takes no longer than the configured grace period and [`limits::SHUTDOWN_STATUS_WAIT`]. Without a
+//! grace period, pods stop with the machine.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,6 +15,9 @@ use crate::pod_spec::resources::CRITICAL;
 use crate::pressure::Eviction;
 use crate::shutdown::{Periods, Shutdown, Stage};
 
+/// Also the least time that Events and the node's status get to reach a server.
+const STATUS_POLL: Duration = Duration::from_millis(500);
+
 impl Shutdown {
     /// Waits for node shutdown, then terminates the pods. Runs until dropped.
     pub async fn run(self, context: Arc<Context>, pods: SharedReflector<Pod>) {
@@ -22,10 +25,9 @@ impl Shutdown {
         let _ = stage.wait_for(|at| *at == Stage::Asked).await;
         let Periods { all, critical } = self.periods;
         tracing::warn!(?all, "the node is shutting down; terminating its pods");
-        end(&context, &pods, |pod| priority(pod) < CRITICAL, all.saturating_sub(critical)).await;
-        end(&context, &pods, |_| true, critical).await;
-        // Let the final statuses reach a server.
-        clock::sleep(limits::SHUTDOWN_STATUS_WAIT / 2).await;
+        let mut terminated = end(&context, &pods, |pod| priority(pod) < CRITICAL, all.saturating_sub(critical)).await;
+        terminated.extend(end(&context, &pods, |_| true, critical).await);
+        wait_for_statuses(&pods, &terminated).await;
         self.stage.send_replace(Stage::Ready);
         std::future::pending::<()>().await;
     }
@@ -35,8 +37,13 @@ fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
-/// Terminates the selected pods within `time`, including those that arrive meanwhile.
-async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod) -> bool, time: Duration) {
+/// Terminates the selected pods within `time`, including those that arrive meanwhile. Returns their UIDs.
+async fn end(
+    context: &Context,
+    pods: &SharedReflector<Pod>,
+    meant: impl Fn(&Pod) -> bool,
+    time: Duration,
+) -> BTreeSet<String> {
     let until = clock::now() + time;
     let mut requested = BTreeSet::new();
     loop {
@@ -44,7 +51,7 @@ async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod
         let there: Vec<String> = there.filter_map(|pod| pod.metadata.uid.clone()).collect();
         let left = until.saturating_duration_since(clock::now());
         if there.is_empty() || left.is_zero() {
-            return;
+            return requested;
         }
         for uid in there {
             if requested.insert(uid.clone()) {
@@ -59,5 +66,49 @@ async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod
             }
         }
         clock::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Waits until the watch shows the final status of each `terminated` pod. One that was killed at the end of its grace
+/// period gets it only after its sandbox is torn down.
+async fn wait_for_statuses(pods: &SharedReflector<Pod>, terminated: &BTreeSet<String>) {
+    let is_pending =
+        |pod: &Arc<Pod>| !is_over(pod) && pod.metadata.uid.as_ref().is_some_and(|uid| terminated.contains(uid));
+    // Ends before the timeout of `Shutdown::prepare`, so that the warning is logged.
+    let deadline = clock::now() + limits::SHUTDOWN_STATUS_WAIT - STATUS_POLL;
+    while clock::now() < deadline {
+        clock::sleep(STATUS_POLL).await;
+        if !pods.list().iter().any(is_pending) {
+            return;
+        }
+    }
+    tracing::warn!("shutting down before the final status of some pods has reached a server");
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_waits_for_a_late_status_but_not_for_ever() {
+        let pod = |name: &str, phase: &str| -> Pod {
+            let pod = json!({"metadata": {"name": name, "uid": name}, "status": {"phase": phase}});
+            serde_json::from_value(pod).expect("a pod")
+        };
+        let pods = SharedReflector::detached();
+        pods.replace(vec![pod("late", "Running"), pod("stuck", "Running")]);
+        let wait = async |uid: &str| {
+            let began = clock::now();
+            wait_for_statuses(&pods, &[uid.to_owned()].into()).await;
+            began.elapsed()
+        };
+        let report = async {
+            clock::sleep(Duration::from_millis(2_900)).await;
+            pods.apply(pod("late", "Failed"));
+        };
+        assert_eq!(tokio::join!(wait("late"), report).0, Duration::from_secs(3));
+        assert_eq!(wait("stuck").await + STATUS_POLL, limits::SHUTDOWN_STATUS_WAIT);
     }
 }
