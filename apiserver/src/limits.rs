@@ -159,6 +159,12 @@ pub const SEALED_TIME: Duration = Duration::from_millis(500);
 pub const PAGE_KEYS: i64 = 500;
 /// Ranges that have been read but not yet decoded while filling the cache.
 pub const PAGES_AHEAD: usize = 4;
+/// With more Events than this, a server is ready before it has read them. Fewer take a fraction of a second.
+pub(crate) const EVENTS_DEFERRED_ABOVE: i64 = 10_000;
+/// Time after which it reads them if no request has asked for them. Until then, the CPU goes to reconnecting nodes.
+pub(crate) const EVENTS_DELAY: Duration = Duration::from_secs(60);
+/// Pause after that read has failed, as when its revision is compacted.
+pub(crate) const EVENTS_RETRY: Duration = Duration::from_secs(1);
 /// Minimum batch of custom resources that are converted together while a page is filled with those that match a
 /// selector.
 pub const PRESENTED_STEP: usize = 500;

@@ -162,8 +162,12 @@ impl Registry {
         object.ok_or_else(|| Status::internal("the stored object is unreadable"))
     }
 
-    /// Fails if any object in `interest` cannot be decrypted, so that no partial result is served.
+    /// Fails if any object in `interest` cannot be decrypted, or a refill has just dropped the kind, so that no partial
+    /// result is served.
     pub(crate) fn check_readable(&self, kind: &Kind, interest: &Interest) -> Result<(), Status> {
+        if !self.cache().holds(kind) {
+            return Err(initializing());
+        }
         self.cache().sealed(kind, interest).map_or(Ok(()), |sealed| Err(Status::from(&*sealed)))
     }
 
@@ -230,6 +234,10 @@ fn stored_slot(kind: &Arc<Kind>) -> Result<Slot, Status> {
 
 fn not_found(kind: &Kind, name: &str) -> Status {
     Status::not_found(kind.group(), kind.resource(), name)
+}
+
+fn initializing() -> Status {
+    Status::too_many_requests("storage is (re)initializing", 1)
 }
 
 /// Returns true if validation compiles or evaluates what users wrote: schemas, CEL rules and device selectors.

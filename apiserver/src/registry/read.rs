@@ -18,7 +18,7 @@ use pintle_proto::etcdserverpb::RangeRequest;
 use pintle_store::StoreError;
 use serde::{Deserialize, Serialize};
 
-use super::{Registry, not_found};
+use super::{Registry, initializing, not_found};
 use crate::limits;
 use crate::protocol::request::Query;
 use crate::storage::encryption::Sealed;
@@ -217,7 +217,7 @@ impl Registry {
         resource_version: &str,
     ) -> Result<Arc<Object>, Status> {
         let options = ListOptions { resource_version: resource_version.into(), ..ListOptions::default() };
-        self.reach(&options).await?;
+        self.reach_kind(kind, &options).await?;
         let Some(object) = self.cache().get(kind, namespace, name) else {
             self.check_readable(kind, &Interest::Object(keys::local_key(namespace, name).into()))?;
             return Err(not_found(kind, name));
@@ -247,11 +247,17 @@ impl Registry {
         };
         match self.cache().wait(asked, limits::CACHE_WAIT).await {
             Ok(_) => Ok(()),
-            Err(Behind { current: 0, .. }) => Err(Status::too_many_requests("storage is (re)initializing", 1)),
+            Err(Behind { current: 0, .. }) => Err(initializing()),
             Err(Behind { asked, current }) => {
                 Err(Status::too_large_resource_version(revision(asked), revision(current)))
             }
         }
+    }
+
+    /// Like [`Registry::reach`], and also waits until the cache holds `kind`.
+    pub(crate) async fn reach_kind(&self, kind: &Kind, options: &ListOptions) -> Result<(), Status> {
+        self.reach(options).await?;
+        self.cache().wait_for_kind(kind, limits::CACHE_WAIT).await.then_some(()).ok_or_else(initializing)
     }
 
     /// Lists a kind.
@@ -314,7 +320,7 @@ impl Registry {
             VersionMatch::NotOlderThan => false,
             VersionMatch::Unset => options.limit > 0 && version > 0,
         };
-        self.reach(options).await?;
+        self.reach_kind(kind, options).await?;
         if exact {
             return self.page_at(kind, options, version, Start::default()).await;
         }
@@ -370,7 +376,7 @@ impl Registry {
             return self.page_at(kind, options, token.rv, Start { after: Some(after), left: token.left }).await;
         }
         // An inconsistent continue token: return the rest at the current revision.
-        self.reach(&ListOptions::default()).await?;
+        self.reach_kind(kind, &ListOptions::default()).await?;
         self.newest_page(kind, options, Some(after))
     }
 

@@ -14,6 +14,10 @@ use pintle_api::kinds::{KINDS, Kind};
 pub const ROOT: &str = "/registry/";
 /// First key after all objects.
 pub const ROOT_END: &str = "/registry0";
+/// Prefix of all Events.
+pub(crate) const EVENTS: &str = "/registry/events/";
+/// First key after all Events.
+pub(crate) const EVENTS_END: &str = "/registry/events0";
 
 /// Identifies a stored collection: an index into the table of built-in kinds, or a hash of a custom resource's key
 /// prefix. With a hash, no slot has to be allocated or freed per CRD.

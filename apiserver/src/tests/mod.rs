@@ -16,6 +16,7 @@ mod lists;
 mod policies;
 mod quotas;
 mod ratcheting;
+mod restarts;
 mod tenants;
 mod watches;
 mod writes;

@@ -12,7 +12,7 @@ use crate::storage::watch_cache;
 use crate::{ApiServer, hooks};
 
 /// An open watch whose events are read one by one.
-struct Events {
+pub(super) struct Events {
     stream: axum::body::BodyDataStream,
     rest: Vec<u8>,
 }
@@ -21,7 +21,7 @@ fn open(line: &str) -> Events {
     open_on(&harness().server, line)
 }
 
-fn open_on(server: &ApiServer, line: &str) -> Events {
+pub(super) fn open_on(server: &ApiServer, line: &str) -> Events {
     let response = harness().runtime.block_on(server.local(admin()).oneshot(request(line, ""))).expect("infallible");
     assert_eq!(response.status(), 200);
     Events { stream: response.into_body().into_data_stream(), rest: Vec::new() }
@@ -44,7 +44,7 @@ impl Events {
     }
 
     #[track_caller]
-    fn check(&mut self, want: &str) -> Value {
+    pub(super) fn check(&mut self, want: &str) -> Value {
         let event = self.next().expect("an event");
         let name = event.pointer("/object/metadata/name").and_then(Value::as_str).unwrap_or("-");
         assert_eq!(format!("{} {name}", event["type"].as_str().unwrap_or("?")), want);

@@ -265,7 +265,7 @@ impl Records {
             ("kept-logs", self.retains(Kind::Logs), |context| after_startup(context, pull::of_nodes).boxed()),
             ("kept-audit", self.retains(Kind::Audit), |context| pull::of_servers(context, Kind::Audit).boxed()),
             ("kept-changes", self.retains(Kind::Changes), |context| pull::of_servers(context, Kind::Changes).boxed()),
-            ("kept-events", self.retains(Kind::Events), |context| events::run(context).boxed()),
+            ("kept-events", self.retains(Kind::Events), |context| after_startup(context, events::run).boxed()),
             ("application-metrics", metrics && features.namespace_series > 0, |context| {
                 after_startup(context, apps::run).boxed()
             }),

@@ -1,5 +1,5 @@
-//! Delays collection while the server starts. Opening a large cluster's metrics and scraping it would take much of the
-//! CPU that fills the caches and admits the nodes.
+//! Delays collection while the server starts. Opening a large cluster's metrics, scraping it and reading its Events
+//! would take much of the CPU that fills the caches and admits the nodes.
 
 use std::pin::pin;
 
@@ -28,7 +28,7 @@ async fn wait_for_server(Cluster { server, reflectors, .. }: &Cluster) {
     if clock::timeout(limits::STARTUP_NOTICE, started.as_mut()).await.is_ok() {
         return;
     }
-    tracing::info!(timeout = ?limits::STARTUP_DELAY, "metrics, rules and container logs wait for the server to start");
+    tracing::info!(timeout = ?limits::STARTUP_DELAY, "metrics, rules, Events and container logs wait for the server to start");
     match started.await {
         Ok(()) => tracing::info!(waited = ?began.elapsed(), "collecting metrics and container logs"),
         Err(_) => {

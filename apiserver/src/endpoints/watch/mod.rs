@@ -140,7 +140,7 @@ impl Session {
         let slot =
             keys::slot(kind).ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "watch"))?;
         let version = list.version()?;
-        registry.reach(&list).await?;
+        registry.reach_kind(kind, &list).await?;
         let interest = list.interest(kind);
         let from_now = version == 0 || options.send_initial == Some(true);
         let mut last_sent = version;

@@ -2,40 +2,25 @@
 //!
 //! The list is read [`limits::HISTORY_REVISIONS`] in the past and replayed from there, so that watches from another
 //! server can resume here after a restart or failover. Readers never see that past state: it is published only after it
-//! has caught up with the store.
+//! has caught up with the store. The Events of a large cluster are added later.
 //!
-//! An object that does not decode is skipped and raises an alert. One that cannot be decrypted is marked and retried
-//! periodically.
+//! Objects that cannot be decrypted are retried periodically.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::FuturesOrdered;
+use futures::future::OptionFuture;
 use pintle_base::error::Chain;
 use pintle_base::{clock, rng};
-use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use pintle_proto::mvccpb::{self, event::EventType};
-use pintle_store::{SharedEvent, Store, StoreError, WatchBatch, WatchError, WatchOptions, Watcher};
+use pintle_proto::etcdserverpb::RangeRequest;
+use pintle_store::{SharedEvent, Store, WatchBatch, WatchError, Watcher};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
+use super::load::{self, LoadError, Scope};
+pub use super::load::{after, object};
 use super::state::{Input, State};
-use super::unreadable::Unreadable;
-use super::{Cache, Draft, Object};
+use super::{Cache, deferred};
 use crate::limits;
-use crate::storage::encryption::{Encryption, Sealed};
-use crate::storage::keys;
-
-#[derive(Debug, thiserror::Error)]
-enum FeedError {
-    #[error("read the store")]
-    Read(#[source] StoreError),
-    #[error("watch the store")]
-    Watch(#[source] WatchError),
-    #[error("decode objects")]
-    Decode(#[source] tokio::task::JoinError),
-}
 
 /// Runs until `stop`. If the feed fails, the cache becomes unready and is refilled, with the events of up to `history`
 /// revisions.
@@ -61,32 +46,29 @@ pub async fn run(cache: Arc<Cache>, store: Store, history: i64, stop: Cancellati
     cache.invalidate();
 }
 
-async fn follow(cache: &Cache, store: &Store, history: i64) -> Result<(), FeedError> {
-    let newest = store.read_barrier().await.map_err(FeedError::Read)?;
+async fn follow(cache: &Arc<Cache>, store: &Store, history: i64) -> Result<(), LoadError> {
+    let newest = store.read_barrier().await.map_err(LoadError::Read)?;
     tracing::info!("filling the watch cache");
     let history = history * (1 + count_nodes(store).await? / limits::HISTORY_NODES);
     let past = (newest - history).max(store.compact_revision()).max(1);
-    let state = match fill(cache, store, past).await {
-        Err(_) if past < newest => fill(cache, store, newest).await?,
+    let scope = deferred::first_scope(store).await?;
+    let fill = |revision| {
+        cache.unreadable.clear();
+        load::fill(cache, store, scope, revision)
+    };
+    let state = match fill(past).await {
+        Err(_) if past < newest => fill(newest).await?,
         filled => filled?,
     };
-    let options = WatchOptions {
-        // Watch all keys, including those that are not objects. Otherwise the cache would not learn of a revision that
-        // changed no object, and consistent reads would wait for it.
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        start_revision: state.revision + 1,
-        progress_notify: true,
-        ..WatchOptions::default()
-    };
-    let watcher = store.watch(options).map_err(FeedError::Watch)?;
-    replay(cache, state, newest, watcher, Some(store)).await
+    let (from, mut watcher) = (state.revision, load::watch_after(store, state.revision)?);
+    replay(cache, state, scope, newest, &mut watcher).await?;
+    keep_current(cache, store, scope, from, watcher).await
 }
 
-async fn count_nodes(store: &Store) -> Result<i64, FeedError> {
+async fn count_nodes(store: &Store) -> Result<i64, LoadError> {
     let (key, range_end) = (Bytes::from_static(b"/registry/minions/"), Bytes::from_static(b"/registry/minions0"));
     let request = RangeRequest { key, range_end, count_only: true, serializable: true, ..RangeRequest::default() };
-    Ok(store.range(request).await.map_err(FeedError::Read)?.count)
+    Ok(store.range(request).await.map_err(LoadError::Read)?.count)
 }
 
 /// A source of watch batches from the store.
@@ -100,46 +82,56 @@ impl Batches for Watcher {
     }
 }
 
-/// Advances `state` to `newest`, installs it in the cache and keeps it current. Undecryptable objects are reread from
-/// `store`.
+/// Advances `state` to `newest`, and installs it in the cache.
 async fn replay(
     cache: &Cache,
     mut state: State,
+    scope: Scope,
     newest: i64,
-    mut batches: impl Batches,
-    store: Option<&Store>,
-) -> Result<(), FeedError> {
+    batches: &mut impl Batches,
+) -> Result<(), LoadError> {
     let from = state.revision;
     while state.revision < newest {
-        let batch = batches.next().await.map_err(FeedError::Watch)?;
-        state.apply(batch.revision, inputs(cache, &batch.events).await);
+        let batch = batches.next().await.map_err(LoadError::Watch)?;
+        state.apply(batch.revision, inputs(cache, scope, &batch.events).await);
     }
     let revision = state.revision;
-    tracing::info!(from, revision, objects = state.objects(), "watch cache filled");
+    tracing::info!(from, revision, objects = state.objects(), ?scope, "watch cache filled");
+    if scope == Scope::WithoutEvents {
+        state.defer(*super::EVENTS);
+    }
     cache.replace(state);
     cache.publish(revision);
+    Ok(())
+}
+
+/// Applies the store's changes until an error. If `scope` lacks the Events, it adds them with their history since
+/// `past`.
+async fn keep_current(
+    cache: &Arc<Cache>,
+    store: &Store,
+    mut scope: Scope,
+    past: i64,
+    mut watcher: Watcher,
+) -> Result<(), LoadError> {
+    let mut events = (scope == Scope::WithoutEvents).then(|| deferred::start(Arc::clone(cache), store.clone(), past));
     let (mut ticker, mut is_aged) = (clock::ticker(limits::RING_TICK), true);
-    let mut look = clock::ticker(limits::DECRYPT_RETRY);
+    let mut decrypt = clock::ticker(limits::DECRYPT_RETRY);
     loop {
-        let batch = tokio::select! {
-            batch = batches.next() => batch.map_err(FeedError::Watch)?,
-            _ = ticker.tick() => {
-                is_aged = false;
-                continue;
+        tokio::select! {
+            batch = watcher.next() => {
+                let batch = batch.map_err(LoadError::Watch)?;
+                cache.apply(batch.revision, inputs(cache, scope, &batch.events).await);
+                cache.publish(batch.revision);
             }
-            () = tokio::task::yield_now(), if !is_aged => {
-                is_aged = cache.age();
-                continue;
+            Some(state) = OptionFuture::from(events.as_mut()) => {
+                deferred::install(cache, store, state.map_err(LoadError::Decode)?).await?;
+                (events, scope) = (None, Scope::All);
             }
-            _ = look.tick() => {
-                if let Some(store) = store {
-                    retry_decryption(cache, store).await;
-                }
-                continue;
-            }
-        };
-        cache.apply(batch.revision, inputs(cache, &batch.events).await);
-        cache.publish(batch.revision);
+            _ = ticker.tick() => is_aged = false,
+            () = tokio::task::yield_now(), if !is_aged => is_aged = cache.age(),
+            _ = decrypt.tick() => retry_decryption(cache, store).await,
+        }
     }
 }
 
@@ -175,132 +167,29 @@ async fn retry_decryption(cache: &Cache, store: &Store) {
     }
 }
 
-/// Lists all objects at `revision`, page by page. Pages are decoded on other tasks meanwhile.
-async fn fill(cache: &Cache, store: &Store, revision: i64) -> Result<State, FeedError> {
-    cache.unreadable.clear();
-    let (mut state, mut sealed, mut pages) = (State::filled(revision, Vec::new()), Vec::new(), FuturesOrdered::new());
-    let mut key = Bytes::from_static(keys::ROOT.as_bytes());
-    loop {
-        let request = RangeRequest {
-            key: key.clone(),
-            range_end: Bytes::from_static(keys::ROOT_END.as_bytes()),
-            limit: limits::PAGE_KEYS,
-            revision,
-            serializable: true,
-            ..RangeRequest::default()
-        };
-        let RangeResponse { kvs, more, .. } = store.page(request).await.map_err(FeedError::Read)?;
-        let next = kvs.last().filter(|_| more).map(|last| after(&last.key));
-        let (encryption, unreadable) = (cache.encryption.clone(), cache.unreadable.clone());
-        let page = tokio::spawn(async move { decode(&encryption, &unreadable, &kvs, revision).await });
-        pages.push_back(AbortOnDropHandle::new(page));
-        while pages.len() >= limits::PAGES_AHEAD || (next.is_none() && !pages.is_empty()) {
-            let Some(page) = pages.next().await else { break };
-            let (found, hidden) = page.map_err(FeedError::Decode)?;
-            state.fill(found);
-            sealed.extend(hidden);
-        }
-        match next {
-            Some(next) => key = next,
-            None => break,
-        }
-    }
-    state.apply(revision, sealed);
-    Ok(state)
-}
-
-/// Decodes a page. Returns its objects, and the entries that cannot be decrypted.
-async fn decode(
-    encryption: &Encryption,
-    unreadable: &Unreadable,
-    kvs: &[mvccpb::KeyValue],
-    revision: i64,
-) -> (Vec<Arc<Object>>, Vec<Input>) {
-    let (mut objects, mut sealed) = (Vec::with_capacity(kvs.len()), Vec::new());
-    for kv in kvs {
-        match object(encryption, kv).await {
-            Ok(Some(object)) => objects.push(object),
-            Ok(None) => unreadable.set(&kv.key, keys::split(&kv.key).is_some()),
-            Err(error) => sealed.extend(keys::split(&kv.key).map(|(slot, local)| Input {
-                slot,
-                key: local.into(),
-                revision,
-                object: Err(error),
-            })),
-        }
-    }
-    (objects, sealed)
-}
-
-/// The first key after `key`.
-pub fn after(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
-}
-
-/// Decrypts and decodes a stored value; `None` if the key is not an API object or the value does not decode.
-///
-/// # Errors
-/// [`Sealed`] if the value cannot be decrypted.
-pub async fn object(encryption: &Encryption, kv: &mvccpb::KeyValue) -> Result<Option<Arc<Object>>, Sealed> {
-    drafted_or_decoded(encryption, kv, None).await
-}
-
-async fn drafted_or_decoded(
-    encryption: &Encryption,
-    kv: &mvccpb::KeyValue,
-    draft: Option<Arc<Draft>>,
-) -> Result<Option<Arc<Object>>, Sealed> {
-    let Some((slot, local)) = keys::split(&kv.key) else { return Ok(None) };
-    let opened = encryption.open(&kv.key, &kv.value).await?;
-    if let Some(draft) = draft.filter(|draft| !opened.stale && draft.is_stored_as(&opened.value)) {
-        let object = draft.at(kv.mod_revision);
-        debug_assert_eq!(
-            Object::decode(slot, local, kv.mod_revision, &opened.value).ok().map(|decoded| decoded.text(true)),
-            Some(object.text(true)),
-            "other servers would cache something else"
-        );
-        return Ok(Some(object));
-    }
-    Ok(match Object::decode(slot, local, kv.mod_revision, &opened.value) {
-        Ok(mut object) => {
-            object.stale = opened.stale;
-            Some(Arc::new(object))
-        }
-        Err(error) => {
-            tracing::warn!(key = %String::from_utf8_lossy(&kv.key), error = %Chain(&error), "stored object is unreadable");
-            None
-        }
-    })
-}
-
-async fn inputs(cache: &Cache, events: &[SharedEvent]) -> Vec<Input> {
+async fn inputs(cache: &Cache, scope: Scope, events: &[SharedEvent]) -> Vec<Input> {
     let mut inputs = Vec::with_capacity(events.len());
     for event in events {
-        inputs.extend(input(cache, event).await);
+        let Some(kv) = &event.kv else { continue };
+        // Also outside the scope, or the draft would stay.
+        let draft = cache.pending.take(&kv.key);
+        if scope.contains(&kv.key) {
+            inputs.extend(load::input(cache, event, draft).await);
+        }
     }
     inputs
-}
-
-async fn input(cache: &Cache, event: &mvccpb::Event) -> Option<Input> {
-    let kv = event.kv.as_ref()?;
-    let (slot, local) = keys::split(&kv.key)?;
-    let deleted = event.r#type == EventType::Delete as i32;
-    let draft = cache.pending.take(&kv.key);
-    let object = if deleted { Ok(None) } else { drafted_or_decoded(&cache.encryption, kv, draft).await };
-    cache.unreadable.set(&kv.key, !deleted && matches!(object, Ok(None)));
-    Some(Input { slot, key: local.into(), revision: kv.mod_revision, object })
 }
 
 #[cfg(test)]
 mod tests {
     use pintle_api::kinds::{self, Kind};
+    use pintle_proto::mvccpb::{self, event::EventType};
     use tokio::sync::mpsc;
 
     use super::super::{Interest, TooOld};
     use super::*;
+    use crate::storage::encryption::Encryption;
+    use crate::storage::keys;
 
     impl Batches for mpsc::Receiver<WatchBatch> {
         async fn next(&mut self) -> Result<WatchBatch, WatchError> {
@@ -339,18 +228,15 @@ mod tests {
     #[tokio::test]
     async fn the_past_is_nobodys_to_see() {
         let cache = Arc::new(Cache::default());
-        let (send, receive) = mpsc::channel(1);
+        let (send, mut receive) = mpsc::channel(1);
         let old = object(&Encryption::default(), &kv("revoked", 5)).await.expect("readable").expect("an object");
         let filling = Arc::clone(&cache);
-        tokio::spawn(async move { replay(&filling, State::filled(5, vec![old]), 7, receive, None).await });
+        tokio::spawn(async move { replay(&filling, State::filled(5, vec![old]), Scope::All, 7, &mut receive).await });
         send.send(batch("granted", 6, EventType::Put)).await.expect("taken");
         // The second is taken from the channel once the first was applied.
         send.send(batch("revoked", 7, EventType::Delete)).await.expect("taken");
         assert!(!cache.is_ready() && cache.list(maps(), "").is_empty());
         assert_eq!(cache.wait(7, limits::CACHE_WAIT).await, Ok(7));
         assert!(cache.get(maps(), "a", "revoked").is_none() && cache.get(maps(), "a", "granted").is_some());
-        send.send(batch("granted", 8, EventType::Delete)).await.expect("taken");
-        assert_eq!(cache.wait(8, limits::CACHE_WAIT).await, Ok(8));
-        assert!(cache.list(maps(), "").is_empty());
     }
 }

@@ -2,12 +2,15 @@
 //!
 //! A single watch over the whole key space feeds all kinds ([`feed`]). Once the cache has reached the store's revision,
 //! any list from it is therefore consistent, even for a kind that has not changed. Reads are local and never block on
-//! the store; consistent reads call [`Cache::wait`] first.
+//! the store; consistent reads call [`Cache::wait`] first. A large cluster's Events are missing for some time after a
+//! fill, so the API reads them only after `wait_for_kind`.
 //!
 //! Invariant: a snapshot and the watcher registered with it have no gap and no overlap (I8).
 
 mod by_key;
+mod deferred;
 pub mod feed;
+mod load;
 mod object;
 mod packed;
 mod pending;
@@ -17,8 +20,8 @@ pub mod text;
 mod unreadable;
 mod watcher;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +42,11 @@ pub use text::Text;
 use watcher::{Backlogs, Queue};
 pub use watcher::{Next, Watcher};
 
+static EVENTS: LazyLock<Slot> = LazyLock::new(|| {
+    let events = pintle_api::kinds::by_resource("", "v1", "events");
+    events.and_then(|kind| keys::slot(kind)).expect("invariant: Events are stored")
+});
+
 #[derive(Default)]
 pub struct Cache {
     /// Decrypts stored values before they enter the cache.
@@ -51,6 +59,17 @@ pub struct Cache {
     unreadable: unreadable::Unreadable,
     /// The revision of `state`; 0 while it is being filled.
     revision: tokio::sync::watch::Sender<i64>,
+    events: tokio::sync::watch::Sender<EventsFill>,
+}
+
+/// Whether the cache holds the Events, which are [`deferred`] in a large cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum EventsFill {
+    Deferred,
+    /// Still missing, and a request has waited for them.
+    Requested,
+    #[default]
+    Done,
 }
 
 /// Objects of one revision.
@@ -93,6 +112,27 @@ impl Cache {
             Ok(Ok(at)) => Ok(*at),
             _ => Err(Behind { asked: revision, current: self.revision() }),
         }
+    }
+
+    /// False while the objects of `kind` are missing from a cache that is otherwise ready.
+    pub(crate) fn holds(&self, kind: &Kind) -> bool {
+        keys::slot(kind) != Some(*EVENTS) || *self.events.borrow() == EventsFill::Done
+    }
+
+    /// Starts to fill `kind` if it is missing, and waits for that. Returns false if it is still missing after `limit`.
+    pub(crate) async fn wait_for_kind(&self, kind: &Kind, limit: Duration) -> bool {
+        if self.holds(kind) {
+            return true;
+        }
+        self.events.send_if_modified(|fill| {
+            let is_first = *fill == EventsFill::Deferred;
+            if is_first {
+                *fill = EventsFill::Requested;
+            }
+            is_first
+        });
+        let mut fill = self.events.subscribe();
+        pintle_base::clock::timeout(limit, fill.wait_for(|fill| *fill == EventsFill::Done)).await.is_ok()
     }
 
     /// Announces that `draft` is about to be written to the store's `key`. `None` if no feed would collect it.
@@ -246,7 +286,15 @@ impl Cache {
         let mut current = self.state.write();
         self.hides.store(state.sealed().next().is_some(), Ordering::Release);
         current.end_watchers();
+        self.events.send_replace(if state.kind(*EVENTS).is_some() { EventsFill::Done } else { EventsFill::Deferred });
         std::mem::swap(&mut *current, &mut state);
+    }
+
+    fn install_events(&self, events: State) {
+        let mut state = self.state.write();
+        state.adopt(events);
+        self.hides.store(state.sealed().next().is_some(), Ordering::Release);
+        self.events.send_replace(EventsFill::Done);
     }
 
     fn apply(&self, revision: i64, inputs: Vec<Input>) {

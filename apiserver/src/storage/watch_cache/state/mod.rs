@@ -4,7 +4,7 @@
 //! The ring lets a watch resume, and a paginated list continue, without reading the store.
 //!
 //! Invariants, under the owner's lock: `kinds` equals the store's content at `revision`, minus objects that do not
-//! decode. Each ring holds every event of its kind after `floor`, in revision order (I8).
+//! decode and a deferred kind. Each ring holds every event of its kind after `floor`, in revision order (I8).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
@@ -124,6 +124,8 @@ pub(super) struct State {
     /// `revision` at the end of the last round of [`State::age`].
     aged: i64,
     kinds: Vec<KindState>,
+    /// A built-in kind whose objects have not been read yet. It counts as unknown, not as empty.
+    deferred: Option<Slot>,
     /// Custom resource collections that have objects, recent events or watchers.
     custom: HashMap<Slot, KindState>,
     /// No collection missing in `custom` has changed after this revision.
@@ -174,11 +176,30 @@ impl State {
         self.kinds.iter().chain(self.custom.values()).map(|kind| kind.objects.len()).sum()
     }
 
+    /// Hides a kind that was left out of the fill, until [`State::adopt`].
+    pub fn defer(&mut self, slot: Slot) {
+        self.deferred = Some(slot);
+    }
+
+    /// Takes the deferred kind from `other`, a state of the same revision.
+    pub fn adopt(&mut self, mut other: Self) {
+        assert_eq!(self.revision, other.revision, "a deferred kind must have the revision of all others");
+        if let Some(slot) = self.deferred.take() {
+            self.kinds[slot.index()] = std::mem::take(&mut other.kinds[slot.index()]);
+        }
+    }
+
     pub fn kind(&self, slot: Slot) -> Option<&KindState> {
+        if self.deferred == Some(slot) {
+            return None;
+        }
         if slot.is_custom() { self.custom.get(&slot) } else { self.kinds.get(slot.index()) }
     }
 
     pub fn kind_mut(&mut self, slot: Slot) -> Option<&mut KindState> {
+        if self.deferred == Some(slot) {
+            return None;
+        }
         if !slot.is_custom() {
             return self.kinds.get_mut(slot.index());
         }

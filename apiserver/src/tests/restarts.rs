@@ -1,0 +1,144 @@
+//! A server that starts on a store with many Events.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use pintle_api::kinds::{self, Kind};
+use pintle_base::task::Group;
+use pintle_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
+use pintle_store::Store;
+use serde_json::json;
+
+use super::watches::open_on;
+use super::{Answer, DEADLINE, admin, config, eventually, free_address, harness, request, send_to, start};
+use crate::storage::keys;
+use crate::{ApiServer, hooks, limits};
+
+const EVENTS: &str = "/api/v1/namespaces/a/events";
+const MANY: i64 = limits::EVENTS_DEFERRED_ABOVE + 1;
+
+/// A store with many Events, and the server that was running while they were written.
+struct Cluster {
+    old: ApiServer,
+    store: Store,
+    group: Group,
+    _dir: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let (dir, group) = (tempfile::tempdir().expect("directory"), Group::new("restarts"));
+        let (old, store) = harness().runtime.block_on(start(dir.path(), &group));
+        for numbers in Vec::from_iter(0..MANY).chunks(500) {
+            harness().runtime.block_on(join_all(numbers.iter().map(|number| put(&store, format!("old-{number}")))));
+        }
+        Self { old, store, group, _dir: dir }
+    }
+
+    fn start_server(&self) -> ApiServer {
+        harness().runtime.block_on(async {
+            let server = ApiServer::with_hooks(config(free_address()), self.store.clone(), hooks::closed());
+            server.start_cache(&self.group);
+            server.ctx().cache.wait(1, DEADLINE).await.expect("cache fills");
+            server
+        })
+    }
+
+    fn stored_events(&self) -> BTreeSet<(String, i64)> {
+        let range = RangeRequest { key: keys::EVENTS.into(), range_end: keys::EVENTS_END.into(), ..Default::default() };
+        let kvs = harness().runtime.block_on(self.store.range(range)).expect("a range").kvs;
+        kvs.iter().map(|kv| (keys::split(&kv.key).expect("an Event").1.to_owned(), kv.mod_revision)).collect()
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let _ = harness().runtime.block_on(self.group.stop(DEADLINE));
+    }
+}
+
+fn events() -> &'static Kind {
+    kinds::by_resource("", "v1", "events").expect("served")
+}
+
+fn event(name: &str) -> String {
+    let metadata = json!({"namespace": "a", "name": name});
+    json!({"kind": "Event", "apiVersion": "v1", "metadata": metadata, "involvedObject": {"namespace": "a"}}).to_string()
+}
+
+async fn put(store: &Store, name: String) {
+    let (key, value) = (keys::store_key(events(), "a", &name).into(), event(&name).into());
+    store.put(PutRequest { key, value, ..PutRequest::default() }).await.expect("stored");
+}
+
+fn send(server: &ApiServer, line: &str, body: &str) -> Answer {
+    harness().runtime.block_on(send_to(server, admin(), request(line, body.to_owned())))
+}
+
+/// Lists the first Event, and retries after 429 as client-go does.
+fn first_page(server: &ApiServer) -> Answer {
+    let mut page = None;
+    eventually("a list of Events", || page.insert(send(server, &format!("GET {EVENTS}?limit=1"), "")).code != 429);
+    page.expect("a response")
+}
+
+#[test]
+fn a_server_is_ready_without_the_events_and_serves_all_of_them_later() {
+    let cluster = Cluster::new();
+    // The kinds before and after the Events in the store.
+    let others = ["configmaps", "secrets"].map(|resource| format!("/api/v1/namespaces/a/{resource}"));
+    for path in &others {
+        assert_eq!(send(&cluster.old, &format!("POST {path}"), r#"{"metadata":{"name":"x"}}"#).code, 201);
+    }
+    let before = first_page(&cluster.old);
+    let server = cluster.start_server();
+    for path in &others {
+        assert_eq!(send(&server, &format!("GET {path}/x"), "").code, 200);
+    }
+    let next = send(&server, &format!("GET {EVENTS}?limit=1&continue={}", before.at("/metadata/continue")), "");
+    assert_eq!(next.at("/items/0/metadata/name"), "old-1");
+    let patch = format!("PATCH {EVENTS}/old-1 type=application/merge-patch+json");
+    assert_eq!(send(&server, &format!("POST {EVENTS}"), &event("new")).code, 201);
+    assert_eq!(send(&server, &patch, r#"{"count":2}"#).code, 200);
+    assert_eq!(send(&server, &format!("DELETE {EVENTS}/old-2"), "").code, 200);
+    assert!(!server.ctx().cache.holds(events()), "none of these requests needs the cached Events");
+
+    assert_eq!(first_page(&server).at("/metadata/remainingItemCount"), (MANY - 1).to_string());
+    assert_eq!(send(&server, "GET /apis/events.k8s.io/v1/namespaces/a/events/old-1", "").at("/deprecatedCount"), "2");
+    let version = before.at("/metadata/resourceVersion");
+    let mut watch = open_on(&server, &format!("GET {EVENTS}?watch=1&resourceVersion={version}"));
+    send(&server, &format!("POST {EVENTS}"), &event("last"));
+    for want in ["ADDED new", "MODIFIED old-1", "DELETED old-2", "ADDED last"] {
+        watch.check(want);
+    }
+}
+
+#[test]
+fn no_event_is_lost_or_repeated_by_writes_and_a_compaction_during_the_fill() {
+    let cluster = Cluster::new();
+    let (server, store, runtime) = (cluster.start_server(), cluster.store.clone(), &harness().runtime);
+    let revision = server.ctx().cache.revision();
+    runtime.block_on(store.compact(CompactionRequest { revision, physical: true })).expect("compacted");
+    let cache = server.ctx().cache.clone();
+    let writer = runtime.spawn(async move {
+        let (mut written, mut after_fill) = (0, 0);
+        while after_fill < 5 {
+            put(&store, format!("new-{written}")).await;
+            written += 1;
+            after_fill += usize::from(cache.holds(events()));
+        }
+        written
+    });
+    assert_eq!(first_page(&server).code, 200);
+    let written = runtime.block_on(writer).expect("the writer ends");
+
+    assert_eq!(first_page(&server).code, 200);
+    let cached = server.ctx().cache.list(events(), "");
+    let cached: BTreeSet<_> = cached.iter().map(|event| (event.key.to_string(), event.revision)).collect();
+    assert!(cached == cluster.stored_events(), "the cache differs from the store");
+    let skipped = (written - 200).max(0);
+    let mut watch = open_on(&server, &format!("GET {EVENTS}?watch=1&resourceVersion={}", revision + skipped));
+    for number in skipped..written {
+        watch.check(&format!("ADDED new-{number}"));
+    }
+}
