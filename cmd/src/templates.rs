@@ -73,7 +73,7 @@ mod tests {
         let changed = read()
             .replace("node-grace-seconds: 8", "node-grace-seconds: 40 # a slow network")
             .replace("127.0.0.1", "api.example");
-        let changed = changed.replace("heartbeat-ms: 50\n", "");
+        let changed = changed.replace("corrupt-check-seconds: 60\n", "");
         assert!(changed.contains("40 #"), "{changed}");
         fs::write(&path, &changed).expect("write");
         update(&config).expect("updated");

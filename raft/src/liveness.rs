@@ -12,7 +12,7 @@ use crate::core::Vote;
 
 /// Evidence that the leader's process has ended, and the candidate that this member has agreed to as its successor.
 pub(crate) struct Liveness {
-    heartbeat: Duration,
+    turn: Duration,
     /// Shortest silence of the leader that counts as evidence.
     pub silence: Duration,
     /// Number of messages received from leaders.
@@ -51,7 +51,9 @@ impl Liveness {
     /// live leader to reopen a broken connection.
     pub fn new(heartbeat: Duration, lease: Duration) -> Self {
         Self {
-            heartbeat,
+            // Follows the lease, so that rarer heartbeats do not slow a failover. A heartbeat interval is at least a
+            // round trip.
+            turn: (lease / 5).clamp(heartbeat, heartbeat * 2),
             silence: heartbeat.max(lease / 4),
             messages: AtomicU64::new(0),
             silent_ticks: AtomicU64::new(0),
@@ -117,13 +119,23 @@ impl Liveness {
 
     /// Time that each voter has to be elected before the next one tries.
     pub fn turn(&self) -> Duration {
-        self.heartbeat * 2
+        self.turn
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn halving_the_heartbeat_rate_does_not_double_the_waits_of_a_failover() {
+        let waits = |heartbeat, lease| {
+            let liveness = Liveness::new(Duration::from_millis(heartbeat), Duration::from_millis(lease));
+            (liveness.silence.as_millis(), liveness.turn().as_millis())
+        };
+        assert_eq!([waits(50, 480), waits(100, 480)], [(120, 96), (120, 100)]);
+        assert_eq!(waits(100, 5000).1, 200, "a long election timeout does not lengthen a turn");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn one_candidate_at_a_time_has_the_promise_to_follow_a_leader() {

@@ -74,7 +74,7 @@ fn check_runnable(config: &ServerConfig) -> Result<()> {
     if config.api_addresses().is_empty() {
         bail!("members: all are witnesses; list a server with an API");
     }
-    let (heartbeat, min, max) = (config.heartbeat_ms, config.election_min_ms, config.election_max_ms);
+    let (heartbeat, min, max) = (config.heartbeat_ms(), config.election_min_ms, config.election_max_ms);
     if heartbeat == 0 || min <= heartbeat || max <= min {
         bail!(
             "heartbeat-ms is {heartbeat}, election-min-ms {min}, election-max-ms {max}; each must be greater than the one before it, \
@@ -199,6 +199,16 @@ mod tests {
         let error = config(&wrong).expect_err(text).to_string();
         assert!(error.contains(text), "{error}");
         assert!(!wrong.data_dir.exists(), "nothing is written");
+    }
+
+    #[test]
+    fn the_default_heartbeat_fits_any_election_timeout() {
+        let heartbeat = |heartbeat_ms, election_min_ms| {
+            let config = ServerConfig { heartbeat_ms, election_min_ms, ..valid() };
+            check_runnable(&config).map(|()| config.heartbeat_ms()).ok()
+        };
+        assert_eq!([160, 300, 80].map(|min| heartbeat(None, min)), [Some(100), Some(100), Some(50)]);
+        assert_eq!([heartbeat(Some(50), 160), heartbeat(Some(100), 80)], [Some(50), None]);
     }
 
     #[test]

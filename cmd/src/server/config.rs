@@ -19,6 +19,8 @@ use crate::backup::BackupConfig;
 use crate::units::{self, Amount};
 
 pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
+/// Heartbeats are most of an idle server's CPU time. A follower waits for almost five before it campaigns.
+const HEARTBEAT_MS: u64 = 100;
 const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,8 +94,9 @@ pub struct ServerConfig {
     /// Seconds between two corruption checks, which compare the servers' data; 0 disables them.
     /// Default: 60.
     pub corrupt_check_seconds: u64,
-    /// Milliseconds between the leader's Raft heartbeats. Default: 50.
-    pub heartbeat_ms: u64,
+    /// Milliseconds between the leader's Raft heartbeats. Default: 100, but at most five eighths of `election-min-ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heartbeat_ms: Option<u64>,
     /// The shortest election timeout, in milliseconds. Default: 160. See docs/operate/servers.md.
     pub election_min_ms: u64,
     /// The longest election timeout, in milliseconds. Default: 320.
@@ -142,7 +145,7 @@ impl Default for ServerConfig {
             manifests_dir: None,
             node_grace_seconds: 8,
             corrupt_check_seconds: 60,
-            heartbeat_ms: 50,
+            heartbeat_ms: None,
             election_min_ms: 160,
             election_max_ms: 320,
             security: Security::default(),
@@ -160,6 +163,11 @@ impl ServerConfig {
     pub(crate) fn check(&self) -> Result<()> {
         self.myself()?;
         check::config(self)
+    }
+
+    /// The default shrinks with the election timeout, so that a file that only shortens that timeout stays valid.
+    pub(super) fn heartbeat_ms(&self) -> u64 {
+        self.heartbeat_ms.unwrap_or(HEARTBEAT_MS.min(self.election_min_ms.saturating_mul(5) / 8))
     }
 
     pub(super) fn records(&self) -> Result<pintle_records::Options> {

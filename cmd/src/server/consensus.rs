@@ -74,7 +74,7 @@ pub(super) async fn start(
     }
     let mut options = raft::Options::new(me.id, cluster_id, raft_dir, vec![config.listen_peer], peers, peering);
     options.join = join;
-    options.heartbeat = Duration::from_millis(config.heartbeat_ms);
+    options.heartbeat = Duration::from_millis(config.heartbeat_ms());
     options.election_min = Duration::from_millis(config.election_min_ms);
     options.election_max = Duration::from_millis(config.election_max_ms);
     let handle = member::start(&store, machine, options, consensus).await?;

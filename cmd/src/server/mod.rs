@@ -106,7 +106,7 @@ impl ServerArgs {
         if !self.external_ip_ranges.is_empty() {
             config.external_ip_ranges.clone_from(&self.external_ip_ranges);
         }
-        config.heartbeat_ms = self.heartbeat_ms.unwrap_or(config.heartbeat_ms);
+        config.heartbeat_ms = self.heartbeat_ms.or(config.heartbeat_ms);
         config.election_min_ms = self.election_min_ms.unwrap_or(config.election_min_ms);
         config.election_max_ms = self.election_max_ms.unwrap_or(config.election_max_ms);
         config.scheduler_config = self.scheduler_config.clone().or(config.scheduler_config);

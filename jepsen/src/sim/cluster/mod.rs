@@ -110,7 +110,7 @@ impl Cluster {
         for Member { raft, .. } in &mut self.members {
             let Options { id, cluster_id, data_dir, listen, peers, .. } = raft.clone();
             *raft = Options::new(id, cluster_id, data_dir, listen, peers, Peering::Plain);
-            [raft.heartbeat, raft.election_min, raft.election_max] = [50, 160, 320].map(Duration::from_millis);
+            [raft.heartbeat, raft.election_min, raft.election_max] = [100, 160, 320].map(Duration::from_millis);
         }
         Self { engine: EngineOptions { simulated: true, ..EngineOptions::default() }, ..self }
     }
