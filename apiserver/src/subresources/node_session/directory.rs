@@ -114,10 +114,7 @@ impl Directory {
             let began = clock::now();
             tracing::info!("this server is overloaded; its nodes have to wait");
             loop {
-                // The lease is not renewed. Once it has expired, this grants another.
-                if let Err(error) =
-                    self.put(vec![(format!("{OVERLOADED}{}", self.server).into(), Bytes::new())], None).await
-                {
+                if let Err(error) = self.mark_overloaded().await {
                     tracing::debug!(error = %Chain(&error), "overload not reported, will retry");
                 }
                 clock::sleep(limits::OVERLOAD_REPORT).await;
@@ -128,6 +125,12 @@ impl Directory {
             tracing::info!(took = ?began.elapsed(), "the overload has ended");
             self.close().await;
         }
+    }
+
+    /// Also renews the key's lease. If that expired, the leader would count the time until the next report as silence.
+    async fn mark_overloaded(&self) -> Result<(), StoreError> {
+        self.put(vec![(format!("{OVERLOADED}{}", self.server).into(), Bytes::new())], None).await?;
+        self.store.lease_keep_alive(self.lease().await?).await.map(drop)
     }
 
     /// Writes a node's entry, attached to this server's lease.
@@ -394,8 +397,20 @@ mod tests {
     fn overload_is_visible_to_other_servers_while_it_lasts() {
         crate::tests::with_store(async |store| {
             let of = |server| Directory::new(store.clone(), server, ([127, 0, 0, 1], 0).into());
-            let (is_overloaded, leader) = (watch::Sender::new(false), of(74));
+            let (is_overloaded, leader, reporter) = (watch::Sender::new(false), of(74), of(75));
+            let lease = reporter.lease().await.expect("a lease");
+            let seconds_left = async || {
+                let request = pintle_proto::etcdserverpb::LeaseTimeToLiveRequest { id: lease, keys: false };
+                store.lease_time_to_live(request).await.expect("a lease").ttl
+            };
+            clock::sleep(limits::OVERLOAD_REPORT * 2).await;
+            let before = seconds_left().await;
             let check = async {
+                is_overloaded.send_replace(true);
+                // The report must not expire during a long overload.
+                while seconds_left().await <= before {
+                    clock::sleep(std::time::Duration::from_millis(20)).await;
+                }
                 for state in [true, false, true, false] {
                     is_overloaded.send_replace(state);
                     while leader.is_any_overloaded().await != state {
@@ -404,7 +419,7 @@ mod tests {
                 }
             };
             tokio::select! {
-                () = of(75).report_overload(is_overloaded.subscribe()) => panic!("the reporter has ended"),
+                () = reporter.report_overload(is_overloaded.subscribe()) => panic!("the reporter has ended"),
                 checked = clock::timeout(limits::OVERLOAD_REPORT * 12, check) => checked.expect("each change is reported"),
             }
         });
