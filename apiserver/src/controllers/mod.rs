@@ -6,7 +6,7 @@ mod apiservice_availability;
 mod apiservice_registration;
 pub(crate) mod bootstrap;
 pub(crate) mod crd;
-mod node_lease;
+pub(crate) mod node_lease;
 pub(crate) mod policy_status;
 
 use std::sync::Arc;

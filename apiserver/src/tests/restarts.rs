@@ -1,4 +1,4 @@
-//! A server that starts on a store with many Events.
+//! A server that starts on a store that has data.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,15 @@ use serde_json::json;
 
 use super::watches::open_on;
 use super::{Answer, DEADLINE, admin, config, eventually, free_address, harness, request, send_to, start};
+use crate::controllers::node_lease;
 use crate::storage::keys;
+use crate::subresources::node_session::directory::Directory;
 use crate::{ApiServer, hooks, limits};
 
 const EVENTS: &str = "/api/v1/namespaces/a/events";
 const MANY: i64 = limits::EVENTS_DEFERRED_ABOVE + 1;
 
-/// A store with many Events, and the server that was running while they were written.
+/// A store, and the server that was running while it was written.
 struct Cluster {
     old: ApiServer,
     store: Store,
@@ -26,10 +28,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new() -> Self {
+    fn with_events(events: i64) -> Self {
         let (dir, group) = (tempfile::tempdir().expect("directory"), Group::new("restarts"));
         let (old, store) = harness().runtime.block_on(start(dir.path(), &group));
-        for numbers in Vec::from_iter(0..MANY).chunks(500) {
+        for numbers in Vec::from_iter(0..events).chunks(500) {
             harness().runtime.block_on(join_all(numbers.iter().map(|number| put(&store, format!("old-{number}")))));
         }
         Self { old, store, group, _dir: dir }
@@ -84,7 +86,7 @@ fn first_page(server: &ApiServer) -> Answer {
 
 #[test]
 fn a_server_is_ready_without_the_events_and_serves_all_of_them_later() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::with_events(MANY);
     // The kinds before and after the Events in the store.
     let others = ["configmaps", "secrets"].map(|resource| format!("/api/v1/namespaces/a/{resource}"));
     for path in &others {
@@ -115,7 +117,7 @@ fn a_server_is_ready_without_the_events_and_serves_all_of_them_later() {
 
 #[test]
 fn no_event_is_lost_or_repeated_by_writes_and_a_compaction_during_the_fill() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::with_events(MANY);
     let (server, store, runtime) = (cluster.start_server(), cluster.store.clone(), &harness().runtime);
     let revision = server.ctx().cache.revision();
     runtime.block_on(store.compact(CompactionRequest { revision, physical: true })).expect("compacted");
@@ -141,4 +143,23 @@ fn no_event_is_lost_or_repeated_by_writes_and_a_compaction_during_the_fill() {
     for number in skipped..written {
         watch.check(&format!("ADDED new-{number}"));
     }
+}
+
+#[test]
+fn a_session_that_ends_while_the_leader_fills_its_cache_is_noticed() {
+    let (cluster, runtime) = (Cluster::with_events(0), &harness().runtime);
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    let lease = r#"{"metadata":{"name":"n"},"spec":{"holderIdentity":"n"}}"#;
+    assert_eq!(send(&cluster.old, &format!("POST {leases}"), lease).code, 201);
+    runtime.block_on(async {
+        let server = ApiServer::with_hooks(config(free_address()), cluster.store.clone(), hooks::closed());
+        let (ctx, liveness, term) = (server.ctx().clone(), server.liveness(), cluster.store.leadership().borrow().term);
+        cluster.group.spawn_until_stopped("leases", async move { node_lease::run(&ctx, &liveness, term).await });
+        let directory = Directory::new(cluster.store.clone(), 2, free_address());
+        directory.enter("n").await.expect("registered");
+        directory.leave("n").await.expect("removed");
+        directory.enter("other").await.expect("registered");
+        server.start_cache(&cluster.group);
+    });
+    eventually("the release", || send(&cluster.old, &format!("GET {leases}/n"), "").at("/spec/holderIdentity") == "-");
 }
