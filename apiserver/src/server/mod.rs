@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -126,6 +127,22 @@ impl ApiServer {
         *self.is_overloaded.borrow()
     }
 
+    /// Resolves once the watch cache is filled and no nodes wait for this or another server, or at most `limit` after
+    /// the fill. Other servers count because admitting a node takes writes, which a busy quorum delays.
+    pub async fn nodes_admitted(&self, limit: Duration) {
+        let Ctx { cache, store, config, .. } = &*self.handler.ctx;
+        while cache.wait(1, limits::CACHE_WAIT).await.is_err() {}
+        let directory = Directory::new(store.clone(), config.server_id, config.advertise);
+        let has_backlog = self.handler.throttle.nodes.backlog();
+        let (began, mut is_logged) = (clock::now(), false);
+        while began.elapsed() < limit && (directory.is_any_overloaded().await || *has_backlog.borrow()) {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::info!(timeout = ?limit, "informers wait until the queued nodes are admitted");
+            }
+            clock::sleep(node_session::limits::OVERLOAD_CHECK).await;
+        }
+    }
+
     /// The clock that measures the silence of nodes. While this server leads, it pauses for overload on any server.
     pub fn liveness(&self) -> LivenessClock {
         self.liveness.clone()
@@ -186,6 +203,11 @@ impl ApiServer {
     ) -> io::Result<()> {
         let stop = self.handler.stop.clone();
         edge::serve_within(deadlines, Arc::clone(&self.handler), listener, tls, stop).await
+    }
+
+    #[cfg(test)]
+    pub(crate) fn node_queue(&self) -> crate::endpoints::flow_control::node_queue::NodeQueue {
+        self.handler.throttle.nodes.clone()
     }
 
     /// A service for callers in this process, who act as `user`. No sockets; watches stream.

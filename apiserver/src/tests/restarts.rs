@@ -1,19 +1,27 @@
 //! A server that starts on a store that has data.
 
 use std::collections::BTreeSet;
+use std::future::{pending, ready};
+use std::pin::pin;
+use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use pintle_api::kinds::{self, Kind};
 use pintle_base::task::Group;
 use pintle_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use pintle_store::Store;
 use serde_json::json;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::watches::open_on;
 use super::{Answer, DEADLINE, admin, config, eventually, free_address, harness, request, send_to, start};
 use crate::controllers::node_lease;
 use crate::storage::keys;
 use crate::subresources::node_session::directory::Directory;
+use crate::subresources::node_session::limits::OVERLOAD_CHECK;
 use crate::{ApiServer, hooks, limits};
 
 const EVENTS: &str = "/api/v1/namespaces/a/events";
@@ -162,4 +170,36 @@ fn a_session_that_ends_while_the_leader_fills_its_cache_is_noticed() {
         server.start_cache(&cluster.group);
     });
     eventually("the release", || send(&cluster.old, &format!("GET {leases}/n"), "").at("/spec/holderIdentity") == "-");
+}
+
+#[test]
+fn informers_wait_for_queued_nodes_but_not_for_ever() {
+    let cluster = Cluster::with_events(0);
+    harness().runtime.block_on(async {
+        let server = ApiServer::with_hooks(config(free_address()), cluster.store.clone(), hooks::closed());
+        let mut nodes = JoinSet::new();
+        for number in 0..500 {
+            let (queue, name) = (server.node_queue(), format!("n{number}"));
+            nodes.spawn(async move { queue.serve(&name, &Default::default(), ready(()), pending::<()>()).await });
+        }
+        server.node_queue().backlog().wait_for(|has_backlog| *has_backlog).await.expect("a backlog");
+        server.start_cache(&cluster.group);
+        let mut admitted = pin!(server.nodes_admitted(DEADLINE * 2));
+        server.nodes_admitted(Duration::from_millis(50)).await;
+        assert!(admitted.as_mut().now_or_never().is_none());
+
+        let (other, is_overloaded) =
+            (Directory::new(cluster.store.clone(), 2, free_address()), watch::Sender::new(true));
+        cluster.group.spawn_until_stopped("report", other.clone().report_overload(is_overloaded.subscribe()));
+        let reported = async {
+            while !other.is_any_overloaded().await {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(DEADLINE, reported).await.expect("the report is stored");
+        nodes.shutdown().await;
+        assert!(timeout(OVERLOAD_CHECK * 2, &mut admitted).await.is_err(), "nodes wait for another server");
+        is_overloaded.send_replace(false);
+        timeout(DEADLINE, admitted).await.expect("no node waits");
+    });
 }

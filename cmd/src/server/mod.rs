@@ -344,10 +344,11 @@ fn start_controllers(
     group: &Group,
 ) -> Result<(Reflectors, LeaderGate, KeyUpdates)> {
     let gate = LeaderGate::new(leadership(store, group));
-    let controllers =
-        Clients::of_component("kube-controller-manager", api.local(component("system:kube-controller-manager")));
+    let manager = api.local(component("system:kube-controller-manager"));
+    let informers = Clients::of_component("kube-controller-manager", warm_up::after_nodes(api, manager.clone()));
+    let controllers = Clients::of_component("kube-controller-manager", manager);
     let scheduler = Clients::of_component("kube-scheduler", api.local(component("system:kube-scheduler")));
-    let reflectors = Reflectors::for_controllers(controllers.unfenced(), group);
+    let reflectors = Reflectors::for_controllers(informers.unfenced(), group);
     let options = pintle_controllers::Options {
         server: config.name.clone(),
         authority: keys::signer(&identity.authority()),

@@ -1,33 +1,53 @@
-//! Keeps a server from leading while it fills its caches, if another could run the controllers at once.
+//! The warm-up of a server: it fills its informers once the nodes are admitted, and does not lead meanwhile if another
+//! server could run the controllers at once.
 //!
 //! After a restart, a large cluster's watch cache and informers take many seconds to fill. The server votes meanwhile,
 //! and cannot refuse an election: it may be the only member left with the newest entries.
 //!
 //! Invariant: leadership moves only from a cold server to a warm one, so it cannot bounce between them.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{self, BoxFuture};
+use futures::future::{self, BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use http::StatusCode;
+use http::{Request, StatusCode};
+use kube::client::Body;
 use pintle_api::status::Status;
 use pintle_apiserver::endpoints::mounts::{Access, Mount};
 use pintle_apiserver::protocol::negotiate;
 use pintle_apiserver::types::Response;
-use pintle_apiserver::{ApiServer, Collector};
+use pintle_apiserver::{ApiServer, Collector, Local};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::{LeaderGate, Reflectors};
 use pintle_raft as raft;
+use tower::{Service, ServiceExt};
 
 /// Responds with 200 once this server's caches are filled, and with 503 before.
 const PATH: &str = "/pintle/v1/warm";
 /// The wait before each attempt to hand over. A small cluster's caches fill sooner.
 const PATIENCE: Duration = Duration::from_millis(300);
+/// The longest time for which queued nodes delay the informers, and with them the controllers.
+const NODES_FIRST: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_BYTES: usize = 1024;
+
+/// Returns `local` for the informers. After a start, its requests wait until the queued nodes are admitted:
+/// decoding all pods would otherwise take half of the CPU that they need.
+pub(super) fn after_nodes(
+    api: &ApiServer,
+    local: Local,
+) -> impl Service<Request<Body>, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + use<> {
+    let api = api.clone();
+    let admitted = async move { api.nodes_admitted(NODES_FIRST).await }.boxed().shared();
+    tower::service_fn(move |request: Request<Body>| {
+        let (admitted, local) = (admitted.clone(), local.clone());
+        admitted.then(|()| local.oneshot(request))
+    })
+}
 
 /// `reflectors` must already have the informers of the controllers and the scheduler.
 pub(super) fn start(api: &ApiServer, raft: &raft::Handle, reflectors: Reflectors, gate: LeaderGate, group: &Group) {

@@ -64,6 +64,8 @@ pub const LAG_MAX: Duration = Duration::from_secs(1);
 pub const LAG_RECOVERY: Duration = Duration::from_secs(10);
 /// The interval at which a server reports that it is overloaded.
 pub const OVERLOAD_REPORT: Duration = Duration::from_secs(1);
+/// The interval at which a starting server checks whether the overload of all servers has ended.
+pub(crate) const OVERLOAD_CHECK: Duration = Duration::from_millis(250);
 /// A session begins without its directory entry if the write takes longer than this.
 pub const REGISTER_WAIT: Duration = Duration::from_millis(500);
 /// A timer that fires this late shows that the server has stalled, so the agent's silence proves nothing.
