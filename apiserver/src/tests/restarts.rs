@@ -48,6 +48,8 @@ impl Cluster {
     fn start_server(&self) -> ApiServer {
         harness().runtime.block_on(async {
             let server = ApiServer::with_hooks(config(free_address()), self.store.clone(), hooks::closed());
+            // As a monitoring system would, before the cache is filled.
+            assert_eq!(send_to(&server, admin(), request("GET /metrics", "")).await.code, 200);
             server.start_cache(&self.group);
             server.ctx().cache.wait(1, DEADLINE).await.expect("cache fills");
             server
@@ -112,6 +114,10 @@ fn a_server_is_ready_without_the_events_and_serves_all_of_them_later() {
     assert_eq!(send(&server, &patch, r#"{"count":2}"#).code, 200);
     assert_eq!(send(&server, &format!("DELETE {EVENTS}/old-2"), "").code, 200);
     assert!(!server.ctx().cache.holds(events()), "none of these requests needs the cached Events");
+    let metrics = send(&server, "GET /metrics", "").body;
+    let is_counted =
+        |kind| String::from_utf8_lossy(&metrics).contains(&format!("apiserver_storage_objects{{resource=\"{kind}\"}}"));
+    assert_eq!(["secrets", "events"].map(is_counted), [true, false]);
 
     assert_eq!(first_page(&server).at("/metadata/remainingItemCount"), (MANY - 1).to_string());
     assert_eq!(send(&server, "GET /apis/events.k8s.io/v1/namespaces/a/events/old-1", "").at("/deprecatedCount"), "2");

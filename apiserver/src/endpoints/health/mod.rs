@@ -135,7 +135,9 @@ fn metrics(server: &Server<'_>) -> Response {
     let cache = &server.ctx.cache;
     let objects = KINDS
         .iter()
-        .filter(|kind| keys::slot(kind).and_then(keys::stored_kind) == Some(*kind) && cache.holds(kind))
+        .filter(|kind| keys::slot(kind).and_then(keys::stored_kind) == Some(*kind))
+        // A count of zero would look like lost objects.
+        .filter(|kind| cache.is_ready() && cache.holds(kind))
         .map(|kind| (pintle_api::status::qualified(kind.group(), kind.resource()), cache.count(kind)));
     let registrations = server.ctx.aggregation.registrations(cache);
     metrics_response(server.metrics.text(objects, registrations.availability(), cache.revision()))
