@@ -202,12 +202,12 @@ mod tests {
     }
 
     #[test]
-    fn the_default_heartbeat_fits_any_election_timeout() {
+    fn the_default_heartbeat_shrinks_with_the_election_timeout() {
         let heartbeat = |heartbeat_ms, election_min_ms| {
             let config = ServerConfig { heartbeat_ms, election_min_ms, ..valid() };
             check_runnable(&config).map(|()| config.heartbeat_ms()).ok()
         };
-        assert_eq!([160, 300, 80].map(|min| heartbeat(None, min)), [Some(100), Some(100), Some(50)]);
+        assert_eq!([160, 300, 51].map(|min| heartbeat(None, min)), [Some(100), Some(100), Some(50)]);
         assert_eq!([heartbeat(Some(50), 160), heartbeat(Some(100), 80)], [Some(50), None]);
     }
 

@@ -21,6 +21,8 @@ use crate::units::{self, Amount};
 pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
 /// Heartbeats are most of an idle server's CPU time. A follower waits for almost five before it campaigns.
 const HEARTBEAT_MS: u64 = 100;
+/// A shorter interval must be set explicitly, so that a mistyped election timeout is refused.
+const SHORTEST_DEFAULT_HEARTBEAT_MS: u64 = 50;
 const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,7 +96,7 @@ pub struct ServerConfig {
     /// Seconds between two corruption checks, which compare the servers' data; 0 disables them.
     /// Default: 60.
     pub corrupt_check_seconds: u64,
-    /// Milliseconds between the leader's Raft heartbeats. Default: 100, but at most five eighths of `election-min-ms`.
+    /// Milliseconds between the leader's Raft heartbeats. Default: 100, or down to 50 if `election-min-ms` is below 160.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heartbeat_ms: Option<u64>,
     /// The shortest election timeout, in milliseconds. Default: 160. See docs/operate/servers.md.
@@ -167,7 +169,8 @@ impl ServerConfig {
 
     /// The default shrinks with the election timeout, so that a file that only shortens that timeout stays valid.
     pub(super) fn heartbeat_ms(&self) -> u64 {
-        self.heartbeat_ms.unwrap_or(HEARTBEAT_MS.min(self.election_min_ms.saturating_mul(5) / 8))
+        let fitting = self.election_min_ms.saturating_mul(5) / 8;
+        self.heartbeat_ms.unwrap_or(fitting.clamp(SHORTEST_DEFAULT_HEARTBEAT_MS, HEARTBEAT_MS))
     }
 
     pub(super) fn records(&self) -> Result<pintle_records::Options> {
