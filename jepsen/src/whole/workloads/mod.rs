@@ -70,7 +70,9 @@ impl Workloads {
         for set in [STATELESS_SET, STATEFUL_SET] {
             workloads.create(SETS, &manifests::stateful_set(set, &workloads.shared)).await?;
         }
-        retry("start the StatefulSets", || workloads.check_sets()).await?;
+        if let Err(error) = retry("start the StatefulSets", || workloads.check_sets()).await {
+            bail!("{error:#}; Events:{}", workloads.events().await);
+        }
         for (kind, path) in [
             (Kind::Pod, format!("{CORE}/pods")),
             (Kind::Job, JOBS.to_owned()),
@@ -124,6 +126,17 @@ impl Workloads {
             ensure!(set["status"]["readyReplicas"] == REPLICAS, "StatefulSet {name} is not ready: {}", set["status"]);
         }
         Ok(())
+    }
+
+    /// One line for each Event of the workloads. They say why a pod waits, and are gone with the cluster.
+    async fn events(&self) -> String {
+        let line = |event: &Value| {
+            format!("\n  {} {}: {}", event["involvedObject"]["name"], event["reason"], event["message"])
+        };
+        match self.servers[0].call(Method::GET, &format!("{CORE}/events"), WHOLE, &Value::Null).await {
+            Ok(list) => list["items"].as_array().into_iter().flatten().map(line).collect(),
+            Err(outcome) => format!(" not available: {outcome:?}"),
+        }
     }
 
     async fn check_settled(&self) -> Result<()> {
