@@ -33,6 +33,8 @@ use crate::{container_logs, limits};
 
 /// Retry delay after a server has refused the session because of this agent's version.
 const REFUSED_RETRY: Duration = Duration::from_secs(30);
+/// Longest wait for a connection, after which the pace of Lease renewals is reconsidered.
+const CONNECTION_WAIT: Duration = Duration::from_secs(5);
 
 type Client = NodeClient<Connection>;
 
@@ -97,14 +99,14 @@ impl Sessions {
         let hello = AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
         out.send(hello).await.map_err(|_| tonic::Status::internal("session queue closed"))?;
         let mut client: Client = NodeClient::new(self.connection.clone());
-        let mut requests = client.session(ReceiverStream::new(messages)).await?.into_inner();
-        let (mut beats, mut server) = (clock::ticker(limits::SESSION_BEAT), self.connection.current());
-        server.mark_unchanged();
+        let mut server = self.connection.current();
+        let mut requests =
+            on_one_connection(&mut server, client.session(ReceiverStream::new(messages))).await?.into_inner();
+        let mut beats = clock::ticker(limits::SESSION_BEAT);
         loop {
             let next = tokio::select! {
                 next = requests.message() => next?,
-                // The old connection drains for a while, but the streams of this session would go to the new server.
-                Ok(()) = server.changed() => return Err(tonic::Status::unavailable("the connection was replaced")),
+                Ok(()) = server.changed() => return Err(replaced()),
                 _ = beats.tick() => {
                     *heard = clock::now();
                     // If the queue is full, the queued messages serve as the heartbeat.
@@ -461,6 +463,28 @@ impl Sessions {
     }
 }
 
+/// Runs `call` once there is a connection, and fails if that is replaced before the response. A starting server responds
+/// late, possibly after the agent has left it. `server` then reports every later replacement.
+async fn on_one_connection<S, T>(
+    server: &mut watch::Receiver<Option<S>>,
+    call: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, tonic::Status> {
+    let connected = clock::timeout(CONNECTION_WAIT, server.wait_for(Option::is_some)).await.is_ok_and(|is| is.is_ok());
+    if !connected {
+        return Err(tonic::Status::unavailable("no server is reachable"));
+    }
+    tokio::select! {
+        biased;
+        Ok(()) = server.changed() => Err(replaced()),
+        response = call => response,
+    }
+}
+
+/// The old connection drains for a while, but the streams of its session would go to the new server.
+fn replaced() -> tonic::Status {
+    tonic::Status::unavailable("the connection was replaced")
+}
+
 /// Returns the session's heartbeat interval. Servers of large clusters request fewer renewals, and wait longer.
 fn beat(pace: Pace) -> Duration {
     Duration::from_secs(pace.renew.as_secs() / 6).max(limits::SESSION_BEAT)
@@ -531,6 +555,30 @@ mod tests {
 
     use super::*;
     use crate::pods::observed::State;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_session_is_not_opened_on_a_connection_that_the_agent_has_left() {
+        // The agent connects to another server at each of these seconds. The response takes two seconds.
+        let opens = async |seconds: &[u64]| {
+            let ((current, mut server), began) = (watch::channel(None), clock::now());
+            let connect = async {
+                for second in seconds {
+                    clock::sleep_until(began + Duration::from_secs(*second)).await;
+                    current.send_replace(Some(*second));
+                }
+            };
+            let call = async {
+                clock::sleep(Duration::from_secs(2)).await;
+                Ok(())
+            };
+            let is_open = tokio::join!(on_one_connection(&mut server, call), connect).0.is_ok();
+            (is_open, is_open && server.has_changed().expect("a sender"))
+        };
+        assert_eq!(opens(&[1]).await, (true, false));
+        assert_eq!(opens(&[1, 2]).await, (false, false));
+        assert_eq!(opens(&[1, 4]).await, (true, true));
+        assert_eq!(opens(&[]).await, (false, false));
+    }
 
     #[test]
     fn an_agent_of_a_large_cluster_never_renews_at_the_fastest_pace() {
