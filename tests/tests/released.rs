@@ -16,10 +16,11 @@ fn recorded(file: &str) -> Vec<String> {
     lines
 }
 
-/// The first line of the error with which `pintle ARGUMENTS` fails.
-fn error_of(arguments: &[&str]) -> String {
-    let result = ran(Command::new("timeout").arg("60").arg(pintle()).args(arguments).stdin(Stdio::null()));
-    assert_ne!(result.code, 0, "pintle {arguments:?} succeeded");
+/// The first line of the error with which a command line fails. Its first word is `pintle` or `pintle-jepsen`.
+fn error_of(words: &[&str]) -> String {
+    let program = if words[0] == "pintle" { pintle() } else { pintle().with_file_name(words[0]) };
+    let result = ran(Command::new("timeout").arg("60").arg(program).args(&words[1..]).stdin(Stdio::null()));
+    assert_ne!(result.code, 0, "{words:?} succeeded");
     result.stderr.lines().next().unwrap_or_default().to_owned()
 }
 
@@ -42,7 +43,7 @@ fn has_key(command: &str, key: &str) -> bool {
     let home = home();
     let file = home.path().join("config.yaml");
     fs::write(&file, config).expect("write the configuration");
-    let error = error_of(&[command, "--config", &file.to_string_lossy()]);
+    let error = error_of(&["pintle", command, "--config", &file.to_string_lossy()]);
     error.split_once(UNKNOWN).is_some_and(|(_, known)| known.split([' ', ',']).any(|known| known == name))
 }
 
@@ -50,7 +51,7 @@ fn has_key(command: &str, key: &str) -> bool {
 fn released_commands_and_flags_are_accepted() {
     let mut missing = Vec::new();
     for line in recorded("commands.txt") {
-        let (flags, command): (Vec<_>, Vec<_>) = line.split(' ').skip(1).partition(|word| word.starts_with('-'));
+        let (flags, command): (Vec<_>, Vec<_>) = line.split(' ').partition(|word| word.starts_with('-'));
         let with_flags = flags.into_iter().map(|flag| [&command[..], &[flag]].concat());
         missing
             .extend(with_flags.chain([command.clone()]).filter(|words| !accepts(words)).map(|words| words.join(" ")));
@@ -70,8 +71,10 @@ fn the_probes_notice_what_is_gone() {
     for line in
         ["gone", "cluster gone", "agent --gone", "why -Z", "store gone", "store get --gone", "store serve --gone"]
     {
+        let line = format!("pintle {line}");
         assert!(!accepts(&line.split(' ').collect::<Vec<_>>()), "{line}");
     }
+    assert!(!accepts(&["pintle-jepsen", "failover", "--gone"]));
     for key in ["gone", "acme.gone", "gone.name", "members[].gone"] {
         assert!(!has_key("server", key), "{key}");
     }
