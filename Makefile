@@ -12,16 +12,17 @@ PINTLE := target/release/pintle
 BENCH_SCRIPTS := tools/bench/scripts
 PACKAGED := PINTLE=$(CURDIR)/target/unpacked/pintle JEPSEN=$(CURDIR)/target/unpacked/pintle-jepsen
 DEB = $(shell scripts/package --deb-path)
+PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-release))
 
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
-.PHONY: help setup link build up down check test parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
+.PHONY: help setup link build up down check test test-all parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
-	tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus
+	tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
 help: ## Show this list
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 setup: ## Install what building, running, testing and linting need, with apt or dnf
 	@scripts/setup
@@ -58,16 +59,25 @@ check: setup-build setup-check link ## Check formatting, lints, types and licenc
 	@scripts/part "compile and lint" scripts/compile > /dev/null
 	@scripts/skips list check
 
-test: setup-build setup-run setup-test link ## Run every test, and each fuzz target briefly; list what was skipped
+test: setup-build setup-run setup-test link ## Run the tests, except the long ones; list what was skipped
 	@scripts/test || { scripts/skips list test; exit 1; }
 ifeq ($(TEST_ONLY),)
 	@scripts/part "examples in doc comments" scripts/compile --doc
-	@FUZZ_SECONDS=6 scripts/part "fuzz" scripts/fuzz
 endif
 	@scripts/skips list test
 
-machines: setup-machines package ## Install the package on Debian 13 under qemu and test it there; needs root
+test-all: ## Run the tests including those of tests/long.txt, and each fuzz target briefly
+	@TEST_ALL=1 $(MAKE) --no-print-directory test
+	@FUZZ_SECONDS=6 scripts/part "fuzz" scripts/fuzz
+
+outside: setup-run setup-outside build ## Run a site from a real registry on a local cluster, under ufw, while leaders are killed; needs root
+	tests/outside/run --long
+
+machines: setup-machines setup-outside package ## Install the package on Debian 13 under qemu and test it there; needs root
 	tests/machines/run $(DEB)
+
+upgrade: setup-upgrade package ## Upgrade three servers of the last release with apt while clients write (PREVIOUS=binary); needs root
+	previous=$(PREVIOUS_BINARY) && scripts/upgrade "$$previous" $(DEB)
 
 release-check: previous rust-api setup-run setup-test setup-upgrade setup-machines package ## Run the cluster, upgrade and machine tests against the package (PREVIOUS=last.deb); needs root
 	scripts/release-check "$(PREVIOUS)" $(DEB)
@@ -124,14 +134,14 @@ migration: setup-migration build ## Move a kube-apiserver and a Patroni cluster 
 	tests/migration/run
 
 failover: setup-run build ## Kill the leader twenty times under load; print write gaps and losses
-	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up
+	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up --isolated
 	$(BENCH_SCRIPTS)/save-results failover target/release/pintle-jepsen failover
 
 tenants: setup-run build ## Two users abuse three servers of 1 GiB for ten minutes, while another tenant works; needs root
 	tests/tenants/run
 
 operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
-	$(if $(PREVIOUS),PINTLE_PREVIOUS="$(abspath $(PREVIOUS))") PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
+	previous=$(PREVIOUS_BINARY) && PINTLE_PREVIOUS="$$previous" PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
 	$(CARGO) test --release --locked --workspace --test controllers -- --ignored
 
 jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)

@@ -4,18 +4,20 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     # The tests need Debian's tools, and root with namespaces, cgroups and loop devices. /tmp is a volume because
     # containerd cannot put its overlays on the overlay of this container.
     container:
@@ -41,4 +43,4 @@ jobs:
         run: rustup toolchain install
       - name: Let git read the runner's checkout as root
         run: git config --global --add safe.directory '*'
-      - run: .ci/run
+      - run: .ci/run ${{ github.event_name == 'schedule' && 'test-all' || 'test' }}

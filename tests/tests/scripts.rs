@@ -39,7 +39,21 @@ impl Checkout {
         for name in inherited.into_iter().chain(["ROCKSDB_COMPILE", "PINTLE_BINARY", "PINTLE_TOOLS", "TEST_ONLY"]) {
             command.env_remove(name);
         }
+        for name in ["TEST_NAME", "TEST_ALL", "CARGO_INCREMENTAL", "PINTLE_COMMIT", "SOURCE_DATE_EPOCH"] {
+            command.env_remove(name);
+        }
         ran(command.env("XDG_CACHE_HOME", self.path("cache")))
+    }
+
+    /// Makes this a workspace with the binary `pintle` and the library `store`.
+    fn tiny_workspace(&self, main: &str) {
+        let manifest = |name| format!("[package]\nname = \"{name}\"\nversion = \"0.2.0\"\nedition = \"2024\"\n");
+        self.write("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"cmd\", \"store\"]\n");
+        self.write("cmd/Cargo.toml", &manifest("pintle"));
+        self.write("cmd/src/main.rs", main);
+        self.write("store/Cargo.toml", &manifest("pintle-store"));
+        self.write("store/src/lib.rs", "");
+        self.run("cargo generate-lockfile --offline").ok();
     }
 
     /// Fills `bin` with basic programs, but no compiler and no package manager.
@@ -112,11 +126,9 @@ fn is_ignored() {}
 #[test]
 fn tests_leave_the_built_binary_alone_and_report_their_skips() {
     let checkout = Checkout::new();
-    checkout.write("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"cmd\"]\n");
-    checkout.write("cmd/Cargo.toml", "[package]\nname = \"pintle\"\nversion = \"0.1.0\"\nedition = \"2024\"\n");
-    checkout.write("cmd/src/main.rs", TINY_MAIN);
+    checkout.tiny_workspace(TINY_MAIN);
     checkout.write("cmd/tests/tiny.rs", TINY_TESTS);
-    checkout.run("cargo generate-lockfile --offline && scripts/build --release").ok();
+    checkout.run("scripts/build --release").ok();
     assert!(checkout.run("scripts/skips list test").fails().contains("make test has not run"));
 
     let tested = checkout.run("scripts/test").ok();
@@ -136,6 +148,65 @@ fn tests_leave_the_built_binary_alone_and_report_their_skips() {
 
     checkout.run("TEST_ONLY=cmd/unit scripts/test").ok();
     assert_eq!(checkout.run("scripts/skips list test").ok(), "0 skipped\n", "skips of the run before are forgotten");
+}
+
+#[test]
+fn long_tests_run_only_on_request() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace("fn main() {} #[test] fn fails() { panic!() }");
+    checkout.write("store/src/lib.rs", "#[test] fn passes() {} #[test] fn slow_and_fails() { panic!() }");
+    checkout.write("tests/long.txt", "# A comment.\n\ncmd/unit\nstore/unit slow\n");
+
+    let short = checkout.run("scripts/test").ok();
+    assert!(short.contains("store/unit: test result: ok. 1 passed"), "{short}");
+    assert!(short.contains("left to make test-all: cmd/unit, store/unit slow"), "{short}");
+
+    for request in ["TEST_ALL=1", "TEST_ONLY=unit"] {
+        let long = checkout.run(&format!("{request} scripts/test"));
+        assert!(long.code == 1 && long.stdout.contains(" s, 2 failed"), "{long:?}");
+    }
+}
+
+#[test]
+fn one_test_compiles_only_its_crate_and_only_the_full_build_rejects_warnings() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace("this does not compile");
+    checkout.write("store/src/lib.rs", "fn unused() {} #[test] fn passes() {} #[test] fn fails() { panic!() }");
+
+    let tested = checkout.run("TEST_ONLY=store/unit TEST_NAME=passes scripts/test").ok();
+    assert!(tested.contains("1 passed"), "{tested}");
+    checkout.run("ls -d cache/pintle/target/release/incremental/pintle_store-*").ok();
+    assert!(checkout.run("TEST_ONLY=store/unit TEST_NAME=typo scripts/test").fails().contains("no test has typo"));
+    assert!(checkout.run("TEST_ONLY=typo scripts/test").fails().contains("there are: cmd/unit store/unit"));
+
+    checkout.write("cmd/src/main.rs", TINY_MAIN);
+    for run in ["compiled", "cached"] {
+        assert!(checkout.run("scripts/compile").fails().contains("warnings are errors"), "{run}");
+    }
+}
+
+#[test]
+fn the_version_follows_commits_and_edits() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(r#"fn main() { print!(env!("PINTLE_VERSION")); }"#);
+    checkout.write("cmd/build.rs", &fs::read_to_string(root().join("cmd/build.rs")).expect("read build.rs"));
+    let version = || checkout.run("scripts/cargo run --quiet").ok();
+    let commit = |date: &str| {
+        let git = "GIT_CONFIG_GLOBAL=/dev/null git -c user.name=test -c user.email=test@example.com";
+        checkout.run(&format!("GIT_COMMITTER_DATE={date} {git} commit --allow-empty -m test")).ok();
+        checkout.run("git rev-parse HEAD").ok()[..8].to_owned()
+    };
+    checkout.run("git init && git add Cargo.* cmd store").ok();
+
+    let first = commit("2026-01-02T03:04:05Z");
+    assert_eq!(version(), format!("0.2.0+20260102030405.{first}"));
+    let second = commit("2026-01-02T01:00:00-05:00");
+    assert_eq!(version(), format!("0.2.0+20260102060000.{second}"));
+
+    checkout.write("store/src/lib.rs", "// edited");
+    assert!(version().ends_with(&format!(".{second}.dirty")));
+    let named = checkout.run("PINTLE_COMMIT=0123456789 SOURCE_DATE_EPOCH=60 scripts/cargo run --quiet").ok();
+    assert_eq!(named, "0.2.0+19700101000100.01234567");
 }
 
 #[test]
