@@ -17,6 +17,13 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
+/// Internal. `start + delay` for a delay from an object or a request, where `+` could panic. Saturates at 30 years.
+#[doc(hidden)]
+pub fn saturating_add(start: Instant, delay: Duration) -> Instant {
+    const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+    start + delay.min(NEVER)
+}
+
 /// The wall-clock time now; simulated once [`simulate_wall`] was called.
 pub fn wall() -> SystemTime {
     match SIMULATED_EPOCH.get() {

@@ -7,6 +7,8 @@
 //! paused clock.
 
 pub mod backoff;
+#[doc(hidden)]
+pub mod build;
 pub mod clock;
 pub mod current;
 pub mod dbfiles;

@@ -133,7 +133,7 @@ async fn compare(args: Args, templates: Templates) -> Result<()> {
         [System::Pintle(templates), System::Upstream { programs: args.against.clone(), etcd: args.etcd.clone() }];
     let version = systems[1].version()?;
     let root = Directory::new(std::env::temp_dir().join(format!("pintle-bench-api-{}", std::process::id())))?;
-    println!("pintle {} against {version}", env!("CARGO_PKG_VERSION"));
+    println!("pintle {} against {version}", pintle_base::build::version());
     let mut report = Report::new(&version);
     if Row::OF_REQUESTS.iter().any(|(row, _)| args.has(*row)) {
         let [ours, theirs] = requests(&systems, &root.0, &args).await?;

@@ -43,7 +43,7 @@ pub struct Report {
 
 impl Report {
     pub fn new(version: &str) -> Self {
-        Self { title: format!("pintle {} against {version}", env!("CARGO_PKG_VERSION")), ..Self::default() }
+        Self { title: format!("pintle {} against {version}", pintle_base::build::version()), ..Self::default() }
     }
 
     /// Adds the results of both systems, which must be in the same order.

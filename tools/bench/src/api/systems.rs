@@ -50,7 +50,7 @@ impl System {
 
     /// Returns the version that the API server reports.
     pub fn version(&self) -> Result<String> {
-        let Self::Upstream { programs, .. } = self else { return Ok(env!("CARGO_PKG_VERSION").to_owned()) };
+        let Self::Upstream { programs, .. } = self else { return Ok(pintle_base::build::version().to_owned()) };
         let program = programs.join("kube-apiserver");
         let output = Command::new(&program).arg("--version").output().with_context(|| {
             format!("run {}; --against names the directory of the binaries to compare with", program.display())

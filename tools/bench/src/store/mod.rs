@@ -64,7 +64,7 @@ async fn compare(args: Args) -> Result<()> {
     if statfs(&root.0).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC) {
         eprintln!("warning: {} is a tmpfs, so nothing is written to disk; set TMPDIR", root.0.display());
     }
-    println!("pintle {} against {version}", env!("CARGO_PKG_VERSION"));
+    println!("pintle {} against {version}", pintle_base::build::version());
     let mut report = Report::new(&version, sizes.clone());
     if sizes.rows.iter().any(|row| row.is_of_requests()) {
         requests(&systems, &sizes, &root, &mut report).await?;

@@ -32,7 +32,7 @@ pub struct Report {
 
 impl Report {
     pub fn new(version: &str, sizes: Sizes) -> Self {
-        let title = format!("pintle {} against {version}", env!("CARGO_PKG_VERSION"));
+        let title = format!("pintle {} against {version}", pintle_base::build::version());
         Self { title, sizes, requests: Vec::new(), pairs: Vec::new() }
     }
 

@@ -1,17 +1,25 @@
 //! Named groups of tasks. A task belongs to a group, stops by the group's token, and a panic in one is reported and
-//! stops the group: a half-dead process is worse than a restarted one.
+//! stops the group: a half-dead process is worse than a restarted one. Work on stored objects contains its panics
+//! before they get that far: see `panics`.
 //!
 //! Always holds: after [`Group::stop`] returned `Ok`, no task of the group runs.
+
+mod outage;
+mod panics;
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+#[doc(hidden)]
+pub use outage::Outage;
+#[doc(hidden)]
+pub use panics::{Panic, catch, catch_async, supervise};
 
 /// Cheap to clone; clones are the same group.
 #[derive(Clone)]
@@ -24,6 +32,18 @@ struct Inner {
     stop: CancellationToken,
     tasks: TaskTracker,
     panicked: Mutex<Option<String>>,
+    /// The group that a panic stops as well.
+    dependent: Option<Arc<Inner>>,
+}
+
+impl Inner {
+    fn fail(&self, panic: &str) {
+        self.panicked.lock().get_or_insert_with(|| panic.to_owned());
+        if let Some(dependent) = &self.dependent {
+            dependent.fail(panic);
+        }
+        self.stop.cancel();
+    }
 }
 
 /// Some tasks were still running when the stop timeout expired.
@@ -37,16 +57,22 @@ pub struct StopTimeout {
 
 impl Group {
     pub fn new(name: &'static str) -> Self {
-        Self::with_token(name, CancellationToken::new())
+        Self::with_token(name, CancellationToken::new(), None)
     }
 
     /// A group inside this one: stopped with it, or alone.
     pub fn child(&self, name: &'static str) -> Self {
-        Self::with_token(name, self.inner.stop.child_token())
+        Self::with_token(name, self.inner.stop.child_token(), None)
     }
 
-    fn with_token(name: &'static str, stop: CancellationToken) -> Self {
-        Self { inner: Arc::new(Inner { name, stop, tasks: TaskTracker::new(), panicked: Mutex::new(None) }) }
+    /// Internal. A [`child`](Self::child) that this group cannot do without: a panic in it stops both.
+    #[doc(hidden)]
+    pub fn essential_child(&self, name: &'static str) -> Self {
+        Self::with_token(name, self.inner.stop.child_token(), Some(Arc::clone(&self.inner)))
+    }
+
+    fn with_token(name: &'static str, stop: CancellationToken, dependent: Option<Arc<Inner>>) -> Self {
+        Self { inner: Arc::new(Inner { name, stop, tasks: TaskTracker::new(), panicked: Mutex::new(None), dependent }) }
     }
 
     /// The token every task of the group watches.
@@ -66,11 +92,9 @@ impl Group {
     fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         let inner = Arc::clone(&self.inner);
         self.inner.tasks.spawn(async move {
-            if let Err(panic) = std::panic::AssertUnwindSafe(future).catch_unwind().await {
-                let text = panic_text(&*panic);
-                tracing::error!(group = inner.name, task = name, panic = %text, "task panicked");
-                *inner.panicked.lock() = Some(format!("{}/{name}: {text}", inner.name));
-                inner.stop.cancel();
+            if let Err(panic) = catch_async(future).await {
+                tracing::error!(group = inner.name, task = name, %panic, "task panicked");
+                inner.fail(&format!("{}/{name}: {panic}", inner.name));
             }
         });
     }
@@ -119,14 +143,6 @@ impl Group {
     }
 }
 
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    panic
-        .downcast_ref::<&str>()
-        .map(ToString::to_string)
-        .or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "unknown panic".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,5 +169,15 @@ mod tests {
         group.spawn("broken", async { panic!("boom") });
         group.stopping().await;
         assert_eq!(group.panicked().as_deref(), Some("test/broken: boom"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_in_an_essential_child_stops_the_parent() {
+        let parent = Group::new("parent");
+        let child = parent.essential_child("child");
+        child.spawn("broken", async { panic!("boom") });
+        child.stopping().await;
+        assert!(parent.token().is_cancelled());
+        assert_eq!(parent.panicked().as_deref(), Some("child/broken: boom"));
     }
 }
