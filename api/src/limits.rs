@@ -81,3 +81,6 @@ pub const PATTERN_WEIGHT_MAX: usize = 1024;
 /// Weight of a class that may span all of Unicode under `(?i)`. Case folding visits each code point of a class, which
 /// takes up to 10 ms and cannot be interrupted.
 pub const PATTERN_FOLD_WEIGHT: usize = 32;
+
+/// The most seconds by which a grace period moves a `deletionTimestamp`: 292 years, the range of Go's durations.
+pub(crate) const GRACE_SECONDS_MAX: i64 = 9_223_372_036;

@@ -6,11 +6,17 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::limits::GRACE_SECONDS_MAX;
 use crate::tree::{self, Object};
 
 /// A header on pintle's list responses: a revision since which the kind has not changed. A new leader whose cache has
 /// reached it need not read the list.
 pub const CHANGED_HEADER: &str = "pintle-changed-at";
+
+/// Internal. A request header by which a client says that it does not take an object for deleted that the server cannot
+/// read. If there are such objects, its watch begins with `{"type":"OMITTED","object":[[NAMESPACE,NAME],...]}`.
+#[doc(hidden)]
+pub const ACCEPT_OMITTED_HEADER: &str = "pintle-accept-omitted";
 
 /// `metadata.ownerReferences[]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -128,6 +134,12 @@ pub fn format_time(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
+/// The end of a grace period of `seconds` that begins at `start`.
+pub(crate) fn grace_end(start: Timestamp, seconds: i64) -> Timestamp {
+    let grace = jiff::SignedDuration::from_secs(seconds.clamp(-GRACE_SECONDS_MAX, GRACE_SECONDS_MAX));
+    start.saturating_add(grace).unwrap_or(start)
+}
+
 /// `2006-01-02T15:04:05.000000Z`, as `MicroTime` fields are written.
 pub fn format_micro_time(time: Timestamp) -> String {
     format!("{}.{:06}Z", time.strftime("%Y-%m-%dT%H:%M:%S"), time.subsec_nanosecond().unsigned_abs() / 1000)
@@ -182,7 +194,7 @@ impl<'a> MetaMut<'a> {
 
     /// Marks the object as being deleted, to be gone `grace` seconds after `now`.
     pub fn set_deletion(&mut self, now: Timestamp, grace: i64) -> &mut Self {
-        let due = now.checked_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
+        let due = grace_end(now, grace);
         self.set("deletionTimestamp", format_time(due)).set("deletionGracePeriodSeconds", grace)
     }
 

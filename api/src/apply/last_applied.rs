@@ -10,6 +10,7 @@ use super::conflict::Conflict;
 use super::fields::fields;
 use super::types::Type;
 use super::update::Writer;
+use crate::codec::parse_untrusted;
 use crate::limits;
 use crate::meta::{Meta, MetaMut};
 use crate::tree;
@@ -28,7 +29,7 @@ pub fn ignore_client_side<'a, T: Type>(
     mut conflicts: Vec<Conflict<'a>>,
 ) -> Option<Vec<Conflict<'a>>> {
     let last = Meta::of(live).annotation(ANNOTATION).filter(|text| writer.manager == KUBECTL && !text.is_empty());
-    let Some(last) = last.and_then(|text| serde_json::from_str::<Value>(text).ok()) else { return Some(conflicts) };
+    let Some(last) = last.and_then(|text| parse_untrusted(text.as_bytes()).ok()) else { return Some(conflicts) };
     if tree::text(&last, "/apiVersion") != writer.api_version || check(ty, &last).is_err() {
         return Some(conflicts);
     }

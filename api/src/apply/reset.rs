@@ -47,12 +47,16 @@ const EXCEPTIONS: &[(&str, &str, &str, Reset)] = &[
         "approval",
         Reset::These(&[&["spec"], &["status", "certificate"]]),
     ),
+    ("certificates.k8s.io", "PodCertificateRequest", "status", Reset::These(SPEC_AND_METADATA)),
     ("flowcontrol.apiserver.k8s.io", "FlowSchema", "status", Reset::These(SPEC_AND_METADATA)),
     ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration", "status", Reset::These(SPEC_AND_METADATA)),
     ("networking.k8s.io", "ServiceCIDR", "status", Reset::These(SPEC_AND_METADATA)),
+    ("resource.k8s.io", "DeviceTaintRule", "status", Reset::These(SPEC_AND_METADATA)),
     ("resource.k8s.io", "ResourceClaim", "status", Reset::These(SPEC_AND_METADATA)),
     ("scheduling.k8s.io", "PodGroup", "status", Reset::These(SPEC_AND_METADATA)),
+    ("storage.k8s.io", "CSINode", "status", Reset::These(SPEC_AND_METADATA)),
     ("storage.k8s.io", "VolumeAttachment", "status", Reset::These(SPEC_AND_METADATA)),
+    ("storagemigration.k8s.io", "StorageVersionMigration", "status", Reset::These(SPEC_AND_METADATA)),
 ];
 
 /// The reset fields of a write to `subresource` (empty for the object itself) of `kind`.

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::element::{Element, Literal};
 use super::set::{Node, Set};
+use crate::codec::parse_untrusted;
 
 /// Appends the wire form of `set`.
 pub fn encode(set: &Set<'_>, out: &mut String) {
@@ -195,9 +196,11 @@ fn parse(text: Cow<'_, str>) -> Result<Option<Element<'_>>, String> {
                 Cow::Owned(text)
             }
         }),
-        "v:" => Element::Value(Literal::Owned(serde_json::from_str(rest).map_err(json)?)),
+        "v:" => Element::Value(Literal::Owned(Box::new(parse_untrusted(rest.as_bytes()).map_err(json)?))),
         "k:" => {
-            let keys: serde_json::Map<String, Value> = serde_json::from_str(rest).map_err(json)?;
+            let Value::Object(keys) = parse_untrusted(rest.as_bytes()).map_err(json)? else {
+                return Err(format!("the keys of a list element are not an object: {rest}"));
+            };
             let owned = |(name, value)| (Cow::Owned(name), Literal::Owned(Box::new(value)));
             let mut keys: Vec<(Cow<'_, str>, Literal<'_>)> = keys.into_iter().map(owned).collect();
             keys.sort_by(|(a, _), (b, _)| a.cmp(b));

@@ -98,7 +98,7 @@ fn child<'a>(map: &'a mut Object, key: &str) -> Option<&'a mut Object> {
 fn take_annotation(map: &mut Object, key: &str) -> Option<Value> {
     let annotations = child(child(map, "metadata")?, "annotations")?;
     let text = annotations.shift_remove(key)?;
-    serde_json::from_str(text.as_str()?).ok()
+    super::parse_untrusted(text.as_str()?.as_bytes()).ok()
 }
 
 fn put_annotation(map: &mut Object, key: &str, value: Value) {

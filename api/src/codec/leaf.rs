@@ -8,6 +8,9 @@ use serde_json::Value;
 
 use crate::{quantity::Quantity, schema::Shape};
 
+/// 0000-01-01T00:00:00Z in Unix seconds. RFC 3339 has no earlier time, so no client could read one back.
+const EARLIEST_SECOND: i64 = -62_167_219_200;
+
 /// Checks and canonicalises a special value; the error is Go's text.
 pub(super) fn canonical(shape: Shape, value: Value) -> Result<Value, String> {
     match shape {
@@ -68,7 +71,11 @@ pub fn parse_time(text: &str) -> Result<Timestamp, String> {
     if !(date && clock && zone) || fraction == 1 || fraction > 10 {
         return Err(bad());
     }
-    text.parse().map_err(|_| bad())
+    text.parse().ok().filter(is_writable).ok_or_else(bad)
+}
+
+fn is_writable(time: &Timestamp) -> bool {
+    time.as_nanosecond() >= i128::from(EARLIEST_SECOND) * 1_000_000_000
 }
 
 pub(super) fn format_time(time: Timestamp) -> String {
@@ -81,7 +88,7 @@ pub(super) fn format_micro(time: Timestamp) -> String {
 
 /// A time from protobuf's parts; `None` if it lies outside the years JSON can show.
 pub(super) fn time_from_parts(seconds: i64, nanos: i32) -> Option<Timestamp> {
-    (0..1_000_000_000).contains(&nanos).then(|| Timestamp::new(seconds, nanos).ok()).flatten()
+    (0..1_000_000_000).contains(&nanos).then(|| Timestamp::new(seconds, nanos).ok()).flatten().filter(is_writable)
 }
 
 fn quantity(value: &Value) -> Result<String, String> {
@@ -152,5 +159,13 @@ mod tests {
         let check = |v: Value| canonical(Shape::IntOrString, v);
         assert!(check(json!(80)).is_ok() && check(json!("25%")).is_ok());
         assert!(check(json!(1.5)).is_err() && check(json!(1u64 << 40)).is_err() && check(json!([])).is_err());
+    }
+
+    #[test]
+    fn times_before_the_year_zero_are_rejected() {
+        assert_eq!(time_from_parts(EARLIEST_SECOND, 0).map(format_time).unwrap(), "0000-01-01T00:00:00Z");
+        assert_eq!(time_from_parts(EARLIEST_SECOND - 1, 1), None);
+        assert!(parse_time("0000-01-01T00:00:00Z").is_ok());
+        assert!(parse_time("0000-01-01T00:00:00+01:00").is_err());
     }
 }

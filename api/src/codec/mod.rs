@@ -39,6 +39,8 @@ pub use convert::{from_storage, storage_kind, to_storage};
 pub use frames::{watch_frame_json, watch_frame_protobuf};
 pub(crate) use leaf::json_kind;
 pub use leaf::{parse_duration, parse_time};
+#[doc(hidden)]
+pub use raw::{RESERVED_KEY, parse_untrusted};
 pub use status::{complete_status, has_mandatory_status};
 pub(crate) use wire::Writer;
 

@@ -12,6 +12,11 @@ use serde_saphyr::{Location, Spanned};
 
 use crate::limits;
 
+/// Internal: a member name that serde_json reserves. Its `Value` replaces an object that begins with this member by the
+/// JSON in the member's string, and counts its depth from zero. Such an object would read back as something else.
+#[doc(hidden)]
+pub const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+
 /// A tree and the paths (`spec.ports[0].name`) of its repeated keys.
 #[derive(Debug)]
 pub(super) struct Raw {
@@ -37,6 +42,20 @@ pub(super) fn json(body: &[u8]) -> Result<Raw, ParseError> {
         .and_then(|value| deserializer.end().map(|()| value))
         .map_err(|error| ParseError::Json(json_text(&error, body)))?;
     Ok(Raw { value, duplicates: notes.duplicates.take() })
+}
+
+/// Internal: parses JSON from outside, in place of `serde_json::from_slice::<Value>`, whose depth limit does not hold
+/// against [`RESERVED_KEY`]. The caller bounds the size.
+///
+/// # Errors
+/// The text is not JSON, is too deep, or has the reserved key.
+#[doc(hidden)]
+pub fn parse_untrusted(text: &[u8]) -> Result<Value, serde_json::Error> {
+    let notes = Notes { allows_any_size: true, ..Notes::default() };
+    let mut deserializer = serde_json::Deserializer::from_slice(text);
+    let value = Seed { notes: &notes, depth: 0 }.deserialize(&mut deserializer)?;
+    deserializer.end()?;
+    Ok(value)
 }
 
 /// Upstream's message for the two most common mistakes, and the parser's own for the rest.
@@ -95,12 +114,13 @@ struct Notes {
     duplicates: Cell<Vec<String>>,
     /// Report duplicate keys by line rather than by field path. YAML only.
     reports_lines: bool,
+    allows_any_size: bool,
 }
 
 impl Notes {
     fn count<E: de::Error>(&self) -> Result<(), E> {
         self.values.set(self.values.get() + 1);
-        if self.values.get() > limits::VALUES_MAX {
+        if self.values.get() > limits::VALUES_MAX && !self.allows_any_size {
             return Err(E::custom(format_args!("more than {} values", limits::VALUES_MAX)));
         }
         Ok(())
@@ -240,6 +260,9 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let (inner, mut map) = (self.deeper()?, Map::new());
         while let Some((key, location)) = self.notes.key(&mut access)? {
+            if key == RESERVED_KEY {
+                return Err(de::Error::custom(format_args!("the key {RESERVED_KEY:?} is reserved")));
+            }
             let before = self.notes.duplicates();
             let value = access.next_value_seed(inner)?;
             if self.notes.duplicates() > before {
@@ -299,5 +322,18 @@ mod tests {
             bomb += &format!("a{i}: &a{i} [{}]\n", previous.trim_end_matches(','));
         }
         assert!(yaml(bomb.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn the_reserved_key_is_rejected_in_any_spelling() {
+        for key in [RESERVED_KEY.to_owned(), RESERVED_KEY.replace('$', "\\u0024")] {
+            let text = format!(r#"{{"a": {{"{key}": "[1]"}}}}"#);
+            let reinterpreted: Value = serde_json::from_str(&text).expect("JSON");
+            assert_eq!(reinterpreted["a"][0], 1, "serde_json no longer reserves this key");
+
+            assert!(json(text.as_bytes()).is_err());
+            assert!(yaml(text.as_bytes()).is_err());
+            assert!(parse_untrusted(text.as_bytes()).is_err());
+        }
     }
 }

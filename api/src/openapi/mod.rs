@@ -93,7 +93,7 @@ fn hash(name: &str) -> String {
     let mut digest = Sha256::new();
     digest.update(include_str!("../schema/tables.txt"));
     digest.update(format!("{:?}", *kinds::KINDS));
-    digest.update(format!("{} {REVISION} {name}", env!("CARGO_PKG_VERSION")));
+    digest.update(format!("{} {REVISION} {name}", pintle_base::build::version()));
     hex(&digest.finalize())
 }
 

@@ -1,5 +1,5 @@
 //! JSON patch (RFC 6902) as Kubernetes applies it. The number of operations, the bytes that `copy` adds and the list
-//! elements shifted are bounded.
+//! elements shifted are bounded. So is the depth after every operation, because trees are copied and freed recursively.
 //!
 //! Clients rely on Kubernetes' deviations from the RFC: a missing member equals `null` in a test (kube-rs adds the
 //! first finalizer that way), `replace` creates a missing member, and negative indices count from the end of a list.
@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use serde_json::Value;
 
 use super::{PatchError, malformed};
-use crate::codec::json_kind;
+use crate::codec::{is_deeper_than, json_kind};
 use crate::limits;
 use crate::tree::Object;
 
@@ -83,7 +83,9 @@ impl<'a> Operation<'a> {
             "add" => {
                 let path = self.path()?;
                 let (mut holder, key) = self.find(document, path, "")?;
-                holder.add(&key, self.value(), work).map_err(|error| at("add", path, error))
+                let value = self.value();
+                check_depth(path, &value)?;
+                holder.add(&key, value, work).map_err(|error| at("add", path, error))
             }
             "remove" => {
                 let path = self.path()?;
@@ -96,6 +98,11 @@ impl<'a> Operation<'a> {
                 let (mut holder, key) = self.find(document, from, "from ")?;
                 let value = holder.remove(&key, work).map_err(|error| at("move", &key, error))?;
                 let (mut holder, key) = self.find(document, path, "destination ")?;
+                if depth_of(path) > depth_of(from) {
+                    // The check visits every value, and a patch can move a large tree up and down thousands of times.
+                    work.shift(count_values(&value))?;
+                    check_depth(path, &value)?;
+                }
                 holder.add(&key, value, work).map_err(|error| at("move", path, error))
             }
             "copy" => {
@@ -103,6 +110,7 @@ impl<'a> Operation<'a> {
                 let (mut holder, key) = self.find(document, from, "from ")?;
                 let value = holder.get(&key).map_err(|error| at("copy", from, error))?.cloned().unwrap_or_default();
                 let (mut holder, key) = self.find(document, path, "destination ")?;
+                check_depth(path, &value)?;
                 work.copy(&value)?;
                 holder.add(&key, value, work).map_err(|error| at("copy", path, error))
             }
@@ -113,6 +121,7 @@ impl<'a> Operation<'a> {
 
     fn replace(&self, document: &mut Value) -> Result<(), PatchError> {
         let path = self.path()?;
+        check_depth(path, self.value.unwrap_or(&Value::Null))?;
         if path.is_empty() {
             let value = self.value();
             if !value.is_object() && !value.is_array() {
@@ -148,6 +157,28 @@ impl<'a> Operation<'a> {
     }
 }
 
+/// Fails if `value` at `path` would make the document too deep.
+fn check_depth(path: &str, value: &Value) -> Result<(), PatchError> {
+    if is_deeper_than(value, limits::DEPTH_MAX.saturating_sub(depth_of(path))) {
+        return Err(refused(format!("the patch nests the object more than {} levels deep", limits::DEPTH_MAX)));
+    }
+    Ok(())
+}
+
+/// The number of lists and objects around the value at `path`.
+fn depth_of(path: &str) -> usize {
+    path.matches('/').count()
+}
+
+fn count_values(value: &Value) -> usize {
+    let nested: usize = match value {
+        Value::Array(list) => list.iter().map(count_values).sum(),
+        Value::Object(map) => map.values().map(count_values).sum(),
+        _ => 0,
+    };
+    nested + 1
+}
+
 /// The suffix of messages about a missing value.
 const MISSING: &str = "missing value";
 
@@ -176,7 +207,7 @@ struct Work {
 }
 
 impl Work {
-    /// Counts list elements that shift by one position.
+    /// Counts list elements that shift by one position, and values that move to a deeper level.
     fn shift(&mut self, elements: usize) -> Result<(), PatchError> {
         self.shifted = self.shifted.saturating_add(elements);
         if self.shifted > limits::JSON_PATCH_SHIFTS {
@@ -404,5 +435,33 @@ mod tests {
         ] {
             assert!(json(list(), &repeated(operation.clone())).is_ok(), "{operation}");
         }
+    }
+
+    #[test]
+    fn no_operation_exceeds_the_depth_limit_even_temporarily() {
+        let nested = |levels: usize| (0..levels).fold(j!(1), |inner, _| j!({"a": inner}));
+        let path = "/a".repeat(100);
+
+        for depth in [limits::DEPTH_MAX - 1, limits::DEPTH_MAX, limits::DEPTH_MAX + 1] {
+            for op in ["add", "replace", "copy", "move"] {
+                let value = nested(depth - 100);
+                let document = j!({"a": nested(99), "b": value});
+                let patch =
+                    j!([{"op": op, "path": path, "from": "/b", "value": value}, {"op": "remove", "path": "/a"}]);
+
+                let code = json(document, &patch).err().map(|error| error.to_status().code);
+                assert_eq!(code, (depth > limits::DEPTH_MAX).then_some(422), "{op} to {depth} levels");
+            }
+        }
+    }
+
+    #[test]
+    fn moving_a_large_tree_up_and_down_is_bounded() {
+        let down = j!({"op": "move", "from": "/a", "path": "/b/a"});
+        let up = j!({"op": "move", "from": "/b/a", "path": "/a"});
+        let patch: Value = [down, up].into_iter().cycle().take(1000).collect();
+
+        let result = json(j!({"a": vec![0; 100_000], "b": {}}), &patch);
+        assert_eq!(result.err(), Some(PatchError::TooMuchWork { limit: limits::JSON_PATCH_SHIFTS }));
     }
 }

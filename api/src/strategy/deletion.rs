@@ -1,10 +1,10 @@
 //! Graceful deletion: decides whether an object is removed at once, after a grace period, or is already being deleted.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::kinds::Kind;
-use crate::meta::{Meta, MetaMut, format_time};
+use crate::meta::{Meta, MetaMut, format_time, grace_end};
 use crate::tree;
 
 /// The action to take on an object whose deletion was requested.
@@ -69,8 +69,9 @@ fn shorten(object: &mut Value, requested: Option<i64>, mut period: i64, now: Tim
         return Deletion::Pending;
     }
     let due = meta.deletion_timestamp().map(|due| {
-        let earlier = SignedDuration::from_secs(current.saturating_sub(period));
-        due.checked_sub(earlier).unwrap_or(due)
+        // Version 0.1.0 did not limit the period, so its start may seem to lie ahead.
+        let start = grace_end(due, -current).min(now);
+        grace_end(start, period)
     });
     // Never move the deadline into the past, so that the node still gets to terminate the pod.
     let due = due.map(|due| due.max(now));

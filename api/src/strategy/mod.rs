@@ -247,6 +247,8 @@ pub fn prepare_for_subresource(kind: &Kind, subresource: &str, new: &mut Value, 
         _ => {}
     }
     if SPEC_SUBRESOURCES.contains(&subresource) {
+        // Labels select a pod's Services and NetworkPolicies, which the permission to resize or debug does not cover.
+        keep_metadata(new, old, rows::METADATA);
         bump_generation(kind, new, old);
     } else {
         set_generation(new, Meta::of(old).generation());
@@ -256,14 +258,7 @@ pub fn prepare_for_subresource(kind: &Kind, subresource: &str, new: &mut Value, 
 /// Resets everything but metadata and status to `old`, and also the metadata that the kind protects from status writes.
 fn status_only(kind: &Kind, new: &mut Value, old: &Value) {
     take_from_old(new, old, &["status"]);
-    for key in rows::of(kind).kept_by_status {
-        let value = old.get("metadata").and_then(|old| old.get(*key)).cloned();
-        match (value, new.get_mut("metadata")) {
-            (Some(value), Some(metadata)) => tree::set(metadata, key, value),
-            (None, Some(metadata)) => drop(tree::remove(metadata, key)),
-            _ => {}
-        }
-    }
+    keep_metadata(new, old, rows::of(kind).kept_by_status);
     match (kind.group(), kind.kind()) {
         ("", "Pod") => pod::keep_status(new, old),
         ("resource.k8s.io", "ResourceClaim") => devices::drop_deallocated(new, old),
@@ -271,6 +266,14 @@ fn status_only(kind: &Kind, new: &mut Value, old: &Value) {
             keep_conditions(new, old, verdict);
         }),
         _ => {}
+    }
+}
+
+/// Takes these members of `metadata` from `old`.
+fn keep_metadata(new: &mut Value, old: &Value, keys: &[&str]) {
+    let Some(metadata) = new.get_mut("metadata") else { return };
+    for key in keys {
+        keep(metadata, &old["metadata"], key);
     }
 }
 

@@ -38,7 +38,8 @@ pub enum Dependents {
 const SPEC: &[&str] = &["/spec"];
 const WEBHOOKS: &[&str] = &["/webhooks"];
 /// All metadata that a user sets.
-const METADATA: &[&str] = &["labels", "annotations", "finalizers", "ownerReferences"];
+pub(super) const METADATA: &[&str] =
+    &["generateName", "labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"];
 
 const fn row(group: &'static str, kind: &'static str) -> Row {
     Row {
@@ -94,7 +95,7 @@ const RESOURCE: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
 /// The row of all custom kinds. Their generation does not depend on a list of fields, see `bump_generation`.
-static CUSTOM: Row = row("", "").counts(&[]).conditional();
+static CUSTOM: Row = row("", "").counts(&[]).conditional().status_keeps(METADATA);
 
 static ROWS: &[Row] = &[
     row("", "ConfigMap"),
@@ -112,7 +113,7 @@ static ROWS: &[Row] = &[
     row("", "Secret"),
     row("", "Service").created_on_update().returned(),
     row("", "ServiceAccount").returned(),
-    row("apiregistration.k8s.io", "APIService").conditional(),
+    row("apiregistration.k8s.io", "APIService").conditional().status_keeps(METADATA),
     row("apps", "ControllerRevision"),
     row("apps", "DaemonSet").counts(SPEC),
     // Annotations count because they are copied to the replica sets.

@@ -216,6 +216,17 @@ fn pod(node: &str, phase: &str) -> Value {
 }
 
 #[test]
+fn an_overflowing_grace_period_ends_in_the_far_future_and_can_be_shortened() {
+    let now: jiff::Timestamp = "2026-11-20T10:00:00Z".parse().expect("literal");
+    let mut running = pod("n", "Running");
+    for (period, due) in [(i64::MAX, "2319-"), (i64::MAX / 2, "2319-"), (5, "2026-11-20T10:00:05Z")] {
+        assert_eq!(begin_deletion(kind("", "Pod"), &mut running, Some(period), now), Deletion::Graceful);
+        assert!(crate::tree::text(&running, "/metadata/deletionTimestamp").starts_with(due), "{running}");
+        assert_eq!(running["metadata"]["deletionGracePeriodSeconds"], period);
+    }
+}
+
+#[test]
 fn deletion_of_pods_has_a_grace() {
     let now: jiff::Timestamp = "2026-11-20T10:00:00Z".parse().expect("literal");
     let of = kind("", "Pod");
@@ -295,4 +306,18 @@ fn a_signer_does_not_rewrite_the_verdict() {
     let mut new = json!({"metadata": {}, "status": {"conditions": [{"type": "Failed"}, approved("by eve")]}});
     prepare_for_subresource(kind("certificates.k8s.io", "CertificateSigningRequest"), "status", &mut new, &old);
     assert_eq!(new["status"]["conditions"], json!([{"type": "Failed"}, approved("by ann")]));
+}
+
+#[test]
+fn subresources_do_not_change_user_metadata() {
+    let old = json!({"metadata": {"labels": {"app": "web"}, "finalizers": ["a/b"]}, "spec": {}});
+    let sent = json!({"labels": {"app": "db"}, "annotations": {"a": "b"}, "ownerReferences": [{"uid": "o"}]});
+
+    for (group, name, subresource) in
+        [("", "Pod", "resize"), ("", "Pod", "ephemeralcontainers"), ("apiregistration.k8s.io", "APIService", "status")]
+    {
+        let mut new = json!({"metadata": sent, "spec": {}});
+        prepare_for_subresource(kind(group, name), subresource, &mut new, &old);
+        assert_eq!(new["metadata"], old["metadata"], "{name}/{subresource}");
+    }
 }

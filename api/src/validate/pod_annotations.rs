@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::{Errors, affinity, checks, container};
+use crate::codec::parse_untrusted;
 use crate::meta::Meta;
 use crate::status::{FieldError, Path};
 use crate::strategy::APPARMOR_PREFIX;
@@ -31,10 +32,12 @@ pub(super) fn values(errors: &mut Errors, pod: &Value, path: &Path) {
                 reject("must set spec.nodeName if mirror pod annotation is set");
             }
             DELETION_COST if !is_deletion_cost(value) => reject("must be a 32bit integer"),
-            TOLERATIONS if !value.is_empty() => match serde_json::from_str::<Vec<Value>>(value) {
-                Ok(tolerations) => affinity::toleration_list(errors, &tolerations, &path.child(key)),
-                Err(error) => errors.push(FieldError::invalid(path, key, error.to_string())),
-            },
+            TOLERATIONS if !value.is_empty() => {
+                match parse_untrusted(value.as_bytes()).and_then(serde_json::from_value::<Vec<Value>>) {
+                    Ok(tolerations) => affinity::toleration_list(errors, &tolerations, &path.child(key)),
+                    Err(error) => errors.push(FieldError::invalid(path, key, error.to_string())),
+                }
+            }
             _ if key == SECCOMP || key.starts_with(SECCOMP_PREFIX) => seccomp(errors, value, &path.child(key)),
             _ => {
                 let Some(name) = key.strip_prefix(APPARMOR_PREFIX) else { continue };

@@ -7,6 +7,7 @@
 
 mod frames;
 mod table;
+mod untrusted;
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -149,7 +150,7 @@ impl Call {
             ));
         }
         let body = to_bytes(body, self.limit).await.map_err(|_| too_large())?;
-        let object = if body.trim_ascii().is_empty() { Ok(json!({})) } else { serde_json::from_slice(&body) };
+        let object = if body.trim_ascii().is_empty() { Ok(json!({})) } else { untrusted::parse(&body) };
         Ok(Body::from(frame(&encode(&self.method.input(), object.map_err(|error| invalid(&error))?)?)))
     }
 
@@ -401,11 +402,11 @@ impl Parts {
             if let Some(end) = self.scan.end(&self.buffer) {
                 self.scan = Scan::default();
                 let object = self.buffer.split_to(end);
-                return Some(serde_json::from_slice(&object).map_err(|error| invalid(&error)));
+                return Some(untrusted::parse(&object).map_err(|error| invalid(&error)));
             }
             if self.over {
                 // The rest is white space or an incomplete object.
-                let rest = serde_json::from_slice::<Value>(&self.buffer);
+                let rest = untrusted::parse(&self.buffer);
                 return rest.err().filter(|_| !self.buffer.trim_ascii().is_empty()).map(|error| Err(invalid(&error)));
             }
             match self.body.next().await {
@@ -486,7 +487,7 @@ pub(crate) fn fuzz(data: &[u8]) {
     let method = &CALLS[usize::from(which & 0x7f) % CALLS.len()];
     let input = method.input();
     let message = match which & 0x80 {
-        0 => serde_json::from_slice(body).ok().and_then(|object| encode(&input, object).ok()),
+        0 => untrusted::parse(body).ok().and_then(|object| encode(&input, object).ok()),
         _ => Some(body.to_vec()),
     };
     if let Some(object) = message.and_then(|message| decode(&input, message.into()).ok()) {
