@@ -14,6 +14,8 @@ pub mod balancers;
 pub mod clients;
 mod compat;
 pub mod events;
+#[doc(hidden)]
+pub mod failures;
 pub mod ingresses;
 pub mod json;
 pub mod leader;

@@ -66,6 +66,18 @@ pub const RELIST_MAX: Duration = Duration::from_secs(2);
 /// store.
 pub const REFILL: Duration = Duration::from_secs(120);
 
+/// How long a new leader waits for a cache to match a list before it warns and lists again.
+pub(crate) const CATCH_UP_ATTEMPT: Duration = Duration::from_secs(30);
+
+/// A leader whose caches have not caught up after this long is not ready. Those of the largest clusters fill sooner.
+pub(crate) const CATCH_UP_OVERDUE: Duration = Duration::from_secs(120);
+
+/// Failing objects that a process names in its metrics and alerts. Each is a series.
+pub(crate) const FAILURES_NAMED: usize = 20;
+
+/// How often the Event about a failing object is repeated, because Events expire after an hour.
+pub(crate) const FAILURE_EVENT_PERIOD: Duration = Duration::from_secs(600);
+
 /// Per-key backoff of a work queue, with client-go's values.
 pub const RETRY_FIRST: Duration = Duration::from_millis(5);
 pub const RETRY_MAX: Duration = Duration::from_secs(1000);

@@ -6,18 +6,22 @@
 //! Always holds: handlers see each object's changes in the order in which the server sent them, starting with `Added`,
 //! and a change is in the cache before a handler sees it. A broken watch resumes at its last resource version. The kind
 //! is relisted only if that version is compacted or predates a restore from a backup. Seeded objects are visible but do
-//! not make the cache ready, and the first complete list replaces them.
+//! not make the cache ready, and the first complete list replaces them. An object that does not decode, or on which a
+//! handler panics, is put in `quarantine`; other objects and handlers are not affected.
 
 mod feed;
 mod index;
+mod quarantine;
 mod registry;
 mod sink;
 mod source;
 mod trim;
+mod zero_values;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Bound;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
 use kube::Resource;
@@ -28,12 +32,14 @@ use tokio::sync::watch;
 
 pub use index::Index;
 use index::IndexMaps;
+use quarantine::Quarantine;
+#[doc(hidden)]
+pub use quarantine::Quarantined;
 pub use registry::Reflectors;
 pub use source::Selection;
 use source::Source;
 
-use crate::object::Key;
-use crate::object::resource_version;
+use crate::object::{Key, reference, resource_version};
 
 /// A kind that can be reflected.
 pub trait Reflected: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static {}
@@ -81,6 +87,10 @@ struct Inner<K> {
     progress: watch::Sender<Progress>,
     /// The index of [`Index::by_controller`], shared by all its users.
     by_controller: OnceLock<Arc<RwLock<IndexMaps>>>,
+    /// Objects whose latest state does not decode. `objects` keeps the last one that did, if any.
+    undecodable: Quarantine,
+    /// Objects on whose latest event a handler panicked.
+    unhandled: Quarantine,
 }
 
 /// Sync state of the cache.
@@ -114,17 +124,25 @@ impl<K: Reflected> SharedReflector<K> {
     }
 
     fn follow_trimmed(&self, client: kube::Client, selection: Selection, trim: fn(&mut K), group: &task::Group) {
-        let feed = feed::run(Source::of::<K>(client, selection), sink::of(self.clone(), trim));
+        let reflector = self.clone();
+        let feed = feed::run(Source::of::<K>(client, selection), Box::new(move || sink::of(reflector.clone(), trim)));
         group.spawn_until_stopped("reflector", feed);
     }
 
     /// A cache that nothing feeds but [`replace`](Self::replace), [`apply`](Self::apply) and [`remove`](Self::remove).
     pub fn detached() -> Self {
+        Self::counting_in(&Arc::default())
+    }
+
+    /// A detached cache that adds the number of its quarantined objects to `quarantined`.
+    fn counting_in(quarantined: &Arc<AtomicUsize>) -> Self {
         let inner = Inner {
             objects: RwLock::default(),
             handlers: Mutex::default(),
             progress: watch::channel(Progress::default()).0,
             by_controller: OnceLock::new(),
+            undecodable: Quarantine::new(quarantined),
+            unhandled: Quarantine::new(quarantined),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -149,6 +167,13 @@ impl<K: Reflected> SharedReflector<K> {
         let objects = self.inner.objects.read();
         let rest = objects.range((Bound::Included(&from), Bound::Unbounded));
         rest.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| Arc::clone(object)).collect()
+    }
+
+    /// Internal. The objects that exist, but that the cache or its indexes may lack. Check them before acting on the
+    /// absence of an object.
+    #[doc(hidden)]
+    pub fn quarantined(&self) -> Vec<Arc<Quarantined>> {
+        [self.inner.undecodable.list(), self.inner.unhandled.list()].concat()
     }
 
     pub fn len(&self) -> usize {
@@ -196,11 +221,44 @@ impl<K: Reflected> SharedReflector<K> {
     ///
     /// It runs inside the feed: it must be quick, must not block, and must not register handlers on the same reflector.
     pub fn on_event(&self, handler: impl Fn(&ObjectEvent<K>) + Send + Sync + 'static) {
+        self.add_handler(Box::new(handler));
+    }
+
+    fn add_handler(&self, handler: Handler<K>) {
         let mut handlers = self.inner.handlers.lock();
         for object in self.list() {
-            handler(&ObjectEvent::Added(object));
+            self.notify(&handler, &ObjectEvent::Added(object), false);
         }
-        handlers.push(Box::new(handler));
+        handlers.push(handler);
+    }
+
+    fn dispatch(&self, handlers: &[Handler<K>], events: &[ObjectEvent<K>]) {
+        for event in events {
+            let metadata = event.object().meta();
+            let failed_before = self.inner.unhandled.contains(metadata);
+            let mut is_handled = true;
+            for handler in handlers {
+                is_handled &= self.notify(handler, event, failed_before);
+            }
+
+            if (is_handled || event.is_deleted()) && self.inner.unhandled.contains(metadata) {
+                self.inner.unhandled.remove(&Key::of(metadata));
+            }
+        }
+    }
+
+    /// Calls `handler`. If it panics, quarantines the object and returns false.
+    fn notify(&self, handler: &Handler<K>, event: &ObjectEvent<K>, failed_before: bool) -> bool {
+        let Err(panic) = task::catch(|| handler(event)) else { return true };
+
+        // The update that corrects an object still carries the state that the handler cannot take.
+        if failed_before && let ObjectEvent::Updated { new, .. } = event {
+            return self.notify(handler, &ObjectEvent::Added(Arc::clone(new)), false);
+        }
+
+        let object: &K = event.object();
+        self.inner.unhandled.insert(Quarantined::panicked(&reference(object), object.meta(), &panic));
+        false
     }
 
     /// Replaces the content with `objects`, and notifies the handlers of the differences.
@@ -226,7 +284,7 @@ impl<K: Reflected> SharedReflector<K> {
                 Some(old) => vec![ObjectEvent::Updated { old: Arc::clone(old), new: Arc::clone(object) }],
             });
         }
-        dispatch(&handlers, &events);
+        self.dispatch(&handlers, &events);
         self.inner.progress.send_modify(|progress| {
             (progress.synced, progress.version, progress.listed_at, progress.renumbered) = (true, version, 0, false);
             progress.changes += 1;
@@ -256,7 +314,7 @@ impl<K: Reflected> SharedReflector<K> {
                 events.push(ObjectEvent::Added(object));
             }
         }
-        dispatch(&handlers, &events);
+        self.dispatch(&handlers, &events);
         self.inner.progress.send_modify(|progress| {
             progress.seeded = true;
             progress.changes += 1;
@@ -274,7 +332,7 @@ impl<K: Reflected> SharedReflector<K> {
             Some(old) if old.meta().uid != new.meta().uid => vec![ObjectEvent::Deleted(old), ObjectEvent::Added(new)],
             Some(old) => vec![ObjectEvent::Updated { old, new }],
         };
-        dispatch(&handlers, &events);
+        self.dispatch(&handlers, &events);
         self.inner.advance(version);
     }
 
@@ -283,31 +341,27 @@ impl<K: Reflected> SharedReflector<K> {
         let handlers = self.inner.handlers.lock();
         let version = resource_version(object.meta());
         if self.inner.objects.write().remove(&Key::of(object.meta())).is_some() {
-            dispatch(&handlers, &[ObjectEvent::Deleted(Arc::new(object))]);
+            self.dispatch(&handlers, &[ObjectEvent::Deleted(Arc::new(object))]);
         }
         self.inner.advance(version);
     }
 
     /// True once the cache holds everything of `listed` (keys and versions of a consistent list at `version`) and
-    /// nothing older that the list did not have any more.
+    /// nothing older that the list did not have any more. A list omits the objects that the server cannot read.
     fn covers(&self, listed: &BTreeMap<Key, u64>, version: u64) -> bool {
         let newest = listed.values().copied().max().unwrap_or(0);
         let objects = self.inner.objects.read();
         (self.inner.progress.borrow().version >= newest || listed.iter().all(|(key, at)| holds(&objects, key, *at)))
-            && objects.iter().all(|(key, object)| listed.contains_key(key) || resource_version(object.meta()) > version)
+            && objects.iter().all(|(key, object)| {
+                listed.contains_key(key)
+                    || resource_version(object.meta()) > version
+                    || self.inner.undecodable.contains(object.meta())
+            })
     }
 }
 
 fn holds<K: Reflected>(objects: &BTreeMap<Key, Arc<K>>, key: &Key, version: u64) -> bool {
     objects.get(key).is_some_and(|object| resource_version(object.meta()) >= version)
-}
-
-fn dispatch<K>(handlers: &[Handler<K>], events: &[ObjectEvent<K>]) {
-    for event in events {
-        for handler in handlers {
-            handler(event);
-        }
-    }
 }
 
 impl<K> Inner<K> {
@@ -440,5 +494,31 @@ mod tests {
         assert!(!reflector.is_ready());
         reflector.replace(vec![map("a", "1", 1)]);
         reflector.ready().await;
+    }
+
+    #[test]
+    fn a_panicking_handler_quarantines_the_object_until_it_is_corrected_or_deleted() {
+        let reflector = SharedReflector::detached();
+        reflector.replace(vec![map("replayed", "1", 13)]);
+        reflector.on_event(|event: &ObjectEvent<ConfigMap>| {
+            if let ObjectEvent::Updated { old, .. } = event {
+                assert_ne!(resource_version(&old.metadata), 13, "planted");
+            }
+            assert_ne!(resource_version(&event.object().metadata), 13, "planted");
+        });
+        let log = logged(&reflector);
+        let quarantined = || reflector.quarantined().iter().map(|one| one.key.name.clone()).collect::<Vec<_>>();
+        let is_reported = || crate::failures::current().contains(&"ConfigMap ns/watched (event-handler)".to_owned());
+
+        reflector.apply(map("watched", "2", 13));
+        reflector.apply(map("good", "3", 14));
+        assert_eq!(*log.lock(), ["+ns/replayed@13", "+ns/watched@13", "+ns/good@14"]);
+        assert_eq!(quarantined(), ["replayed", "watched"]);
+        assert!(is_reported());
+
+        reflector.apply(map("watched", "2", 15));
+        reflector.remove(map("replayed", "1", 13));
+        assert!(quarantined().is_empty());
+        assert!(!is_reported());
     }
 }

@@ -4,12 +4,14 @@
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use pintle_base::task;
+use pintle_base::{clock, task};
 
-use super::{Reflected, Selection, SharedReflector, Source, feed, trim};
+use super::{Quarantined, Reflected, Selection, SharedReflector, Source, feed, trim};
+use crate::limits;
 
 /// Cheap to clone; clones share the reflectors.
 #[derive(Clone)]
@@ -17,13 +19,21 @@ pub struct Reflectors {
     client: kube::Client,
     group: task::Group,
     kinds: Arc<Mutex<HashMap<(TypeId, Selection), Arc<dyn Entry>>>>,
+    /// The number of quarantined objects of all kinds. Each reconcile asks for them.
+    quarantined: Arc<AtomicUsize>,
     for_controllers: bool,
 }
 
 impl Reflectors {
     /// Reflectors that read through `client` and end with `group`.
     pub fn new(client: kube::Client, group: &task::Group) -> Self {
-        Self { client, group: group.child("reflectors"), kinds: Arc::default(), for_controllers: false }
+        Self {
+            client,
+            group: group.essential_child("reflectors"),
+            kinds: Arc::default(),
+            quarantined: Arc::default(),
+            for_controllers: false,
+        }
     }
 
     /// Like [`new`](Self::new), for controllers and the scheduler: cached pods lack the fields that only nodes need.
@@ -43,7 +53,7 @@ impl Reflectors {
     pub fn selected<K: Reflected>(&self, selection: Selection) -> SharedReflector<K> {
         let mut kinds = self.kinds.lock();
         let entry = kinds.entry((TypeId::of::<K>(), selection.clone())).or_insert_with(|| {
-            let reflector = SharedReflector::<K>::detached();
+            let reflector = SharedReflector::<K>::counting_in(&self.quarantined);
             let trim = if self.for_controllers { trim::for_controllers } else { trim::managers };
             reflector.follow_trimmed(self.client.clone(), selection.clone(), trim, &self.group);
             Arc::new(Selected { reflector, selection })
@@ -64,6 +74,29 @@ impl Reflectors {
         join_all(self.entries().iter().map(|entry| entry.catch_up(self.client.clone()))).await;
     }
 
+    /// Internal. Waits until the caches are ready and have caught up. While that is overdue, `component` has an outage.
+    #[doc(hidden)]
+    pub async fn sync_for(&self, component: &'static str) {
+        let mut synced = std::pin::pin!(async {
+            self.ready().await;
+            self.catch_up().await;
+        });
+        if clock::timeout(limits::CATCH_UP_OVERDUE, &mut synced).await.is_err() {
+            tracing::error!(component, "this server leads, but cannot act until its caches have caught up");
+            let _outage = task::Outage::begin(component, "the caches have not caught up".to_owned());
+            synced.await;
+        }
+    }
+
+    /// Internal. The [quarantined](SharedReflector::quarantined) objects of all kinds.
+    #[doc(hidden)]
+    pub fn quarantined(&self) -> Vec<Arc<Quarantined>> {
+        if self.quarantined.load(Ordering::Acquire) == 0 {
+            return Vec::new();
+        }
+        self.kinds.lock().values().flat_map(|entry| entry.quarantined()).collect()
+    }
+
     fn entries(&self) -> Vec<Arc<dyn Entry>> {
         self.kinds.lock().values().cloned().collect()
     }
@@ -72,6 +105,7 @@ impl Reflectors {
 /// A reflector of any kind.
 trait Entry: Send + Sync {
     fn as_any(&self) -> &dyn Any;
+    fn quarantined(&self) -> Vec<Arc<Quarantined>>;
     fn ready(&self) -> BoxFuture<'_, ()>;
     fn catch_up(&self, client: kube::Client) -> BoxFuture<'_, ()>;
 }
@@ -86,11 +120,45 @@ impl<K: Reflected> Entry for Selected<K> {
         self
     }
 
+    fn quarantined(&self) -> Vec<Arc<Quarantined>> {
+        self.reflector.quarantined()
+    }
+
     fn ready(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.reflector.ready())
     }
 
     fn catch_up(&self, client: kube::Client) -> BoxFuture<'_, ()> {
         feed::catch_up(Source::of::<K>(client, self.selection.clone()), &self.reflector)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use k8s_openapi::api::core::v1::ConfigMap;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn kinds_are_scanned_only_while_an_object_is_quarantined() {
+        let service = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            std::future::pending::<Result<http::Response<String>, tower::BoxError>>()
+        });
+        let reflectors = Reflectors::new(crate::in_process(service, None), &task::Group::new("test"));
+        let maps = reflectors.of::<ConfigMap>();
+        maps.on_event(|event| assert!(event.is_deleted(), "planted"));
+        for _ in 0..2 {
+            maps.apply(ConfigMap::default());
+            assert_eq!(reflectors.quarantined().len(), 1);
+        }
+        maps.remove(ConfigMap::default());
+
+        let _locked = reflectors.kinds.lock();
+        let reader = reflectors.clone();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::spawn(move || sender.send(reader.quarantined().len()));
+        assert_eq!(receiver.recv_timeout(Duration::from_secs(30)), Ok(0));
     }
 }

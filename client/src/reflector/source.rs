@@ -9,10 +9,13 @@ use std::pin::Pin;
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use http::HeaderValue;
 use http::header::ACCEPT_ENCODING;
+use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
 use kube::api::{ListParams, WatchParams};
 use kube::core::{Request, Status};
-use pintle_api::meta::CHANGED_HEADER;
+use pintle_api::kinds;
+use pintle_api::meta::{ACCEPT_OMITTED_HEADER, CHANGED_HEADER};
+use pintle_api::schema::Message;
 use pintle_base::clock;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -20,7 +23,6 @@ use serde_json::value::RawValue;
 use super::Reflected;
 use crate::limits;
 use crate::object::Key;
-use crate::object::resource_version;
 
 /// The annotation of the bookmark that ends a streamed list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
@@ -77,9 +79,11 @@ impl From<kube::core::request::Error> for Error {
 }
 
 /// The selected objects of one kind, in all namespaces.
+#[derive(Clone)]
 pub(super) struct Source {
     client: kube::Client,
     requests: Request,
+    api_version: String,
     pub kind: String,
     pub selection: Selection,
 }
@@ -109,15 +113,51 @@ impl<T> Page<T> {
 }
 
 /// An object of any kind, of which only the metadata is decoded.
-#[derive(Default, Deserialize)]
-pub(super) struct Partial {
+#[derive(Deserialize)]
+struct Partial<M> {
     #[serde(default)]
-    pub metadata: ObjectMeta,
+    metadata: M,
+}
+
+/// The metadata that identifies a state of an object. It decodes even if other metadata does not.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Identity {
+    namespace: Option<String>,
+    name: String,
+    uid: Option<String>,
+    resource_version: String,
 }
 
 impl Source {
     pub fn of<K: Reflected>(client: kube::Client, selection: Selection) -> Self {
-        Self { client, requests: Request::new(K::url_path(&(), None)), kind: K::kind(&()).into_owned(), selection }
+        Self {
+            client,
+            requests: Request::new(K::url_path(&(), None)),
+            api_version: K::api_version(&()).into_owned(),
+            kind: K::kind(&()).into_owned(),
+            selection,
+        }
+    }
+
+    /// `None` for a custom resource.
+    pub fn schema(&self) -> Option<&'static Message> {
+        let (group, version) = kinds::split_api_version(&self.api_version)?;
+        kinds::by_gvk(group, version, &self.kind)?.schema()
+    }
+
+    /// Identifies an object of this kind without decoding the rest of it.
+    pub fn reference(&self, json: &str) -> Result<ObjectReference, Error> {
+        let Partial::<Identity> { metadata } = serde_json::from_str(json)?;
+        Ok(ObjectReference {
+            api_version: Some(self.api_version.clone()),
+            kind: Some(self.kind.clone()),
+            namespace: metadata.namespace,
+            name: Some(metadata.name),
+            uid: metadata.uid,
+            resource_version: Some(metadata.resource_version),
+            field_path: None,
+        })
     }
 
     fn params(&self, limit: u32, continue_token: Option<String>) -> ListParams {
@@ -135,8 +175,14 @@ impl Source {
         Ok(self.client.request_text(self.requests.list(&self.params(limits::LIST_PAGE, continue_token))?).await?)
     }
 
-    async fn metadata_page(&self, limit: u32, continue_token: Option<String>) -> Result<Page<Partial>, Error> {
-        Ok(self.client.request(self.requests.list_metadata(&self.params(limit, continue_token))?).await?)
+    async fn metadata_page(
+        &self,
+        limit: u32,
+        continue_token: Option<String>,
+    ) -> Result<Page<Partial<Identity>>, Error> {
+        let mut request = self.requests.list_metadata(&self.params(limit, continue_token))?;
+        request.headers_mut().insert(ACCEPT_OMITTED_HEADER, HeaderValue::from_static("true"));
+        Ok(self.client.request(request).await?)
     }
 
     /// The resource version of a consistent list.
@@ -151,8 +197,10 @@ impl Source {
         loop {
             let page = self.metadata_page(limits::LIST_PAGE, continue_token).await?;
             list_version = list_version.or_else(|| page.version()?.parse().ok());
-            versions
-                .extend(page.items().iter().map(|item| (Key::of(&item.metadata), resource_version(&item.metadata))));
+            for Partial { metadata } in page.items() {
+                let key = Key::new(metadata.namespace.clone().unwrap_or_default(), metadata.name.clone());
+                versions.insert(key, metadata.resource_version.parse::<u64>().unwrap_or(0));
+            }
             continue_token = page.continue_token();
             if continue_token.is_none() {
                 return Ok((versions, list_version.unwrap_or(0)));
@@ -179,6 +227,7 @@ impl Source {
         let mut request = self.requests.watch(&params, version.unwrap_or("0"))?;
         // Kubernetes 1.37 compresses each event on its own, and kube's client decompresses only the first.
         request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        request.headers_mut().insert(ACCEPT_OMITTED_HEADER, HeaderValue::from_static("true"));
         Ok(Watch(Box::pin(self.client.request_stream(request).await?)))
     }
 }
@@ -201,6 +250,8 @@ pub(super) enum Event<'a> {
     /// An object was added or modified.
     Applied(&'a str),
     Deleted(&'a str),
+    /// Objects that exist, but that the server cannot read. See [`ACCEPT_OMITTED_HEADER`].
+    Omitted(Vec<Key>),
     Bookmark {
         version: String,
         ends_list: bool,
@@ -215,6 +266,7 @@ impl<'a> Event<'a> {
             Added,
             Modified,
             Deleted,
+            Omitted,
             Bookmark,
             Error,
         }
@@ -230,8 +282,12 @@ impl<'a> Event<'a> {
         match frame.r#type {
             Type::Added | Type::Modified => Ok(Self::Applied(object)),
             Type::Deleted => Ok(Self::Deleted(object)),
+            Type::Omitted => {
+                let names: Vec<(String, String)> = serde_json::from_str(object)?;
+                Ok(Self::Omitted(names.into_iter().map(|(namespace, name)| Key::new(namespace, name)).collect()))
+            }
             Type::Bookmark => {
-                let Partial { metadata } = serde_json::from_str(object)?;
+                let Partial::<ObjectMeta> { metadata } = serde_json::from_str(object)?;
                 let version = metadata.resource_version.ok_or(Error::NoResourceVersion)?;
                 let ends_list = metadata.annotations.is_some_and(|all| all.contains_key(INITIAL_EVENTS_END));
                 Ok(Self::Bookmark { version, ends_list })

@@ -129,7 +129,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         if state.closed {
             return;
         }
-        let due = clock::now() + delay;
+        let due = clock::saturating_add(clock::now(), delay);
         if state.due.get(&key).is_some_and(|earlier| *earlier <= due) {
             return;
         }
@@ -425,5 +425,14 @@ mod tests {
             () = queue.drain(4, |_| async {}) => panic!("the queue is open"),
             left = other => assert!(left.expect("joined") > 9000),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_longest_delay_does_not_overflow() {
+        let queue = WorkQueue::new();
+        queue.add_after("never", Duration::MAX);
+        queue.add_after("soon", Duration::from_secs(1));
+        assert_eq!(queue.next().await, Some("soon"));
+        assert!(clock::timeout(Duration::from_secs(86_400), queue.next()).await.is_err());
     }
 }

@@ -4,15 +4,17 @@
 //! or read in pages from a server that does not stream them.
 
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::ObjectReference;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
+use pintle_base::task::{self, Outage};
 use serde_json::value::RawValue;
 
 use super::sink::{Cache, Change, Sink};
-use super::source::{Error, Event, Page, Partial, Selection, Source, Watch};
+use super::source::{Error, Event, Page, Selection, Source, Watch};
+use super::{Quarantined, zero_values};
 use crate::limits;
-use crate::object::Key;
 
 /// How to recover from an error.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,15 +30,10 @@ enum Remedy {
 }
 
 /// Runs for ever. Boxed, so that the generic callers do not compile the future again.
-pub(super) fn run(source: Source, sink: Box<dyn Sink>) -> BoxFuture<'static, ()> {
-    let backoff = Backoff::new(limits::RELIST_FIRST, limits::RELIST_MAX);
-    let mut feed = Feed { source, sink, backoff, streams_lists: true, version: None };
+pub(super) fn run(source: Source, new_sink: Box<dyn Fn() -> Box<dyn Sink> + Send>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        loop {
-            if let Err(error) = feed.follow().await {
-                feed.recover(&error).await;
-            }
-        }
+        let name = format!("{}-reflector", source.kind);
+        task::supervise(Outage::INFORMERS, &name, move || Feed::run(source.clone(), new_sink())).await;
     })
 }
 
@@ -50,6 +47,16 @@ struct Feed {
 }
 
 impl Feed {
+    async fn run(source: Source, sink: Box<dyn Sink>) {
+        let backoff = Backoff::new(limits::RELIST_FIRST, limits::RELIST_MAX);
+        let mut feed = Self { source, sink, backoff, streams_lists: true, version: None };
+        loop {
+            if let Err(error) = feed.follow().await {
+                feed.recover(&error).await;
+            }
+        }
+    }
+
     /// Lists if necessary, and follows one watch to its end.
     async fn follow(&mut self) -> Result<(), Error> {
         let started = clock::now();
@@ -64,6 +71,11 @@ impl Feed {
                 Event::Applied(json) => self.apply(Change::Applied, json)?,
                 Event::Deleted(json) => self.apply(Change::Deleted, json)?,
                 Event::Bookmark { version, .. } => self.version = Some(version),
+                Event::Omitted(keys) => {
+                    keys.into_iter().for_each(|key| self.sink.omit(Change::Applied, key));
+                    // Each watch repeats this event, so it must not reset the backoff.
+                    continue;
+                }
             }
             is_empty = false;
             self.backoff.reset();
@@ -90,6 +102,7 @@ impl Feed {
                     self.end_list(version);
                     return Ok(watch);
                 }
+                Event::Omitted(keys) => keys.into_iter().for_each(|key| self.sink.omit(Change::Listed, key)),
                 // A list has no deletions, and cannot be resumed in the middle.
                 Event::Deleted(_) | Event::Bookmark { .. } => (),
             }
@@ -124,18 +137,59 @@ impl Feed {
     }
 
     fn apply(&mut self, change: Change, json: &str) -> Result<(), Error> {
-        let version = self.sink.accept(change, json).unwrap_or_else(|error| {
+        let version = match self.decode(change, json) {
+            Ok(version) => version,
             // Failing would keep every other object of the kind from the cache, too.
-            let Partial { metadata } = serde_json::from_str(json).unwrap_or_default();
-            let object = Key::of(&metadata);
-            tracing::warn!(kind = %self.source.kind, %object, %error, "cannot decode object; its change is skipped");
-            metadata.resource_version
-        });
+            Err(error) => {
+                let about = self.source.reference(json)?;
+                let pruned = self.accept_pruned_node(change, &about, json, &error);
+                self.sink.quarantine(change, pruned.unwrap_or_else(|| Quarantined::undecodable(&about, json, &error)));
+                about.resource_version
+            }
+        };
         if !matches!(change, Change::Listed) {
             self.version = version.filter(|version| !version.is_empty());
             self.version.as_ref().ok_or(Error::NoResourceVersion)?;
         }
         Ok(())
+    }
+
+    /// Caches a Node without the fields that do not decode, because other objects depend on it: its pod CIDR must stay
+    /// reserved, and its pods must be evicted if it is lost. In other kinds, a missing field could lift a restriction.
+    fn accept_pruned_node(
+        &mut self,
+        change: Change,
+        about: &ObjectReference,
+        json: &str,
+        error: &str,
+    ) -> Option<Quarantined> {
+        if self.source.kind != "Node" {
+            return None;
+        }
+        let decodes = |part: &str| task::catch(|| self.sink.decodes(part)).unwrap_or(false);
+        let pruned = crate::json::prune(json, &decodes)?;
+
+        // Before the previous quarantine ends, or each heartbeat would be reported as a new failure.
+        let quarantined = Quarantined::pruned(about, json, error);
+        self.decode(change, &pruned).ok()?;
+        Some(quarantined)
+    }
+
+    /// Decodes an object into the sink. Returns its resource version, or why it does not decode.
+    fn decode(&mut self, change: Change, json: &str) -> Result<Option<String>, String> {
+        let decoded = task::catch(|| {
+            self.sink.accept(change, json).or_else(|error| {
+                let filled = self.source.schema().and_then(|schema| zero_values::fill(schema, json)).ok_or(error)?;
+                self.sink.accept(change, &filled)
+            })
+        });
+        match decoded {
+            Ok(Ok(version)) => Ok(version),
+            // The decoder's errors quote values.
+            _ if self.source.kind == "Secret" => Err("a field has an invalid value".to_owned()),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(panic) => Err(panic.to_string()),
+        }
     }
 
     async fn recover(&mut self, error: &Error) {
@@ -210,18 +264,27 @@ pub(super) fn catch_up(source: Source, cache: &dyn Cache) -> BoxFuture<'_, ()> {
 
 async fn cover_list(source: &Source, cache: &dyn Cache) {
     let mut backoff = Backoff::new(limits::RELIST_FIRST, limits::RELIST_MAX);
-    let (listed, version) = loop {
-        match source.versions().await {
-            Ok(list) => break list,
+    loop {
+        let (listed, version) = match source.versions().await {
+            Ok(list) => list,
             Err(error) => {
                 tracing::warn!(kind = %source.kind, error = %Chain(&error), "consistent list failed, will retry");
                 clock::sleep(backoff.next_delay()).await;
+                continue;
             }
+        };
+
+        let covered = async {
+            let mut changes = cache.changes();
+            while !cache.covers(&listed, version) {
+                changes.changed().await;
+            }
+        };
+        // A cache that relists meanwhile never sees a listed object that has been deleted since.
+        if clock::timeout(limits::CATCH_UP_ATTEMPT, covered).await.is_ok() {
+            return;
         }
-    };
-    let mut changes = cache.changes();
-    while !cache.covers(&listed, version) {
-        changes.changed().await;
+        tracing::warn!(kind = %source.kind, version, "cache has not caught up with a consistent list, will retry");
     }
 }
 

@@ -14,7 +14,7 @@ use pintle_api::meta::CHANGED_HEADER;
 use pintle_base::task;
 
 use super::*;
-use crate::object::resource_version;
+use crate::object::{Key, resource_version};
 use crate::{SharedReflector, in_process};
 
 fn start_failed(code: u16) -> Error {
@@ -331,4 +331,56 @@ async fn a_long_list_that_never_waits_yields_to_other_tasks() {
     assert_eq!(reflector.len(), 2_000);
     assert!(turns >= 8, "this task ran {turns} times during the list");
     group.stop(Duration::from_secs(1)).await.expect("stops");
+}
+
+fn undecodable(kind: &str, name: &str, version: u64) -> String {
+    event(kind, name, version).replace(r#""uid""#, r#""generation":"x","uid""#)
+}
+
+/// Feeds a reflector with `lists`, each of which replaces the one before. `listed` is the server's final content.
+async fn check_quarantine(lists: &[String], cached: &[&str], quarantined: &[&str], listed: &[(&str, u64)]) {
+    let steps = |list: &String| [("sendInitialEvents=true", 200, list.clone()), ("resourceVersion", 410, status(410))];
+    let (reflector, wrong) = run(lists.iter().flat_map(steps).collect()).await;
+    assert_eq!(wrong, Vec::<String>::new());
+    assert_eq!(content(&reflector), cached);
+    assert_eq!(reflector.quarantined().iter().map(|one| one.uid.clone()).collect::<Vec<_>>(), quarantined);
+
+    let listed = listed.iter().map(|(name, version)| (Key::new("ns", *name), *version)).collect();
+    assert!(reflector.covers(&listed, 9), "a new leader would wait for ever");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undecodable_object_keeps_its_last_state_and_does_not_block_catching_up() {
+    let good = || event("ADDED", "a", 1) + &end_of_list(2);
+    let bad = || undecodable("ADDED", "a", 3) + &end_of_list(4);
+    check_quarantine(&[good() + &undecodable("MODIFIED", "a", 3)], &["a@1"], &["a"], &[("a", 3)]).await;
+    check_quarantine(&[good(), bad()], &["a@1"], &["a"], &[("a", 3)]).await;
+    check_quarantine(&[bad()], &[], &["a"], &[("a", 3)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quarantine_ends_when_the_object_is_corrected_or_deleted() {
+    let bad = || event("ADDED", "a", 1) + &end_of_list(2) + &undecodable("MODIFIED", "a", 3);
+    check_quarantine(&[bad() + &undecodable("DELETED", "a", 4)], &[], &[], &[]).await;
+    check_quarantine(&[bad() + &event("MODIFIED", "a", 4)], &["a@4"], &[], &[("a", 4)]).await;
+    check_quarantine(&[bad(), end_of_list(5)], &[], &[], &[]).await;
+    check_quarantine(&[bad(), event("ADDED", "a", 4) + &end_of_list(5)], &["a@4"], &[], &[("a", 4)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_with_a_negative_year_decodes() {
+    let object = event("ADDED", "a", 1).replace(r#""uid""#, r#""creationTimestamp":"-001-12-31T23:00:00Z","uid""#);
+    check_quarantine(&[object + &end_of_list(2)], &["a@1"], &[], &[("a", 1)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_the_server_cannot_read_stays_until_it_is_repaired_or_deleted() {
+    let omitted = || r#"{"type":"OMITTED","object":[["ns","a"]]}"#.to_owned() + "\n";
+    let good = || event("ADDED", "a", 1) + &end_of_list(2);
+    let bad = || omitted() + &end_of_list(4);
+    check_quarantine(&[good(), bad()], &["a@1"], &["a"], &[]).await;
+    check_quarantine(&[good() + &omitted()], &["a@1"], &["a"], &[]).await;
+    check_quarantine(&[bad()], &[], &[""], &[]).await;
+    check_quarantine(&[good(), bad() + &event("ADDED", "a", 5)], &["a@5"], &[], &[("a", 5)]).await;
+    check_quarantine(&[good(), bad(), end_of_list(5)], &[], &[], &[]).await;
 }

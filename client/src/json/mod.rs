@@ -1,6 +1,12 @@
 //! Decoding of typed objects.
 
+mod lenient;
+
 use serde::de::DeserializeOwned;
+
+#[doc(hidden)]
+pub use lenient::Lenient;
+pub(crate) use lenient::prune;
 
 /// `serde_json::from_str`, but never inlined, so that every crate reuses the copies in `pintle-kinds`.
 ///
