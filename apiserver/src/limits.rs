@@ -37,6 +37,9 @@ pub(crate) const SEND_PIECE_BYTES: usize = 256 * 1024;
 pub(crate) const SOCKET_UNSENT_BYTES: u32 = 128 * 1024;
 /// Largest stored object. etcd's default request limit, which clients know as the object limit.
 pub const OBJECT_BYTES: usize = 1536 * 1024;
+/// Deepest nesting of a stored object, including its `managedFields`. JSON decoders stop at 127 levels, and lists,
+/// tables, watch events and reviews put up to four around an object.
+pub(crate) const OBJECT_DEPTH: usize = 120;
 /// Longest path and query together; longer ones cannot name anything we serve.
 pub const URI_BYTES: usize = 16 * 1024;
 /// Most header bytes of one request (HTTP/1 buffer, HTTP/2 header list).
@@ -288,3 +291,8 @@ pub(crate) const HISTORY_QUEUE: usize = 4096;
 pub(crate) const HISTORY_CHANGE_BYTES: usize = 200 << 10;
 /// The changed keys of a Secret that the history names.
 pub(crate) const HISTORY_KEYS: usize = 100;
+
+/// Interval at which the leader looks for stored objects that do not decode, to report them in Events.
+pub(crate) const UNREADABLE_CHECK: Duration = Duration::from_secs(5);
+/// Undecodable objects that one such check reports, and that one list warns of. A damaged store may have thousands.
+pub(crate) const UNREADABLE_REPORTS: usize = 10;

@@ -15,7 +15,7 @@ SECTIONS = {
     "Webhooks, aggregated APIs and KMS": ["apiserver/src/webhook", "apiserver/src/aggregation", "apiserver/src/storage/encryption"],
     "Scheduler": ["scheduler/src", "scheduler/src/plugins/devices"],
     "Controllers": ["controllers/src"],
-    "Agent": ["node/src"],
+    "Agent": ["node/src", "node/src/network"],
     "Ingress and DNS": ["node/dataplane/src"],
     "Collecting metrics and logs": ["observability/collector/src"],
     "PromQL": ["observability/metrics/src/promql", "observability/metrics/src/api"],

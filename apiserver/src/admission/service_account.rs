@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Chain, child, forbidden, is_mirror_pod, list};
 use crate::auth::authz::references::{self, Reference};
+use crate::auth::tokens::POD_TOKEN_SECONDS;
 use crate::storage::lister::{SERVICE_ACCOUNTS, get_or_fresh, items, text};
 use crate::types::Review;
 
@@ -19,8 +20,6 @@ const DEFAULT: &str = "default";
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// An hour and seven seconds, which makes this volume's tokens recognizable in logs. Upstream's value.
-const TOKEN_SECONDS: i64 = 3607;
 const FILE_MODE: i64 = 0o644;
 /// Attempts and pause while a pod waits for the default ServiceAccount, which appears shortly after its namespace.
 const DEFAULT_TRIES: u32 = 10;
@@ -190,7 +189,7 @@ fn volume(name: &str) -> Value {
         "name": name,
         "projected": {
             "sources": [
-                { "serviceAccountToken": { "expirationSeconds": TOKEN_SECONDS, "path": "token" } },
+                { "serviceAccountToken": { "expirationSeconds": POD_TOKEN_SECONDS, "path": "token" } },
                 { "configMap": { "name": "kube-root-ca.crt", "items": [{ "key": "ca.crt", "path": "ca.crt" }] } },
                 { "downwardAPI": { "items": [
                     { "path": "namespace", "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" } }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use http::StatusCode;
 use http::header::ETAG;
+use pintle_api::codec::parse_untrusted;
 use pintle_api::{names, openapi, tree};
 use pintle_base::clock;
 use serde_json::{Map, Value, json};
@@ -142,7 +143,7 @@ fn store(aggregation: &Aggregation, name: &str, document: Document) {
 
 async fn get(webhooks: &Client, target: &Target, path: &str, accept: &'static str) -> Result<Value, String> {
     let response = client::get(webhooks, target, path, accept, "", limits::REQUEST_TIMEOUT).await?;
-    serde_json::from_slice(&client::document(response)?).map_err(|error| error.to_string())
+    parse_untrusted(&client::document(response)?).map_err(|error| error.to_string())
 }
 
 /// The resources of the version, from the aggregated document or, where there is none, the plain one.
@@ -248,7 +249,7 @@ async fn v2(
     let theirs = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
     let (body, prefix) = (client::document(response)?, format!("/apis/{}/{}/", route.group, route.version));
     let taken = tokio::task::spawn_blocking(move || {
-        let document: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        let document = parse_untrusted(&body).map_err(|error| error.to_string())?;
         let text = openapi::excerpt(&document, &prefix).to_string();
         let tag = hex::encode(Sha256::digest(&text));
         Ok(Some(Excerpt { theirs, tag, text: text.into() }))

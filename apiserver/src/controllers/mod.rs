@@ -8,14 +8,18 @@ pub(crate) mod bootstrap;
 pub(crate) mod crd;
 pub(crate) mod node_lease;
 pub(crate) mod policy_status;
+pub(crate) mod unreadable;
 
 use std::sync::Arc;
 
 use pintle_base::current::Current;
 use pintle_base::liveness::LivenessClock;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, supervise};
 
 use crate::context::Ctx;
+
+/// The name under which a panic of these controllers is reported.
+const COMPONENT: &str = "apiserver-controllers";
 
 /// Starts the node streams' tasks, and the controllers, which act while this server leads. `ca_pem` is the CA bundle to
 /// publish.
@@ -32,11 +36,12 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>, liveness: LivenessClock) {
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = bootstrap::run(&ctx, &ca_pem, now.term) => (),
-                () = node_lease::run(&ctx, &liveness, now.term) => (),
-                () = crd::run(&ctx, now.term) => (),
-                () = policy_status::run(&ctx, now.term) => (),
-                () = run_apiservices(&ctx, now.term) => (),
+                () = supervise(COMPONENT, "bootstrap", || bootstrap::run(&ctx, &ca_pem, now.term)) => (),
+                () = supervise(COMPONENT, "node-leases", || node_lease::run(&ctx, &liveness, now.term)) => (),
+                () = supervise(COMPONENT, "crds", || crd::run(&ctx, now.term)) => (),
+                () = supervise(COMPONENT, "policy-status", || policy_status::run(&ctx, now.term)) => (),
+                () = supervise(COMPONENT, "unreadable-objects", || unreadable::run(&ctx)) => (),
+                () = supervise(COMPONENT, "apiservices", || run_apiservices(&ctx, now.term)) => (),
             }
         } else if leadership.changed().await.is_err() {
             return;

@@ -188,6 +188,10 @@ pub fn resolve(kinds: &Kinds, method: &Method, path: &str, query: &Query) -> Res
         info.namespace = rest[1].clone();
         if rest.len() > 2 && !matches!(rest[2].as_str(), "status" | "finalize") {
             rest = &rest[2..];
+            // This would be authorized within one namespace, but address all Namespaces.
+            if info.api_group.is_empty() && rest[0] == "namespaces" {
+                return Err(Status::no_such_path());
+            }
         }
     }
     info.resource = rest[0].clone();
@@ -326,6 +330,18 @@ mod tests {
         check("GET /api/v1/namespaces/../pods/p/proxy/x", "404");
         check("GET /api/v1/namespaces/a/secrets/s/proxy/..", "404");
         check("GET /apis/v1/nodes/n/proxy/..", "404");
+    }
+
+    #[test]
+    fn namespaces_are_not_served_below_a_namespace() {
+        for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            for rest in ["namespaces", "namespaces/a", "namespaces/b", "%6eamespaces/b", "namespaces/b/finalize"] {
+                check(&format!("{method} /api/v1/namespaces/a/{rest}"), "404");
+                check(&format!("{method} /api/v1/watch/namespaces/a/{rest}"), "404");
+            }
+        }
+        check("GET /api/v1/namespaces/namespaces", "get g= v=v1 r=namespaces ns=namespaces n=namespaces");
+        check("GET /apis/x.io/v1/namespaces/a/namespaces/b", "get g=x.io v=v1 r=namespaces ns=a n=b");
     }
 
     #[test]

@@ -29,7 +29,16 @@ impl Registry {
         if kind.rules().is_none() {
             return Ok(object);
         }
-        let mut objects = self.present_all(kind, vec![object]).await?;
+        self.present_with(self.served().definition(kind), kind, object).await
+    }
+
+    async fn present_with(
+        &self,
+        definition: Option<&Arc<Definition>>,
+        kind: &Arc<Kind>,
+        object: Arc<Object>,
+    ) -> Result<Arc<Object>, Status> {
+        let mut objects = self.present_all_with(definition, kind, vec![object]).await?;
         objects.pop().ok_or_else(|| Status::internal("an object was lost in its conversion"))
     }
 
@@ -39,6 +48,18 @@ impl Registry {
     /// As [`Registry::present`].
     pub(crate) async fn present_all(
         &self,
+        kind: &Arc<Kind>,
+        objects: Vec<Arc<Object>>,
+    ) -> Result<Vec<Arc<Object>>, Status> {
+        if kind.rules().is_none() {
+            return Ok(objects);
+        }
+        self.present_all_with(self.served().definition(kind), kind, objects).await
+    }
+
+    async fn present_all_with(
+        &self,
+        definition: Option<&Arc<Definition>>,
         kind: &Arc<Kind>,
         mut objects: Vec<Arc<Object>>,
     ) -> Result<Vec<Arc<Object>>, Status> {
@@ -52,13 +73,12 @@ impl Registry {
                 None => indices.push(index),
             }
         }
-        let served = self.served();
         let mut indices = indices.as_slice();
         while !indices.is_empty() {
             let (now, later) = indices.split_at(at_once(indices.iter().map(|index| objects[*index].size())));
             let stored: Vec<_> = now.iter().map(|index| objects[*index].tree()).collect();
             let trees = stored.iter().map(|tree| Value::clone(tree)).collect();
-            let trees = self.convert(served.definition(kind), trees, &api_version).await?;
+            let trees = self.convert(definition, trees, &api_version).await?;
             for ((index, stored), mut tree) in now.iter().zip(stored).zip(trees) {
                 rules.prune(&mut tree);
                 rules.default(&mut tree);
@@ -80,11 +100,20 @@ impl Registry {
         Ok(objects)
     }
 
-    /// Converts the objects of an event to the served version `kind`.
-    pub(crate) async fn present_event(&self, kind: &Arc<Kind>, event: Arc<Event>) -> Result<Arc<Event>, Status> {
-        let object = self.present(kind, Arc::clone(&event.object)).await?;
+    /// Converts the objects of an event to the served version `kind`. `initial` is the CRD as the watch found it, which
+    /// applies once the CRD is deleted.
+    pub(crate) async fn present_event(
+        &self,
+        initial: Option<&Arc<Definition>>,
+        kind: &Arc<Kind>,
+        event: Arc<Event>,
+    ) -> Result<Arc<Event>, Status> {
+        let served = self.served();
+        let definition = served.definition(kind).or(initial);
+
+        let object = self.present_with(definition, kind, Arc::clone(&event.object)).await?;
         let previous = match &event.previous {
-            Some(previous) => Some(self.present(kind, Arc::clone(previous)).await?),
+            Some(previous) => Some(self.present_with(definition, kind, Arc::clone(previous)).await?),
             None => None,
         };
         Ok(Arc::new(Event { change: event.change, revision: event.revision, object, previous }))

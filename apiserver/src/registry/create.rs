@@ -169,13 +169,13 @@ impl Registry {
             Err(status) => return Ok(Err(status)),
         };
         let key = keys::local_key(namespace, name);
-        let encoded = managed_fields::stored(&object, &review.managers, false);
+        let encoded = managed_fields::stored(&object, &review.managers, false, None);
         let draft = match encoded.and_then(|encoded| encoded.draft(slot, &key, &object)) {
             Ok(draft) => draft,
             Err(status) => return Ok(Err(status)),
         };
         if options.dry_run {
-            if self.cache().get(kind, namespace, name).is_some() {
+            if self.cache().get(kind, namespace, name).is_some() || self.is_unreadable(kind, namespace, name) {
                 return Err(Refused::Changed(None));
             }
             return Ok(Ok(draft.at(0)));

@@ -68,6 +68,12 @@ impl Registry {
     ) -> Result<Deleted, Status> {
         let missing = || not_found(kind, name);
         let options = &WriteOptions { dry_run: options.dry_run || how.dry_run, ..options.clone() };
+        if self.is_unreadable(kind, namespace, name)
+            && let Some(object) = self.delete_unreadable(kind, namespace, name, how, options).await?
+        {
+            return Ok(Deleted::Gone(object));
+        }
+
         let mut old = self.stored_or_cached(kind, namespace, name).await?.ok_or_else(missing)?;
         let mut fresh = false;
         // The revision that passed admission, which runs once per revision.
@@ -103,7 +109,7 @@ impl Registry {
                 Ok(refused) => return refused,
                 Err(Refused::Changed(None)) => return Err(missing()),
                 Err(Refused::Changed(Some(kv))) => {
-                    old = self.decode_conflicting(&kv).await?;
+                    old = self.decode_stored(&kv).await?;
                 }
                 Err(Refused::Claimed) => (),
                 Err(Refused::Failed(status)) => return Err(*status),
@@ -164,7 +170,7 @@ impl Registry {
             Step::Nothing => return Ok(Ok(Deleted::Pending(Arc::clone(old)))),
             Step::Remove => None,
             Step::Mark(tree) => {
-                match Encoded::of(&tree, &managers).and_then(|new| new.draft(old.slot, &old.key, &tree)) {
+                match Encoded::of(&tree, &managers, Some(old)).and_then(|new| new.draft(old.slot, &old.key, &tree)) {
                     Ok(draft) => Some(draft),
                     Err(status) => return Ok(Err(status)),
                 }
@@ -212,6 +218,16 @@ impl Registry {
                 Ok(_) => deleted.push(object),
                 Err(status) if status.code == 404 => (),
                 Err(status) => return Err(status),
+            }
+        }
+
+        // The list may lack unreadable objects, and success would claim that the collection is empty.
+        if list.selects_all() && page.continue_token.is_empty() {
+            for object in self.cache().unreadable_in(kind, &list.interest(kind)) {
+                match self.delete(kind, &object.namespace, &object.name, how, options).await {
+                    Err(status) if status.code != 404 => return Err(status),
+                    _ => (),
+                }
             }
         }
         Ok((page.revision, deleted))

@@ -21,6 +21,7 @@ use serde_json::Value;
 use super::finish::Encoded;
 use super::update::{Old, Target};
 use super::{Registry, WriteOptions, strategy};
+use crate::storage::watch_cache::Object;
 
 /// The result of a change: the new object, and how to update its `managedFields`.
 pub struct Changed {
@@ -172,10 +173,15 @@ impl Writer {
 /// Encodes the object for the store. Drops `managedFields` if they make it too large, except for an apply.
 ///
 /// # Errors
-/// 413 if the object is still too large.
-pub fn stored<'m>(object: &Value, managers: &'m str, applied: bool) -> Result<Encoded<'m>, Status> {
-    match Encoded::of(object, managers) {
-        Err(status) if status.code == 413 && !applied && !managers.is_empty() => Encoded::of(object, ""),
+/// 413 if the object is still too large, 422 if it could not be read back.
+pub fn stored<'m>(
+    object: &Value,
+    managers: &'m str,
+    applied: bool,
+    old: Option<&Object>,
+) -> Result<Encoded<'m>, Status> {
+    match Encoded::of(object, managers, old) {
+        Err(status) if status.code == 413 && !applied && !managers.is_empty() => Encoded::of(object, "", old),
         result => result,
     }
 }

@@ -20,6 +20,7 @@ mod options;
 mod patch;
 mod read;
 mod strategy;
+mod unreadable;
 mod update;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -51,6 +52,7 @@ pub use options::WriteOptions;
 pub use patch::{Patch, PatchKind};
 pub use read::{ListOptions, Page, VersionMatch};
 pub use strategy::now;
+pub(crate) use unreadable::describe_unreadable;
 pub use update::Target;
 pub(crate) use update::{Old, at_once};
 
@@ -148,25 +150,26 @@ impl Registry {
         let key = Bytes::from(keys::store_key(kind, namespace, name));
         let found = self.storage().read(key).await.map_err(|error| status_of(&error))?;
         match found {
-            Some(kv) => {
-                watch_cache::feed::object(&self.cache().encryption, &kv).await.map_err(|error| Status::from(&error))
-            }
+            Some(kv) => self.decode_stored(&kv).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// Decodes the version that a write conflicted with.
-    async fn decode_conflicting(&self, kv: &KeyValue) -> Result<Arc<Object>, Status> {
+    /// Decodes a value from the store. One that does not decode is an error, because its object exists.
+    async fn decode_stored(&self, kv: &KeyValue) -> Result<Arc<Object>, Status> {
         let object =
             watch_cache::feed::object(&self.cache().encryption, kv).await.map_err(|error| Status::from(&error))?;
-        object.ok_or_else(|| Status::internal("the stored object is unreadable"))
+        object.ok_or_else(|| Status::internal(describe_unreadable(&String::from_utf8_lossy(&kv.key))))
     }
 
     /// Fails if any object in `interest` cannot be decrypted, or a refill has just dropped the kind, so that no partial
-    /// result is served.
+    /// result is served. An object that does not decode fails only the reads of its own name.
     pub(crate) fn check_readable(&self, kind: &Kind, interest: &Interest) -> Result<(), Status> {
         if !self.cache().holds(kind) {
             return Err(initializing());
+        }
+        if matches!(interest, Interest::Object(_)) {
+            unreadable::check_none(&self.cache().unreadable_in(kind, interest))?;
         }
         self.cache().sealed(kind, interest).map_or(Ok(()), |sealed| Err(Status::from(&*sealed)))
     }
@@ -263,7 +266,7 @@ fn accept(kind: &Kind, name: &str, verdict: &Verdict) -> Result<Vec<String>, Sta
 
 /// Encodes an object with its `managedFields` for the store.
 pub(crate) fn encode_stored(object: &Value, managers: &str) -> Result<Bytes, Status> {
-    finish::Encoded::of(object, managers).map(|encoded| encoded.value)
+    finish::Encoded::of(object, managers, None).map(|encoded| encoded.value)
 }
 
 /// Builds the admission attributes of a write.

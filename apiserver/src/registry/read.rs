@@ -18,7 +18,7 @@ use pintle_proto::etcdserverpb::RangeRequest;
 use pintle_store::StoreError;
 use serde::{Deserialize, Serialize};
 
-use super::{Registry, initializing, not_found};
+use super::{Registry, initializing, not_found, unreadable};
 use crate::limits;
 use crate::protocol::request::Query;
 use crate::storage::encryption::Sealed;
@@ -218,8 +218,10 @@ impl Registry {
     ) -> Result<Arc<Object>, Status> {
         let options = ListOptions { resource_version: resource_version.into(), ..ListOptions::default() };
         self.reach_kind(kind, &options).await?;
+        let interest = Interest::Object(keys::local_key(namespace, name).into());
+        unreadable::check_none(&self.cache().unreadable_in(kind, &interest))?;
         let Some(object) = self.cache().get(kind, namespace, name) else {
-            self.check_readable(kind, &Interest::Object(keys::local_key(namespace, name).into()))?;
+            self.check_readable(kind, &interest)?;
             return Err(not_found(kind, name));
         };
         self.present(kind, object).await
@@ -389,8 +391,8 @@ impl Registry {
         start: Start<'_>,
     ) -> Result<Page, Status> {
         // The store's compaction decides whether a superseded revision has expired, so that all servers agree.
-        let is_kept = version >= self.inner.store.compact_revision()
-            || self.cache().changed_at(kind).is_some_and(|changed| changed <= version);
+        // As upstream, that holds even if this kind has not changed since.
+        let is_kept = version >= self.inner.store.compact_revision() || version >= self.cache().revision();
         if is_kept && let Some(page) = self.cached_page(kind, options, version, start) {
             self.check_readable(kind, &options.interest(kind))?;
             return Ok(page);

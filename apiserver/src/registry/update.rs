@@ -197,7 +197,7 @@ impl Registry {
                 Err(Refused::Changed(None)) => return Err(not_found(kind, name)),
                 // The failed transaction returned the current version, so the retry needs no further read.
                 Err(Refused::Changed(Some(kv))) => {
-                    old = self.decode_conflicting(&kv).await?;
+                    old = self.decode_stored(&kv).await?;
                 }
                 Err(Refused::Failed(status)) => return Err(*status),
             }
@@ -255,6 +255,9 @@ impl Registry {
             }
             () => Outcome::Put,
         };
+        if subresource == "finalize" && Meta::of(&old_tree).is_deleting() {
+            self.check_namespace_readable(name)?;
+        }
         Ok(Prepared { review, applied, outcome })
     }
 
@@ -297,7 +300,8 @@ impl Registry {
             Ok(object) => object,
             Err(status) => return Ok(Err(status)),
         };
-        let encoded = stored_slot(kind).and_then(|_| managed_fields::stored(&object, &review.managers, *applied));
+        let encoded =
+            stored_slot(kind).and_then(|_| managed_fields::stored(&object, &review.managers, *applied, Some(old)));
         let draft = match encoded.and_then(|encoded| encoded.draft(old.slot, &old.key, &object)) {
             Ok(draft) => draft,
             Err(status) => return Ok(Err(status)),

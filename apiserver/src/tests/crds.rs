@@ -454,3 +454,39 @@ fn a_server_that_stops_does_not_wait_for_a_conversion_for_its_watches() {
     let ended = harness().runtime.block_on(async { tokio::time::timeout(DEADLINE, ended).await });
     assert!(ended.expect("in time").expect("no panic"), "nothing was sent");
 }
+
+#[test]
+fn a_status_write_does_not_change_metadata() {
+    define("metadata.example.com", "lamps", "Lamp");
+    let lamps = "/apis/metadata.example.com/v1/namespaces/a/lamps";
+    check(&format!("POST {lamps}"), r#"{"metadata":{"name":"one","finalizers":["a.io/b"]}}"#, &[], "201");
+
+    let line = format!("PATCH {lamps}/one/status type=application/merge-patch+json");
+    let patch = r#"{"metadata":{"labels":{"a":"b"},"finalizers":null},"status":{"seen":true}}"#;
+    check(&line, patch, &["/metadata/labels", "/metadata/finalizers/0", "/status/seen"], "200 - a.io/b true");
+}
+
+#[test]
+fn watch_converts_pending_deletions_after_its_crd_is_gone() {
+    define("gone.example.com", "dodos", "Dodo");
+    check("POST /apis/gone.example.com/v1/namespaces/a/dodos", r#"{"metadata":{"name":"one"}}"#, &[], "201");
+
+    let ctx = harness().server.ctx();
+    let kind = Arc::clone(ctx.registry.kinds().by_resource("gone.example.com", "v1beta1", "dodos").expect("served"));
+    let accepted = Accepted::of(&http::HeaderMap::new(), false).expect("anything");
+    let form = Form { kind: Arc::clone(&kind), accepted, include: Include::default(), now: now() };
+    let options = WatchOptions { send_initial: None, bookmarks: false, timeout: limits::WATCH_MIN };
+    let stop = CancellationToken::new();
+    let opened = watch::open(&ctx.registry, &ctx.cache, &kind, ListOptions::default(), options, form, stop);
+    let stream = harness().runtime.block_on(opened).expect("opened");
+
+    check(&format!("DELETE {DEFINITIONS}/dodos.gone.example.com"), "", &[], "200");
+    eventually("the CRD is gone", || ctx.registry.served().by_name("dodos.gone.example.com").is_none());
+
+    let chunks = stream.map(|chunk| chunk.expect("infallible").to_vec());
+    let body = harness().runtime.block_on(async { tokio::time::timeout(DEADLINE, chunks.concat()).await });
+    let body = String::from_utf8(body.expect("the watch ends")).expect("text");
+    let last: serde_json::Value = serde_json::from_str(body.lines().last().expect("an event")).expect("JSON");
+    assert_eq!(last["type"], "DELETED");
+    assert_eq!(last["object"]["apiVersion"], "gone.example.com/v1beta1");
+}

@@ -81,7 +81,7 @@ fn health_and_version_answer() {
     check("GET /readyz/none", "", &["/reason"], "404 NotFound");
     let slis = ask("GET /metrics/slis", "");
     assert!(String::from_utf8_lossy(&slis.body).contains(r#"kubernetes_healthcheck{name="ping",type="readyz"} 1"#));
-    check("GET /version/", "", &["/major", "/minor", "/gitVersion"], "200 1 37 v1.37.0+pintle.0.1.0");
+    check("GET /version/", "", &["/major", "/minor", "/gitVersion"], "200 1 37 v1.37.0+pintle.0.2.0");
     let metrics = ask("GET /metrics", "");
     assert!(String::from_utf8_lossy(&metrics.body).contains("apiserver_request_total{"));
 }

@@ -18,6 +18,7 @@ mod quotas;
 mod ratcheting;
 mod restarts;
 mod tenants;
+mod unreadable;
 mod watches;
 mod writes;
 

@@ -209,3 +209,24 @@ fn informers_wait_for_queued_nodes_but_not_for_ever() {
         timeout(DEADLINE, admitted).await.expect("no node waits");
     });
 }
+
+#[test]
+fn continue_token_of_an_unchanged_kind_expires_with_the_compaction() {
+    let cluster = Cluster::with_events(2);
+    let server = cluster.start_server();
+    let next_page = |previous: &Answer| {
+        send(&server, &format!("GET {EVENTS}?limit=1&continue={}", previous.at("/metadata/continue")), "")
+    };
+    let first = first_page(&server);
+
+    let other = send(&server, "POST /api/v1/namespaces/a/configmaps", r#"{"metadata":{"name":"other"}}"#);
+    let revision = other.at("/metadata/resourceVersion").parse().expect("a revision");
+    eventually("the cache has the write", || server.ctx().cache.revision() >= revision);
+    assert_eq!(next_page(&first).code, 200);
+
+    let compaction = cluster.store.compact(CompactionRequest { revision, physical: true });
+    harness().runtime.block_on(compaction).expect("compacted");
+    let expired = next_page(&first);
+    assert_eq!(expired.code, 410);
+    assert_eq!(next_page(&expired).at("/items/0/metadata/name"), "old-1");
+}

@@ -29,7 +29,7 @@ pub(super) fn open_on(server: &ApiServer, line: &str) -> Events {
 
 impl Events {
     /// The next event; `None` at the end of the stream.
-    fn next(&mut self) -> Option<Value> {
+    pub(super) fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.rest.drain(..=end).collect();

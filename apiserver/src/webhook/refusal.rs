@@ -6,6 +6,7 @@ use http::header::{CONTENT_TYPE, HeaderMap};
 use serde_json::Value;
 
 use super::limits;
+use pintle_api::codec::parse_untrusted;
 use pintle_api::tree::text;
 
 /// Parses the JSON body of a response.
@@ -14,7 +15,7 @@ use pintle_api::tree::text;
 /// For an error status or an invalid body, with the server's own message if it sent one.
 pub(super) fn read(code: StatusCode, headers: &HeaderMap, body: &Bytes) -> Result<Value, String> {
     let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("application/json");
-    let document = serde_json::from_slice::<Value>(body);
+    let document = parse_untrusted(body);
     if !matches!(code.as_u16(), 200..=206) {
         let said = document.ok().filter(is_status).map(|status| text(&status, "/message").to_owned());
         return Err(said.filter(|said| !said.is_empty()).unwrap_or_else(|| of_code(code, &shown(media_type, body))));

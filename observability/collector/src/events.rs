@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Event;
 use kube::Api;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use pintle_base::clock;
+use pintle_client::json::Lenient;
 use pintle_client::object::resource_version;
 use serde_json::json;
 
@@ -24,7 +25,7 @@ type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 struct EventCollector {
     records: Arc<Records>,
-    events: Api<Event>,
+    events: Api<Lenient<Event>>,
 }
 
 pub(crate) async fn run((records, cluster): Context) {
@@ -66,7 +67,7 @@ impl EventCollector {
                 let mut events = Vec::new();
                 for change in changes {
                     match change? {
-                        WatchEvent::Added(event) | WatchEvent::Modified(event) => {
+                        WatchEvent::Added(Lenient(event)) | WatchEvent::Modified(Lenient(event)) => {
                             version = resource_version(&event.metadata).to_string();
                             events.push(event);
                         }
@@ -87,15 +88,16 @@ impl EventCollector {
     async fn list(&self) -> Outcome<String> {
         let (cursor, mut params) = (self.cursor().await?, ListParams::default().limit(limits::EVENTS as u32));
         loop {
-            let mut page = self.events.list(&params).await?;
+            let page = self.events.list(&params).await?;
             let version = page.metadata.resource_version.unwrap_or_default();
             // Revisions may have gone backwards in a restored cluster.
             let stored =
                 cursor.parse().ok().filter(|stored| Ok(*stored) <= version.parse::<u64>().map_err(drop)).unwrap_or(0);
-            page.items.retain(|event| resource_version(&event.metadata) > stored);
+            let mut events: Vec<Event> = page.items.into_iter().map(|Lenient(event)| event).collect();
+            events.retain(|event| resource_version(&event.metadata) > stored);
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             let is_last = params.continue_token.is_none();
-            self.store(if is_last { version.clone() } else { cursor.clone() }, &page.items).await?;
+            self.store(if is_last { version.clone() } else { cursor.clone() }, &events).await?;
             if is_last {
                 return Ok(version);
             }
@@ -191,5 +193,24 @@ mod tests {
         for code in [410, 504] {
             assert_eq!(requests_after_a_restart(code).await, ["watch 7", "list", "watch 9"]);
         }
+    }
+
+    #[tokio::test]
+    async fn an_undecodable_event_stops_neither_the_list_nor_the_watch() {
+        let clients = crate::testing::clients(|query| {
+            let event =
+                |version| json!({"metadata": {"namespace": "a", "resourceVersion": version}, "series": {"count": 2}});
+            match query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion=")) {
+                None => json!({"metadata": {"resourceVersion": "8"}, "items": [event("8")]}),
+                Some("8") => json!({"type": "ADDED", "object": event("9")}),
+                Some(_) => json!({"type": "ERROR", "object": {"status": "Failure", "code": 429}}),
+            }
+        });
+        let directory = tempfile::tempdir().expect("directory");
+        let records = Records::new(directory.path().into(), crate::Options::default());
+        let collector = EventCollector { records, events: Api::all(clients.unfenced()) };
+
+        assert!(collector.follow().await.is_err());
+        assert_eq!(collector.cursor().await.expect("a cursor"), "9");
     }
 }

@@ -40,7 +40,6 @@ mod warnings;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -51,7 +50,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pintle_api::status::Status;
 use pintle_base::clock;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, supervise};
 use pintle_client::{Clients, LeaderGate, Recorder, Reflectors};
 use pintle_kinds as _;
 use pintle_logs::batch::{Batch, Lines, Stream};
@@ -277,7 +276,7 @@ impl Records {
         ];
         for (name, _, run) in tasks.into_iter().filter(|(_, is_wanted, _)| *is_wanted) {
             let context = (Arc::clone(self), cluster.clone());
-            group.spawn_until_stopped(name, restart_after_panic(name, move || run(context.clone())));
+            group.spawn_until_stopped(name, supervise("collector", name, move || run(context.clone())));
         }
     }
 
@@ -355,26 +354,3 @@ impl Records {
 
 /// The state that each task gets.
 type Context = (Arc<Records>, Cluster);
-
-/// Keeps a panic from reaching the task group, which would stop the server.
-async fn restart_after_panic(task: &'static str, start: impl Fn() -> BoxFuture<'static, ()> + Send) {
-    while AssertUnwindSafe(start()).catch_unwind().await.is_err() {
-        tracing::error!(task, "a task of the collector has panicked, will restart it");
-        clock::sleep(limits::RESTART_MOST).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_task_that_panics_is_started_again() {
-        let starts = Arc::new(AtomicUsize::new(0));
-        let task = |starts: Arc<AtomicUsize>| async move { assert!(starts.fetch_add(1, Ordering::Relaxed) == 2) };
-        restart_after_panic("test", || task(Arc::clone(&starts)).boxed()).await;
-        assert_eq!(starts.load(Ordering::Relaxed), 3);
-    }
-}

@@ -47,7 +47,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
         let why = events
             .last_warning()
             .map_or_else(|| "no controller has given it one".to_owned(), |(_, message)| quoted(message));
-        let next = "Give the servers a load-balancer-pool with free addresses, or start the controller of its loadBalancerClass.";
+        let next = "Follow the advice in its Events, give the servers a load-balancer-pool with free addresses, or start the controller of its loadBalancerClass.";
         return Finding::broken(
             Cause::NoAddress,
             format!("It works inside the cluster, but has no address for clients outside: {why}."),

@@ -91,7 +91,11 @@ pub(crate) async fn run(store: &Store, cache: &Cache, term: u64) -> Result<(), S
     // The cache may be newer than the keys that were read, so a new Service may seem to lack its allocations. The
     // put-if-absent then changes nothing.
     let services: Vec<Arc<Value>> = cache.list(kind, "").iter().map(|service| service.tree()).collect();
-    let findings = compare(&claims, &services);
+    let mut findings = compare(&claims, &services);
+    // An unreadable Service may use any of them.
+    if !cache.is_fully_readable(kind) {
+        findings.unused.clear();
+    }
     for key in &findings.unused {
         let seen = claims.get(key).copied().unwrap_or(0);
         tracing::warn!(key, "removed an allocation that no Service uses");

@@ -90,7 +90,7 @@ pub(super) async fn call_mutating(
     }
     let undecodable = |why: String| Failure::Calling(format!("received undecodable patch in webhook response: {why}"));
     let text = STANDARD.decode(&patch).map_err(|error| undecodable(error.to_string()))?;
-    let patch: Value = serde_json::from_slice(&text).map_err(|error| undecodable(error.to_string()))?;
+    let patch = codec::parse_untrusted(&text).map_err(|error| undecodable(error.to_string()))?;
     let operations = patch.as_array().ok_or_else(|| undecodable("it is no list of operations".into()))?;
     if operations.is_empty() {
         return Ok(false);
@@ -123,7 +123,7 @@ pub(super) async fn call_mutating(
 
 /// Adds the `managedFields`, which the registry keeps apart from the object.
 fn with_managers<'a>(mut object: Cow<'a, Value>, managers: &str) -> Cow<'a, Value> {
-    if let Ok(managers) = serde_json::from_str::<Value>(managers)
+    if let Ok(managers) = codec::parse_untrusted(managers.as_bytes())
         && let Some(metadata) = object.to_mut().get_mut("metadata")
     {
         tree::set(metadata, "managedFields", managers);

@@ -353,7 +353,7 @@ impl Record {
         let Ok(body) = to_bytes(body, usize::MAX).await else { return Response::from_parts(parts, Body::empty()) };
         let media_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
         let object = match Encoding::of_media_type(media_type) {
-            Some(Encoding::Json) => serde_json::from_slice(&body).ok(),
+            Some(Encoding::Json) => codec::parse_untrusted(&body).ok(),
             Some(Encoding::Yaml) => codec::parse(Encoding::Yaml, &body).ok(),
             Some(Encoding::Protobuf) => codec::decode_any_protobuf(&body).ok(),
             None => None,

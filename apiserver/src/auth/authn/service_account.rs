@@ -1,15 +1,26 @@
 //! Authenticates bound service account tokens. The ServiceAccount, Pod, Secret or Node that a token names must still
 //! exist with the same UID.
 
+use std::sync::LazyLock;
+
+use prometheus::IntCounter;
 use serde_json::Value;
 
 use super::{RefusedToken, TokenUser, authenticated};
+use crate::auth::audit;
 use crate::auth::tokens::{Claims, Issuer, ObjectRef, account_user};
 use crate::storage::lister::{GroupResource, Lister, NODES, PODS, SECRETS, SERVICE_ACCOUNTS, text, uid_of};
 use crate::types::UserInfo;
 
 /// A token works this long past the deletion time of what it is bound to, so that a pod can shut down cleanly.
 const DELETED_LEEWAY_SECONDS: i64 = 60;
+
+const STALE_ANNOTATION: &str = "authentication.k8s.io/stale-token";
+
+static STALE_TOKENS: LazyLock<IntCounter> = LazyLock::new(|| {
+    let help = "Uses of a pod's token after the time at which the client should have reloaded it.";
+    prometheus::register_int_counter!("serviceaccount_stale_tokens_total", help).expect("the name is valid and unique")
+});
 
 pub(crate) async fn identify(
     issuer: &Issuer,
@@ -31,7 +42,21 @@ pub(crate) async fn identify(
             must_live(lister, what, res, namespace, reference, now).await?;
         }
     }
+    record_stale_use(&claims, now);
     Ok(TokenUser { user: user_of(&claims), audiences })
+}
+
+/// Lets operators find the clients that do not reload their token.
+fn record_stale_use(claims: &Claims, now: i64) {
+    let Some(warn_after) = claims.kubernetes.warnafter else { return };
+    let overdue = now.saturating_sub(warn_after);
+    if overdue > 0 {
+        STALE_TOKENS.inc();
+        audit::annotate(
+            STALE_ANNOTATION,
+            format_args!("subject: {}, seconds after warning threshold: {overdue}", claims.sub),
+        );
+    }
 }
 
 async fn must_live(
@@ -142,5 +167,18 @@ mod tests {
         let user = ask(&account("sa-uid", None).with(PODS, pod), with_pod).await.expect("accepted");
         assert_eq!(user.extra["authentication.kubernetes.io/pod-name"], ["web"]);
         assert_eq!(user.extra["authentication.kubernetes.io/node-name"], ["n1"]);
+    }
+
+    #[tokio::test]
+    async fn a_stale_token_is_accepted_and_audited() {
+        let lister = account("sa-uid", None);
+        let stale = "subject: system:serviceaccount:a:bot, seconds after warning threshold: 5";
+
+        for (warn_after, expected) in [(NOW, None), (NOW - 5, Some(stale))] {
+            let request = ask(&lister, |claims| claims.kubernetes.warnafter = Some(warn_after));
+            let (user, annotations) = audit::noted(request).await;
+            assert!(user.is_ok());
+            assert_eq!(annotations.get(STALE_ANNOTATION).map(String::as_str), expected);
+        }
     }
 }

@@ -27,6 +27,9 @@ use crate::types::ServiceAccountConfig;
 /// Clock skew between servers that is tolerated for a token's `nbf`.
 const CLOCK_SKEW_SECONDS: i64 = 60;
 
+/// The lifetime that a pod's default token asks for. The odd number tells it from a lifetime that a user chose.
+pub(crate) const POD_TOKEN_SECONDS: i64 = 3607;
+
 /// A named object with its uid, as tokens carry it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectRef {
@@ -46,6 +49,9 @@ pub(crate) struct KubernetesClaims {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<ObjectRef>,
     pub serviceaccount: ObjectRef,
+    /// The requested expiry of a token whose lifetime was extended. Later uses are counted and audited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnafter: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

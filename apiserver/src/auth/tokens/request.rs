@@ -6,7 +6,7 @@
 use pintle_api::status::{FieldError, Path, Status};
 use serde_json::{Value, json};
 
-use super::{Claims, Issuer, KubernetesClaims, ObjectRef, account_user};
+use super::{Claims, Issuer, KubernetesClaims, ObjectRef, POD_TOKEN_SECONDS, account_user};
 use crate::storage::lister::{
     GroupResource, Lister, NODES, PODS, SECRETS, SERVICE_ACCOUNTS, get_or_fresh, items, text, uid_of,
 };
@@ -50,9 +50,19 @@ pub(crate) async fn issue(
     }
     let audiences = if requested.audiences.is_empty() { issuer.audiences.clone() } else { requested.audiences.clone() };
     let expires = stamp.now + requested.seconds.min(GRANTED_MAX_SECONDS);
+
+    // Some clients read a pod's default token only once, so it stays valid while the pod exists. The response still has
+    // the requested expiry, by which the node replaces the token. Other audiences may not check that the pod exists.
+    let is_for_this_api = audiences.iter().all(|audience| issuer.audiences.contains(audience));
+    let mut valid_until = expires;
+    if kubernetes.pod.is_some() && requested.seconds == POD_TOKEN_SECONDS && is_for_this_api {
+        kubernetes.warnafter = Some(expires);
+        valid_until = stamp.now + GRANTED_MAX_SECONDS;
+    }
+
     let claims = Claims {
         aud: audiences.clone(),
-        exp: expires,
+        exp: valid_until,
         iat: stamp.now,
         iss: issuer.issuer.clone(),
         jti: stamp.token_id,
@@ -254,7 +264,33 @@ mod tests {
         let (claims, _) = issuer.check(text(&completed, "/status/token"), &issuer.audiences, NOW).expect("valid");
         assert_eq!(claims.kubernetes.pod, Some(ObjectRef { name: "web".into(), uid: "pod-uid".into() }));
         assert_eq!(claims.kubernetes.node, Some(ObjectRef { name: "n1".into(), uid: "node-uid".into() }));
-        assert_eq!(claims.exp, NOW + 3607);
+    }
+
+    #[tokio::test]
+    async fn only_the_default_token_of_a_pod_is_extended() {
+        let issuer = issuer();
+        let pod = json!({"kind": "Pod", "apiVersion": "v1", "name": "web"});
+        let node = json!({"kind": "Node", "apiVersion": "v1", "name": "n1"});
+
+        for (bound, audiences, seconds, is_extended) in [
+            (&pod, json!([]), 3607, true),
+            (&pod, json!(["api"]), 3607, true),
+            (&pod, json!(["api", "vault"]), 3607, false),
+            (&pod, json!([]), 3600, false),
+            (&node, json!([]), 3607, false),
+            (&Value::Null, json!([]), 3607, false),
+        ] {
+            let spec = json!({"boundObjectRef": bound, "audiences": audiences, "expirationSeconds": seconds});
+            let completed = ask(&issuer, spec.clone()).await.expect("token");
+            let (claims, _) = issuer.check(text(&completed, "/status/token"), &issuer.audiences, NOW).expect("valid");
+
+            let lifetime = if is_extended { 365 * 24 * 3600 } else { seconds };
+            assert_eq!(claims.exp, NOW + lifetime, "{spec}");
+            assert_eq!(claims.kubernetes.warnafter, is_extended.then_some(NOW + seconds), "{spec}");
+
+            let reported: jiff::Timestamp = text(&completed, "/status/expirationTimestamp").parse().expect("a time");
+            assert_eq!(reported.as_second(), NOW + seconds, "{spec}");
+        }
     }
 
     #[tokio::test]

@@ -166,7 +166,12 @@ pub(super) async fn addresses(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>)
     let all = |kind| ctx.cache.list(kind, "").iter().map(|object| object.tree()).collect::<Vec<_>>();
     // List the addresses first. The Service of a listed address is then in the cache, unless both were deleted.
     let held = all(ips);
-    let found = addresses::compare(&all(services), &held);
+    let mut found = addresses::compare(&all(services), &held);
+    // An unreadable Service may use any of them.
+    let is_complete = ctx.cache.is_fully_readable(services);
+    if !is_complete {
+        found.unused.clear();
+    }
     let options = WriteOptions::fenced(term);
     for address in &found.unused {
         let same = DeleteOptions { uid: Some(uid_of(address).to_owned()), ..DeleteOptions::default() };
@@ -178,7 +183,9 @@ pub(super) async fn addresses(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>)
     for address in found.missing {
         ignore(ctx.registry.create(ips, "", address, &options).await.map(|_| ()), Reason::AlreadyExists)?;
     }
-    *seen = now;
+    if is_complete {
+        *seen = now;
+    }
     Ok(())
 }
 

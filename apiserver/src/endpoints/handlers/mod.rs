@@ -12,6 +12,7 @@ mod connection;
 mod csrf;
 mod delete;
 mod list;
+mod omitted;
 mod resource;
 mod scale;
 mod window;
@@ -191,13 +192,13 @@ impl Handler {
         } else if let Decision::Deny { reason } = self.ctx.hooks().authz.authorize(&user, &info) {
             return Err(authz::forbidden(&user, &authz::action_of(&info), &reason));
         }
-        // Fail closed: quotas and webhooks that cannot be decrypted must not be bypassed. Nodes are exempt, because
+        // Fail closed: quotas and webhooks that cannot be read must not be bypassed. Nodes are exempt, because
         // their heartbeats must get through.
-        if class == Class::Mutating
-            && !user.in_group(authz::node::NODES_GROUP)
-            && let Some(sealed) = self.ctx.cache.sealed_rule()
-        {
-            return Err(Status::from(&*sealed));
+        if class == Class::Mutating && !user.in_group(authz::node::NODES_GROUP) {
+            if let Some(sealed) = self.ctx.cache.sealed_rule() {
+                return Err(Status::from(&*sealed));
+            }
+            self.ctx.registry.check_rules_readable(&info)?;
         }
         if pacer::is_bulk(class, &user, &info) {
             self.throttle.pacer.wait().await;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
 use http::StatusCode;
 use pintle_api::codec::{self, Encoding};
 use pintle_api::kinds::{Kind, Kinds, Subresource};
@@ -11,6 +12,7 @@ use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::table::Include;
 use serde_json::Value;
 
+use super::omitted::Omitted;
 use super::window::Window;
 use super::{Handler, body, connection, delete, scale};
 use crate::auth::audit;
@@ -221,11 +223,15 @@ async fn list(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath)
     let form = form(call, &resource_path.kind)?;
     let mut options = selection(call, resource_path, false)?;
     let window = Window::take(&call.query, &mut options)?;
+    let omitted = Omitted::of(&handler.ctx.cache, call, &resource_path.kind, &options, true);
     let mut page = match resource_path.kind.is_stored() {
         true => handler.ctx.registry.list(&resource_path.kind, &options).await?,
         // ComponentStatus is the only listable kind that is computed on request.
         false => components::list(&handler.ctx, &options).await?,
     };
+    if let Some(omitted) = omitted {
+        omitted.check()?;
+    }
     if let Some(window) = window {
         window.cut(&mut page);
     }
@@ -235,6 +241,7 @@ async fn list(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath)
     let _encoding =
         (bytes >= limits::LONG_LIST_BYTES).then(|| handler.throttle.charge_read(&call.user, held)).transpose()?;
     let mut response = super::list::serve(form, page).await?;
+    negotiate::add_warnings(&mut response, &handler.ctx.registry.unreadable_warnings(&resource_path.kind, &options));
     if let Some(changed) = handler.ctx.cache.changed_at(&resource_path.kind) {
         response.headers_mut().insert(CHANGED_HEADER, changed.into());
     }
@@ -251,12 +258,20 @@ async fn watch(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath
     let ctx = &handler.ctx;
     let stop = handler.stop.clone();
     let media_type = http::HeaderValue::from_static(form.stream_media_type());
+    let is_list = options.send_initial.unwrap_or(list.version()? == 0);
+    let is_json = form.accepted.format == Format::Json;
+    let omitted = Omitted::of(&ctx.cache, call, &resource_path.kind, &list, is_list);
     let mut session =
         watch::Session::open(&ctx.registry, &ctx.cache, &resource_path.kind, list, options, form, stop).await?;
     if handler.throttle.meters_streams(&call.user) {
         session.charge_snapshot(|bytes| handler.throttle.charge_read(&call.user, Held::Objects(bytes)))?;
     }
-    let mut response = Response::new(Body::from_stream(session.into_stream()));
+
+    let body = match omitted.map_or(Ok(None), Omitted::check)? {
+        Some(event) if is_json => Body::from_stream(futures::stream::iter([Ok(event)]).chain(session.into_stream())),
+        _ => Body::from_stream(session.into_stream()),
+    };
+    let mut response = Response::new(body);
     response.headers_mut().insert(http::header::CONTENT_TYPE, media_type);
     response.headers_mut().insert(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-cache, private"));
     Ok(response)

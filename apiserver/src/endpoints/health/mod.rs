@@ -1,8 +1,8 @@
 //! `/healthz`, `/livez`, `/readyz` (summary, verbose and per check), `/version` and `/metrics`.
 //!
 //! Live means that a restart is not needed. Ready means that the cache is filled, the bootstrap objects exist, the
-//! store has a leader and the server is not draining. The checks have upstream's names, because users exclude them and
-//! tools look for them by name.
+//! store has a leader, no task of the controllers or the scheduler is down, and the server is not draining. The checks
+//! that upstream has too have its names, because users exclude them and tools look for them by name.
 
 pub(crate) mod components;
 
@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use http::{HeaderValue, StatusCode};
 use pintle_api::kinds::KINDS;
 use pintle_api::status::Status;
+use pintle_base::task::Outage;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -47,6 +48,8 @@ enum Component {
     Cache,
     /// The namespaces, roles and classes that the leader of a new cluster creates.
     Bootstrap,
+    /// A component that restarts its tasks after a panic.
+    Supervised(&'static str),
     Draining,
 }
 
@@ -97,6 +100,10 @@ static CHECKS: &[Check] = &[
     check("poststarthook/kube-apiserver-autoregistration", Component::Cache),
     check("autoregister-completion", Component::Cache),
     check("poststarthook/apiservice-openapi-controller", Component::Cache),
+    ready("pintle-apiserver-controllers", Component::Supervised("apiserver-controllers")),
+    ready("pintle-informers", Component::Supervised(Outage::INFORMERS)),
+    ready("pintle-controllers", Component::Supervised(Outage::CONTROLLERS)),
+    ready("pintle-scheduler", Component::Supervised(Outage::SCHEDULER)),
     ready("shutdown", Component::Draining),
 ];
 
@@ -114,8 +121,8 @@ fn version() -> serde_json::Value {
         "major": "1",
         "minor": pintle_api::KUBERNETES_MINOR,
         "gitVersion": skew::GIT_VERSION,
-        "gitCommit": option_env!("PINTLE_COMMIT").unwrap_or("unknown"),
-        "gitTreeState": "clean",
+        "gitCommit": pintle_base::build::commit(),
+        "gitTreeState": if pintle_base::build::is_dirty() { "dirty" } else { "clean" },
         "buildDate": option_env!("PINTLE_BUILD_DATE").unwrap_or("1970-01-01T00:00:00Z"),
         "goVersion": "none",
         "compiler": "rustc",
@@ -220,6 +227,7 @@ impl Verdicts<'_> {
             Component::Bootstrap if is_bootstrapped(self.server.ctx) => Ok(()),
             Component::Bootstrap => Err("the leader is creating the bootstrap objects".to_owned()),
             Component::Keys => self.server.ctx.config.encryption.plugins().unwrap_or(Ok(())),
+            Component::Supervised(name) => Outage::of(name).pop().map_or(Ok(()), Err),
             Component::Draining if self.server.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
             Component::Draining => Ok(()),
             Component::Store => match &self.store {

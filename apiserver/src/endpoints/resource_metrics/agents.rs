@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use http::Method;
 use http_body_util::{BodyExt, Limited};
 use parking_lot::Mutex;
+use pintle_api::codec::parse_untrusted;
 use pintle_base::clock::{self, Instant};
 use serde_json::Value;
 
@@ -70,5 +71,5 @@ async fn get(ctx: &Ctx, node: &str) -> Option<Value> {
         return None;
     }
     let body = Limited::new(response.into_body(), limits::USAGE_BYTES).collect().await.ok()?;
-    serde_json::from_slice(&body.to_bytes()).ok()
+    parse_untrusted(&body.to_bytes()).ok()
 }

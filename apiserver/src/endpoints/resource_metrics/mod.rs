@@ -62,7 +62,10 @@ pub fn aggregated_version() -> Value {
 pub(crate) async fn serve(ctx: &Ctx, agents: &Agents, call: &Call) -> Result<Response, Status> {
     let info = &call.info;
     let known = RESOURCES.iter().find(|(resource, ..)| *resource == info.resource && info.subresource.is_empty());
-    let (resource, kind, _) = known.ok_or_else(Status::no_such_path)?;
+    let (resource, kind, is_namespaced) = known.ok_or_else(Status::no_such_path)?;
+    if !is_namespaced && !info.namespace.is_empty() {
+        return Err(Status::no_such_path());
+    }
     let about = by_resource("", "v1", resource).ok_or_else(Status::no_such_path)?;
     let one = match info.verb.as_str() {
         "get" => true,

@@ -4,7 +4,8 @@
 //! on another server. Batches are read as the client consumes them, until the cache can take over.
 //!
 //! Invariant: every event between the requested revision and the cache's watcher is delivered once, in order (I8). An
-//! event whose previous version was compacted ends the watch, because selectors need that version.
+//! event whose previous version was compacted ends the watch, because selectors need that version. So does the deletion
+//! of an object that does not decode.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use pintle_store::{Store, WatchOptions};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::limits;
-use crate::storage::encryption::{Encryption, Sealed};
+use crate::storage::encryption::Encryption;
 use crate::storage::keys;
 use crate::storage::watch_cache::{Cache, Change, Event, Interest, Object, Slot, TooOld, Watcher, feed};
 
@@ -33,7 +34,7 @@ pub(super) struct History {
 /// The reason why a replay cannot continue.
 #[derive(Debug)]
 pub(super) enum Lost {
-    /// The history is compacted.
+    /// The history is compacted or unreadable. The client must list again.
     TooOld,
     /// The store or the cache is temporarily unavailable. The client can resume later.
     Later,
@@ -85,8 +86,7 @@ impl History {
         let (encryption, mut events) = (self.cache.encryption.clone(), Vec::with_capacity(batch.events.len()));
         for event in batch.events.iter() {
             tokio::task::coop::consume_budget().await;
-            // Old versions may be encrypted with a key that has been removed.
-            events.extend(read(&encryption, self.slot, event).await.map_err(|_| Lost::TooOld)?);
+            events.extend(read(&encryption, self.slot, event).await?);
         }
         self.given = batch.revision;
         Ok(events)
@@ -104,23 +104,25 @@ impl History {
 }
 
 /// The event of an object in `slot`.
-async fn read(encryption: &Encryption, slot: Slot, event: &mvccpb::Event) -> Result<Option<Event>, Sealed> {
+async fn read(encryption: &Encryption, slot: Slot, event: &mvccpb::Event) -> Result<Option<Event>, Lost> {
     let Some(kv) = &event.kv else { return Ok(None) };
     if keys::split(&kv.key).is_none_or(|(found, _)| found != slot) {
         return Ok(None);
     }
+    // Old versions may be encrypted with a key that has been removed.
     let previous = match &event.prev_kv {
-        Some(previous) => feed::object(encryption, previous).await?,
+        Some(previous) => feed::object(encryption, previous).await.map_err(|_| Lost::TooOld)?,
         None => None,
     };
     let deleted = event.r#type == EventType::Delete as i32;
-    let written = if deleted { None } else { feed::object(encryption, kv).await? };
+    let written = if deleted { None } else { feed::object(encryption, kv).await.map_err(|_| Lost::TooOld)? };
     let revision = kv.mod_revision;
     let (change, object) = match (written, &previous) {
         (Some(object), None) => (Change::Added, object),
         (Some(object), Some(_)) => (Change::Modified, object),
-        (None, Some(previous)) => (Change::Deleted, Arc::new(Object::deleted_at(previous, revision))),
-        (None, None) => return Ok(None),
+        (None, Some(previous)) if deleted => (Change::Deleted, Arc::new(Object::deleted_at(previous, revision))),
+        (None, None) if deleted => return Err(Lost::TooOld),
+        (None, _) => return Ok(None),
     };
     Ok(Some(Event { change, revision, object, previous }))
 }

@@ -16,6 +16,7 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::{FieldError, Path, Status};
 use pintle_base::clock::{self, Instant};
 use pintle_base::rng;
+use pintle_custom::Definition;
 use tokio_util::sync::CancellationToken;
 
 use crate::endpoints::encode::Form;
@@ -86,6 +87,8 @@ enum Start {
 pub(crate) struct Session {
     registry: Registry,
     form: Form,
+    /// The CRD at the start of the watch, to convert the events that are pending when it is deleted.
+    definition: Option<Arc<Definition>>,
     list: ListOptions,
     start: Start,
     /// The charge for the objects of `start`, until they are sent.
@@ -125,6 +128,18 @@ fn too_old(requested: i64, oldest: i64) -> Box<Status> {
     Box::new(Status::resource_version_too_old(number(requested), number(oldest)))
 }
 
+/// What has happened to the CRD of a watched kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CrdState {
+    /// The watch goes on. That includes a terminating CRD, which may be gone before a client could resume and see the
+    /// deletions of its objects.
+    Served,
+    /// The watch ends, so that the client starts over.
+    Changed,
+    /// The watch ends after its pending events.
+    Deleted,
+}
+
 impl Session {
     /// # Errors
     /// As [`open`].
@@ -140,6 +155,7 @@ impl Session {
         let slot =
             keys::slot(kind).ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "watch"))?;
         let version = list.version()?;
+        let definition = registry.served().definition(kind).cloned();
         registry.reach_kind(kind, &list).await?;
         let interest = list.interest(kind);
         let from_now = version == 0 || options.send_initial == Some(true);
@@ -171,6 +187,7 @@ impl Session {
         Ok(Self {
             registry: registry.clone(),
             form,
+            definition,
             list,
             start,
             snapshot_share: None,
@@ -233,7 +250,8 @@ impl Session {
                 self.finish(&mut out).await;
                 break;
             }
-            if self.is_retired() {
+            let crd = self.crd_state();
+            if crd == CrdState::Changed || (crd == CrdState::Deleted && self.history.is_some()) {
                 self.over = true;
                 break;
             }
@@ -243,6 +261,7 @@ impl Session {
             }
             let Some(watcher) = &self.watcher else { break };
             match watcher.take() {
+                Next::Idle { .. } if crd == CrdState::Deleted => self.over = true,
                 Next::Event(event) => {
                     self.send(event, &mut out).await;
                     turn += 1;
@@ -324,13 +343,20 @@ impl Session {
         }
     }
 
-    /// Returns true if the kind's CRD has changed or been deleted. The watch then ends, so that the client starts over.
-    fn is_retired(&self) -> bool {
+    fn crd_state(&self) -> CrdState {
         let kind = &self.form.kind;
-        let Some(rules) = kind.rules() else { return false };
-        let kinds = self.registry.kinds();
-        let now = kinds.by_resource(kind.group(), kind.version(), kind.resource()).and_then(|now| now.rules());
-        now.is_none_or(|now| !Arc::ptr_eq(now, rules))
+        let Some(rules) = kind.rules() else { return CrdState::Served };
+        let served = self.registry.served();
+        let current = served.kinds.by_resource(kind.group(), kind.version(), kind.resource());
+        if current.and_then(|current| current.rules()).is_some_and(|current| Arc::ptr_eq(current, rules)) {
+            return CrdState::Served;
+        }
+
+        match served.definition(kind) {
+            None => CrdState::Deleted,
+            Some(definition) if definition.deleting && current.is_some() => CrdState::Served,
+            Some(_) => CrdState::Changed,
+        }
     }
 
     /// Sends an event. Returns false if its conversion failed, which ends the watch. A stopping server does not wait
@@ -342,7 +368,7 @@ impl Session {
         }
         let shown = tokio::select! {
             biased;
-            shown = Box::pin(self.registry.present_event(&self.form.kind, event)) => Some(shown),
+            shown = Box::pin(self.registry.present_event(self.definition.as_ref(), &self.form.kind, event)) => Some(shown),
             () = self.stop.cancelled() => None,
         };
         match shown {
@@ -449,6 +475,7 @@ mod tests {
         let session = Session {
             registry: Registry::new(store, Arc::clone(&cache)),
             form: Form { kind: Arc::clone(kind), accepted, include: Include::default(), now: crate::registry::now() },
+            definition: None,
             list: ListOptions::default(),
             start: Start::Done,
             snapshot_share: None,

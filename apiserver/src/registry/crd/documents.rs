@@ -38,7 +38,7 @@ impl ServedCrds {
         });
         let mut marks: Vec<_> = concerned.map(|(name, known)| (name, &known.marks)).collect();
         marks.sort_unstable();
-        let tag = || hex::encode_upper(Sha256::digest(format!("{} {marks:?}", env!("CARGO_PKG_VERSION"))));
+        let tag = || hex::encode_upper(Sha256::digest(format!("{} {marks:?}", pintle_base::build::version())));
         (!marks.is_empty()).then(tag)
     }
 

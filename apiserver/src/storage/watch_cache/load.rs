@@ -1,6 +1,6 @@
 //! Reads the store for the watch cache: its keys at one revision, and the changes that follow.
 //!
-//! An object that does not decode is skipped and raises an alert. One that cannot be decrypted is marked.
+//! An object that does not decode is recorded as unreadable. One that cannot be decrypted is marked.
 
 use std::sync::Arc;
 
@@ -109,7 +109,7 @@ async fn decode(
     for kv in kvs {
         match object(encryption, kv).await {
             Ok(Some(object)) => objects.push(object),
-            Ok(None) => unreadable.set(&kv.key, keys::split(&kv.key).is_some()),
+            Ok(None) => unreadable.insert(&kv.key),
             Err(error) => sealed.extend(keys::split(&kv.key).map(|(slot, local)| Input {
                 slot,
                 key: local.into(),
@@ -165,12 +165,18 @@ async fn drafted_or_decoded(
     })
 }
 
-/// Decodes a change, unless `draft` is the object that it stored. `None` if the key is not an API object.
+/// Decodes a change, unless `draft` is the object that it stored. `None` if the key is not an API object, or if the
+/// value does not decode: watchers must not take that for a deletion.
 pub(super) async fn input(cache: &Cache, event: &mvccpb::Event, draft: Option<Arc<Draft>>) -> Option<Input> {
     let kv = event.kv.as_ref()?;
     let (slot, local) = keys::split(&kv.key)?;
     let deleted = event.r#type == EventType::Delete as i32;
     let object = if deleted { Ok(None) } else { drafted_or_decoded(&cache.encryption, kv, draft).await };
-    cache.unreadable.set(&kv.key, !deleted && matches!(object, Ok(None)));
+    if !deleted && matches!(object, Ok(None)) {
+        cache.unreadable.insert(&kv.key);
+        return None;
+    }
+
+    cache.unreadable.resolve(&kv.key);
     Some(Input { slot, key: local.into(), revision: kv.mod_revision, object })
 }

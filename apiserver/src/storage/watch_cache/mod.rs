@@ -12,6 +12,7 @@ mod deferred;
 pub mod feed;
 mod load;
 mod object;
+pub(crate) mod outline;
 mod packed;
 mod pending;
 mod selected;
@@ -39,6 +40,7 @@ use pending::{Pending, PendingWrite};
 pub use state::{Change, Event, Input, Interest, Part, TooOld};
 use state::{KindState, State};
 pub use text::Text;
+pub(crate) use unreadable::UnreadableObject;
 use watcher::{Backlogs, Queue};
 pub use watcher::{Next, Watcher};
 
@@ -204,7 +206,37 @@ impl Cache {
     /// The store's keys whose values do not decode, or cannot be decrypted here.
     pub(crate) fn unreadable_keys(&self) -> Vec<String> {
         let undecryptable = self.all_sealed().1.into_iter().map(|sealed| sealed.key.to_string());
-        self.unreadable.keys().into_iter().chain(undecryptable).collect()
+        self.unreadable(|_| true).into_iter().map(|object| object.store_key).chain(undecryptable).collect()
+    }
+
+    /// The wanted objects among those whose stored values do not decode. The cache holds the last readable version of
+    /// such an object, if it has seen one.
+    pub(crate) fn unreadable(&self, is_wanted: impl Fn(&UnreadableObject) -> bool) -> Vec<UnreadableObject> {
+        self.unreadable.select(is_wanted)
+    }
+
+    /// As [`Cache::unreadable`], for a part of one kind.
+    pub(crate) fn unreadable_in(&self, kind: &Kind, interest: &Interest) -> Vec<UnreadableObject> {
+        let slot = keys::slot(kind);
+        self.unreadable(|object| Some(object.slot) == slot && object.is_in(interest))
+    }
+
+    /// The objects that may be in `interest`, and of which the cache has no readable version.
+    pub(crate) fn omitted(&self, kind: &Kind, interest: &Interest) -> Vec<UnreadableObject> {
+        let interest = if matches!(interest, Interest::Node(_)) { &Interest::All } else { interest };
+        // A deletion changes both the state and the unreadable objects under this lock.
+        let state = self.state.read();
+        let mut objects = self.unreadable_in(kind, interest);
+        objects.retain(|object| {
+            let key = keys::local_key(&object.namespace, &object.name);
+            state.kind(object.slot).and_then(|kind| kind.objects.get(key.as_str())).is_none()
+        });
+        objects
+    }
+
+    /// Whether every stored object of `kind` can be decrypted and decoded, so that one missing here does not exist.
+    pub(crate) fn is_fully_readable(&self, kind: &Kind) -> bool {
+        self.unreadable_in(kind, &Interest::All).is_empty() && self.sealed(kind, &Interest::All).is_none()
     }
 
     /// Returns an undecryptable object that governs other writes: a Namespace, ResourceQuota, LimitRange, admission
@@ -288,11 +320,13 @@ impl Cache {
         current.end_watchers();
         self.events.send_replace(if state.kind(*EVENTS).is_some() { EventsFill::Done } else { EventsFill::Deferred });
         std::mem::swap(&mut *current, &mut state);
+        self.unreadable.remove_resolved();
     }
 
     fn install_events(&self, events: State) {
         let mut state = self.state.write();
         state.adopt(events);
+        self.unreadable.remove_resolved();
         self.hides.store(state.sealed().next().is_some(), Ordering::Release);
         self.events.send_replace(EventsFill::Done);
     }
@@ -305,6 +339,7 @@ impl Cache {
             self.hides.store(true, Ordering::Release);
         }
         state.apply(revision, inputs);
+        self.unreadable.remove_resolved();
     }
 
     /// Returns the current revision and all objects that cannot be decrypted.

@@ -6,12 +6,18 @@
 //! Invariant: JSON written here has both at the end of `metadata`, `managedFields` last.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
+use pintle_api::codec::{RESERVED_KEY, parse_untrusted};
+use pintle_api::meta::Meta;
 use serde::de::{Deserialize, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
+
+use super::outline::{Outline, are_managers_too_deep};
+use crate::limits;
 
 const METADATA: &str = "metadata";
 const MANAGERS: &str = "managedFields";
@@ -150,12 +156,39 @@ pub fn read<'t, 'w>(
     {
         return Ok(read);
     }
-    let mut members: Map<String, Value> = serde_json::from_slice(stored)?;
+
+    let repaired = without_deep_managers(stored);
+    let Value::Object(mut members) = parse_untrusted(repaired.as_deref().unwrap_or(stored))? else {
+        return Err(serde::de::Error::custom("expected an object"));
+    };
     let metadata = members.get_mut(METADATA).and_then(Value::as_object_mut);
-    let managers = metadata.and_then(|metadata| metadata.shift_remove(MANAGERS));
+    let managers = metadata.and_then(|metadata| metadata.shift_remove(MANAGERS)).filter(|managers| !managers.is_null());
     let managers = managers.map(|managers| managers.to_string()).unwrap_or_default().into();
     let tree = Value::Object(members);
+    if repaired.is_some() {
+        let meta = Meta::of(&tree);
+        tracing::warn!(namespace = meta.namespace(), name = meta.name(), "ignoring managedFields that are too deep");
+    }
     Ok(Read { text: Text::of(&tree)?, managers, tree })
+}
+
+/// Replaces `managedFields` by null if they are too deep. Earlier releases stored such objects, which are intact
+/// otherwise.
+fn without_deep_managers(stored: &[u8]) -> Option<Vec<u8>> {
+    if Outline::of(stored).depth <= limits::OBJECT_DEPTH {
+        return None;
+    }
+
+    // Raw values are skipped without recursion, at any depth.
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(stored).ok()?;
+    let metadata: BTreeMap<String, &RawValue> = serde_json::from_str(members.get(METADATA)?.get()).ok()?;
+    let managers = metadata.get(MANAGERS)?.get();
+    if !are_managers_too_deep(managers) {
+        return None;
+    }
+
+    let start = managers.as_ptr().addr() - stored.as_ptr().addr();
+    Some([&stored[..start], b"null".as_slice(), &stored[start + managers.len()..]].concat())
 }
 
 /// Returns true if `text`, provided that it is valid JSON, can be served verbatim. It must be on one line, which watch
@@ -164,6 +197,7 @@ fn is_plain(text: &[u8]) -> bool {
     let (mut depth, mut at) = (0usize, 0);
     while let Some(byte) = text.get(at) {
         match byte {
+            b'"' if text[at + 1..].starts_with(RESERVED_KEY.as_bytes()) => return false,
             b'"' => loop {
                 at += 1;
                 match text.get(at) {

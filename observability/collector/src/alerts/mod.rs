@@ -18,8 +18,9 @@ use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Node, ObjectRefe
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use pintle_base::clock;
+use pintle_base::task::Outage;
 use pintle_client::object::{reference, time_now};
-use pintle_client::{Key, Recorder};
+use pintle_client::{Key, Recorder, failures};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -89,6 +90,8 @@ pub(crate) struct Standing {
     is_collector_down: bool,
     exported: Progress,
     export_problems: Vec<String>,
+    failing_components: Vec<String>,
+    failing_objects: Vec<String>,
 }
 
 impl Records {
@@ -119,10 +122,13 @@ impl Records {
         );
         let (is_leaderless, usage) = (!reaches_leader.unwrap_or(false), usage.ok().flatten());
         let is_crashing = matches!(&self.link.location, Location::Child(supervisor) if supervisor.is_crashing());
+        let describe = |(component, cause)| format!("{component} on {} ({cause})", server.name());
         Standing {
             is_collector_down: usage.is_none() || is_crashing,
             exported: self.export.progress(),
             export_problems: self.export.problems(),
+            failing_components: Outage::all().into_iter().map(describe).collect(),
+            failing_objects: failures::current(),
             health: Health {
                 is_leaderless,
                 disk: self.storage.disk(),
@@ -232,6 +238,8 @@ impl Evaluator {
         let standings = || servers.iter().filter_map(|(_, standing): &(_, Option<Standing>)| standing.as_ref());
         standings().for_each(|standing| self.records.export.advance(standing.exported));
         let export_problems = standings().flat_map(|standing| standing.export_problems.clone()).collect();
+        let failing_components = standings().flat_map(|standing| standing.failing_components.clone()).collect();
+        let failing_objects = standings().flat_map(|standing| standing.failing_objects.clone()).collect();
         let down = servers.iter().filter(|(_, standing)| standing.as_ref().is_some_and(|one| one.is_collector_down));
         let collectors_down = down.map(|(member, _)| member.name.clone()).collect();
         let servers = servers.into_iter().map(|(member, standing)| (member, standing.map(|one| one.health))).collect();
@@ -250,6 +258,8 @@ impl Evaluator {
             servers,
             collectors_down,
             export_problems,
+            failing_components,
+            failing_objects,
             key_conflicts: self.cluster.server.key_conflicts(),
             unreadable_keys: self.cluster.server.unreadable_keys(),
             unready_nodes: named("Ready", false),

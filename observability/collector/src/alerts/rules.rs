@@ -43,6 +43,8 @@ pub(super) struct Facts {
     /// The servers whose metrics and logs are unavailable.
     pub collectors_down: Vec<String>,
     pub export_problems: Vec<String>,
+    pub failing_components: Vec<String>,
+    pub failing_objects: Vec<String>,
     pub key_conflicts: Vec<String>,
     pub unreadable_keys: Vec<String>,
     pub unready_nodes: Vec<String>,
@@ -62,7 +64,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 12] = [
+pub(super) static RULES: [Rule; 14] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -85,7 +87,19 @@ pub(super) static RULES: [Rule; 12] = [
         name: "ObjectsUnreadable",
         severity: "critical",
         check: unreadable,
-        next: "The server's log has the cause. Add the missing encryption key, or delete the key with `pintle store del`.",
+        next: "The server's log has the cause. Add the missing encryption key, or remove the object with `kubectl delete`.",
+    },
+    Rule {
+        name: "ComponentFailing",
+        severity: "critical",
+        check: components,
+        next: "That server's log has the cause. See docs/operate/alerts.md#failing-objects-and-components.",
+    },
+    Rule {
+        name: "ObjectsFailing",
+        severity: "warning",
+        check: objects,
+        next: "See the object's Events with `kubectl describe`, and undo its last change.",
     },
     Rule {
         name: "ServerDown",
@@ -172,6 +186,14 @@ fn keys(facts: &Facts) -> Option<String> {
 
 fn unreadable(facts: &Facts) -> Option<String> {
     listed("Stored objects cannot be decoded or decrypted", facts.unreadable_keys.iter().map(|key| format!("{key:?}")))
+}
+
+fn components(facts: &Facts) -> Option<String> {
+    listed("Not working", facts.failing_components.iter().cloned())
+}
+
+fn objects(facts: &Facts) -> Option<String> {
+    listed("Objects cannot be processed", facts.failing_objects.iter().cloned())
 }
 
 fn disks(facts: &Facts) -> Option<String> {
@@ -303,6 +325,20 @@ mod tests {
             "DiskFilling: Low disk space: server s0. \
              CertificateExpiring: Certificates expire soon: on 1970-01-02 for the cluster's authority. \
              NodeNotReady: Not ready: w1, w2, w3, w4, w5 and 2 more."
+        );
+    }
+
+    #[test]
+    fn failing_components_and_objects_are_named_once() {
+        let facts = Facts {
+            failing_components: vec!["controllers on s0 (the task acme panicked)".to_owned()],
+            failing_objects: vec!["Service shop/web (informer)".to_owned(); 3],
+            ..servers("uuu")
+        };
+        assert_eq!(
+            firing(&facts),
+            "ComponentFailing: Not working: controllers on s0 (the task acme panicked). \
+             ObjectsFailing: Objects cannot be processed: Service shop/web (informer)."
         );
     }
 }

@@ -25,6 +25,8 @@ const OF_AGENTS: &[&str] = &[
     "volume_manager_",
     "pintle_ingress_",
     "pintle_dns_",
+    "pintle_object_",
+    "pintle_agent_",
 ];
 const NODE_JOBS: &[Job] = &[
     (&["container_", "machine_"], &[("job", "kubelet"), ("metrics_path", "/metrics/cadvisor")]),

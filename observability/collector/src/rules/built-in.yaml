@@ -49,6 +49,16 @@ groups:
         annotations:
           summary: The Job {{ $labels.job_name }} has failed.
           description: Run `pintle why -n {{ $labels.namespace }} job/{{ $labels.job_name }}`, and delete the Job to resolve this alert.
+      - alert: ObjectFailingOnNode
+        expr: count by (namespace, kind, name) (pintle_object_failing{job="kubelet"})
+        annotations:
+          summary: An agent cannot process the {{ $labels.kind }} {{ $labels.name }}.
+          description: The object's Events name the node, whose log has the cause. Correct or delete the object.
+      - alert: AgentTaskFailing
+        expr: pintle_agent_failing_tasks{job="kubelet"} > 0
+        annotations:
+          summary: A task of the agent on {{ $labels.node }} has panicked. Services or DNS may be out of date there.
+          description: The agent's log has the cause. Undo the change that preceded the panic.
       - alert: VolumeFilling
         expr: |
           min by (namespace, persistentvolumeclaim) (

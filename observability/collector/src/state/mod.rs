@@ -11,18 +11,25 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use pintle_client::object::controller_of;
+use parking_lot::Mutex;
+use pintle_base::task;
+use pintle_client::failures::Failure;
+use pintle_client::object::{controller_of, reference};
 use pintle_client::reflector::Reflected;
 use pintle_client::{Reflectors, SharedReflector};
 
 /// Receives a sample: metric name, labels and value.
 pub(crate) type Add<'a> = &'a mut dyn FnMut(&str, &[(&str, &str)], f64);
 
-pub(crate) struct Objects(Vec<Box<dyn Kind>>);
+pub(crate) struct Objects {
+    kinds: Vec<Box<dyn Kind>>,
+    /// The objects that caused a panic in the last scrape.
+    failures: Mutex<Vec<Failure>>,
+}
 
 trait Kind: Send + Sync {
     fn is_ready(&self) -> bool;
-    fn each(&self, add: Add<'_>);
+    fn each(&self, add: Add<'_>, failures: &mut Vec<Failure>);
 }
 
 /// The cache of one kind, the label that names an object, and the function that emits its metrics.
@@ -33,18 +40,21 @@ impl<K: Reflected> Kind for Table<K> {
         self.0.is_ready()
     }
 
-    fn each(&self, add: Add<'_>) {
+    fn each(&self, add: Add<'_>, failures: &mut Vec<Failure>) {
         for object in self.0.list() {
             let own = [(self.1, text(&object.meta().name)), ("namespace", text(&object.meta().namespace))];
             let own = if own[1].1.is_empty() { &own[..1] } else { &own[..] };
-            self.2(&object, &mut |name, labels, value| add(name, &[own, labels].concat(), value));
+            let emit = || self.2(&object, &mut |name, labels, value| add(name, &[own, labels].concat(), value));
+            if let Err(panic) = task::catch(emit) {
+                failures.push(Failure::panicked("collector", reference(&*object), &panic));
+            }
         }
     }
 }
 
 impl Objects {
     pub fn new(all: &Reflectors) -> Self {
-        Self(vec![
+        let kinds: Vec<Box<dyn Kind>> = vec![
             Box::new(Table(all.of(), "pod", pods::pod)),
             Box::new(Table(all.of(), "node", cluster::node)),
             Box::new(Table(all.of(), "namespace", cluster::namespace)),
@@ -61,16 +71,19 @@ impl Objects {
             Box::new(Table(all.of(), "cronjob", workloads::cron_job)),
             Box::new(Table(all.of(), "horizontalpodautoscaler", workloads::autoscaler)),
             Box::new(Table(all.of(), "poddisruptionbudget", workloads::disruption_budget)),
-        ])
+        ];
+        Self { kinds, failures: Mutex::default() }
     }
 
     /// Whether all caches have synced. Before that, it would look as if every object were gone.
     pub fn are_ready(&self) -> bool {
-        self.0.iter().all(|kind| kind.is_ready())
+        self.kinds.iter().all(|kind| kind.is_ready())
     }
 
     pub fn each(&self, add: Add<'_>) {
-        self.0.iter().for_each(|kind| kind.each(add));
+        let mut failures = Vec::new();
+        self.kinds.iter().for_each(|kind| kind.each(add, &mut failures));
+        *self.failures.lock() = failures;
     }
 }
 
@@ -130,9 +143,10 @@ mod tests {
         let object = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": {"nodeName": "w1", "containers": [container]}, "status": status});
         pods.replace(vec![serde_json::from_value(object).expect("a pod")]);
         let mut found = Vec::new();
-        Table(pods, "pod", pods::pod).each(&mut |name, labels, value| {
+        let add: Add<'_> = &mut |name, labels, value| {
             found.push(format!("{name}{} {value}", labels.iter().copied().collect::<Labels>()).replace('"', ""));
-        });
+        };
+        Table(pods, "pod", pods::pod).each(add, &mut Vec::new());
         let want = [
             "kube_pod_info{host_network=false, namespace=a, node=w1, pod=p} 1",
             "kube_pod_owner{namespace=a, pod=p} 1",

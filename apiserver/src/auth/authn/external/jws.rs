@@ -2,8 +2,10 @@
 //!
 //! A token can select only an algorithm that matches the type of the key.
 
+use pintle_api::codec::parse_untrusted;
 use pintle_jws::VerifyingKey;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// Upstream's algorithms, except ES512, which ring lacks.
 const ALGORITHMS: [&str; 8] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384"];
@@ -23,7 +25,9 @@ impl<'a> Token<'a> {
     /// Returns `None` if `token` is not a compact JWS.
     pub fn read(token: &'a str) -> Option<Self> {
         let jws = pintle_jws::Token::parse(token)?;
-        Some(Self { claims: jws.claims().filter(Value::is_object)?, jws })
+        let text: Box<RawValue> = jws.claims()?;
+        let claims = parse_untrusted(text.get().as_bytes()).ok().filter(Value::is_object)?;
+        Some(Self { claims, jws })
     }
 
     pub fn issuer(&self) -> &str {

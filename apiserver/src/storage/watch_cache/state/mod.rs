@@ -3,7 +3,7 @@
 //!
 //! The ring lets a watch resume, and a paginated list continue, without reading the store.
 //!
-//! Invariants, under the owner's lock: `kinds` equals the store's content at `revision`, minus objects that do not
+//! Invariants, under the owner's lock: `kinds` equals the store's content at `revision`, minus writes that do not
 //! decode and a deferred kind. Each ring holds every event of its kind after `floor`, in revision order (I8).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -90,8 +90,7 @@ fn nodes_of(event: &Event) -> impl Iterator<Item = &str> {
     new.into_iter().chain(old)
 }
 
-/// One decoded store event. `object` is `None` for a deletion or a value that does not decode, and an error if the
-/// value cannot be decrypted.
+/// One decoded store event. `object` is `None` for a deletion, and an error if the value cannot be decrypted.
 pub struct Input {
     pub slot: Slot,
     pub key: Box<str>,
@@ -311,7 +310,12 @@ impl KindState {
                 (if previous.is_some() { Change::Modified } else { Change::Added }, object)
             }
             (None, Some(previous)) => (Change::Deleted, Arc::new(previous.deleted_at(input.revision))),
-            (None, None) => return,
+            (None, None) => {
+                // No version of it was readable here, so no event can be built. A client may have one from another
+                // server: it resumes in the store's history, which tells it to list again.
+                self.end_watchers_of(&input.key);
+                return self.forget_all(input.revision);
+            }
         };
         let event = Arc::new(Event { change, revision: input.revision, object, previous });
         self.version += 1;
@@ -411,6 +415,16 @@ impl KindState {
 
     fn end_watchers(&mut self) {
         self.watchers.drain().flat_map(|(_, queues)| queues).for_each(|queue| queue.end());
+    }
+
+    /// Ends the watchers that may cover the object at `key`.
+    fn end_watchers_of(&mut self, key: &str) {
+        let ended = self.watchers.extract_if(|interest, _| match interest {
+            Interest::All | Interest::Node(_) => true,
+            Interest::Namespace(namespace) => key.split_once('/').is_some_and(|(at, _)| at == &**namespace),
+            Interest::Object(other) => **other == *key,
+        });
+        ended.flat_map(|(_, queues)| queues).for_each(|queue| queue.end());
     }
 
     /// Returns an undecryptable object in `interest`, if any.

@@ -109,6 +109,8 @@ fn the_built_in_rules_fire_for_broken_workloads() {
         r#"kube_job_status_start_time{JOB,job_name="j"} 60000"#,
         r#"kubelet_volume_stats_available_bytes{job="kubelet",namespace="a",persistentvolumeclaim="v"} 4"#,
         r#"kubelet_volume_stats_capacity_bytes{job="kubelet",namespace="a",persistentvolumeclaim="v"} 100"#,
+        r#"pintle_agent_failing_tasks{job="kubelet",namespace="a",node="w1"} 1"#,
+        r#"pintle_object_failing{job="kubelet",namespace="a",kind="Pod",name="p"} 1"#,
     ];
     let (mut scene, samples) =
         (Scene::new(), samples.join("\n").replace("JOB", r#"job="kube-state-metrics",namespace="a""#));
