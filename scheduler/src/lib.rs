@@ -45,7 +45,7 @@ pub fn run(
     options: &Options,
     group: &task::Group,
 ) -> Result<(), String> {
-    let (group, sources) = (group.child("scheduler"), Sources::new(&reflectors));
+    let (group, sources) = (group.essential_child("scheduler"), Sources::new(&reflectors));
     let configuration = options.configuration.clone();
     let configuration = configuration.unwrap_or_else(|| Configuration::default().named(&options.scheduler_name));
     let (profiles, backoff) = configuration.profiles(&sources)?;

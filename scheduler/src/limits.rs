@@ -74,3 +74,6 @@ pub const GANG_REST: u32 = 10;
 
 /// Concurrent requests for the pods of one gang, which occupies one of [`BINDINGS`].
 pub const GANG_WRITES: usize = 64;
+
+/// How long a pod counts as failing after it has caused a panic. It is retried sooner, which renews the report.
+pub(crate) const PANIC_REPORTED: Duration = Duration::from_secs(60);

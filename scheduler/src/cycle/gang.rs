@@ -4,9 +4,10 @@
 //! Invariants: a gang that does not fit leaves the snapshot unchanged and reserves nothing. Pods are preempted for a
 //! gang only if all of it then fits.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use super::{Cycle, Misfit, Placement, reserve, unreserve};
+use super::{Cycle, Misfit, Placement, for_each_despite_panics, reserve, unreserve};
 #[doc(hidden)]
 pub use crate::compat::gang::*;
 use crate::framework::{Advice, CycleState, Preemption, Profile};
@@ -62,21 +63,39 @@ pub fn place(
     needed: usize,
 ) -> Outcome {
     let mut attempt = Try { cycle, profile, members, needed };
-    let give_back = |assignments: &[Assignment]| {
-        assignments
-            .iter()
-            .for_each(|assignment| unreserve(profile, &assignment.state, &assignment.pod, &assignment.placement.node))
-    };
-    let (assignments, refusal) = snapshot.simulate(|simulation| attempt.as_it_is(simulation));
+    let mut assignments = Vec::new();
+    let refusal = unreserve_on_panic(profile, &mut assignments, |assignments| {
+        snapshot.simulate(|simulation| attempt.as_it_is(simulation, assignments))
+    });
     let Some(refusal) = refusal.filter(|_| assignments.len() < needed) else { return Outcome::Placed(assignments) };
-    give_back(&assignments);
+    unreserve_all(profile, &assignments);
     let refusal = Refusal { fitted: assignments.len(), ..refusal };
     if refusal.misfit.preemption.is_none() || refusal.is_awaiting_room {
         return Outcome::Refused(refusal);
     }
-    let (ways, assignments) = snapshot.simulate(|simulation| attempt.with_preemption(simulation));
-    give_back(&assignments);
+
+    assignments.clear();
+    let ways = unreserve_on_panic(profile, &mut assignments, |assignments| {
+        snapshot.simulate(|simulation| attempt.with_preemption(simulation, assignments))
+    });
+    unreserve_all(profile, &assignments);
     if ways.len() < needed { Outcome::Refused(refusal) } else { Outcome::AfterPreemption(ways, refusal) }
+}
+
+/// Runs `work`, which may add to `assignments`. If it panics, all of them are unreserved before the panic resumes.
+pub(crate) fn unreserve_on_panic<T>(
+    profile: &Profile,
+    assignments: &mut Vec<Assignment>,
+    work: impl FnOnce(&mut Vec<Assignment>) -> T,
+) -> T {
+    catch_unwind(AssertUnwindSafe(|| work(assignments))).unwrap_or_else(|panic| {
+        unreserve_all(profile, assignments);
+        resume_unwind(panic)
+    })
+}
+
+fn unreserve_all(profile: &Profile, assignments: &[Assignment]) {
+    for_each_despite_panics(assignments, |one| unreserve(profile, &one.state, &one.pod, &one.placement.node));
 }
 
 impl Try<'_> {
@@ -85,58 +104,56 @@ impl Try<'_> {
         placed < self.needed && placed + self.members.len() - next >= self.needed
     }
 
+    /// Places a member, adds it to `assignments`, and returns its node.
     fn assign(
         &mut self,
         simulation: &mut Simulation<'_>,
         member: &Member,
-    ) -> Result<Assignment, (Box<Misfit>, CycleState)> {
+        assignments: &mut Vec<Assignment>,
+    ) -> Result<String, (Box<Misfit>, CycleState)> {
         let (pod, mut state, snapshot) = (&member.pod, CycleState::default(), simulation.snapshot());
         let chosen = self.cycle.schedule_advised(self.profile, snapshot, pod, &mut state, member.advice.as_ref());
         match chosen.and_then(|placement| reserve(self.profile, &mut state, pod, &placement.node).map(|()| placement)) {
             Ok(placement) => {
-                simulation.put(pod, &placement.node, &[]);
-                Ok(Assignment { pod: Arc::clone(pod), placement, state })
+                let node = placement.node.clone();
+                assignments.push(Assignment { pod: Arc::clone(pod), placement, state });
+                simulation.put(pod, &node, &[]);
+                Ok(node)
             }
             Err(misfit) => Err((misfit, state)),
         }
     }
 
-    fn as_it_is(&mut self, simulation: &mut Simulation<'_>) -> (Vec<Assignment>, Option<Refusal>) {
-        let (mut assignments, mut first) = (Vec::new(), None::<Refusal>);
+    fn as_it_is(&mut self, simulation: &mut Simulation<'_>, assignments: &mut Vec<Assignment>) -> Option<Refusal> {
+        let mut first = None::<Refusal>;
         for (at, member) in self.members.iter().enumerate() {
             if !self.is_open(assignments.len(), at) {
                 break;
             }
-            match self.assign(simulation, member) {
-                Ok(assignment) => assignments.push(assignment),
-                Err((misfit, state)) => {
-                    let is_nominated = simulation.snapshot().nominations.get(&member.pod.uid).is_some();
-                    let awaits = is_nominated && !misfit.hopeless && misfit.preemption.is_none();
-                    let pod = Arc::clone(&member.pod);
-                    let refusal = Refusal { fitted: 0, pod, misfit: *misfit, state, is_awaiting_room: false };
-                    first.get_or_insert(refusal).is_awaiting_room |= awaits;
-                }
+            if let Err((misfit, state)) = self.assign(simulation, member, assignments) {
+                let is_nominated = simulation.snapshot().nominations.get(&member.pod.uid).is_some();
+                let awaits = is_nominated && !misfit.hopeless && misfit.preemption.is_none();
+                let pod = Arc::clone(&member.pod);
+                let refusal = Refusal { fitted: 0, pod, misfit: *misfit, state, is_awaiting_room: false };
+                first.get_or_insert(refusal).is_awaiting_room |= awaits;
             }
         }
-        (assignments, first)
+        first
     }
 
     fn with_preemption(
         &mut self,
         simulation: &mut Simulation<'_>,
-    ) -> (Vec<(Arc<PodInfo>, Preemption)>, Vec<Assignment>) {
-        let (mut ways, mut assignments) = (Vec::new(), Vec::new());
+        assignments: &mut Vec<Assignment>,
+    ) -> Vec<(Arc<PodInfo>, Preemption)> {
+        let mut ways = Vec::new();
         for (at, member) in self.members.iter().enumerate() {
             if !self.is_open(ways.len(), at) {
                 break;
             }
             let pod = &member.pod;
-            let way = match self.assign(simulation, member) {
-                Ok(assignment) => {
-                    let node = assignment.placement.node.clone();
-                    assignments.push(assignment);
-                    Some(Preemption { node, ..Preemption::default() })
-                }
+            let way = match self.assign(simulation, member, assignments) {
+                Ok(node) => Some(Preemption { node, ..Preemption::default() }),
                 Err((misfit, _)) => {
                     let spares_gang = |way: &Preemption| way.victims.iter().all(|victim| victim.group() != pod.group());
                     let way = misfit.preemption.filter(spares_gang).map(|way| Preemption { others: Vec::new(), ..way });
@@ -145,6 +162,6 @@ impl Try<'_> {
             };
             ways.extend(way.map(|way| (Arc::clone(pod), way)));
         }
-        (ways, assignments)
+        ways
     }
 }

@@ -10,6 +10,7 @@ mod verdict;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use self::rating::Rating;
@@ -286,10 +287,15 @@ impl Found {
 /// Runs the Reserve plugins. This must happen before the next pod's cycle.
 ///
 /// # Errors
-/// The rejection of a plugin. Everything is unreserved then.
+/// The rejection of a plugin. Everything is unreserved then, and also after a panic.
 pub fn reserve(profile: &Profile, state: &mut CycleState, pod: &PodInfo, node: &str) -> Result<(), Box<Misfit>> {
     let mut plugins = profile.reserve.iter();
-    let refused = plugins.find_map(|plugin| Some((plugin.name(), plugin.reserve(state, pod, node).err()?)));
+    let run = || plugins.find_map(|plugin| Some((plugin.name(), plugin.reserve(state, pod, node).err()?)));
+    let refused = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        unreserve(profile, state, pod, node);
+        resume_unwind(panic)
+    });
+
     let Some((plugin, rejection)) = refused else { return Ok(()) };
     unreserve(profile, state, pod, node);
     let reasons = rejection.reasons.into_iter().map(|reason| (reason.into(), 1)).collect();
@@ -297,7 +303,18 @@ pub fn reserve(profile: &Profile, state: &mut CycleState, pod: &PodInfo, node: &
 }
 
 pub fn unreserve(profile: &Profile, state: &CycleState, pod: &PodInfo, node: &str) {
-    profile.reserve.iter().rev().for_each(|plugin| plugin.unreserve(state, pod, node));
+    for_each_despite_panics(profile.reserve.iter().rev(), |plugin| plugin.unreserve(state, pod, node));
+}
+
+/// Runs `work` for all items, and only then resumes its first panic.
+fn for_each_despite_panics<T>(items: impl IntoIterator<Item = T>, work: impl Fn(T)) {
+    let mut result = Ok(());
+    for item in items {
+        result = result.and(catch_unwind(AssertUnwindSafe(|| work(item))));
+    }
+    if let Err(panic) = result {
+        resume_unwind(panic);
+    }
 }
 
 /// Runs the PostFilter plugins until one finds a preemption.

@@ -6,16 +6,17 @@
 use std::sync::Arc;
 
 use pintle_base::clock::{self, Instant};
+use pintle_base::task;
 use pintle_client::Key;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::bind::for_all;
 use super::lanes::{LaneResult, Lanes};
-use super::{Term, Unit};
+use super::{Term, Unit, panics};
 use crate::cycle::gang::{self, Assignment, Member, Refusal};
 use crate::cycle::{self, Cycle, Misfit, NOT_SHOWN};
-use crate::framework::{CycleState, Gang};
+use crate::framework::{CycleState, Gang, Profile};
 use crate::limits;
 use crate::metrics::{self, Outcome};
 use crate::plugins::gangs;
@@ -31,6 +32,18 @@ pub(super) struct Attempts {
     resting: Map<Key, Instant>,
     pub lanes: Lanes,
     pub tasks: JoinSet<()>,
+}
+
+/// One of the bounded attempts in progress, with the pods to requeue if it panics.
+struct Slot {
+    _permit: OwnedSemaphorePermit,
+    pods: Arc<[Arc<PodInfo>]>,
+}
+
+impl Slot {
+    fn new(unit: &Unit, permit: OwnedSemaphorePermit) -> Self {
+        Self { _permit: permit, pods: unit.members.iter().map(|member| Arc::clone(&member.pod)).collect() }
+    }
 }
 
 impl Attempts {
@@ -50,6 +63,7 @@ impl Attempts {
     /// Periodic cleanup. Without it, an idle scheduler's snapshot would keep deleted pods in memory.
     pub fn tidy(&mut self) {
         self.refresh();
+        self.term.panics.expire();
         self.resting.retain(|_, until| *until > clock::now());
         // A PodGroup's condition may have been lost in a leader change. Rewrite it only while no binding is in
         // progress, since one may still fail.
@@ -101,17 +115,23 @@ impl Attempts {
 
     fn call(&mut self, lane: usize, mut unit: Unit) {
         self.refresh();
-        let shortlist = |member: &Member| self.cycle.shortlist(&unit.profile, &self.snapshot, &member.pod);
-        let (lists, client): (Vec<_>, _) = (unit.members.iter().map(shortlist).collect(), self.term.client.clone());
+        let shortlist =
+            |member: &Member| task::catch(|| self.cycle.shortlist(&unit.profile, &self.snapshot, &member.pod));
+        let lists: Vec<_> = unit.members.iter().map(shortlist).collect();
+        let term = self.term.clone();
         self.lanes.call(lane, async move {
             let (extender, mut result) = (unit.profile.extender.clone(), Ok(()));
             for (member, nodes) in unit.members.iter_mut().zip(lists) {
                 let Some(extender) = extender.as_ref().filter(|one| one.lane(&member.pod).is_some()) else { continue };
-                let advice = if nodes.is_empty() {
-                    Ok(Default::default())
-                } else {
-                    extender.advise(&client, &member.pod, nodes).await
+                let advice = match nodes {
+                    Ok(nodes) if nodes.is_empty() => Ok(Ok(Default::default())),
+                    Ok(nodes) => task::catch_async(extender.advise(&term.client, &member.pod, nodes)).await,
+                    Err(panic) => Err(panic),
                 };
+                let advice = advice.unwrap_or_else(|panic| {
+                    term.panics.record(&member.pod, &panic);
+                    Err(panics::MESSAGE.to_owned())
+                });
                 result = advice.map(|advice| member.advice = Some(advice));
                 if result.is_err() {
                     break;
@@ -126,7 +146,7 @@ impl Attempts {
         let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
         match result {
             Ok(()) => self.decide(unit, permit),
-            Err(message) => self.spawn(permit, |term| async move {
+            Err(message) => self.spawn(Slot::new(&unit, permit), |term| async move {
                 metrics::attempted(&unit.profile, Outcome::Error, std::time::Duration::ZERO);
                 for Member { pod, .. } in &unit.members {
                     term.put_back_after_error(pod);
@@ -137,20 +157,30 @@ impl Attempts {
         self.lanes.next(lane).into_iter().for_each(|unit| self.call(lane, unit));
     }
 
-    fn spawn<F: Future<Output = ()> + Send + 'static>(
-        &mut self,
-        permit: OwnedSemaphorePermit,
-        work: impl FnOnce(Term) -> F,
-    ) {
-        let work = work(self.term.clone());
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&mut self, slot: Slot, work: impl FnOnce(Term) -> F) {
+        let work = Box::pin(work(self.term.clone()));
+        let term = self.term.clone();
         self.tasks.spawn(async move {
-            work.await;
-            drop(permit);
+            if let Err(panic) = task::catch_async(work).await {
+                term.abandon(&slot.pods, &panic).await;
+            }
+            drop(slot);
         });
     }
 
     /// Runs one scheduling cycle. Binding, or reporting the failure, continues in a task.
-    fn decide(&mut self, mut unit: Unit, permit: OwnedSemaphorePermit) {
+    fn decide(&mut self, unit: Unit, permit: OwnedSemaphorePermit) {
+        let slot = Slot::new(&unit, permit);
+        let pods = Arc::clone(&slot.pods);
+        let Err(panic) = task::catch(|| self.run_cycle(unit, slot)) else { return };
+
+        // The snapshot may be in the middle of a refresh or a simulation.
+        self.term.shared.inner.lock().cache.refresh_fully(&mut self.snapshot);
+        let term = self.term.clone();
+        self.tasks.spawn(async move { term.abandon(&pods, &panic).await });
+    }
+
+    fn run_cycle(&mut self, mut unit: Unit, slot: Slot) {
         let started = clock::now();
         {
             let inner = &mut *self.term.shared.inner.lock();
@@ -160,12 +190,12 @@ impl Attempts {
         }
         match (unit.gang.take(), unit.members.len()) {
             (_, 0) => (),
-            (Some(gang), _) => self.decide_gang(unit, gang, started, permit),
-            (None, _) => self.decide_pod(unit, started, permit),
+            (Some(gang), _) => self.decide_gang(unit, gang, started, slot),
+            (None, _) => self.decide_pod(unit, started, slot),
         }
     }
 
-    fn decide_pod(&mut self, Unit { profile, mut members, .. }: Unit, started: Instant, permit: OwnedSemaphorePermit) {
+    fn decide_pod(&mut self, Unit { profile, mut members, .. }: Unit, started: Instant, slot: Slot) {
         let (Member { pod, advice }, mut state) = (members.swap_remove(0), CycleState::default());
         let chosen = self.cycle.schedule_advised(&profile, &self.snapshot, &pod, &mut state, advice.as_ref());
         metrics::chosen(started.elapsed());
@@ -174,9 +204,9 @@ impl Attempts {
         {
             Ok(placement) => {
                 tracing::debug!(pod = %pod.key, node = placement.node, feasible = placement.feasible, "node chosen");
-                self.term.shared.inner.lock().cache.assume(&pod, &placement.node);
-                let assignments = vec![Assignment { pod, placement, state }];
-                self.spawn(permit, |term| async move { _ = term.bind(&profile, assignments, started).await });
+                let mut assignments = vec![Assignment { pod, placement, state }];
+                self.assume(&profile, &mut assignments);
+                self.spawn(slot, |term| async move { _ = term.bind(&profile, assignments, started).await });
             }
             Err(mut misfit) => {
                 tracing::debug!(pod = %pod.key, %misfit, "no node fits");
@@ -185,13 +215,13 @@ impl Attempts {
                 match misfit.preemption.take().filter(|_| !misfit.reasons.contains_key(NOT_SHOWN)) {
                     Some(way) => {
                         let ways = self.term.nominate(vec![(pod, way)]);
-                        self.spawn(permit, |term| async move {
+                        self.spawn(slot, |term| async move {
                             term.preempt(&profile, ways, &misfit, misfit.to_string()).await
                         });
                     }
                     // Keep the pod in flight until its condition is written, or the next attempt's condition could be
                     // written first.
-                    None => self.spawn(permit, |term| async move {
+                    None => self.spawn(slot, |term| async move {
                         term.report(&pod, "Unschedulable", misfit.to_string(), misfit.hopeless.then_some(None)).await;
                         if term.refuse(&pod, &misfit) {
                             term.follow_up(&profile, &state, &pod).await;
@@ -202,13 +232,16 @@ impl Attempts {
         }
     }
 
-    fn decide_gang(
-        &mut self,
-        Unit { profile, members, .. }: Unit,
-        gang: Gang,
-        started: Instant,
-        permit: OwnedSemaphorePermit,
-    ) {
+    fn assume(&self, profile: &Profile, assignments: &mut Vec<Assignment>) {
+        gang::unreserve_on_panic(profile, assignments, |assignments| {
+            let mut inner = self.term.shared.inner.lock();
+            for assignment in assignments {
+                inner.cache.assume(&assignment.pod, &assignment.placement.node);
+            }
+        });
+    }
+
+    fn decide_gang(&mut self, Unit { profile, members, .. }: Unit, gang: Gang, started: Instant, slot: Slot) {
         let needed = self.needed(&gang).max(1);
         let needs = format!("PodGroup {:?} needs {} pods at once", gang.key.name, gang.least);
         let mut pods: Vec<_> = members.iter().map(|member| Arc::clone(&member.pod)).collect();
@@ -217,22 +250,20 @@ impl Attempts {
             let message = format!("{needs}, and not that many are waiting yet.");
             let misfit = Misfit { rejected_by: [gangs::NAME].into(), hopeless: true, ..Misfit::default() };
             pods.retain(|pod| self.term.refuse(pod, &misfit));
-            return self.spawn(permit, |term| async move { term.report_all(&pods, &message, true).await });
+            return self.spawn(slot, |term| async move { term.report_all(&pods, &message, true).await });
         }
         let outcome = gang::place(&mut self.cycle, &profile, &mut self.snapshot, &members, needed);
         let took = started.elapsed();
         metrics::chosen(took / u32::try_from(members.len()).unwrap_or(u32::MAX));
         let (ways, refusal) = match outcome {
-            gang::Outcome::Placed(assignments) => {
+            gang::Outcome::Placed(mut assignments) => {
+                self.assume(&profile, &mut assignments);
                 self.term.shared.with(|inner| {
-                    assignments
-                        .iter()
-                        .for_each(|assignment| inner.cache.assume(&assignment.pod, &assignment.placement.node));
                     // Members beyond `minCount` are scheduled individually.
                     pods.retain(|pod| !inner.cache.is_placed(&pod.uid));
                     pods.iter().for_each(|pod| inner.queue.put_back(&pod.uid));
                 });
-                return self.spawn(permit, |term| async move {
+                return self.spawn(slot, |term| async move {
                     if term.bind(&profile, assignments, started).await {
                         term.report_group(&gang, Ok(())).await;
                     }
@@ -252,7 +283,7 @@ impl Attempts {
         misfit.rejected_by.insert(gangs::NAME);
         let nominated: Set<&str> = ways.iter().map(|(pod, _)| pod.uid.as_str()).collect();
         pods.retain(|pod| !nominated.contains(pod.uid.as_str()) && self.term.refuse(pod, &misfit));
-        self.spawn(permit, |term| async move {
+        self.spawn(slot, |term| async move {
             term.preempt(&profile, ways, &misfit, message.clone()).await;
             term.report_all(&pods, &message, misfit.hopeless).await;
             term.report_group(&gang, Err(message)).await;

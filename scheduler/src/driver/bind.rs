@@ -6,9 +6,10 @@
 use futures::{StreamExt, stream};
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
+use pintle_base::task;
 use pintle_client::object::reference;
 
-use super::Term;
+use super::{Term, panics};
 use crate::cycle::gang::Assignment;
 use crate::cycle::unreserve;
 use crate::framework::{BindError, Change, ClusterEvent, Permission, Permit, Profile, Reasons};
@@ -23,11 +24,12 @@ pub(super) async fn for_all<'a, T, F: Future>(items: &'a [T], work: impl Fn(&'a 
 impl Term {
     /// Binds one pod, or the pods of a gang. True if all are bound.
     pub(super) async fn bind(&self, profile: &Profile, assignments: Vec<Assignment>, started: Instant) -> bool {
-        let prepared = for_all(&assignments, |assignment| self.prepare(profile, assignment)).await;
+        let prepared =
+            for_all(&assignments, |assignment| self.contained(assignment, self.prepare(profile, assignment))).await;
         let failed = prepared.into_iter().find_map(Result::err);
         let settle = async |assignment: &Assignment| {
             let bound = match &failed {
-                None => self.write(profile, assignment).await.map_err(Some),
+                None => self.contained(assignment, self.write(profile, assignment)).await.map_err(Some),
                 Some(_) => Err(None),
             };
             match bound.as_ref().err().and_then(|own| own.as_ref().or(failed.as_ref())) {
@@ -42,6 +44,18 @@ impl Term {
             bound.is_ok()
         };
         !for_all(&assignments, &settle).await.contains(&false)
+    }
+
+    /// Turns a panic of `step` into an error, so that the pod's reservations are released.
+    async fn contained(
+        &self,
+        assignment: &Assignment,
+        step: impl Future<Output = Result<(), BindError>>,
+    ) -> Result<(), BindError> {
+        task::catch_async(step).await.unwrap_or_else(|panic| {
+            self.panics.record(&assignment.pod, &panic);
+            Err(BindError::Refused { plugin: "Bind", reasons: panics::MESSAGE.to_owned() })
+        })
     }
 
     async fn prepare(&self, profile: &Profile, assignment: &Assignment) -> Result<(), BindError> {
@@ -71,7 +85,7 @@ impl Term {
             inner.queue.finish(&pod.uid)
         };
         metrics::bound(pod, attempts);
-        profile.post_bind.iter().for_each(|plugin| plugin.post_bind(pod, &placement.node));
+        self.panics.catch(pod, || profile.post_bind.iter().for_each(|plugin| plugin.post_bind(pod, &placement.node)));
         let message = format!("Successfully assigned {} to {}", pod.key, placement.node);
         self.recorder(pod).normal(reference(&*pod.pod), "Scheduled", message);
     }
@@ -81,7 +95,7 @@ impl Term {
     /// If the pod was bound after all, the watch reports it, and the API refuses to bind it a second time.
     async fn give_up(&self, profile: &Profile, Assignment { pod, placement, state }: &Assignment, error: &BindError) {
         let node = placement.node.as_str();
-        unreserve(profile, state, pod, node);
+        self.panics.catch(pod, || unreserve(profile, state, pod, node));
         self.shared.with(|inner| {
             let now = clock::now();
             inner.cache.forget(&pod.uid);

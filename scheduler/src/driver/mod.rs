@@ -7,6 +7,7 @@
 mod attempt;
 mod bind;
 mod lanes;
+mod panics;
 mod preempt;
 mod report;
 
@@ -15,10 +16,12 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use pintle_base::clock;
+use pintle_base::task::{Outage, supervise};
 use pintle_client::{Clients, LeaderGate, LeaderLease, Recorder, Reflectors};
 use tokio_util::sync::CancellationToken;
 
 use self::attempt::Attempts;
+use self::panics::Panics;
 use crate::cycle::gang::Member;
 use crate::framework::{Gang, Profile};
 use crate::intake::Shared;
@@ -58,7 +61,7 @@ impl Driver {
             async move {
                 tokio::select! {
                     () = this.lease.hold(this.clients.fenced(term)) => (),
-                    () = Arc::clone(&this).lead(term) => (),
+                    () = supervise(Outage::SCHEDULER, "scheduling-loop", || Arc::clone(&this).lead(term)) => (),
                 }
             }
         };
@@ -67,15 +70,14 @@ impl Driver {
 
     /// Schedules during one term.
     async fn lead(self: Arc<Self>, term: u64) {
-        self.reflectors.ready().await;
-        self.reflectors.catch_up().await;
+        self.reflectors.sync_for(Outage::SCHEDULER).await;
         self.shared.with(|inner| {
             inner.cache.expire_assumed(true);
             inner.queue.restart(clock::now());
         });
         tracing::info!(term, "scheduler leads");
         let (shared, recorders) = (self.shared.clone(), Arc::clone(&self.recorders));
-        let term = Term { client: self.clients.fenced(term), shared, recorders };
+        let term = Term { client: self.clients.fenced(term), shared, recorders, panics: Panics::default() };
         let look = || {
             let make = self.shared.inner.lock().cache.copy();
             make()
@@ -148,6 +150,7 @@ struct Term {
     client: kube::Client,
     shared: Shared,
     recorders: Arc<[Recorder]>,
+    panics: Panics,
 }
 
 impl Term {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pintle_base::clock::Instant;
+use pintle_base::task;
 use pintle_client::Key;
 
 use crate::framework::{Change, ClusterEvent, Profile, Profiles};
@@ -245,9 +246,10 @@ impl Queue {
             let Some(Entry { waiting: Waiting { pod, rejected_by, .. }, .. }) = self.entries.get(*uid) else {
                 return false;
             };
-            // A gang pod is always woken, because the rejection may have been about another member.
+            // A gang pod is always woken, because the rejection may have been about another member. So is a pod
+            // whose hint panics, or the changed object would be blamed and other pods would miss the change.
             pod.spec().is_some_and(|spec| spec.scheduling_group.is_some())
-                || self.profiles.of(pod).is_helped(rejected_by, pod, change)
+                || task::catch(|| self.profiles.of(pod).is_helped(rejected_by, pod, change)).unwrap_or(true)
         });
         let helped = helped.map(|(order, uid)| (*order, uid.clone())).collect();
         self.wake_all(helped, now);

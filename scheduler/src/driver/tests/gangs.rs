@@ -17,7 +17,7 @@ fn world() -> World {
 }
 
 impl World {
-    fn group(&self, least: u32, has_started: bool) {
+    pub(super) fn group(&self, least: u32, has_started: bool) {
         let mut group = json!({"metadata": {"namespace": "ns", "name": "g", "uid": "g"},
             "spec": {"schedulingPolicy": {"gang": {"minCount": least}}}});
         if has_started {
@@ -27,7 +27,7 @@ impl World {
         self.sources.of::<PodGroup>().apply(serde_json::from_value(group).expect("a group"));
     }
 
-    fn member(&self, name: &str, node: Option<&str>, priority: i32) {
+    pub(super) fn member(&self, name: &str, node: Option<&str>, priority: i32) {
         let container = json!({"name": "a", "resources": {"requests": {"cpu": "1"}}});
         let spec = json!({"containers": [container], "priority": priority, "nodeName": node, "schedulingGroup": {"podGroupName": "g"}});
         let pod = json!({"metadata": {"namespace": "ns", "name": name, "uid": name}, "spec": spec});

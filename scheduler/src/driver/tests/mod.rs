@@ -2,6 +2,7 @@
 
 mod extenders;
 mod gangs;
+mod panics;
 
 use std::time::Duration;
 
