@@ -1,17 +1,37 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use pintle_base::clock::Instant;
+use pintle_client::Recorder;
 
 use crate::garbage_collector::graph::{Graph, Verdict};
+use crate::garbage_collector::{self, Departures};
+use crate::node_lifecycle::plan::Memory;
 use crate::node_lifecycle::zones::{Turn, Zones};
+use crate::runtime::Lead;
+
+/// Collects garbage for one term without recording Events, and reports deletions to `departures`. Does not return.
+pub async fn run_garbage_collector(lead: Lead, departures: Departures) {
+    garbage_collector::collect(lead, departures, Recorder::discarding()).await;
+}
 
 impl Graph {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `evaluate`")]
     pub fn judge(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
         self.evaluate(uid, absent)
+    }
+}
+
+impl Memory {
+    /// Returns the start of the toleration period of each of `pods` on node `name`, and forgets its other pods.
+    #[doc(hidden)]
+    pub fn leaving(&mut self, name: &str, pods: &[&str], now: Instant) -> Vec<Instant> {
+        let unlimited: Vec<_> = pods.iter().map(|uid| (*uid, Duration::MAX)).collect();
+        let countdowns = self.count_down(name, &unlimited, now);
+        pods.iter().map(|uid| countdowns[*uid].started).collect()
     }
 }
 

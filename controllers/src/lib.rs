@@ -29,6 +29,7 @@
 //! - Caches are shared by all controllers and the scheduler, and filled on every server; only the leader acts.
 //! - A term begins with caches that know the predecessor's last write; every write of the term carries its fence (I9).
 //! - One key is reconciled by one worker at a time; a failure is retried with backoff; no error is lost silently.
+//! - A panic fails one key. A key waits while an object that it depends on is quarantined by its reflector.
 
 pub mod acme;
 pub mod cluster_dns;
@@ -80,6 +81,11 @@ pub mod volume_protection;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ResourceQuota, Service};
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use k8s_openapi::api::rbac::v1::ClusterRole;
 use pintle_api::tokens::jwt;
 use pintle_base::liveness::LivenessClock;
 use pintle_base::task;
@@ -87,7 +93,7 @@ use pintle_client::{Clients, LeaderGate, LeaderLease, Reflectors};
 use pintle_kinds as _;
 
 pub use keys::KeyUpdates;
-use runtime::{Context, Runtime};
+use runtime::{Context, Runtime, dependencies};
 
 /// Settings of the controllers.
 pub struct Options {
@@ -125,41 +131,49 @@ pub fn start(
     liveness: LivenessClock,
     group: &task::Group,
 ) -> KeyUpdates {
-    let context = Context::new(clients, reflectors, group.child("controllers"));
+    let context = Context::new(clients, reflectors.clone(), group.essential_child("controllers"));
     let lease = LeaderLease::new("kube-controller-manager", &options.server);
     let mut runtime = Runtime::new(context.clone(), lease);
     runtime.add(replicaset::controller(&context));
     runtime.add(replicationcontroller::controller(&context));
     runtime.add(deployment::Deployments::new(&context));
     runtime.add(job::Jobs::new(&context));
-    runtime.add(job::Orphans::new(&context));
-    runtime.add(cronjob::CronJobs::new(&context));
-    runtime.add(ttl_after_finished::EndedJobs::new(&context));
+    runtime.register(job::Orphans::new(&context)).keyed_by(reflectors.of::<Pod>()).waits_for(dependencies::any("Job"));
+    runtime.register(cronjob::CronJobs::new(&context)).keyed_by(reflectors.of::<CronJob>());
+    runtime.register(ttl_after_finished::EndedJobs::new(&context)).keyed_by(reflectors.of::<Job>());
     runtime.add(statefulset::StatefulSets::new(&context));
     runtime.add(daemonset::DaemonSets::new(&context));
     let members = endpoints::Members::new(&context);
     runtime.add(endpoints::EndpointsOf::new(&context, members.clone()));
     runtime.add(disruption::Disruptions::new(&context, members.clone()));
-    runtime.add(disruption::StaleTargets::new(&context));
-    runtime.add(podautoscaler::Autoscalers::new(&context));
+    runtime.register(disruption::StaleTargets::new(&context)).keyed_by(reflectors.of::<Pod>());
+    runtime.register(podautoscaler::Autoscalers::new(&context)).keyed_by(reflectors.of::<HorizontalPodAutoscaler>());
     runtime.add(endpointslice::EndpointSlices::new(&context, members));
     runtime.add(endpointslicemirroring::Mirrors::new(&context));
-    runtime.add(network_policies::NetworkPolicies::new(&context));
-    runtime.add(ingresses::IngressService::new(&context));
+    runtime
+        .register(network_policies::NetworkPolicies::new(&context))
+        .keyed_by(reflectors.of::<Namespace>())
+        .waits_for(dependencies::policy_of_namespace);
+    runtime.register(ingresses::IngressService::new(&context)).keyed_by(reflectors.of::<Service>());
     runtime.add(ingresses::Addresses::new(&context));
-    runtime.add(ingresses::IngressEndpoints::new(&context));
+    runtime.register(ingresses::IngressEndpoints::new(&context)).keyed_by(reflectors.of::<Service>());
     let gateways = Arc::new(gateways::Gateways::new(&context));
     let orders = Arc::new(acme::Orders::new(&context, options.acme, gateways.served()));
     runtime.add_loop("acme", move |lead| Arc::clone(&orders).run(lead));
     runtime.add_loop("gateways", move |lead| Arc::clone(&gateways).run(lead));
     if let Some(source) = options.balancers {
-        runtime.add(load_balancer::LoadBalancers::new(&context, source));
+        runtime
+            .register(load_balancer::LoadBalancers::new(&context, source))
+            .keyed_by(reflectors.of::<Service>())
+            .waits_for(dependencies::holder_of_address(&reflectors));
     }
-    runtime.add(node_ipam::NodeIpam::new(&context, options.pod_network));
-    runtime.add(node_lifecycle::NodeLifecycle::new(&context, options.node_grace).with_clock(liveness));
+    runtime
+        .register(node_ipam::NodeIpam::new(&context, options.pod_network))
+        .waits_for(dependencies::node_with_unknown_cidr(&reflectors));
+    node_lifecycle::NodeLifecycle::new(&context, options.node_grace).with_clock(liveness).add_to(&mut runtime);
     runtime.add(serviceaccount::ServiceAccounts::new(&context));
-    runtime.add(clusterroleaggregation::AggregatedRoles::new(&context));
-    runtime.add(servicecidrs::ServiceRanges::new(&context));
+    runtime.register(clusterroleaggregation::AggregatedRoles::new(&context)).keyed_by(reflectors.of::<ClusterRole>());
+    runtime.register(servicecidrs::ServiceRanges::new(&context)).keyed_by(reflectors.of::<ServiceCIDR>());
     let certificate = &options.authority.certificate;
     let root_ca = root_ca::RootCa::new(&context, certificate.clone());
     let bundle = trust_bundle::ServingBundle::new(&context, root_ca.certificate.clone());
@@ -174,30 +188,39 @@ pub fn start(
     runtime.add(bundle);
     runtime.add(pod_certificate_cleaner::PodCertificateCleaner::new(&context));
     runtime.add(storage_migration::Migrations::new(&context));
-    runtime.add(tokens);
+    runtime.register(tokens).waits_for(dependencies::any("ServiceAccount"));
     runtime.add(token_cleaner::TokenCleaner::new(&context));
     runtime.add(requests);
-    runtime.add(cluster_dns::ClusterDns::new(&context, options.cluster_dns.to_string()));
-    runtime.add(namespace::Namespaces::new(&context));
-    runtime.add(persistent_volumes::Claims::new(&context));
+    runtime
+        .register(cluster_dns::ClusterDns::new(&context, options.cluster_dns.to_string()))
+        .keyed_by(reflectors.of::<Service>());
+    runtime.register(namespace::Namespaces::new(&context)).keyed_by(reflectors.of::<Namespace>());
+    runtime.register(persistent_volumes::Claims::new(&context)).waits_for(dependencies::volume_of_claim(&reflectors));
     runtime.add(persistent_volumes::Volumes::new(&context));
     runtime.add(persistent_volumes::local::Provisioner::new(&context));
     runtime.add(persistent_volumes::local::Remover::new(&context));
-    runtime.add(persistent_volumes::ephemeral::EphemeralClaims::new(&context));
-    runtime.add(resource_claim::Templates::new(&context));
-    runtime.add(resource_claim::Reservations::new(&context));
+    runtime.register(persistent_volumes::ephemeral::EphemeralClaims::new(&context)).keyed_by(reflectors.of::<Pod>());
+    runtime.register(resource_claim::Templates::new(&context)).keyed_by(reflectors.of::<Pod>());
+    runtime.register(resource_claim::Reservations::new(&context)).waits_for(dependencies::user_of_claim);
     let devices = Arc::new(device_taints::Caches::new(&context));
     runtime.add(device_taints::Evictions::new(&context, Arc::clone(&devices)));
     runtime.add(device_taints::RuleStatus::new(devices));
-    runtime.add(volume_attachments::Attachments::new(&context));
-    runtime.add(volume_attachments::AttachedVolumes::new(&context));
-    runtime.add(volume_protection::Claims::new(&context));
+    runtime
+        .register(volume_attachments::Attachments::new(&context))
+        .waits_for(dependencies::user_of_volume(&reflectors));
+    runtime.register(volume_attachments::AttachedVolumes::new(&context)).keyed_by(reflectors.of::<Node>());
+    runtime.register(volume_protection::Claims::new(&context)).waits_for(dependencies::user_of_claim);
     runtime.add(volume_protection::UnusedClaims::new(&context));
     runtime.add(volume_protection::Volumes::new(&context));
     runtime.add(volume_protection::Classes::new(&context));
     let departures = garbage_collector::Departures::default();
-    runtime.add(resource_quota::ResourceQuotas::new(&context, departures.clone()));
-    runtime.add_loop("garbage-collector", move |lead| garbage_collector::run(lead, departures.clone()));
+    runtime
+        .register(resource_quota::ResourceQuotas::new(&context, departures.clone()))
+        .keyed_by(reflectors.of::<ResourceQuota>());
+    let recorder = context.recorder("garbage-collector-controller");
+    runtime.add_loop("garbage-collector", move |lead| {
+        garbage_collector::collect(lead, departures.clone(), recorder.clone())
+    });
     let pods = Arc::new(pod_gc::PodGc::new(&context));
     runtime.add_loop("pod-garbage-collector", move |lead| Arc::clone(&pods).run(lead));
     runtime.start(gate);

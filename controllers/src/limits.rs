@@ -48,6 +48,11 @@ pub const SLICE_ENDPOINTS: usize = 100;
 pub const COLLECT_RETRIES: usize = 5;
 /// Timeout for collecting one object: objects of aggregated APIs are deleted by servers that may hang.
 pub const COLLECT_TIME: Duration = Duration::from_secs(10);
+/// Retries after which the garbage collector logs that it cannot look up an owner: about 40 s, enough to discover a
+/// new kind.
+pub(crate) const OWNER_QUIET_RETRIES: u32 = 13;
+/// Owners deleted with the orphan policy that the garbage collector remembers, for dependents that it sees late.
+pub(crate) const ORPHANED_OWNERS: usize = 50_000;
 
 /// Period of the pod garbage collector, and how long a node must be missing before its pods are deleted. Upstream's
 /// values.
@@ -120,6 +125,12 @@ pub const TOKEN_RECHECK: Duration = Duration::from_secs(3600);
 /// Upper bound on the duration of a node's Lease. Agents write 40 seconds, and a wrong value must not keep pods on a
 /// dead node.
 pub const MAX_LEASE_DURATION: Duration = Duration::from_secs(60);
+
+/// Pods of lost or tainted nodes that are written concurrently. Each write may wait for a webhook that ran on such a
+/// node.
+pub(crate) const NODE_POD_WRITES: usize = 32;
+/// Longest backoff of a failed write to such a node or pod. Services send traffic to the pod meanwhile.
+pub(crate) const NODE_RETRY: Duration = Duration::from_secs(30);
 
 /// Time between evictions from two unhealthy nodes of a zone (upstream's 0.1 nodes a second). The other nodes must
 /// absorb the pods, and a control plane fault does little harm before somebody notices it.

@@ -9,16 +9,17 @@
 use std::time::Duration;
 
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
-use kube::core::GroupVersionKind;
+use kube::core::{GroupVersionKind, PartialObjectMeta};
 use kube::discovery::ApiResource;
 use kube::{Api, ResourceExt};
+use pintle_client::json::Lenient;
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
 use pintle_rules::promoted::StorageVersionMigration;
 use serde_json::{Value, json};
 
 use crate::runtime::{
-    Context, Controller, Intake, Kinds, Lead, Outcome, ReconcileError, api, is_not_found, message, pods,
+    Context, Controller, Intake, Kinds, Lead, Outcome, ReconcileError, api, is_not_found, message, path_segment, pods,
 };
 
 /// How long a migration waits for its resource, whose CRD may have been applied together with it.
@@ -110,11 +111,11 @@ fn is_final(error: &kube::Error) -> bool {
 
 /// Patches every object. Returns the reason if the API server refuses one, which a retry would not change.
 async fn rewrite_all(resource: &ApiResource, lead: &Lead) -> Result<Option<String>, ReconcileError> {
-    let all: Api<DynamicObject> = Api::all_with(lead.client.clone(), resource);
+    let all: Api<Lenient<PartialObjectMeta>> = Api::all_with(lead.client.clone(), resource);
     // All names are listed first, because a continue token would expire during the patches.
     let (mut objects, mut params) = (Vec::new(), ListParams::default().limit(PAGE));
     loop {
-        let page = all.list_metadata(&params).await.map_err(api("list the objects to migrate"))?;
+        let page = all.list(&params).await.map_err(api("list the objects to migrate"))?;
         objects.extend(page.items.iter().map(|object| (object.namespace(), object.name_any())));
         params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
         if params.continue_token.is_none() {
@@ -124,7 +125,7 @@ async fn rewrite_all(resource: &ApiResource, lead: &Lead) -> Result<Option<Strin
     for (namespace, name) in objects {
         let scoped =
             namespace.map_or_else(|| all.clone(), |at| Api::namespaced_with(lead.client.clone(), &at, resource));
-        match scoped.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(json!({}))).await {
+        match scoped.patch(&path_segment(&name), &PatchParams::default(), &Patch::Merge(json!({}))).await {
             Err(error) if is_not_found(&error) => (),
             Err(error) if is_final(&error) => return Ok(Some(format!("cannot rewrite {name}: {}", message(&error)))),
             Err(error) => return Err(api(format!("rewrite {name}"))(error)),
@@ -157,5 +158,23 @@ async fn report(
     match stored.patch_status(&migration.name_any(), &PatchParams::default(), &patch).await {
         Err(error) if !is_not_found(&error) => Err(api("write the status of a migration")(error)),
         _ => Ok(Outcome::Done),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fake_api::FakeApi;
+
+    #[tokio::test]
+    async fn an_object_with_undecodable_metadata_is_migrated() {
+        let api = FakeApi::new(|request, _| {
+            let old = json!({"metadata": {"name": "old", "creationTimestamp": "-001-12-31T23:00:00Z"}});
+            (200, if request.starts_with("GET") { json!({"items": [old, {"metadata": {"name": "new"}}]}) } else { old })
+        });
+        let nodes = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Node"));
+
+        assert_eq!(rewrite_all(&nodes, &api.lead).await.expect("migrated"), None);
+        assert_eq!(api.take_writes(), ["PATCH /api/v1/nodes/old", "PATCH /api/v1/nodes/new"]);
     }
 }

@@ -60,11 +60,12 @@ impl Controller for ServingBundle {
             }
             _ => (),
         }
+
+        let mut result = Ok(());
         for old in self.bundles.list().iter().filter(|bundle| bundle.name_any() != name) {
-            delete_same(&stored, &old.metadata, DeleteParams::default())
-                .await
-                .map_err(api("delete an old trust bundle"))?;
+            let deleted = delete_same(&stored, &old.metadata, DeleteParams::default()).await;
+            result = result.and(deleted.map(drop).map_err(api("delete an old trust bundle")));
         }
-        Ok(Outcome::Done)
+        result.map(|()| Outcome::Done)
     }
 }

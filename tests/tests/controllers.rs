@@ -1,5 +1,5 @@
 //! Controllers and volume sources that need only the API and one node: trust bundles, pod certificates, storage version
-//! migration, device taints and the `Unused` condition of PVCs.
+//! migration, garbage collection, device taints and the `Unused` condition of PVCs.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,6 +21,7 @@ fn controllers_act_on_a_real_node() {
     let cluster = Cluster::up("controllers", &["--port", "0", "--servers", "1", "--agents", "1"]);
     a_pod_gets_its_certificate_and_trust_anchors(&cluster);
     a_migration_rewrites_custom_resources(&cluster);
+    dependents_survive_a_crd_upgrade_until_their_owner_is_deleted(&cluster);
     a_device_taint_rule_evicts_a_pod(&cluster);
     a_claim_says_when_it_is_unused(&cluster);
 }
@@ -161,6 +162,56 @@ fn a_migration_rewrites_custom_resources(cluster: &Cluster) {
     wait(cluster, "storageversionmigration/things", "condition=Succeeded");
     assert!(stored().contains(r#""apiVersion":"example.com/v2""#), "{}", stored());
     assert_eq!(stored_versions(), json!(["v2"]));
+}
+
+fn dependents_survive_a_crd_upgrade_until_their_owner_is_deleted(cluster: &Cluster) {
+    let serve_only = |version: &str| {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let versions = ["v1", "v2"]
+            .map(|name| json!({"name": name, "served": name == version, "storage": name == version, "schema": schema}));
+        let names = json!({"plural": "shops", "kind": "Shop"});
+        let spec = json!({"group": "example.org", "scope": "Namespaced", "names": names, "versions": versions});
+        apply(cluster, ("apiextensions.k8s.io/v1", "CustomResourceDefinition", "shops.example.org"), spec);
+        wait(cluster, "crd/shops.example.org", "condition=Established");
+    };
+    let create_dependent = |kind: &str, name: &str, version: &str, uid: &Value| {
+        let owner = json!({"apiVersion": format!("example.org/{version}"), "kind": "Shop", "name": name, "uid": uid});
+        let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "ownerReferences": [owner]}});
+        cluster.kubectl_with(&["create", "-f", "-"], &object.to_string()).ok();
+    };
+    // Only a collector that watches Shops in this version finds the garbage among them. It may list the first one.
+    let wait_for_collector = |version: &str| {
+        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "missing", "uid": "missing"});
+        let metadata = json!({"name": "garbage", "ownerReferences": [owner]});
+        let garbage = json!({"apiVersion": format!("example.org/{version}"), "kind": "Shop", "metadata": metadata});
+        let shops = format!("/apis/example.org/{version}/namespaces/default/shops");
+        for _ in 0..2 {
+            cluster.kubectl_with(&["create", "--raw", &shops, "-f", "-"], &garbage.to_string()).ok();
+            cluster.until("the garbage is collected", 60, || {
+                let list = cluster.kubectl(&["get", "--raw", &shops]).ok();
+                (!list.contains("garbage")).then_some(())
+            });
+        }
+    };
+    let is_intact = |object: &str| read(cluster, object)["metadata"]["deletionTimestamp"].is_null();
+
+    serve_only("v1");
+    apply(cluster, ("example.org/v1", "Shop", "books"), json!({}));
+    let uid = read(cluster, "shops.example.org/books")["metadata"]["uid"].take();
+    create_dependent("ConfigMap", "books", "v1", &uid);
+    create_dependent("Namespace", "books", "v1", &uid);
+    wait_for_collector("v1");
+
+    serve_only("v2");
+    wait_for_collector("v2");
+    assert!(is_intact("configmap/books"));
+
+    cluster.kubectl(&["delete", "crd/shops.example.org"]).ok();
+    wait(cluster, "configmap/books", "delete");
+    assert!(is_intact("namespace/books"), "a namespaced owner cannot own a Namespace");
+    cluster.until("the Event of the invalid reference", 60, || {
+        cluster.kubectl(&["events", "--all-namespaces"]).ok().contains("OwnerRefInvalidNamespace").then_some(())
+    });
 }
 
 fn a_device_taint_rule_evicts_a_pod(cluster: &Cluster) {

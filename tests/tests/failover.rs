@@ -110,3 +110,35 @@ fn followed(child: Child) {
     let lists = about.filter(|line| line.contains("sendInitialEvents=true") || !line.contains("watch=true"));
     assert_eq!(lists.count(), 1, "one list, the watch goes on: {said}");
 }
+
+#[test]
+fn extreme_objects_stop_neither_the_leader_nor_its_successor() {
+    let cluster = Cluster::up("extremes", &["--port", "0", "--runtime", "simulated", "--agents", "1"]);
+    let kubectl = |line: &str| cluster.kubectl(&line.split(' ').collect::<Vec<_>>()).ok();
+    let image = "--image=pintle.local/busybox:1";
+
+    kubectl(&format!("create job patient {image}"));
+    kubectl(r#"patch job patient -p {"spec":{"activeDeadlineSeconds":9223372036854775807}}"#);
+    let without_time = r#"{"status":{"conditions":[{"type":"Ready","status":"True","reason":"Up"}]}}"#;
+    for name in ["kept", "deleted"] {
+        kubectl(&format!("create service clusterip {name} --tcp=80"));
+        kubectl(&format!("patch service {name} --subresource=status -p {without_time}"));
+    }
+    kubectl("delete service deleted");
+    kubectl(r#"patch service kept -p {"spec":{"selector":{"app":"web"}}}"#);
+    kubectl(&format!("create deployment web {image} -- sleep 3600"));
+
+    let has_endpoints = |count: usize| {
+        let nodes = "-o=jsonpath={.items[*].endpoints[*].nodeName}";
+        let nodes = kubectl(&format!("get endpointslices -l kubernetes.io/service-name=kept {nodes}"));
+        (nodes.split_whitespace().count() == count).then_some(())
+    };
+    cluster.until("the Service follows its new selector", 60, || has_endpoints(1));
+
+    let leader = cluster.leader();
+    cluster.pintle(&["cluster", "kill", &leader]).ok();
+    cluster.pintle(&["cluster", "start", &leader]).ok();
+    kubectl("scale deployment web --replicas=2");
+    cluster.until("the next leader creates and schedules a pod", 60, || has_endpoints(2));
+    assert_eq!(kubectl("get events --field-selector=reason=InternalError -o=name").trim(), "");
+}

@@ -10,6 +10,7 @@ use http::header::{HOST, RETRY_AFTER};
 use http::{Request, StatusCode, Uri, response};
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use pintle_api::codec::parse_untrusted;
 use pintle_base::clock;
 use pintle_wire::http1;
 use serde_json::Value;
@@ -61,15 +62,16 @@ fn vetted(mut parts: response::Parts, body: Bytes) -> Result<BytesResponse, Fail
         parts.headers.insert(RETRY_AFTER, u32::MAX.into());
     }
     if let (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, Some(seconds)) = (parts.status, seconds) {
-        let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let problem = parse_untrusted(&body).unwrap_or_default();
         let detail = problem["detail"].as_str().unwrap_or(parts.status.as_str()).to_owned();
         return Err(Box::new(RateLimited { retry_after: Duration::from_secs(seconds), detail }));
     }
-    match serde_json::from_slice(&body) {
+    match parse_untrusted(&body) {
         Ok(Value::Array(_)) => Err("the response is not a JSON object".into()),
         Ok(object) if object["newNonce"].as_str().is_some_and(|url| url.parse::<Uri>().is_err()) => {
             Err("newNonce is not a URL".into())
         }
+        Err(error) if error.is_data() => Err(Box::new(error)),
         _ => Ok(BytesResponse { parts, body: Box::new(body) }),
     }
 }

@@ -10,6 +10,8 @@ mod budget;
 mod https;
 mod order;
 mod plan;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,16 +22,20 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
+use pintle_base::task::{self, Panic};
+use pintle_client::failures::Failure;
 use pintle_client::{Key, Recorder, SharedReflector, ingresses};
 use pintle_rules::gateways::api::Gateway;
 use tokio::sync::watch;
 
 use crate::limits;
 use crate::load_balancer::plan::ingress as addresses;
-use crate::runtime::{Context, Lead};
+use crate::runtime::{Context, Lead, isolate};
 use budget::Budget;
 use order::{OrderError, Orderer};
 use plan::{Site, WantedCertificate};
+
+const COMPONENT: &str = "acme";
 
 /// The ACME server that issues certificates.
 #[derive(Clone)]
@@ -60,6 +66,8 @@ struct Attempts {
     not_before: Option<Instant>,
     /// The last problem that was reported in an Event.
     reported: Option<String>,
+    /// Set if the last order panicked.
+    panicked: Option<Failure>,
 }
 
 impl Orders {
@@ -70,7 +78,7 @@ impl Orders {
     ) -> Self {
         let all = &context.reflectors;
         let (ingresses, classes, services, secrets) = (all.of(), all.of(), all.of(), all.of());
-        Self { authority, ingresses, classes, gateways, services, secrets, recorder: context.recorder("acme") }
+        Self { authority, ingresses, classes, gateways, services, secrets, recorder: context.recorder(COMPONENT) }
     }
 
     /// Runs for one term; does not return.
@@ -82,9 +90,12 @@ impl Orders {
             (self.ingresses.changes(), self.classes.changes(), self.services.changes(), self.secrets.changes());
         let mut gateways = self.gateways.clone();
         let (mut attempts, mut budget, mut orders) = (BTreeMap::new(), Budget::default(), FuturesUnordered::new());
+        let mut _failures = Vec::new();
         loop {
-            for wanted in self.due(authority, &mut attempts, &mut budget, limits::ACME_ORDERS - orders.len()) {
-                orders.push(async move { (orderer.fulfil(&wanted).await, wanted) });
+            let (due, failed) = self.due(authority, &mut attempts, &mut budget, limits::ACME_ORDERS - orders.len());
+            _failures = failed;
+            for wanted in due {
+                orders.push(async move { (task::catch_async(orderer.fulfil(&wanted)).await, wanted) });
             }
             let waits = attempts.values().filter_map(|one| one.not_before).filter(|at| *at > clock::now());
             let look = waits.fold(clock::now() + limits::ACME_RECHECK, Instant::min);
@@ -106,21 +117,22 @@ impl Orders {
         }
     }
 
-    /// Returns at most `free_slots` certificates to order now, and marks them as in progress.
+    /// Returns at most `free_slots` certificates to order now, and marks them as in progress. Also returns the
+    /// objects that caused a panic.
     fn due(
         &self,
         authority: &Authority,
         attempts: &mut BTreeMap<Key, Attempts>,
         budget: &mut Budget,
         free_slots: usize,
-    ) -> Vec<WantedCertificate> {
+    ) -> (Vec<WantedCertificate>, Vec<Failure>) {
         // The owner of a host cannot be determined without the Gateways.
-        let Some(gateways) = self.gateways.borrow().clone() else { return Vec::new() };
+        let Some(gateways) = self.gateways.borrow().clone() else { return Default::default() };
         let mut served = self.ingresses.list();
         served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
         let sites =
             served.iter().map(|one| Site::of_ingress(one)).chain(gateways.iter().map(|one| Site::of_gateway(one)));
-        let wishes = plan::wishes(sites.collect());
+        let (wishes, mut failures) = isolated_wishes(&sites.collect::<Vec<_>>());
         attempts.retain(|secret, tried| tried.is_under_way || wishes.contains_key(secret));
         let mut due = Vec::new();
         for (secret, wanted) in wishes {
@@ -131,12 +143,18 @@ impl Orders {
             if tried.is_under_way || tried.not_before.is_some_and(|at| at > clock::now()) {
                 continue;
             }
-            let is_due = plan::is_due(
-                &wanted,
-                self.secrets.get(&wanted.secret).as_deref(),
-                &authority.directory.to_string(),
-                clock::unix_seconds(),
-            );
+
+            let secret = self.secrets.get(&wanted.secret);
+            let directory = authority.directory.to_string();
+            let is_due = task::catch(|| plan::is_due(&wanted, secret.as_deref(), &directory, clock::unix_seconds()));
+            let is_due = is_due.unwrap_or_else(|panic| {
+                failures.push(Failure::panicked(COMPONENT, wanted.owner.clone(), &panic));
+                Ok(false)
+            });
+            if is_due != Ok(true) {
+                tried.panicked = None;
+            }
+
             let is_reached =
                 wanted.services.keys().filter_map(|key| self.services.get(key)).any(|one| !addresses(&one).is_empty());
             let starts = is_due.and_then(|is_due| match is_due && is_reached && due.len() < free_slots {
@@ -159,11 +177,14 @@ impl Orders {
                 _ => (),
             }
         }
-        due
+        (due, failures)
     }
 
     /// Reports the result of an order and schedules the next attempt.
-    fn note(&self, wanted: &WantedCertificate, ended: Result<(), OrderError>, tried: &mut Attempts) {
+    fn note(&self, wanted: &WantedCertificate, ended: Result<Result<(), OrderError>, Panic>, tried: &mut Attempts) {
+        tried.panicked = ended.as_ref().err().map(|panic| Failure::panicked(COMPONENT, wanted.owner.clone(), panic));
+        let ended = ended.unwrap_or_else(|_| Err(OrderError::Other("the order panicked".to_owned())));
+
         let pause = match ended {
             Ok(()) => {
                 tried.failures = 0;
@@ -189,4 +210,17 @@ impl Orders {
         };
         (tried.is_under_way, tried.not_before) = (false, Some(clock::now() + pause));
     }
+}
+
+/// As [`plan::wishes`]. A site that causes a panic gets no certificates, but keeps its hosts from other namespaces.
+fn isolated_wishes(sites: &[Site<'_>]) -> (BTreeMap<Key, WantedCertificate>, Vec<Failure>) {
+    let indexes: Vec<usize> = (0..sites.len()).collect();
+    let (wishes, failed) = isolate(&indexes, |kept| {
+        let site = |at: &usize| {
+            if kept.binary_search(at).is_ok() { sites[*at].clone() } else { sites[*at].without_certificates() }
+        };
+        plan::wishes(indexes.iter().map(site).collect())
+    });
+    let failures = failed.iter().map(|(at, panic)| Failure::panicked(COMPONENT, sites[*at].owner.clone(), panic));
+    (wishes, failures.collect())
 }

@@ -93,7 +93,13 @@ impl<'a> Orderer<'a> {
         if !responses.is_empty() {
             self.publish(wanted, &responses).await?;
             clock::sleep(limits::ACME_SPREAD).await;
-            challenges(&mut order, true).await?;
+            match challenges(&mut order, true).await {
+                // A quick CA reports a failed validation in its response to the challenge.
+                Err(error @ OrderError::Authority(instant_acme::Error::Api(_))) => {
+                    return Err(unproven(&mut order).await.map_or(error, OrderError::Other));
+                }
+                result => drop(result?),
+            }
         }
         let polled = order.poll_ready(&POLLING).await;
         if !matches!(polled, Ok(OrderStatus::Ready)) {

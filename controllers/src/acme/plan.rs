@@ -25,9 +25,10 @@ const WANTED: &str = "kubernetes.io/tls-acme";
 pub const ISSUER: &str = "pintle.io/acme-directory";
 
 /// The parts of an Ingress or Gateway that certificates depend on.
+#[derive(Clone)]
 pub struct Site<'a> {
     meta: &'a ObjectMeta,
-    owner: ObjectReference,
+    pub owner: ObjectReference,
     service: Key,
     hosts: Vec<&'a String>,
     /// Names of Secrets of its own namespace, each with the hosts that it is for.
@@ -45,6 +46,11 @@ impl<'a> Site<'a> {
             .chain(certificates.iter().flat_map(|(_, hosts)| *hosts))
             .collect();
         Self { meta: &ingress.metadata, owner: reference(ingress), service: ingresses::service(), hosts, certificates }
+    }
+
+    /// The site as the owner of its hosts only.
+    pub fn without_certificates(&self) -> Self {
+        Self { certificates: Vec::new(), ..self.clone() }
     }
 
     pub fn of_gateway(gateway: &'a Gateway) -> Self {

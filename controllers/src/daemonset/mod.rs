@@ -99,9 +99,7 @@ impl DaemonSets {
         self.publish(key, set, DaemonSetStatus { collision_count: Some(collisions), ..status }, lead).await?;
         result.map_err(Failure::into_error)?;
         if may_act {
-            for revision in expired(spec, &revisions, &own) {
-                history::delete(&revision, lead).await?;
-            }
+            history::delete_all(&expired(spec, &revisions, &own), lead).await?;
         }
         let later = pods::next_available(&own, set.min_ready_seconds(), now);
         Ok([later, again].into_iter().flatten().min().map_or(Outcome::Done, Outcome::After))

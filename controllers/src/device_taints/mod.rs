@@ -151,12 +151,15 @@ impl Controller for Evictions {
         if !left.is_zero() {
             return Ok(Outcome::After(left));
         }
+
+        let mut result = Ok(());
         for pod in self.caches.users(&claim) {
             self.recorder.normal(reference(&*pod), "DeviceTaintManagerEviction", "Marking for deletion");
             let message = "Device Taint manager: deleting due to NoExecute taint";
-            evict(&pod, "DeletionByDeviceTaintManager", message, lead).await?;
+            let evicted = evict(&pod, "DeletionByDeviceTaintManager", message, lead).await;
+            result = result.and(evicted);
         }
-        Ok(Outcome::Done)
+        result.map(|()| Outcome::Done)
     }
 }
 
@@ -210,5 +213,36 @@ impl Controller for RuleStatus {
             Err(error) if !is_not_found(&error) => Err(api("write the status of a DeviceTaintRule")(error)),
             _ => Ok(Outcome::Done),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, failure, ok};
+
+    #[tokio::test]
+    async fn denied_eviction_does_not_block_the_other_users_of_a_claim() {
+        let context = fake_api::context();
+        let caches = Arc::new(Caches::new(&context));
+        let consumers = ["denied", "other"].map(|name| {
+            let pod = json!({"metadata": {"namespace": "ns", "name": name, "uid": name}, "spec": {"nodeName": "n"}});
+            caches.pods.apply(from_value(pod).expect("a pod"));
+            json!({"resource": "pods", "name": name, "uid": name})
+        });
+        let allocation = json!({"devices": {"results": [{"driver": "gpu", "pool": "p", "device": "d"}]}});
+        let claim = json!({"metadata": {"namespace": "ns", "name": "c"},
+            "status": {"allocation": allocation, "reservedFor": consumers}});
+        caches.claims.apply(from_value(claim).expect("a claim"));
+        let taint = json!({"key": "hot", "effect": "NoExecute", "timeAdded": "2001-01-01T00:00:00Z"});
+        let slice = json!({"metadata": {"name": "s"},
+            "spec": {"driver": "gpu", "pool": {"name": "p"}, "devices": [{"name": "d", "taints": [taint]}]}});
+        caches.slices.apply(from_value(slice).expect("a slice"));
+        let api = FakeApi::new(|request, _| if request.contains("/denied") { failure(403, "Forbidden") } else { ok() });
+
+        assert!(Evictions::new(&context, caches).reconcile(&Key::new("ns", "c"), &api.lead).await.is_err());
+        assert!(api.take_writes().contains(&"DELETE /api/v1/namespaces/ns/pods/other".to_owned()));
     }
 }

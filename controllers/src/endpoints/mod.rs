@@ -15,7 +15,7 @@ use pintle_client::{Key, SharedReflector};
 pub use members::Members;
 
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_not_found, is_terminating,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_terminating,
 };
 
 pub struct EndpointsOf {
@@ -49,10 +49,12 @@ impl Controller for EndpointsOf {
         let Some(service) = self.services.get(key) else {
             // User-created Endpoints may have no Service either, so delete only those with this controller's
             // `managed-by` label.
-            if old.is_some_and(|old| is_ours(&old)) {
-                match stored.delete(&key.name, &DeleteParams::default()).await {
-                    Err(error) if !is_not_found(&error) => return Err(api("delete endpoints")(error)),
-                    _ => (),
+            if let Some(old) = old.filter(|old| is_ours(old)) {
+                let services: Api<Service> = Api::namespaced(lead.client.clone(), &key.namespace);
+                if services.get_opt(&key.name).await.map_err(api("read the Service"))?.is_none() {
+                    delete_same(&stored, &old.metadata, DeleteParams::default())
+                        .await
+                        .map_err(api("delete endpoints"))?;
                 }
             }
             return Ok(Outcome::Done);
@@ -85,4 +87,26 @@ const MANAGER: &str = "endpoint-controller";
 fn is_ours(endpoints: &Endpoints) -> bool {
     let labels = endpoints.metadata.labels.as_ref();
     labels.and_then(|labels| labels.get(MANAGED_BY)).is_some_and(|manager| manager == MANAGER)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, not_found, ok};
+
+    #[tokio::test]
+    async fn endpoints_are_deleted_only_if_the_api_lacks_the_service() {
+        let context = fake_api::context();
+        let controller = EndpointsOf::new(&context, Members::new(&context));
+        let endpoints = json!({"metadata": {"namespace": "ns", "name": "web", "labels": {MANAGED_BY: MANAGER}}});
+        controller.endpoints.apply(serde_json::from_value(endpoints).expect("Endpoints"));
+
+        for (service, deletions) in [(ok(), 0), (not_found("web"), 1)] {
+            let api = FakeApi::new(move |_, _| service.clone());
+            controller.reconcile(&Key::new("ns", "web"), &api.lead).await.expect("reconciled");
+            assert_eq!(api.take_writes().len(), deletions);
+        }
+    }
 }

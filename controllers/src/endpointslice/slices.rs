@@ -72,9 +72,11 @@ impl Slices {
         known.then(|| self.by_name.get(&key.to_string()).iter().map(|slice| (**slice).clone()).collect())
     }
 
-    /// Executes `plan` for `key`.
+    /// Executes `plan` for `key`, and returns the first error. A failed write does not keep dead endpoints in the other
+    /// slices that are updated.
     pub async fn execute(&self, key: &Key, plan: Plan, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let stored: Api<EndpointSlice> = Api::namespaced(lead.client.clone(), &key.namespace);
+        let mut result = Ok(Outcome::Done);
         for slice in plan.create {
             self.expectations.creating(key);
             match stored.create(&PostParams::default(), &slice).await {
@@ -84,7 +86,8 @@ impl Slices {
                     if is_terminating(&error) {
                         return Ok(Outcome::Done); // everything in the namespace is being deleted
                     }
-                    return Err(api("create endpoint slice")(error));
+                    result = Err(api("create endpoint slice")(error));
+                    break;
                 }
             }
         }
@@ -93,17 +96,21 @@ impl Slices {
             match stored.replace(&name, &PostParams::default(), &slice).await {
                 // The cache is behind. Its next event triggers another reconcile.
                 Err(error) if is_conflict(&error) || is_not_found(&error) => (),
-                Err(error) => return Err(api("update endpoint slice")(error)),
+                Err(error) => result = result.and(Err(api("update endpoint slice")(error))),
                 Ok(_) => (),
             }
         }
+        // The endpoints of a slice that is deleted may have moved to one that was not written.
+        result?;
+
+        let mut result = Ok(Outcome::Done);
         for name in plan.delete {
             match stored.delete(&name, &DeleteParams::default()).await {
-                Err(error) if !is_not_found(&error) => return Err(api("delete endpoint slice")(error)),
+                Err(error) if !is_not_found(&error) => result = result.and(Err(api("delete endpoint slice")(error))),
                 _ => (),
             }
         }
-        Ok(Outcome::Done)
+        result
     }
 }
 
@@ -113,4 +120,27 @@ fn served_by(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     (labels.get(MANAGED_BY).map(String::as_str) == Some(manager)).then_some(())?;
     let owner = || controller_of(&slice.metadata).map(|owner| &owner.name);
     Some(Key::new(slice.metadata.namespace.clone()?, labels.get(SERVICE_NAME).or_else(owner)?.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, failure};
+
+    #[tokio::test]
+    async fn failed_write_blocks_only_the_deletions_that_may_depend_on_it() {
+        let api = FakeApi::new(|_, _| failure(403, "Forbidden"));
+        let slices = Slices::new(&fake_api::context(), "test");
+        let methods = async |plan: Plan| {
+            assert!(slices.execute(&Key::new("ns", "web"), plan, &api.lead).await.is_err());
+            api.take_writes().iter().filter_map(|write| write.split(' ').next()).collect::<Vec<_>>().join(" ")
+        };
+        let mut slice = EndpointSlice::default();
+        slice.metadata.name = Some("a".to_owned());
+        let delete = vec!["b".to_owned(), "c".to_owned()];
+
+        let all = Plan { create: vec![slice.clone()], update: vec![slice; 2], delete: delete.clone() };
+        assert_eq!(methods(all).await, "POST PUT PUT");
+        assert_eq!(methods(Plan { delete, ..Plan::default() }).await, "DELETE DELETE");
+    }
 }

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use pintle_client::object::resource_version;
 
+use super::orphaned::OrphanedOwners;
+
 pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
 
@@ -45,6 +47,11 @@ impl Node {
         of(self) == of(other) && self.owners == other.owners && self.finalizers == other.finalizers
     }
 
+    /// False if this object is namespaced and `dependent` is cluster-scoped. Such a reference never deletes anything.
+    fn may_own(&self, dependent: &Self) -> bool {
+        self.namespace.is_empty() || !dependent.namespace.is_empty()
+    }
+
     fn awaits(&self, finalizer: &str) -> bool {
         self.deleting && self.finalizers.iter().any(|name| name == finalizer)
     }
@@ -55,6 +62,9 @@ pub struct Graph {
     nodes: BTreeMap<String, Node>,
     /// Owner's uid to the uids of its dependents; the owner itself may be unknown.
     dependents: BTreeMap<String, BTreeSet<String>>,
+    /// Uids of the owners whose deletion was observed, for as long as they have dependents.
+    deleted: BTreeSet<String>,
+    orphaned: OrphanedOwners,
 }
 
 /// The action to take for one object.
@@ -103,6 +113,8 @@ impl Graph {
         }
         touched.push(uid.to_owned());
         self.nodes.insert(uid.to_owned(), node);
+        self.deleted.remove(uid);
+        self.prune_deleted(&touched);
         touched
     }
 
@@ -110,8 +122,37 @@ impl Graph {
     pub fn remove(&mut self, uid: &str) -> Vec<String> {
         let mut touched = self.unlink(uid);
         self.nodes.remove(uid);
+        self.prune_deleted(&touched);
         touched.extend(self.dependents.get(uid).into_iter().flatten().cloned());
         touched
+    }
+
+    /// Records that the API has reported the object's deletion.
+    pub(super) fn record_deletion(&mut self, uid: &str) {
+        if self.dependents.contains_key(uid) {
+            self.deleted.insert(uid.to_owned());
+        }
+    }
+
+    /// Records that the object's known dependents are orphaned, so that those which appear later are too.
+    pub(super) fn record_orphaning(&mut self, uid: &str) {
+        self.orphaned.insert(uid);
+    }
+
+    pub(super) fn was_deleted(&self, owner: &str) -> bool {
+        self.deleted.contains(owner)
+    }
+
+    fn prune_deleted(&mut self, owners: &[String]) {
+        for owner in owners {
+            if !self.dependents.contains_key(owner) {
+                self.deleted.remove(owner);
+            }
+        }
+    }
+
+    pub(super) fn contains_name(&self, resource: usize, name: &str) -> bool {
+        self.nodes.values().any(|node| node.resource == resource && node.name == name)
     }
 
     fn unlink(&mut self, uid: &str) -> Vec<String> {
@@ -155,7 +196,7 @@ impl Graph {
     pub fn evaluate(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
         let Some(node) = self.nodes.get(uid) else { return Verdict::Nothing };
         if node.awaits(FOREGROUND) {
-            return self.foreground(uid);
+            return self.foreground(uid, node);
         }
         if node.awaits(ORPHAN) {
             let dependents: Vec<String> = self.dependents_of(uid).map(|(uid, _)| uid.to_owned()).collect();
@@ -164,11 +205,17 @@ impl Graph {
         if node.deleting || node.owners.is_empty() {
             return Verdict::Nothing;
         }
+
+        let owners = node.owners.iter().map(|owner| &owner.uid);
+        let orphaned_by: Vec<String> = owners.filter(|owner| self.orphaned.contains(owner)).cloned().collect();
+        if !orphaned_by.is_empty() {
+            return Verdict::Release(orphaned_by);
+        }
         self.by_owners(uid, node, absent)
     }
 
-    fn foreground(&self, uid: &str) -> Verdict {
-        let dependents: Vec<(&str, &Node)> = self.dependents_of(uid).collect();
+    fn foreground(&self, uid: &str, owner: &Node) -> Verdict {
+        let dependents: Vec<(&str, &Node)> = self.dependents_of(uid).filter(|(_, node)| owner.may_own(node)).collect();
         let blocks = |node: &Node| node.owners.iter().any(|o| o.uid == uid && o.block_owner_deletion == Some(true));
         if !dependents.iter().any(|(_, node)| blocks(node)) {
             return Verdict::Finish(FOREGROUND);
@@ -182,7 +229,9 @@ impl Graph {
     }
 
     fn by_owners(&self, uid: &str, node: &Node, absent: &BTreeSet<String>) -> Verdict {
-        let known = |owner: &&OwnerReference| self.nodes.get(&owner.uid).is_some_and(|found| found.name == owner.name);
+        let known = |owner: &&OwnerReference| {
+            self.nodes.get(&owner.uid).is_some_and(|found| found.name == owner.name && found.may_own(node))
+        };
         let (there, others): (Vec<_>, Vec<_>) = node.owners.iter().partition(known);
         let (gone, unknown): (Vec<_>, Vec<_>) = others.into_iter().partition(|owner| absent.contains(&owner.uid));
         if !unknown.is_empty() {
@@ -329,5 +378,17 @@ mod tests {
     fn owners_of_each_other_wait_for_nobody() {
         let graph = graph(&[("a", &["b"], None), ("b", &["a"], None)]);
         check(&graph, "a", &[], Verdict::Nothing);
+    }
+
+    #[test]
+    fn deletion_is_remembered_while_the_owner_has_dependents() {
+        let mut graph = graph(&[("pod", &["rs"], None)]);
+        graph.record_deletion("rs");
+        graph.record_deletion("childless");
+        graph.set("pod", node("pod", &["rs", "other"], None));
+        assert!(graph.was_deleted("rs"));
+
+        graph.remove("pod");
+        assert!(graph.deleted.is_empty());
     }
 }

@@ -1,7 +1,8 @@
 //! Discovers the kinds whose objects can be owned, and watches each. Kinds come and go with CRDs and aggregated API
 //! servers.
 //!
-//! Invariants: a resource keeps its index for the whole term. A group whose discovery fails keeps its watches.
+//! Invariants: a resource keeps its index for the whole term, also when its version changes. A group whose discovery
+//! fails keeps its watches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,8 +24,11 @@ use super::Metadata;
 use crate::limits;
 use crate::runtime::{Kinds, Lead};
 
+pub(super) const CRD_GROUP: &str = "apiextensions.k8s.io";
+pub(super) const CRDS: &str = "customresourcedefinitions";
+
 /// A resource whose objects can be owned, and how to reach them.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(super) struct Resource {
     pub api: ApiResource,
     pub namespaced: bool,
@@ -35,21 +39,29 @@ impl Resource {
     /// may name any.
     pub fn is_of(&self, owner: &OwnerReference) -> bool {
         let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
-        self.api.group == group && self.api.kind == owner.kind
+        // Upstream's RESTMapper also knows each kind in lowercase.
+        self.api.group == group && (self.api.kind == owner.kind || self.api.kind.to_lowercase() == owner.kind)
     }
 
     /// True for CustomResourceDefinitions and APIServices: other kinds come and go with them.
     pub fn defines_kinds(&self) -> bool {
         matches!(
             (self.api.group.as_str(), self.api.plural.as_str()),
-            ("apiextensions.k8s.io", "customresourcedefinitions") | ("apiregistration.k8s.io", "apiservices")
+            (CRD_GROUP, CRDS) | ("apiregistration.k8s.io", "apiservices")
         )
     }
 }
 
 /// All resources there have been in this term, by index.
 #[derive(Debug, Default)]
-pub(super) struct Table(RwLock<Vec<Arc<Resource>>>);
+pub(super) struct Table(RwLock<Vec<Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    /// As it was last discovered.
+    resource: Arc<Resource>,
+    is_served: bool,
+}
 
 impl Table {
     pub fn len(&self) -> usize {
@@ -57,24 +69,42 @@ impl Table {
     }
 
     pub fn get(&self, index: usize) -> Option<Arc<Resource>> {
-        self.0.read().get(index).cloned()
+        self.0.read().get(index).map(|entry| Arc::clone(&entry.resource))
     }
 
-    /// The resource that `owner` is of.
+    pub fn index_of(&self, group: &str, plural: &str) -> Option<usize> {
+        self.0.read().iter().position(|entry| entry.resource.api.group == group && entry.resource.api.plural == plural)
+    }
+
+    pub fn is_served(&self, index: usize) -> bool {
+        self.0.read().get(index).is_some_and(|entry| entry.is_served)
+    }
+
+    /// The resource that `owner` is of. If its kind has moved to another resource, the served one counts.
     pub fn of_owner(&self, owner: &OwnerReference) -> Option<Arc<Resource>> {
-        self.0.read().iter().find(|found| found.is_of(owner)).cloned()
+        let entries = self.0.read();
+        let matching = entries.iter().filter(|entry| entry.resource.is_of(owner));
+        matching.max_by_key(|entry| entry.is_served).map(|entry| Arc::clone(&entry.resource))
     }
 
-    /// The index of `resource`, which is added if it is new.
+    /// Adds or updates a served resource, and returns its index.
     pub fn put(&self, resource: Resource) -> usize {
-        let mut all = self.0.write();
-        let same = |known: &Arc<Resource>| {
-            (&known.api.api_version, &known.api.plural) == (&resource.api.api_version, &resource.api.plural)
-        };
-        all.iter().position(same).unwrap_or_else(|| {
-            all.push(Arc::new(resource));
-            all.len() - 1
-        })
+        let known = self.index_of(&resource.api.group, &resource.api.plural);
+        let entry = Entry { resource: Arc::new(resource), is_served: true };
+
+        let mut entries = self.0.write();
+        if let Some(index) = known {
+            entries[index] = entry;
+            return index;
+        }
+        entries.push(entry);
+        entries.len() - 1
+    }
+
+    fn mark_unserved(&self, index: usize) {
+        if let Some(entry) = self.0.write().get_mut(index) {
+            entry.is_served = false;
+        }
     }
 }
 
@@ -84,7 +114,7 @@ type Stream = BoxStream<'static, (usize, WatchEvent)>;
 
 /// The watches there are, by index of their resource.
 #[derive(Default)]
-pub(super) struct Watches(HashMap<usize, AbortHandle>);
+pub(super) struct Watches(HashMap<usize, (Arc<Resource>, AbortHandle)>);
 
 /// The watches that a new discovery added and removed.
 pub(super) struct Change {
@@ -123,7 +153,7 @@ pub(super) async fn discover(lead: &Lead, redefined: &Notify, found: mpsc::Sende
 }
 
 impl Watches {
-    /// Starts watches for the new ones of `kinds`, and stops those of kinds that are gone.
+    /// Starts watches for the new and changed ones of `kinds`, and stops those of kinds that are gone.
     pub fn renew(&mut self, table: &Table, kinds: &Kinds, lead: &Lead) -> Change {
         let able = kinds.resources.iter().filter(|(resource, able)| {
             // Events own nothing that must be collected in order.
@@ -135,11 +165,16 @@ impl Watches {
             .collect();
         let mut added = Vec::new();
         for index in &served {
-            if let (false, Some(resource)) = (self.0.contains_key(index), table.get(*index)) {
-                let (stream, handle) = abortable(watch(*index, &resource, lead));
-                self.0.insert(*index, handle);
-                added.push(stream.boxed());
+            let Some(resource) = table.get(*index) else { continue };
+            if self.0.get(index).is_some_and(|(watched, _)| *watched == resource) {
+                continue;
             }
+
+            let (stream, handle) = abortable(watch(*index, &resource, lead));
+            if let Some((_, outdated)) = self.0.insert(*index, (resource, handle)) {
+                outdated.abort();
+            }
+            added.push(stream.boxed());
         }
         let silent = |index: &usize| {
             table.get(*index).is_some_and(|resource| {
@@ -150,7 +185,8 @@ impl Watches {
         let gone: Vec<usize> =
             self.0.keys().filter(|index| !served.contains(index) && !silent(index)).copied().collect();
         for index in &gone {
-            if let Some(handle) = self.0.remove(index) {
+            table.mark_unserved(*index);
+            if let Some((_, handle)) = self.0.remove(index) {
                 handle.abort();
             }
         }

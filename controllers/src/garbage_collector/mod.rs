@@ -5,39 +5,48 @@
 //! resourceVersion as preconditions. It runs only on the leader, and rebuilds the graph from consistent lists in each
 //! term.
 //!
-//! Invariants: an object is deleted for a missing owner only after the API has confirmed that the owner is absent, and
-//! only if its owners and finalizers are still those that were evaluated: an object that gets a new owner meanwhile
-//! stays. An unreadable kind keeps its own objects and delays the others once, by [`limits::GC_SYNC_TIMEOUT`].
+//! Invariants:
+//! - An object is deleted for a missing owner only after the API has confirmed that the owner is absent, or has
+//!   reported its deletion. A stopped watch, a missing discovery entry and the 404 of an unserved URL prove nothing.
+//! - It is deleted only if its owners and finalizers are still those that were evaluated: an object that gets a new
+//!   owner meanwhile stays.
+//! - An unreadable kind keeps its own objects and delays the others once, by [`limits::GC_SYNC_TIMEOUT`].
 //!
 //! The collector sees every deletion of every kind, so other controllers can subscribe to them: [`Departures`].
 
 mod departures;
 pub mod graph;
 mod kinds;
+mod lookup;
+mod metadata;
+mod orphaned;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::SelectAll;
+use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{DeleteParams, DynamicObject, PartialObjectMeta, Patch, PatchParams, Preconditions, PropagationPolicy};
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions, PropagationPolicy};
 use kube::runtime::watcher::Event;
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
-use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_client::WorkQueue;
+use pintle_base::{clock, task};
+use pintle_client::failures::Failure;
+use pintle_client::{Recorder, WorkQueue};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 
+pub use crate::compat::run_garbage_collector as run;
 use crate::limits;
-use crate::runtime::{Kinds, Lead, ReconcileError, api, is_conflict, is_not_found};
+use crate::runtime::{Kinds, Lead, ReconcileError, api, is_conflict, path_segment};
 pub use departures::Departures;
 use graph::{Graph, Node, Verdict};
 use kinds::{Resource, Table, WatchEvent, Watches};
-
-type Metadata = PartialObjectMeta<DynamicObject>;
+use lookup::{Owner, proves_absence};
+use metadata::Metadata;
 
 struct Collector {
     resources: Table,
@@ -49,14 +58,15 @@ struct Collector {
     redefined: Notify,
     lead: Lead,
     departures: Departures,
+    recorder: Recorder,
+    /// The objects whose last evaluation panicked, by uid.
+    panicked: Mutex<BTreeMap<String, Failure>>,
 }
 
 /// Collects garbage for one term and reports deletions to `departures`. Does not return.
-pub async fn run(lead: Lead, departures: Departures) {
-    let (listed, mut progress) = watch::channel(false);
-    let (resources, graph, queue) = (Table::default(), Mutex::default(), WorkQueue::new());
-    let collector = Collector { resources, graph, queue, listed, redefined: Notify::new(), lead, departures };
-    let collector = Arc::new(collector);
+pub(crate) async fn collect(lead: Lead, departures: Departures, recorder: Recorder) {
+    let collector = Arc::new(Collector::new(lead, departures, recorder));
+    let mut progress = collector.listed.subscribe();
     let (work, worker) = (collector.queue.clone(), Arc::clone(&collector));
     let attend = async {
         // Wait until every kind is listed. Otherwise an owner whose dependents are not listed yet would seem to have
@@ -75,6 +85,20 @@ pub async fn run(lead: Lead, departures: Departures) {
 }
 
 impl Collector {
+    fn new(lead: Lead, departures: Departures, recorder: Recorder) -> Self {
+        Self {
+            resources: Table::default(),
+            graph: Mutex::default(),
+            queue: WorkQueue::new(),
+            listed: watch::Sender::new(false),
+            redefined: Notify::new(),
+            lead,
+            departures,
+            recorder,
+            panicked: Mutex::default(),
+        }
+    }
+
     /// Updates the graph from the watches of all kinds, and the set of watches from discovery.
     async fn feed(&self, mut kinds: mpsc::Receiver<Kinds>) {
         let (mut streams, mut watches) = (SelectAll::new(), Watches::default());
@@ -85,11 +109,48 @@ impl Collector {
                 Some(kinds) = kinds.recv() => {
                     let change = watches.renew(&self.resources, &kinds, &self.lead);
                     streams.extend(change.added);
-                    change.gone.into_iter().for_each(|index| self.forget(index));
-                    state.awaited.get_or_insert_with(|| self.resources.len());
+                    self.on_discovery(&change.gone, &mut state);
                 }
                 Some((index, event)) = streams.next() => self.on_watch_event(index, event, &mut state),
             }
+        }
+    }
+
+    /// Handles a discovery after which the resources `stopped` are no longer watched.
+    fn on_discovery(&self, stopped: &[usize], state: &mut Listing) {
+        state.awaited.get_or_insert_with(|| (0..self.resources.len()).collect());
+        for index in stopped {
+            state.seen.remove(index);
+            state.unserved.insert(*index);
+            self.stop_awaiting(*index, state);
+        }
+
+        // The objects of a CRD exist even while it serves no version. They stay in the graph, so that an owner that is
+        // deleted with the orphan policy waits for them.
+        state.unserved.retain(|index| !self.resources.is_served(*index));
+        for index in state.unserved.clone() {
+            if !self.has_crd(index) {
+                state.unserved.remove(&index);
+                // Even a deleted CRD proves nothing. If its finalizer was removed by hand, its objects return with it.
+                let known = self.graph.lock().uids_of(index);
+                known.iter().for_each(|uid| self.forget(uid));
+            }
+        }
+    }
+
+    fn has_crd(&self, index: usize) -> bool {
+        let Some(resource) = self.resources.get(index) else { return false };
+        let name = format!("{}.{}", resource.api.plural, resource.api.group);
+        let crds = self.resources.index_of(kinds::CRD_GROUP, kinds::CRDS);
+        crds.is_some_and(|crds| self.graph.lock().contains_name(crds, &name))
+    }
+
+    fn stop_awaiting(&self, index: usize, state: &mut Listing) {
+        if let Some(awaited) = &mut state.awaited
+            && awaited.remove(&index)
+            && awaited.is_empty()
+        {
+            self.listed.send_replace(true);
         }
     }
 
@@ -110,8 +171,8 @@ impl Collector {
             Ok(Event::InitDone) => {
                 let seen = state.seen.remove(&index).unwrap_or_default();
                 let known = self.graph.lock().uids_of(index);
-                known.iter().filter(|uid| !seen.contains(*uid)).for_each(|uid| self.gone(uid));
-                state.complete.insert(index);
+                // A list also omits objects that the server cannot decode.
+                known.iter().filter(|uid| !seen.contains(*uid)).for_each(|uid| self.forget(uid));
                 // An owner that was created and deleted before its kind was watched produces no delete event.
                 if *self.listed.borrow()
                     && let Some(resource) = self.resources.get(index)
@@ -119,9 +180,7 @@ impl Collector {
                     let waiting = self.graph.lock().without_known_owner(|owner| resource.is_of(owner));
                     waiting.into_iter().for_each(|uid| self.queue.add(uid));
                 }
-                if state.awaited.is_some_and(|kinds| state.complete.len() >= kinds) {
-                    self.listed.send_replace(true);
-                }
+                self.stop_awaiting(index, state);
             }
             Ok(Event::Apply(object)) => {
                 self.changed(&object.uid().unwrap_or_default(), Node::new(index, &object.metadata));
@@ -134,18 +193,19 @@ impl Collector {
         }
     }
 
-    /// Removes the objects of a kind that is no longer served.
-    fn forget(&self, index: usize) {
-        let known = self.graph.lock().uids_of(index);
-        known.iter().for_each(|uid| self.gone(uid));
-    }
-
     fn changed(&self, uid: &str, node: Node) {
         let touched = self.graph.lock().set(uid, node);
         touched.into_iter().for_each(|uid| self.queue.add(uid));
     }
 
+    /// Removes an object that is proven to be deleted.
     fn gone(&self, uid: &str) {
+        self.graph.lock().record_deletion(uid);
+        self.forget(uid);
+    }
+
+    /// Removes an object from the graph. It may still exist.
+    fn forget(&self, uid: &str) {
         let known = self.graph.lock().get(uid).map(|node| (node.resource, node.namespace.clone()));
         if let Some((index, namespace)) = known
             && let Some(resource) = self.resources.get(index)
@@ -157,9 +217,20 @@ impl Collector {
     }
 
     async fn attend(&self, uid: String) {
-        let settled = clock::timeout(limits::COLLECT_TIME, self.settle(&uid)).await;
+        let settled = task::catch_async(clock::timeout(limits::COLLECT_TIME, self.settle(&uid))).await;
+        let settled = match settled {
+            Ok(settled) => settled,
+            Err(panic) => {
+                let failure = Failure::panicked("garbage-collector", self.reference(&uid), &panic);
+                self.panicked.lock().insert(uid.clone(), failure);
+                return self.queue.add_after(uid, limits::RETRY_AWAITED);
+            }
+        };
+        self.panicked.lock().remove(&uid);
+
         match settled.unwrap_or_else(|_| Err(ReconcileError::Invalid("request timed out".into()))) {
-            Ok(()) => self.queue.forget(&uid),
+            Ok(Progress::Done) => self.queue.forget(&uid),
+            Ok(Progress::Undecided) => self.queue.add_after_failure(uid),
             Err(error) => {
                 if !error.is_conflict() {
                     tracing::warn!(error = %Chain(&error), uid, "collecting failed, will retry");
@@ -169,59 +240,94 @@ impl Collector {
         }
     }
 
-    async fn settle(&self, uid: &str) -> Result<(), ReconcileError> {
+    fn reference(&self, uid: &str) -> ObjectReference {
+        let Some(node) = self.graph.lock().get(uid).cloned() else { return ObjectReference::default() };
+        let resource = self.resources.get(node.resource);
+        ObjectReference {
+            api_version: resource.as_ref().map(|resource| resource.api.api_version.clone()),
+            kind: resource.map(|resource| resource.api.kind.clone()),
+            namespace: (!node.namespace.is_empty()).then_some(node.namespace),
+            name: Some(node.name),
+            uid: Some(uid.to_owned()),
+            ..ObjectReference::default()
+        }
+    }
+
+    async fn settle(&self, uid: &str) -> Result<Progress, ReconcileError> {
         let mut absent = BTreeSet::new();
         loop {
             let (verdict, evaluated) = {
                 let graph = self.graph.lock();
                 (graph.evaluate(uid, &absent), graph.get(uid).cloned())
             };
+            let Some(node) = evaluated else { return Ok(Progress::Done) };
+
             match verdict {
-                Verdict::Nothing => return Ok(()),
+                Verdict::Nothing => (),
                 Verdict::Ask(owners) => {
-                    let namespace = self.graph.lock().get(uid).map(|node| node.namespace.clone()).unwrap_or_default();
                     for owner in owners {
-                        if !self.is_absent(&owner, &namespace).await? {
-                            // The owner exists, and its own event will add it to the graph.
-                            return Ok(());
+                        match self.find_owner(&owner, &node.namespace).await? {
+                            Owner::Absent => drop(absent.insert(owner.uid)),
+                            // Its own event will add it to the graph.
+                            Owner::Present => return Ok(Progress::Undecided),
+                            Owner::Unresolvable => {
+                                if self.queue.failures(&uid.to_owned()) == limits::OWNER_QUIET_RETRIES {
+                                    let cause = "the owner's kind or version is not served";
+                                    self.warn_kept(uid, &owner, "OwnerRefUnresolvable", cause);
+                                }
+                                return Ok(Progress::Undecided);
+                            }
+                            Owner::InvalidScope => {
+                                let cause = "a cluster-scoped object cannot have a namespaced owner";
+                                self.warn_kept(uid, &owner, "OwnerRefInvalidNamespace", cause);
+                                return Ok(Progress::Done);
+                            }
                         }
-                        absent.insert(owner.uid);
                     }
+                    continue;
                 }
-                Verdict::Delete { foreground } => {
-                    // Use the state that was evaluated, so that any later change makes the write fail.
-                    let Some(node) = evaluated else { return Ok(()) };
-                    return self.delete(uid, node, foreground).await;
-                }
-                Verdict::Unblock => return self.unblock(uid).await,
-                Verdict::Release(gone) => return self.release(uid, &gone).await,
-                Verdict::JudgeDependents(list) => {
-                    list.into_iter().for_each(|dependent| self.queue.add(dependent));
-                    return Ok(());
-                }
-                Verdict::OrphanDependents(list) => {
-                    for dependent in list {
-                        self.release(&dependent, &[uid.to_owned()]).await?;
-                    }
-                    return Ok(());
-                }
-                Verdict::Finish(finalizer) => return self.finish(uid, finalizer).await,
+                // Use the state that was evaluated, so that any later change makes the write fail.
+                Verdict::Delete { foreground } => self.delete(uid, node, foreground).await?,
+                Verdict::Unblock => self.unblock(uid).await?,
+                Verdict::Release(gone) => self.release(uid, &gone).await?,
+                Verdict::JudgeDependents(list) => list.into_iter().for_each(|dependent| self.queue.add(dependent)),
+                Verdict::OrphanDependents(list) => self.orphan(uid, &list).await?,
+                Verdict::Finish(finalizer) => self.finish(uid, finalizer).await?,
             }
+            return Ok(Progress::Done);
         }
     }
 
-    /// Asks the API whether `owner`, seen from `namespace`, is gone: no such object, or another one under its name.
-    async fn is_absent(&self, owner: &OwnerReference, namespace: &str) -> Result<bool, ReconcileError> {
-        // A kind we do not know may come back: its dependents stay, as upstream.
-        let Some(resource) = self.resources.of_owner(owner) else { return Ok(false) };
-        match self.objects(&resource, namespace).get_metadata_opt(&owner.name).await {
-            Ok(None) => Ok(true),
-            Ok(Some(object)) => Ok(object.uid().as_ref() != Some(&owner.uid)),
-            Err(error) => Err(api("look for an owner")(error)),
+    fn warn_kept(&self, uid: &str, owner: &OwnerReference, reason: &str, cause: &str) {
+        let object = self.reference(uid);
+        if object.name.is_none() {
+            return;
         }
+
+        let owner = format!("{} {} {}", owner.api_version, owner.kind, owner.name);
+        tracing::warn!(
+            kind = object.kind,
+            namespace = object.namespace,
+            name = object.name,
+            owner,
+            reason = cause,
+            "object is not garbage collected; correct or remove its owner reference"
+        );
+        let message = format!("Not garbage collected: {cause}. Correct or remove the owner reference to {owner}");
+        self.recorder.warning(object, reason, message);
     }
 
-    fn objects(&self, resource: &Resource, namespace: &str) -> Api<DynamicObject> {
+    /// Removes the references to `owner` from all `dependents`, and returns the first error.
+    async fn orphan(&self, owner: &str, dependents: &[String]) -> Result<(), ReconcileError> {
+        let mut result = Ok(());
+        for dependent in dependents {
+            let released = self.release(dependent, &[owner.to_owned()]).await;
+            result = result.and(released);
+        }
+        result
+    }
+
+    fn objects(&self, resource: &Resource, namespace: &str) -> Api<Metadata> {
         if resource.namespaced {
             Api::namespaced_with(self.lead.client.clone(), namespace, &resource.api)
         } else {
@@ -246,18 +352,17 @@ impl Collector {
                 preconditions: Some(preconditions),
                 ..DeleteParams::default()
             };
-            match objects.delete(&node.name, &params).await {
+            match objects.delete(&path_segment(&node.name), &params).await {
                 Err(error) if is_conflict(&error) => (),
-                Err(error) if is_not_found(&error) => {
+                Err(error) if proves_absence(&error, &node.name) => {
                     self.gone(uid);
                     return Ok(());
                 }
-                result => return settled(result.map(drop), "delete garbage"),
+                result => return result.map(drop).map_err(api("delete garbage")),
             }
             // Report the deletion here too: the watch may have reported it before this function last put the object
             // into the graph.
-            let live = objects.get_metadata_opt(&node.name).await.map_err(api("read garbage"))?;
-            let Some(live) = live.filter(|live| live.uid().as_deref() == Some(uid)) else {
+            let Some(live) = lookup::read(&objects, &node.name, uid).await.map_err(api("read garbage"))? else {
                 self.gone(uid);
                 return Ok(());
             };
@@ -294,6 +399,10 @@ impl Collector {
     }
 
     async fn finish(&self, uid: &str, finalizer: &str) -> Result<(), ReconcileError> {
+        if finalizer == graph::ORPHAN {
+            self.graph.lock().record_orphaning(uid);
+        }
+
         let change = |object: &Metadata| {
             let kept: Vec<&String> = object.finalizers().iter().filter(|name| *name != finalizer).collect();
             json!({"finalizers": kept})
@@ -311,22 +420,33 @@ impl Collector {
         let Some(node) = self.graph.lock().get(uid).cloned() else { return Ok(()) };
         let Some(resource) = self.resources.get(node.resource) else { return Ok(()) };
         let objects = self.objects(&resource, &node.namespace);
-        let found = objects.get_metadata_opt(&node.name).await.map_err(api(what))?;
-        let Some(object) = found.filter(|object| object.uid().as_deref() == Some(uid)) else { return Ok(()) };
+        let Some(object) = lookup::read(&objects, &node.name, uid).await.map_err(api(what))? else { return Ok(()) };
         let mut metadata = change(&object);
         metadata["resourceVersion"] = json!(object.metadata.resource_version);
         let patch = json!({"metadata": metadata});
-        settled(objects.patch(&node.name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop), what)
+        match objects.patch(&path_segment(&node.name), &PatchParams::default(), &Patch::Merge(patch)).await {
+            Err(error) if !proves_absence(&error, &node.name) => Err(api(what)(error)),
+            _ => Ok(()),
+        }
     }
+}
+
+/// The result of evaluating one object.
+enum Progress {
+    /// Nothing is left to do until the next event.
+    Done,
+    /// An owner is neither in the graph nor proven to be gone. The object is evaluated again, with backoff.
+    Undecided,
 }
 
 /// Tracks which kinds have been listed, and the uids seen so far in lists that are in progress.
 #[derive(Default)]
 struct Listing {
     seen: BTreeMap<usize, BTreeSet<String>>,
-    complete: BTreeSet<usize>,
-    /// How many kinds there were at the beginning.
-    awaited: Option<usize>,
+    /// The kinds of the first discovery that have not been listed yet.
+    awaited: Option<BTreeSet<usize>>,
+    /// The kinds that are no longer watched, but whose objects are still in the graph.
+    unserved: BTreeSet<usize>,
 }
 
 /// The propagation policy for deleting an object. Its finalizers take precedence.
@@ -341,14 +461,7 @@ fn policy(node: &Node, foreground: bool) -> PropagationPolicy {
     }
 }
 
-/// Treats NotFound as success.
-fn settled(result: Result<(), kube::Error>, what: &str) -> Result<(), ReconcileError> {
-    match result {
-        Err(error) if is_not_found(&error) => Ok(()),
-        Err(error) => Err(api(what)(error)),
-        Ok(()) => Ok(()),
-    }
-}
-
+#[cfg(test)]
+mod owner_tests;
 #[cfg(test)]
 mod tests;

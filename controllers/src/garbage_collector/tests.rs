@@ -17,7 +17,7 @@ struct Server {
 
 impl Server {
     fn answer(&mut self, method: &str, body: &[u8]) -> (u16, Value) {
-        let Some(pod) = &self.pod else { return (404, status(404, "NotFound")) };
+        let Some(pod) = &self.pod else { return crate::runtime::fake_api::not_found("a") };
         if method == "GET" {
             return (200, pod.clone());
         }
@@ -58,15 +58,8 @@ async fn collect(evaluated: &Value, stored: impl Into<Option<Value>>) -> (Vec<St
         }
     });
     let pods = ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&());
-    let collector = Arc::new(Collector {
-        resources: Table::default(),
-        graph: Mutex::default(),
-        queue: WorkQueue::new(),
-        listed: watch::channel(false).0,
-        redefined: Notify::new(),
-        lead: Lead { term: 1, client: Clients::in_process(service).fenced(1) },
-        departures: Departures::default(),
-    });
+    let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
+    let collector = Arc::new(Collector::new(lead, Departures::default(), Recorder::discarding()));
     collector.resources.put(Resource { api: pods, namespaced: true });
     let evaluated: Metadata = serde_json::from_value(evaluated.clone()).expect("metadata");
     collector.changed("u", Node::new(0, &evaluated.metadata));

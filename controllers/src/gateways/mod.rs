@@ -7,6 +7,7 @@
 //! Invariants: only Gateways whose class names this controller are touched. A status is written only if it changed.
 
 mod hosts;
+mod isolation;
 mod listeners;
 mod plan;
 mod references;
@@ -20,10 +21,12 @@ use std::sync::Arc;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource};
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
+use pintle_client::failures::Failure;
 use pintle_client::object::time_now;
 use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Key, SharedReflector};
@@ -41,6 +44,8 @@ use references::Named;
 
 /// The GatewayClass that is created if none names this controller.
 const CLASS: &str = "pintle";
+/// The resources without which the controller does not run.
+const RESOURCES: [&str; 3] = ["gatewayclasses", "gateways", "httproutes"];
 
 pub struct Gateways {
     reader: kube::Client,
@@ -96,10 +101,9 @@ impl Gateways {
                         () = self.until_crds_removed() => (),
                     }
                 }
-                // The Gateways were deleted with their CRD. A failed discovery, in contrast, proves nothing.
                 Some(false) => {
                     self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
-                    self.reconcile_services(BTreeMap::new(), &lead).await;
+                    self.clean_up(&lead).await;
                 }
                 None => (),
             }
@@ -107,8 +111,26 @@ impl Gateways {
         }
     }
 
+    /// Deletes the Services of all Gateways if one of the CRDs is deleted. Discovery does not prove that: it also omits
+    /// a CRD that does not serve `v1`. A Service that is created again may get another address.
+    async fn clean_up(&self, lead: &Lead) {
+        if !self.services.in_namespace("kube-system").iter().any(|service| is_of_gateway(service)) {
+            return;
+        }
+
+        let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+        let crds: Api<DynamicObject> = Api::all_with(lead.client.clone(), &ApiResource::from_gvk(&kind));
+        for resource in RESOURCES {
+            if let Ok(None) = crds.get_metadata_opt(&format!("{resource}.{GROUP}")).await {
+                self.reconcile_services(BTreeMap::new(), lead).await;
+                return;
+            }
+        }
+        tracing::warn!("Gateways keep their last configuration until their CRDs serve v1 again");
+    }
+
     async fn crds_exist(&self) -> Option<bool> {
-        serves(&self.reader, "v1", &["gatewayclasses", "gateways", "httproutes"]).await
+        serves(&self.reader, "v1", &RESOURCES).await
     }
 
     async fn until_crds_removed(&self) {
@@ -140,8 +162,9 @@ impl Gateways {
         let mut kinds =
             (views.classes.changes(), views.gateways.changes(), views.routes.changes(), views.grants.changes());
         let mut others = (self.services.changes(), self.namespaces.changes(), self.secrets.changes());
+        let mut failures = Vec::new();
         loop {
-            let is_done = self.reconcile(views, lead).await;
+            let is_done = self.reconcile(views, &mut failures, lead).await;
             let wait = if is_done { limits::GATEWAYS_RESYNC } else { limits::GATEWAYS_RETRY };
             tokio::select! {
                 () = kinds.0.changed() => (),
@@ -158,15 +181,17 @@ impl Gateways {
         }
     }
 
-    /// Reconciles all Services and statuses. Returns false if a write failed.
-    async fn reconcile(&self, views: &Views, lead: &Lead) -> bool {
+    /// Reconciles all Services and statuses, and updates `failures`. Returns false if a write failed.
+    async fn reconcile(&self, views: &Views, failures: &mut Vec<Failure>, lead: &Lead) -> bool {
         let classes = views.classes.list();
         if !classes.iter().any(|class| class.spec.controller_name == CONTROLLER) {
             self.served.send_replace(Some(Vec::new()));
+            failures.clear();
             return make_class(lead).await;
         }
+        let unknown = unknown_gateways(views);
         let (gateways, routes, grants) = (views.gateways.list(), views.routes.list(), views.grants.list());
-        let Plan { classes, gateways, routes, services } = plan::plan(&World {
+        let isolated = isolation::plan(&World {
             classes: &classes,
             gateways: &gateways,
             routes: &routes,
@@ -178,7 +203,16 @@ impl Gateways {
             },
             now: time_now(),
         });
-        self.served.send_replace(Some(gateways.iter().map(|(gateway, _)| Arc::clone(gateway)).collect()));
+        *failures = isolated.failures;
+
+        let Plan { classes, gateways, routes, mut services } = isolated.plan;
+        for gateway in unknown {
+            services.entry(service_of(&gateway)).or_insert(None);
+        }
+        let mut served = isolated.unplanned;
+        served.extend(gateways.iter().map(|(gateway, _)| Arc::clone(gateway)));
+        self.served.send_replace(Some(served));
+
         let mut is_done = self.reconcile_services(services, lead).await;
         for (class, status) in classes {
             is_done &= write_status(Api::all(lead.client.clone()), &*class, &class.status, &status).await;
@@ -198,8 +232,7 @@ impl Gateways {
         let stored: Api<Service> = Api::namespaced(lead.client.clone(), "kube-system");
         let mut is_done = true;
         for old in self.services.in_namespace("kube-system") {
-            let is_ours = old.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(OF));
-            if !is_ours || old.metadata.deletion_timestamp.is_some() {
+            if !is_of_gateway(&old) || old.metadata.deletion_timestamp.is_some() {
                 continue;
             }
             let key = Key::of(&old.metadata);
@@ -221,13 +254,26 @@ impl Gateways {
     }
 }
 
+/// The Gateways that do not decode, or whose class does not. They exist, so their Services must stay.
+fn unknown_gateways(views: &Views) -> Vec<Key> {
+    let mut unknown: Vec<Key> = views.gateways.quarantined().iter().map(|gateway| gateway.key.clone()).collect();
+    for class in views.classes.quarantined() {
+        let of_class = views.gateways.list().into_iter().filter(|one| one.spec.gateway_class_name == class.key.name);
+        unknown.extend(of_class.map(|gateway| Key::of(&gateway.metadata)));
+    }
+    unknown
+}
+
+fn is_of_gateway(service: &Service) -> bool {
+    service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(OF))
+}
+
 fn namespaced<K: Reflected + Resource<Scope = NamespaceResourceScope>>(lead: &Lead, object: &K) -> Api<K> {
     Api::namespaced(lead.client.clone(), object.meta().namespace.as_deref().unwrap_or_default())
 }
 
 async fn make_class(lead: &Lead) -> bool {
-    let stored: Api<kube::core::DynamicObject> =
-        Api::all_with(lead.client.clone(), &kube::core::ApiResource::erase::<GatewayClass>(&()));
+    let stored: Api<DynamicObject> = Api::all_with(lead.client.clone(), &ApiResource::erase::<GatewayClass>(&()));
     let class = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "GatewayClass",
         "metadata": { "name": CLASS }, "spec": { "controllerName": CONTROLLER },

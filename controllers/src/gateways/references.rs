@@ -13,6 +13,7 @@ use x509_parser::pem::Pem;
 pub type Problem = (&'static str, String);
 
 /// Lookups for the objects that may be referenced.
+#[derive(Clone, Copy)]
 pub struct Named<'w> {
     pub grants: &'w [Arc<ReferenceGrant>],
     pub namespace: &'w dyn Fn(&str) -> Option<Arc<Namespace>>,

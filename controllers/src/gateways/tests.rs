@@ -13,8 +13,10 @@ use pintle_rules::gateways::{CONTROLLER, GATE, GatewayConfig};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::plan::{Plan, World, plan, service_of};
+use super::isolation::{self, Isolated};
+use super::plan::{Plan, World, service_of};
 use super::references::Named;
+use crate::runtime::fake_api::{self, FakeApi};
 
 fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).expect("an object"))
@@ -46,16 +48,25 @@ impl Objects {
     }
 
     fn plan(&self) -> Plan {
+        let isolated = self.isolated();
+        assert!(isolated.failures.is_empty());
+        isolated.plan
+    }
+
+    /// The lookup of a Service or Secret named `panic` panics.
+    fn isolated(&self) -> Isolated {
         let spec = json!({ "controllerName": CONTROLLER, "parametersRef": self.class_parameters });
         let class = read(json!({ "metadata": { "name": "pintle" }, "spec": spec }));
         let classes: [Arc<GatewayClass>; 1] = [class];
         let service = |key: &Key| {
+            assert_ne!(key.name, "panic", "planted");
             let made = self.services.get(key).cloned();
             made.or_else(|| {
                 (key.name == "web").then(|| read(json!({ "metadata": {}, "spec": { "ports": [{ "port": 80 }] } })))
             })
         };
         let secret = |key: &Key| -> Option<Arc<Secret>> {
+            assert_ne!(key.name, "panic", "planted");
             let text = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n").into_bytes();
             let data = |first: Vec<u8>| {
                 let bytes = |bytes: Vec<u8>| k8s_openapi::ByteString(bytes);
@@ -71,7 +82,7 @@ impl Objects {
         let namespace = |name: &str| -> Option<Arc<Namespace>> {
             Some(read(json!({ "metadata": { "name": name, "labels": { "is": name } } })))
         };
-        plan(&World {
+        isolation::plan(&World {
             classes: &classes,
             gateways: &self.gateways,
             routes: &self.routes,
@@ -330,4 +341,44 @@ fn a_host_stays_with_its_namespace_until_it_is_shared_or_given_up() {
     assert_eq!(served_hosts(&objects.plan()), ["b.org c.org", "c.org"]);
     objects.routes.truncate(1);
     assert_eq!(served_hosts(&objects.plan()), ["b.org c.org"]);
+}
+
+#[tokio::test]
+async fn services_are_deleted_only_if_a_crd_is_gone() {
+    let controller = super::Gateways::new(&fake_api::context());
+    let service = json!({"metadata": {"namespace": "kube-system", "name": "s", "annotations": {super::OF: "ns/g"}}});
+    controller.services.apply(serde_json::from_value(service).expect("a Service"));
+
+    for (crd, deletions) in
+        [(fake_api::ok(), 0), (fake_api::failure(500, "InternalError"), 0), (fake_api::not_found("crd"), 1)]
+    {
+        let api = FakeApi::new(move |_, _| crd.clone());
+        controller.clean_up(&api.lead).await;
+        assert_eq!(api.take_writes().len(), deletions);
+    }
+}
+
+#[test]
+fn a_panic_names_one_gateway_or_route_and_the_others_are_planned() {
+    let isolated = |ownership| {
+        let tls = json!({"certificateRefs": [{"name": "panic"}]});
+        let mut bad = for_hosts(&["b.org"]);
+        bad["rules"] = json!([{"backendRefs": [{"name": "panic", "port": 80}]}]);
+        shared_gateway(ownership)
+            .gateway("bad", json!([{"name": "https", "protocol": "HTTPS", "port": 443, "tls": tls}]))
+            .route("b", bad)
+            .route("c", for_hosts(&["c.org"]))
+            .isolated()
+    };
+
+    let open = isolated(None);
+    assert_eq!(served_hosts(&open.plan), ["c.org"]);
+    assert_eq!(open.plan.services[&service_of(&Key::new("a", "bad"))], None);
+    assert_eq!(open.unplanned.len(), 1);
+    let mut reported = pintle_client::failures::current();
+    reported.retain(|failure| failure.ends_with("(gateways)"));
+    assert_eq!(reported, ["Gateway a/bad (gateways)", "HTTPRoute b/r0 (gateways)"]);
+
+    let strict = isolated(Some("Strict"));
+    assert_eq!(strict.plan.services[&service_of(&Key::new("a", "g"))], None, "b.org would lose its owner");
 }

@@ -172,6 +172,16 @@ pub(crate) async fn delete(revision: &ControllerRevision, lead: &Lead) -> Result
     gone.map(drop).map_err(api(format!("delete revision {name}")))
 }
 
+/// Tries to delete each of `revisions`, and returns the first error.
+pub(crate) async fn delete_all(revisions: &[Arc<ControllerRevision>], lead: &Lead) -> Result<(), ReconcileError> {
+    let mut result = Ok(());
+    for revision in revisions {
+        let deleted = delete(revision, lead).await;
+        result = result.and(deleted);
+    }
+    result
+}
+
 fn stored(meta: &ObjectMeta, lead: &Lead) -> Api<ControllerRevision> {
     Api::namespaced(lead.client.clone(), meta.namespace.as_deref().unwrap_or_default())
 }
@@ -217,5 +227,19 @@ mod tests {
         assert_eq!(meta.labels, Some([("app".to_owned(), "web".to_owned()), ("hash".to_owned(), hash)].into()));
         assert_eq!(meta.annotations, set.metadata.annotations);
         assert_eq!(made.revision, 7);
+    }
+
+    #[tokio::test]
+    async fn denied_deletion_does_not_keep_the_other_revisions() {
+        use crate::runtime::fake_api::{FakeApi, failure};
+
+        let api = FakeApi::new(|_, _| failure(403, "Forbidden"));
+        let revisions = ["a", "b"].map(|name| {
+            let revision = serde_json::json!({"metadata": {"namespace": "ns", "name": name}});
+            Arc::new(serde_json::from_value(revision).expect("a revision"))
+        });
+
+        assert!(delete_all(&revisions, &api.lead).await.is_err());
+        assert_eq!(api.take_writes().len(), 2);
     }
 }

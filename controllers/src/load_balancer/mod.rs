@@ -7,21 +7,21 @@
 
 pub mod plan;
 pub mod pool;
+mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
-use pintle_api::family::Family;
-use pintle_client::addresses::families;
-use pintle_client::balancers::is_announced;
+use pintle_client::balancers::{is_announced, shares_address};
 use pintle_client::object::{reference, time_now};
-use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_client::{Key, Recorder, SharedReflector, ingresses};
 use serde_json::json;
 
 use self::plan::NodeAddresses;
@@ -47,6 +47,8 @@ pub struct LoadBalancers {
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     nodes: SharedReflector<Node>,
+    ingresses: SharedReflector<Ingress>,
+    classes: SharedReflector<IngressClass>,
     recorder: Recorder,
 }
 
@@ -55,14 +57,28 @@ impl LoadBalancers {
         let reflectors = &context.reflectors;
         let (services, slices, nodes) = (reflectors.of(), reflectors.of(), reflectors.of());
         let recorder = context.recorder("service-controller");
-        Self { source, given: Mutex::default(), services, slices, nodes, recorder }
+        Self {
+            source,
+            given: Mutex::default(),
+            services,
+            slices,
+            nodes,
+            ingresses: reflectors.of(),
+            classes: reflectors.of(),
+            recorder,
+        }
     }
 
     /// The addresses that `service` has, or gets, from the pool; for a family without one the reason.
     fn choose(&self, key: &Key, service: &Service, pool: &Pool) -> Vec<Result<IpAddr, String>> {
         let others = self.services.list();
         let mut given = self.given.lock();
-        let taken = plan::taken(others.iter().map(Arc::as_ref), key, &given);
+        let mut taken = plan::taken(others.iter().map(Arc::as_ref), key, &given);
+        // The holder of a pool address closes its other ports, which on a machine's own address would cut off ssh.
+        let nodes = self.nodes.list();
+        let of_nodes = nodes.iter().filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
+        let of_machines = of_nodes.map(|one| one.address.clone()).chain(self.servers());
+        taken.extend(of_machines.filter_map(|address| address.parse::<IpAddr>().ok()));
         let chosen = plan::from_pool(service, given.get(key).map_or(&[], Vec::as_slice), pool, &taken);
         given.insert(key.clone(), chosen.iter().flatten().copied().collect());
         chosen
@@ -73,18 +89,19 @@ impl LoadBalancers {
         &self,
         key: &Key,
         service: &Service,
-        addresses: &[String],
+        ingress: &[LoadBalancerIngress],
         announced: bool,
         lead: &Lead,
     ) -> Result<(), ReconcileError> {
-        let ingress = plan::entries(service, addresses, !announced);
-        let conditions = plan::conditions(service, announced, time_now());
+        let mut conditions = plan::conditions(service, announced, time_now());
+        plan::record(&mut conditions, if announced { &[] } else { ingress }, time_now());
+        plan::record_held(&mut conditions, &plan::to_hold(service, ingress), time_now());
         let change = json!({"metadata": {"uid": service.metadata.uid, "resourceVersion": service.metadata.resource_version},
             "status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
         let stored: Api<Service> = Api::namespaced(lead.client.clone(), &key.namespace);
         let patched = stored.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(change)).await;
         patched.map_err(api(format!("write the addresses of {key}")))?;
-        if plan::ingress(service).is_empty() && !addresses.is_empty() {
+        if plan::ingress(service).is_empty() && !ingress.is_empty() {
             self.recorder.normal(reference(service), "EnsuredLoadBalancer", "Ensured load balancer");
         }
         Ok(())
@@ -96,11 +113,25 @@ impl LoadBalancers {
         slices
     }
 
-    fn field(&self) -> NodeAddresses {
+    /// Records a problem of a Service. That of the Ingresses' Service goes to them too, because their owners look there.
+    fn warn(&self, service: &Service, problem: &str) {
+        self.recorder.warning(reference(service), "SyncLoadBalancerFailed", problem);
+        if Key::of(&service.metadata) == ingresses::service() {
+            for ingress in self.ingresses.list().iter().filter(|ingress| ingresses::is_ours(ingress, &self.classes)) {
+                self.recorder.warning(reference(&**ingress), "SyncLoadBalancerFailed", problem);
+            }
+        }
+    }
+
+    /// The addresses of the API.
+    fn servers(&self) -> BTreeSet<String> {
         let api = self.slices_of(&Key::new("default", "kubernetes"));
         let servers = api.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-        let servers: BTreeSet<String> = servers.flat_map(|endpoint| endpoint.addresses.iter().cloned()).collect();
-        NodeAddresses::of(self.nodes.list().iter().map(Arc::as_ref), &servers)
+        servers.flat_map(|endpoint| endpoint.addresses.iter().cloned()).collect()
+    }
+
+    fn field(&self) -> NodeAddresses {
+        NodeAddresses::of(self.nodes.list().iter().map(Arc::as_ref), &self.servers())
     }
 }
 
@@ -126,9 +157,13 @@ impl Controller for LoadBalancers {
         });
         let services = self.services.clone();
         intake.mapped(&self.slices, move |slice| {
+            if service_of(slice) == Some(Key::new("default", "kubernetes")) {
+                return ours(&services);
+            }
             let service = service_of(slice).and_then(|key| services.get(&key)).filter(|service| plan::is_ours(service));
-            service.map(|service| Key::of(&service.metadata))
+            Vec::from_iter(service.map(|service| Key::of(&service.metadata)))
         });
+        intake.mapped(&self.ingresses, |_| [ingresses::service()]);
         let (intake, services) = (intake.clone(), self.services.clone());
         self.nodes.on_event(move |event| {
             // Nodes change with each heartbeat.
@@ -136,6 +171,8 @@ impl Controller for LoadBalancers {
                 pintle_client::ObjectEvent::Updated { old, new } => {
                     let none = BTreeSet::new();
                     NodeAddresses::of([&**old], &none).workers != NodeAddresses::of([&**new], &none).workers
+                        || shares_address(old) != shares_address(new)
+                        || old.metadata.annotations != new.metadata.annotations
                 }
                 _ => true,
             };
@@ -162,7 +199,6 @@ impl Controller for LoadBalancers {
             }
             return Ok(Outcome::Done);
         };
-        let warn = |text: String| self.recorder.warning(reference(&**service), "SyncLoadBalancerFailed", text);
         if let Source::Pool(pool) = &self.source {
             if plan::is_anothers(service, &self.field()) {
                 return Ok(Outcome::Done);
@@ -170,9 +206,9 @@ impl Controller for LoadBalancers {
             let chosen = self.choose(key, service, pool);
             let wanted: Vec<String> = chosen.iter().flatten().map(ToString::to_string).collect();
             let lacks = wanted.len() < chosen.len();
-            chosen.into_iter().filter_map(Result::err).for_each(warn);
+            chosen.into_iter().filter_map(Result::err).for_each(|problem| self.warn(service, &problem));
             if plan::has(service) != wanted || is_announced(service) == wanted.is_empty() {
-                self.write(key, service, &wanted, !wanted.is_empty(), lead).await?;
+                self.write(key, service, &plan::entries(service, &wanted, false), !wanted.is_empty(), lead).await?;
             }
             return Ok(if lacks { Outcome::After(limits::BALANCER_RETRY) } else { Outcome::Done });
         }
@@ -183,18 +219,27 @@ impl Controller for LoadBalancers {
         if plan::is_anothers(service, &field) {
             return Ok(Outcome::Done);
         }
-        let mut wanted = field.addresses(is_local.then_some(&serving));
-        wanted.retain(|address| families(service).contains(&Family::of_text(address)));
-        let others = self.services.list();
-        if let Some((other, port)) = plan::rival(service, others.iter().map(Arc::as_ref)) {
-            warn(format!("port {port} of the workers is taken by Service {other}"));
-            wanted.clear();
-        } else if wanted.is_empty() && !is_local {
-            warn("there is no worker whose address can be used: none is ready, or all are servers, too".to_owned());
+
+        let nodes = self.nodes.list();
+        let mut wanted = shared::assign(service, &nodes, &self.servers(), is_local.then_some(&serving));
+        let rival = shared::rival(service, &self.services.list(), &nodes, &self.servers());
+        if let Some((other, port)) = rival
+            && !wanted.entries.is_empty()
+        {
+            wanted.entries.clear();
+            wanted.problem = Some(format!(
+                "port {port} of the nodes is taken by Service {other}; give one of them another port, or the servers a \
+                 load-balancer-pool"
+            ));
         }
-        if plan::ingress(service) != plan::entries(service, &wanted, true) || is_announced(service) {
-            self.write(key, service, &wanted, false, lead).await?;
+
+        let is_recorded = plan::recorded(service) == plan::has(service)
+            && plan::held(service) == plan::to_hold(service, &wanted.entries);
+        if plan::ingress(service) != wanted.entries || is_announced(service) || !is_recorded {
+            self.write(key, service, &wanted.entries, false, lead).await?;
         }
-        Ok(Outcome::Done)
+        let Some(problem) = wanted.problem else { return Ok(Outcome::Done) };
+        self.warn(service, &problem);
+        Ok(Outcome::After(limits::EVENT_REFRESH))
     }
 }

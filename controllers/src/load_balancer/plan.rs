@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::family::Family;
 use pintle_client::Key;
 use pintle_client::addresses::{families, of_node};
-use pintle_client::balancers::{ANNOUNCED, is_announced};
+use pintle_client::balancers::{ANNOUNCED, is_announced, shares_address};
 
 use super::pool::Pool;
 #[doc(hidden)]
@@ -19,6 +19,13 @@ use crate::node_lifecycle::plan::is_ready;
 
 /// Upstream's label for nodes that are excluded from load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// Condition type whose message lists the node addresses that this controller assigned. Without it, the address of a
+/// node that was deleted or renumbered would look like one from another controller, and stay for ever.
+const ON_NODES: &str = "pintle.io/NodeAddresses";
+
+/// Condition type whose message lists the ports that a Service keeps while it has no address, as when its pod restarts.
+const HELD_PORTS: &str = "pintle.io/HeldPorts";
 
 /// The nodes' addresses, which are the same for all Services.
 #[derive(Debug, Default)]
@@ -30,14 +37,24 @@ pub struct NodeAddresses {
 }
 
 impl NodeAddresses {
-    /// `servers` are addresses of the API: no Service is served there.
+    /// `servers` are addresses of the API: Services are served there only if the Node shares its address.
     pub fn of<'n>(nodes: impl IntoIterator<Item = &'n Node>, servers: &BTreeSet<String>) -> Self {
+        Self::among(nodes, servers, is_ready)
+    }
+
+    /// As [`Self::of`], with another test in place of readiness.
+    pub(super) fn among<'n>(
+        nodes: impl IntoIterator<Item = &'n Node>,
+        servers: &BTreeSet<String>,
+        is_usable: fn(&Node) -> bool,
+    ) -> Self {
         let mut field = Self::default();
         for node in nodes {
             let addresses = addresses(node);
             field.known.extend(addresses.iter().cloned());
             let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
-            if is_ready(node) && !is_excluded && !addresses.iter().any(|address| servers.contains(address)) {
+            let is_server = addresses.iter().any(|address| servers.contains(address));
+            if is_usable(node) && !is_excluded && (!is_server || shares_address(node)) {
                 field.workers.insert(node.metadata.name.clone().unwrap_or_default(), addresses);
             }
         }
@@ -72,7 +89,11 @@ pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
 /// True if a Service that is no longer a LoadBalancer still has addresses or the condition from this controller.
 pub fn is_left_over(service: &Service, field: &NodeAddresses) -> bool {
     let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
-    !is_balancer && (is_announced(service) || (!ingress(service).is_empty() && !is_anothers(service, field)))
+    !is_balancer
+        && (is_announced(service)
+            || !recorded(service).is_empty()
+            || !held(service).is_empty()
+            || (!ingress(service).is_empty() && !is_anothers(service, field)))
 }
 
 /// Port and protocol of each port.
@@ -84,7 +105,39 @@ fn ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {
 /// The ports of the nodes that the Service has been given. They are in its status, which tenants cannot write.
 fn granted(service: &Service) -> BTreeSet<(i32, &str)> {
     let ports = ingress(service).iter().flat_map(|ingress| ingress.ports.iter().flatten());
-    ports.map(|port| (port.port, port.protocol.as_str())).collect()
+    ports.map(|port| (port.port, port.protocol.as_str())).chain(held(service)).collect()
+}
+
+/// The ports in the condition [`HELD_PORTS`].
+pub(super) fn held(service: &Service) -> BTreeSet<(i32, &str)> {
+    let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let words = conditions.filter(|one| one.type_ == HELD_PORTS).flat_map(|one| one.message.split_whitespace());
+    let pairs = words.filter_map(|word| word.split_once('/'));
+    pairs.filter_map(|(port, protocol)| Some((port.parse().ok()?, protocol))).collect()
+}
+
+/// The ports that belong in [`HELD_PORTS`] once the status has `entries`.
+pub(super) fn to_hold<'s>(service: &'s Service, entries: &[LoadBalancerIngress]) -> BTreeSet<(i32, &'s str)> {
+    if !entries.is_empty() || !is_ours(service) {
+        return BTreeSet::new();
+    }
+    let granted = granted(service);
+    ports(service).filter(|port| granted.contains(port)).collect()
+}
+
+/// Replaces the condition [`HELD_PORTS`]; removes it if there are no `ports`.
+pub(super) fn record_held(conditions: &mut Vec<Condition>, ports: &BTreeSet<(i32, &str)>, now: Time) {
+    conditions.retain(|condition| condition.type_ != HELD_PORTS);
+    if !ports.is_empty() {
+        conditions.push(Condition {
+            type_: HELD_PORTS.to_owned(),
+            status: "True".to_owned(),
+            reason: "NoAddress".to_owned(),
+            message: Vec::from_iter(ports.iter().map(|(port, protocol)| format!("{port}/{protocol}"))).join(" "),
+            last_transition_time: now,
+            observed_generation: None,
+        });
+    }
 }
 
 /// The status entries for a Service's addresses. Those of nodes are shared, so they list the Service's ports.
@@ -133,8 +186,33 @@ pub fn has(service: &Service) -> Vec<String> {
 
 /// True if another controller has given the Service its addresses.
 pub fn is_anothers(service: &Service, field: &NodeAddresses) -> bool {
-    let is_known = |ingress: &LoadBalancerIngress| ingress.ip.as_ref().is_some_and(|ip| field.known.contains(ip));
+    let recorded = recorded(service);
+    let is_known = |ingress: &LoadBalancerIngress| {
+        ingress.ip.as_ref().is_some_and(|ip| field.known.contains(ip) || recorded.contains(&ip.as_str()))
+    };
     !is_announced(service) && !ingress(service).iter().all(is_known)
+}
+
+/// The addresses in the condition [`ON_NODES`].
+pub(super) fn recorded(service: &Service) -> Vec<&str> {
+    let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.filter(|one| one.type_ == ON_NODES).flat_map(|one| one.message.split_whitespace()).collect()
+}
+
+/// Replaces the condition [`ON_NODES`]; removes it if there are no `entries`.
+pub(super) fn record(conditions: &mut Vec<Condition>, entries: &[LoadBalancerIngress], now: Time) {
+    conditions.retain(|condition| condition.type_ != ON_NODES);
+    let addresses: Vec<&str> = entries.iter().filter_map(|entry| entry.ip.as_deref()).collect();
+    if !addresses.is_empty() {
+        conditions.push(Condition {
+            type_: ON_NODES.to_owned(),
+            status: "True".to_owned(),
+            reason: "Assigned".to_owned(),
+            message: addresses.join(" "),
+            last_transition_time: now,
+            observed_generation: None,
+        });
+    }
 }
 
 /// The Service's conditions, with the one about its announced address added or removed.
@@ -323,5 +401,32 @@ mod tests {
         assert_eq!(given("PreferDualStack", "192.0.2.0/24 fd00::/64"), "[Ok(fd00::1), Ok(192.0.2.1)]");
         assert_eq!(given("PreferDualStack", "192.0.2.0/24"), "[Ok(192.0.2.1)]");
         assert!(given("RequireDualStack", "192.0.2.0/24").ends_with("has no IPv6 addresses\"), Ok(192.0.2.1)]"));
+    }
+
+    #[test]
+    fn the_address_of_a_renumbered_node_is_not_another_controllers() {
+        let assigned = service("web", 80, json!([{"ip": "10.0.0.1"}]));
+        for (address, is_foreign) in [("10.0.0.1", false), ("192.0.2.7", true)] {
+            let mut service = service("web", 80, json!([{"ip": address}]));
+            let conditions = service.status.get_or_insert_default().conditions.get_or_insert_default();
+            record(conditions, ingress(&assigned), Time(Default::default()));
+            assert_eq!(is_anothers(&service, &NodeAddresses::default()), is_foreign);
+        }
+    }
+
+    #[test]
+    fn a_service_keeps_its_ports_while_it_has_no_address() {
+        let older = service("a", 80, json!([]));
+        let served = service("b", 80, json!(entries(&older, &["10.0.0.1".to_owned()], true)));
+        let mut holder = service("b", 80, json!([]));
+        let conditions = holder.status.get_or_insert_default().conditions.get_or_insert_default();
+        record_held(conditions, &to_hold(&served, &[]), Time(Default::default()));
+
+        assert_eq!(rival(&holder, [&older, &holder]), None);
+        assert_eq!(rival(&older, [&older, &holder]), Some((Key::new("a", "b"), "80/TCP".to_owned())));
+        assert_eq!(to_hold(&holder, &[]), held(&holder));
+
+        holder.spec = service("b", 81, json!([])).spec;
+        assert!(to_hold(&holder, &[]).is_empty());
     }
 }

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use futures::StreamExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
-use kube::api::{ApiResource, DeleteParams, DynamicObject, ListParams};
+use kube::api::{ApiResource, DeleteParams, ListParams};
+use kube::core::PartialObjectMeta;
 use kube::discovery::{Scope, verbs};
 use pintle_base::error::Chain;
+use pintle_client::json::Lenient;
 
 use super::conditions::Findings;
 use crate::limits;
@@ -88,13 +90,13 @@ impl Left {
     /// It works page by page and object by object, not with deletecollection, which returns all deleted objects in one
     /// response and would mark terminating objects again.
     async fn delete(&mut self, namespace: &str, resource: &ApiResource, lead: &Lead) -> Result<(), ReconcileError> {
-        let objects: Api<DynamicObject> = Api::namespaced_with(lead.client.clone(), namespace, resource);
+        let objects: Api<Lenient<PartialObjectMeta>> = Api::namespaced_with(lead.client.clone(), namespace, resource);
         let what = || format!("empty {} of the namespace", resource.plural);
         let (mut found, mut failure) = (false, None);
         let mut page = ListParams { limit: Some(limits::NAMESPACE_PAGE), ..ListParams::default() };
         loop {
-            let list = match objects.list_metadata(&page).await {
-                // The kind has gone since it was discovered, and its objects with it.
+            let list = match objects.list(&page).await {
+                // The kind or this version has gone since it was discovered. The caller discovers again.
                 Err(error) if is_not_found(&error) => return Ok(()),
                 other => other.map_err(api(what()))?,
             };
@@ -102,7 +104,7 @@ impl Left {
             let (marked, fresh): (Vec<_>, Vec<_>) = list
                 .items
                 .into_iter()
-                .map(|object| object.metadata)
+                .map(|Lenient(object)| object.metadata)
                 .partition(|meta| meta.deletion_timestamp.is_some());
             marked.iter().for_each(|meta| self.note(meta));
             let deletions = fresh.into_iter().map(|meta| {
@@ -132,8 +134,8 @@ impl Left {
         if found && self.count == 0 {
             // Others may have come in between.
             let rest = ListParams { limit: Some(1), ..ListParams::default() };
-            let rest = objects.list_metadata(&rest).await.map_err(api(what()))?;
-            rest.items.iter().for_each(|object| self.note(&object.metadata));
+            let rest = objects.list(&rest).await.map_err(api(what()))?;
+            rest.items.iter().for_each(|Lenient(object)| self.note(&object.metadata));
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 //!
 //! Invariants: the namespace's finalizer is removed only after every listable kind was seen empty, with both the
 //! discovery and the consistent lists made after the deletion began. An unreadable kind blocks finalization, but not
-//! the deletion of the other kinds.
+//! the deletion of the other kinds. Each pass begins with a read from the API that shows the same namespace terminating.
 
 pub mod conditions;
 mod content;
@@ -61,13 +61,26 @@ impl Namespaces {
     async fn delete_content(&self, namespace: &str, lead: &Lead) -> Result<Findings, ReconcileError> {
         let began = clock::now();
         let recent = began.checked_sub(limits::KINDS_AGE).unwrap_or(began);
-        let findings = content::empty(namespace, &*self.kinds(recent, lead).await?, lead).await;
+        let mut kinds = self.kinds(recent, lead).await?;
+        let findings = content::empty(namespace, &kinds, lead).await;
         if !findings.is_empty() {
             return Ok(findings);
         }
+
         // The known kinds are empty, so check with a fresh discovery for new ones.
-        let known = self.kinds.lock().as_ref().is_some_and(|(at, _)| *at >= began);
-        if known { Ok(findings) } else { Ok(content::empty(namespace, &*self.kinds(began, lead).await?, lead).await) }
+        let fresh = self.kinds(began, lead).await?;
+        if !Arc::ptr_eq(&fresh, &kinds) {
+            kinds = fresh;
+            let findings = content::empty(namespace, &kinds, lead).await;
+            if !findings.is_empty() {
+                return Ok(findings);
+            }
+        }
+
+        // A kind whose version was replaced during the pass responded with 404, and only seemed empty.
+        let mut changed = Kinds::discover(&lead.client).await.map_err(api("discover resources"))?;
+        changed.resources.retain(|(resource, _)| kinds.resources.iter().all(|(listed, _)| listed != resource));
+        Ok(content::empty(namespace, &changed, lead).await)
     }
 }
 
@@ -93,6 +106,16 @@ impl Controller for Namespaces {
         if namespace.metadata.deletion_timestamp.is_none() || !finalizers.iter().any(|name| name == FINALIZER) {
             return Ok(Outcome::Done);
         }
+
+        // The cache may still show a finalized namespace when a new one has its name, and content.
+        let stored: Api<Namespace> = Api::all(lead.client.clone());
+        let live = stored.get_opt(&key.name).await.map_err(api("read the namespace"))?;
+        if !live.is_some_and(|live| {
+            live.metadata.uid == namespace.metadata.uid && live.metadata.deletion_timestamp.is_some()
+        }) {
+            return Ok(Outcome::Done);
+        }
+
         let began = clock::now();
         let findings = self.delete_content(&key.name, lead).await?;
         // A namespace that is removed at once needs no conditions.
@@ -110,7 +133,6 @@ impl Controller for Namespaces {
         let mut freed = (*namespace).clone();
         let kept = finalizers.into_iter().filter(|name| name != FINALIZER).collect();
         freed.spec.get_or_insert_default().finalizers = Some(kept);
-        let stored: Api<Namespace> = Api::all(lead.client.clone());
         match stored.replace_subresource("finalize", &key.name, &PostParams::default(), &freed).await {
             Err(error) if is_not_found(&error) => Ok(Outcome::Done),
             Err(error) if is_conflict(&error) => Ok(Outcome::After(AGAIN)),

@@ -20,6 +20,16 @@ fn server(content: Value, log: Arc<Mutex<Vec<String>>>) -> Clients {
                 json!({"items": [{"metadata": {"name": name}, "versions": [version]}]})
             };
             let response = match (method.as_str(), path.as_str()) {
+                ("GET", "/api/v1/namespaces/ns") if content["recreated"] == true => json!({"metadata": {"uid": "new"}}),
+                ("GET", "/api/v1/namespaces/ns") => json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+                ("GET", "/apis") if content["upgraded"] == true => {
+                    let mut discovery = group("gone", "Current", &["leavers"]);
+                    if !log.lock().is_empty() {
+                        discovery["items"][0]["versions"][0]["version"] = json!("v2");
+                    }
+                    log.lock().push("discovery".to_owned());
+                    discovery
+                }
                 ("GET", "/api") => group("", "Current", &["claims", "pods"]),
                 ("GET", "/apis") if content["left"] == true => group("gone", "Current", &["leavers"]),
                 ("GET", "/apis") if content["silent"] == true => group("silent", "Current", &["mutes", "others"]),
@@ -28,7 +38,7 @@ fn server(content: Value, log: Arc<Mutex<Vec<String>>>) -> Clients {
                     log.lock().push(path.to_owned());
                     return Err("the answer broke off".into());
                 }
-                ("GET", path) if path.ends_with("/leavers") => {
+                ("GET", path) if path.starts_with("/apis/gone/v1/") => {
                     let gone = json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404, "message": "the server could not find the requested resource"});
                     return Ok(http::Response::builder().status(404).body(gone.to_string())?);
                 }
@@ -99,4 +109,31 @@ async fn a_kind_that_has_gone_holds_nothing() {
     let (log, outcome) = end(json!({"left": true})).await;
     assert_eq!(outcome.expect("it ends"), Outcome::Done);
     assert!(log.len() == 1 && log[0].starts_with("PUT /api/v1/namespaces/ns/finalize "), "{log:?}");
+}
+
+#[tokio::test]
+async fn stale_cache_does_not_empty_a_recreated_namespace() {
+    let (log, outcome) = end(json!({"recreated": true, "claims": [{"metadata": {"name": "c"}}]})).await;
+    assert!(log.is_empty(), "{log:?}");
+    assert_eq!(outcome.expect("reconciled"), Outcome::Done);
+}
+
+#[tokio::test]
+async fn kind_whose_version_is_replaced_during_the_pass_is_emptied() {
+    let (log, _) = end(json!({"upgraded": true, "leavers": [{"metadata": {"name": "l"}}]})).await;
+    assert!(log.iter().any(|line| line.starts_with("DELETE /apis/gone/v2/namespaces/ns/leavers/l")), "{log:?}");
+    assert!(!log.iter().any(|line| line.contains("/finalize ")), "{log:?}");
+}
+
+#[tokio::test]
+async fn names_are_escaped() {
+    let (log, _) = end(json!({"claims": [{"metadata": {"name": "x y?"}}]})).await;
+    assert!(log[0].starts_with("DELETE /api/v1/namespaces/ns/claims/x%20y%3F "), "{log:?}");
+}
+
+#[tokio::test]
+async fn an_object_with_undecodable_metadata_is_deleted() {
+    let metadata = json!({"name": "old", "uid": "1", "creationTimestamp": "-001-12-31T23:00:00Z"});
+    let (log, _) = end(json!({"pods": [{"metadata": metadata}]})).await;
+    assert!(log[0].starts_with("DELETE /api/v1/namespaces/ns/pods/old "), "{log:?}");
 }

@@ -2,7 +2,7 @@
 //! revoked.
 //!
 //! Invariants: there is one worker and one key for all nodes, so two nodes are never planned from the same state. An
-//! assigned block is remembered until the cache shows it.
+//! assigned block is remembered until the cache shows it, also if its write has an unknown outcome.
 
 pub mod plan;
 
@@ -13,21 +13,56 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use pintle_api::family::{self, Family};
+use pintle_client::json::Lenient;
 use pintle_client::{Key, SharedReflector, addresses};
 use serde_json::json;
 
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, is_refused};
 use plan::Range;
 
 pub struct NodeIpam {
     nodes: SharedReflector<Node>,
     range: Range,
-    given: Mutex<BTreeMap<String, String>>,
+    given: Mutex<BTreeMap<String, Assignment>>,
+}
+
+/// A block that the cache does not show yet.
+struct Assignment {
+    block: String,
+    is_stored: bool,
 }
 
 impl NodeIpam {
     pub fn new(context: &Context, range: Range) -> Self {
         Self { nodes: context.reflectors.of(), range, given: Mutex::default() }
+    }
+
+    /// Reserves a block for each node that has none, and returns the nodes and blocks that must be written.
+    fn reserve(&self) -> Vec<(String, String)> {
+        let nodes = self.nodes.list();
+        let waiting: BTreeSet<&str> = nodes
+            .iter()
+            .filter(|node| block(node).is_none())
+            .filter_map(|node| node.metadata.name.as_deref())
+            .collect();
+        let (used, waiting): (Vec<String>, Vec<&str>) = {
+            let mut given = self.given.lock();
+            given.retain(|name, _| waiting.contains(name.as_str()));
+            let used = nodes.iter().flat_map(|node| blocks_of(node));
+            let used = used.map(str::to_owned).chain(given.values().map(|given| given.block.clone())).collect();
+            (used, waiting.into_iter().filter(|name| !given.contains_key(*name)).collect())
+        };
+        let blocks = self.range.assign(used.iter().map(String::as_str), waiting.len());
+        if blocks.len() < waiting.len() {
+            tracing::error!(nodes = waiting.len() - blocks.len(), "the pod network has no block left for some nodes");
+        }
+
+        let mut given = self.given.lock();
+        for (name, block) in waiting.into_iter().zip(blocks) {
+            given.insert(name.to_owned(), Assignment { block, is_stored: false });
+        }
+        let unwritten = given.iter().filter(|(_, assignment)| !assignment.is_stored);
+        unwritten.map(|(name, assignment)| (name.clone(), assignment.block.clone())).collect()
     }
 }
 
@@ -67,40 +102,33 @@ impl Controller for NodeIpam {
     }
 
     async fn reconcile(&self, _: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let nodes = self.nodes.list();
-        let waiting: BTreeSet<&str> = nodes
-            .iter()
-            .filter(|node| block(node).is_none())
-            .filter_map(|node| node.metadata.name.as_deref())
-            .collect();
-        let (used, waiting): (Vec<String>, Vec<&str>) = {
-            let mut given = self.given.lock();
-            given.retain(|name, _| waiting.contains(name.as_str()));
-            let used = nodes.iter().flat_map(|node| blocks_of(node));
-            let used = used.map(str::to_owned).chain(given.values().cloned()).collect();
-            (used, waiting.into_iter().filter(|name| !given.contains_key(*name)).collect())
-        };
-        let blocks = self.range.assign(used.iter().map(String::as_str), waiting.len());
-        if blocks.len() < waiting.len() {
-            tracing::error!(nodes = waiting.len() - blocks.len(), "the pod network has no block left for some nodes");
-        }
-        let stored: Api<Node> = Api::all(lead.client.clone());
-        for (name, block) in waiting.into_iter().zip(blocks) {
+        let stored: Api<Lenient<Node>> = Api::all(lead.client.clone());
+        let mut result = Ok(Outcome::Done);
+        for (name, block) in self.reserve() {
             let cidrs: Vec<&str> = family::parts(&block).collect();
             let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
-            match stored.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-                Ok(_) => drop(self.given.lock().insert(name.to_owned(), block)),
-                Err(error) if is_not_found(&error) => (),
-                Err(error) => return Err(api(format!("give node {name} its pod network"))(error)),
+            let Err(error) = stored.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await else {
+                self.given.lock().insert(name, Assignment { block, is_stored: true });
+                continue;
+            };
+
+            if is_refused(&error) {
+                self.given.lock().remove(&name);
+            }
+            if !is_not_found(&error) {
+                result = result.and(Err(api(format!("give node {name} its pod network"))(error)));
             }
         }
-        Ok(Outcome::Done)
+        result
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, failure, ok};
 
     #[test]
     fn the_second_block_of_a_node_is_in_use_too() {
@@ -108,5 +136,43 @@ mod tests {
         let node: Node = serde_json::from_value(json!({"spec": spec})).expect("a node");
         let range = Range::new("10.244.0.0/16,fd00::/56", 24).expect("a range");
         assert_eq!(range.assign(blocks_of(&node), 1), ["10.244.1.0/24,fd00:0:0:1::/64"]);
+    }
+
+    #[tokio::test]
+    async fn failed_write_blocks_no_other_node_and_keeps_its_block_reserved() {
+        let written: Arc<Mutex<Vec<String>>> = Arc::default();
+        let log = Arc::clone(&written);
+        let api = FakeApi::new(move |request, body| {
+            let node = request.rsplit('/').next().unwrap_or_default();
+            log.lock().push(format!("{node} {}", body["spec"]["podCIDR"].as_str().unwrap_or_default()));
+            if node == "b" { failure(504, "Timeout") } else { ok() }
+        });
+        let controller = NodeIpam::new(&fake_api::context(), Range::new("10.0.0.0/16", 24).expect("a range"));
+
+        for joining in [["b", "c"].as_slice(), &["a"]] {
+            for name in joining {
+                controller.nodes.apply(serde_json::from_value(json!({"metadata": {"name": name}})).expect("a node"));
+            }
+            assert!(controller.reconcile(&all_nodes(), &api.lead).await.is_err());
+        }
+
+        assert_eq!(*written.lock(), ["b 10.0.0.0/24", "c 10.0.1.0/24", "a 10.0.2.0/24", "b 10.0.0.0/24"]);
+    }
+
+    #[tokio::test]
+    async fn allocation_waits_only_for_a_node_whose_block_is_unknown() {
+        let context = fake_api::context_with::<Node>(&[
+            json!({"type": "OMITTED", "object": [["", "unknown"]]}),
+            json!({"type": "ADDED", "object": fake_api::undecodable_node("old")}),
+            json!({"type": "ADDED", "object": {"metadata": {"name": "new"}}}),
+        ])
+        .await;
+        let waits = crate::runtime::dependencies::node_with_unknown_cidr(&context.reflectors);
+        let nodes = context.reflectors.quarantined();
+        let awaited: Vec<_> = nodes.iter().map(|node| (node.key.name.as_str(), waits(&all_nodes(), node))).collect();
+        assert_eq!(awaited, [("old", false), ("unknown", true)]);
+
+        let controller = NodeIpam::new(&context, Range::new("10.0.0.0/16", 24).expect("a range"));
+        assert_eq!(controller.reserve(), [("new".to_owned(), "10.0.1.0/24".to_owned())]);
     }
 }

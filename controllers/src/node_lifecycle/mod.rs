@@ -9,30 +9,36 @@
 //! - Unhealthy nodes are drained zone by zone, at the rates of [`zones`].
 //! - While no node is ready nothing is evicted, because the fault is then more likely the control plane's. Afterwards
 //!   all timers restart (upstream's full disruption mode).
+//! - A node's reconcile only decides what happens to its pods, and `pod_writer` writes them. So a failed write to a pod
+//!   or to the node blocks no other write.
 
 pub mod plan;
+mod pod_writer;
 pub mod zones;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint, Toleration};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_base::liveness::LivenessClock;
+use pintle_client::json::Lenient;
 use pintle_client::object::reference;
 use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 use serde_json::json;
 
+use crate::limits;
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, evict, is_not_found, is_refused,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, Runtime, api, is_not_found, is_refused,
 };
 use plan::{Census, Eviction, Memory, Stay};
+use pod_writer::{Action, PodWriter};
 use zones::{Turn, Zones};
 
 /// Namespace of the nodes' Leases.
@@ -45,6 +51,7 @@ pub struct NodeLifecycle {
     leases: SharedReflector<Lease>,
     pods: SharedReflector<Pod>,
     pods_by_node: Index<Pod>,
+    pod_writer: PodWriter,
     grace: Duration,
     liveness: LivenessClock,
     memory: Arc<Mutex<Memory>>,
@@ -59,10 +66,12 @@ impl NodeLifecycle {
     /// Creates the controller. A node counts as lost after `grace` without a heartbeat.
     pub fn new(context: &Context, grace: Duration) -> Self {
         let pods: SharedReflector<Pod> = context.reflectors.of();
+        let recorder = context.recorder("node-controller");
         Self {
             nodes: context.reflectors.of(),
             leases: context.reflectors.of(),
             pods_by_node: Index::new(&pods, |pod| pod.spec.as_ref()?.node_name.clone()),
+            pod_writer: PodWriter::new(pods.clone(), recorder.clone()),
             pods,
             grace,
             liveness: LivenessClock::default(),
@@ -70,7 +79,7 @@ impl NodeLifecycle {
             census: Arc::default(),
             zones: Mutex::default(),
             intake: OnceLock::new(),
-            recorder: context.recorder("node-controller"),
+            recorder,
         }
     }
 
@@ -78,6 +87,13 @@ impl NodeLifecycle {
     #[must_use]
     pub fn with_clock(self, liveness: LivenessClock) -> Self {
         Self { liveness, ..self }
+    }
+
+    /// Adds the controller with separate queues for nodes and pods. With [`Runtime::add`], they share one.
+    pub(crate) fn add_to(self, runtime: &mut Runtime) {
+        let nodes = self.nodes.clone();
+        runtime.register(self.pod_writer.clone()).keyed_by(self.pods.clone());
+        runtime.register(self).keyed_by(nodes);
     }
 }
 
@@ -87,10 +103,12 @@ fn now() -> Timestamp {
 
 impl Controller for NodeLifecycle {
     const NAME: &'static str = "node-lifecycle";
+    const RETRY_LONGEST: Duration = limits::NODE_RETRY;
 
     fn watch(&self, intake: &Intake) {
         self.count(intake);
         self.intake.get_or_init(|| intake.clone());
+        self.pod_writer.watch(intake);
         self.listen(intake);
         // A pod that was just bound to a tainted node must leave it, too. Its status does not matter.
         let sink = intake.clone();
@@ -113,38 +131,61 @@ impl Controller for NodeLifecycle {
     fn begin(&self) {
         *self.memory.lock() = Memory::default();
         *self.zones.lock() = Zones::default();
+        self.pod_writer.clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
+        if !key.namespace.is_empty() {
+            return self.pod_writer.reconcile(key, lead).await;
+        }
+
         let now = clock::now();
         let Some(node) = self.nodes.get(key) else {
+            self.pod_writer.set(&key.name, BTreeMap::new());
             self.memory.lock().forget(&key.name);
             let woken = self.zones.lock().forget(&key.name, now);
             self.wake(woken);
             return Ok(Outcome::Done);
         };
-        let lease = self.leases.get(&Key::new(LEASES, &key.name));
+        let lease = self.lease_of(&key.name);
         let lease = lease.as_ref().and_then(|lease| lease.spec.as_ref());
         let since = self.memory.lock().note(&key.name, mark(&node, lease), self.liveness.now());
-        let (silent, grace) = (self.liveness.now().saturating_duration_since(since), plan::grace(self.grace, lease));
-        if silent >= grace && plan::is_ready(&node) && has_renewed(&key.name, lease, lead).await? {
-            return Ok(Outcome::After(CACHE_LAG_RETRY));
+        let silence = self.liveness.now().saturating_duration_since(since);
+        let grace = plan::grace(self.grace, lease);
+        let is_silent = silence >= grace;
+        if is_silent && plan::is_ready(&node) {
+            let renewed = has_renewed(&key.name, lease, lead).await;
+            if !matches!(renewed, Ok(false)) {
+                // The node is not proven lost, but a taint that was removed must still cancel its evictions.
+                self.plan_pods(&node, false, lead);
+                return renewed.map(|_| Outcome::After(CACHE_LAG_RETRY));
+            }
         }
-        self.record_health(&node, silent < grace, now);
-        if silent >= grace {
-            return self.lost(&node, lead).await;
+        self.record_health(&node, !is_silent, now);
+
+        let is_lost = self.memory.lock().record_silence(&key.name, is_silent);
+        let next_eviction = self.plan_pods(&node, is_lost, lead);
+        let grace_end = (!is_silent).then(|| self.liveness.delay(grace - silence));
+        let deadline = next_eviction.into_iter().chain(grace_end).min();
+
+        match self.update_node(&node, is_silent, lead).await {
+            Ok(turn) => Ok(deadline.into_iter().chain(turn).min().map_or(Outcome::Done, Outcome::After)),
+            Err(error) => {
+                // The backoff must not postpone the deadline.
+                if let (Some(intake), Some(delay)) = (self.intake.get(), deadline) {
+                    intake.add_after(key.clone(), delay);
+                }
+                Err(error)
+            }
         }
-        let wait = self.taint_and_evict(&node, lead).await?;
-        let next = self.liveness.delay(grace - silent);
-        Ok(Outcome::After(wait.map_or(next, |wait| next.min(wait))))
     }
 }
 
 /// Returns true if the stored Lease of `node` has a renewal that `cached` lacks.
 async fn has_renewed(node: &str, cached: Option<&LeaseSpec>, lead: &Lead) -> Result<bool, ReconcileError> {
-    let leases: Api<Lease> = Api::namespaced(lead.client.clone(), LEASES);
+    let leases: Api<Lenient<Lease>> = Api::namespaced(lead.client.clone(), LEASES);
     let stored = leases.get_opt(node).await.map_err(api("read the Lease of a silent node"))?;
-    let renewed = stored.and_then(|lease| lease.spec?.renew_time);
+    let renewed = stored.and_then(|Lenient(lease)| lease.spec?.renew_time);
     Ok(renewed.is_some() && renewed.as_ref() != cached.and_then(|spec| spec.renew_time.as_ref()))
 }
 
@@ -175,6 +216,18 @@ fn mark(node: &Node, lease: Option<&LeaseSpec>) -> String {
 }
 
 impl NodeLifecycle {
+    /// The latest Lease of a node, also if one of its fields does not decode.
+    fn lease_of(&self, node: &str) -> Option<Arc<Lease>> {
+        let key = Key::new(LEASES, node);
+        if let Some(quarantined) = self.leases.quarantined().iter().find(|lease| lease.key == key)
+            && !quarantined.object["spec"].is_null()
+            && let Ok(Lenient(lease)) = serde_json::from_str::<Lenient<Lease>>(&quarantined.object.to_string())
+        {
+            return Some(Arc::new(lease));
+        }
+        self.leases.get(&key)
+    }
+
     /// Registers the heartbeat handlers. A healthy node's heartbeat is only recorded; the node is reconciled when its
     /// grace period would end.
     fn listen(&self, intake: &Intake) {
@@ -242,34 +295,38 @@ impl NodeLifecycle {
         names.into_iter().for_each(|name| intake.add(Key::cluster(name)));
     }
 
-    async fn lost(&self, node: &Node, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let now = now();
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        // Do this on every reconcile: an earlier one may have failed half-way, or ended with its leader.
-        self.mark_pods(name, now, lead).await?;
-        if let Some(conditions) = plan::silent_conditions(node, now) {
-            tracing::info!(node = name, silent = ?self.grace, "node missed its heartbeats");
-            let patch = json!({"status": {"conditions": conditions}});
-            let nodes: Api<Node> = Api::all(lead.client.clone());
-            match nodes.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-                Err(error) if is_not_found(&error) => return Ok(Outcome::Done),
-                Err(error) => return Err(api("mark a silent node")(error)),
-                Ok(_) => (),
-            }
-            self.recorder.normal(reference(node), "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
+    /// Writes the node's conditions or taints. Returns the requeue delay if it must wait for its eviction turn.
+    async fn update_node(&self, node: &Node, is_silent: bool, lead: &Lead) -> Result<Option<Duration>, ReconcileError> {
+        if is_silent && let Some(conditions) = plan::silent_conditions(node, now()) {
             // The event of this write triggers another reconcile, which derives the taints from the new conditions.
-            return Ok(Outcome::Done);
+            self.mark_unknown(node, conditions, lead).await?;
+            return Ok(None);
         }
-        let wait = self.taint_and_evict(node, lead).await?;
-        Ok(wait.map_or(Outcome::Done, Outcome::After))
+
+        let (eviction, turn) = self.turn(node);
+        self.taint(node, eviction, lead).await?;
+        Ok(turn)
     }
 
-    /// Updates the node's taints and evicts the pods that do not tolerate them. Returns the requeue delay.
-    async fn taint_and_evict(&self, node: &Node, lead: &Lead) -> Result<Option<Duration>, ReconcileError> {
-        let (eviction, turn) = self.turn(node);
-        let taints = self.taint(node, eviction, lead).await?;
-        let pods = self.evict(node, &taints, lead).await?;
-        Ok(turn.into_iter().chain(pods).min())
+    async fn mark_unknown(
+        &self,
+        node: &Node,
+        conditions: Vec<NodeCondition>,
+        lead: &Lead,
+    ) -> Result<(), ReconcileError> {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        tracing::info!(node = name, silent = ?self.grace, "node missed its heartbeats");
+
+        let patch = json!({"status": {"conditions": conditions}});
+        let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
+        match nodes.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+            Err(error) if is_not_found(&error) => return Ok(()),
+            Err(error) => return Err(api("mark a silent node")(error)),
+            Ok(_) => (),
+        }
+
+        self.recorder.normal(reference(node), "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
+        Ok(())
     }
 
     /// Returns whether eviction from `node` may start, and the retry delay if it must wait for its turn.
@@ -290,37 +347,17 @@ impl NodeLifecycle {
         }
     }
 
-    /// Marks the pods of a lost node as not ready, so that Services stop sending to them.
-    async fn mark_pods(&self, node: &str, now: Timestamp, lead: &Lead) -> Result<(), ReconcileError> {
-        for pod in self.pods_by_node.get(node) {
-            let ready = crate::endpoints::select::is_ready(&pod);
-            let (Some(name), Some(namespace), true) = (&pod.metadata.name, &pod.metadata.namespace, ready) else {
-                continue;
-            };
-            let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "False",
-                "reason": "NodeLost", "lastTransitionTime": Time(now)}]}});
-            let pods: Api<Pod> = Api::namespaced(lead.client.clone(), namespace);
-            match pods.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-                Err(error) if !is_not_found(&error) => return Err(api("mark a pod of a lost node")(error)),
-                _ => (),
-            }
-        }
-        Ok(())
-    }
-
-    /// Updates the node's taints, and returns them.
-    async fn taint(&self, node: &Node, eviction: Eviction, lead: &Lead) -> Result<Vec<Taint>, ReconcileError> {
-        let Some(taints) = plan::taints(node, eviction, now()) else {
-            return Ok(node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default());
-        };
+    /// Updates the node's taints.
+    async fn taint(&self, node: &Node, eviction: Eviction, lead: &Lead) -> Result<(), ReconcileError> {
+        let Some(taints) = plan::taints(node, eviction, now()) else { return Ok(()) };
         let name = node.metadata.name.as_deref().unwrap_or_default();
         // The version makes it a compare-and-swap: taints that users set meanwhile must not be lost.
         let patch =
             json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": taints}});
-        let nodes: Api<Node> = Api::all(lead.client.clone());
+        let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
         match nodes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Ok(_) => Ok(taints),
-            Err(error) if is_not_found(&error) => Ok(Vec::new()),
+            Ok(_) => Ok(()),
+            Err(error) if is_not_found(&error) => Ok(()),
             Err(error) => {
                 if eviction == Eviction::Start && is_refused(&error) {
                     self.zones.lock().give_back(name);
@@ -330,53 +367,50 @@ impl NodeLifecycle {
         }
     }
 
-    /// Deletes the pods whose toleration has expired. Returns the time until the next one expires.
-    async fn evict(&self, node: &Node, taints: &[Taint], lead: &Lead) -> Result<Option<Duration>, ReconcileError> {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        if !taints.iter().any(|taint| taint.effect == plan::NO_EXECUTE) {
-            self.memory.lock().staying(name);
-            return Ok(None);
-        }
-        let mut pods = self.pods_by_node.get(name);
-        pods.retain(|pod| pod.metadata.deletion_timestamp.is_none());
-        let uids: Vec<&str> = pods.iter().map(|pod| pod.metadata.uid.as_deref().unwrap_or_default()).collect();
-        let now = clock::now();
-        let since = self.memory.lock().leaving(name, &uids, now);
-        let (over, next) = due(&pods, &since, taints, now);
-        for pod in over {
-            self.delete(pod, lead).await?;
-        }
-        Ok(next)
+    /// The taints that pods must tolerate. Those that this controller is about to remove evict nothing.
+    fn effective_taints(&self, node: &Node) -> Vec<Taint> {
+        let eviction = if self.census.lock().is_disrupted() { Eviction::Stop } else { Eviction::Hold };
+        plan::taints(node, eviction, now()).or_else(|| node.spec.as_ref()?.taints.clone()).unwrap_or_default()
     }
 
-    async fn delete(&self, pod: &Arc<Pod>, lead: &Lead) -> Result<(), ReconcileError> {
-        let (Some(name), Some(namespace)) = (&pod.metadata.name, &pod.metadata.namespace) else { return Ok(()) };
-        self.recorder.normal(
-            reference(&**pod),
-            "TaintManagerEviction",
-            format!("Marking for deletion Pod {namespace}/{name}"),
-        );
-        evict(pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", lead).await
+    /// Decides which pods of `node` are marked as not ready or evicted. Returns the time until the next toleration
+    /// expires.
+    fn plan_pods(&self, node: &Node, is_lost: bool, lead: &Lead) -> Option<Duration> {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let taints = self.effective_taints(node);
+        if !is_lost && !taints.iter().any(|taint| taint.effect == plan::NO_EXECUTE) {
+            self.memory.lock().staying(name);
+            self.pod_writer.set(name, BTreeMap::new());
+            return None;
+        }
+
+        let pods = self.pods_by_node.get(name);
+        let mut limited = Vec::new();
+        for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+            if let Stay::For(limit) = plan::stay(pod, &taints) {
+                limited.push((uid_of(pod), limit));
+            }
+        }
+        let now = clock::now();
+        let countdowns = self.memory.lock().count_down(name, &limited, now);
+
+        let mut actions = BTreeMap::new();
+        for pod in &pods {
+            let mark_not_ready = is_lost && crate::endpoints::select::is_ready(pod);
+            let evict = countdowns.get(uid_of(pod)).is_some_and(|countdown| countdown.remaining(now).is_zero());
+            if mark_not_ready || evict {
+                let action = Action { term: lead.term, uid: pod.metadata.uid.clone(), mark_not_ready, evict };
+                actions.insert(Key::of(&pod.metadata), action);
+            }
+        }
+        self.pod_writer.set(name, actions);
+
+        countdowns.values().map(|countdown| countdown.remaining(now)).filter(|left| !left.is_zero()).min()
     }
 }
 
-/// Returns the `pods` whose toleration, counted from `since`, has expired, and the time until the next one expires.
-fn due<'a>(
-    pods: &'a [Arc<Pod>],
-    since: &[Instant],
-    taints: &[Taint],
-    now: Instant,
-) -> (Vec<&'a Arc<Pod>>, Option<Duration>) {
-    let mut over = Vec::new();
-    let mut next: Option<Duration> = None;
-    for (pod, since) in pods.iter().zip(since) {
-        let Stay::For(limit) = plan::stay(pod, taints) else { continue };
-        match limit.checked_sub(now.saturating_duration_since(*since)).filter(|left| !left.is_zero()) {
-            None => over.push(pod),
-            Some(left) => next = Some(next.map_or(left, |next| next.min(left))),
-        }
-    }
-    (over, next)
+fn uid_of(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -161,7 +161,7 @@ pub fn taints(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Tai
     (taints != old).then_some(taints)
 }
 
-/// How long a pod may stay on a node, counted from when it first met the node's taints.
+/// How long a pod may stay on a node with `NoExecute` taints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stay {
     Forever,
@@ -173,14 +173,12 @@ pub fn stay(pod: &Pod, taints: &[Taint]) -> Stay {
     let tolerations: &[Toleration] = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut shortest: Option<Duration> = None;
     for taint in taints.iter().filter(|taint| taint.effect == NO_EXECUTE) {
-        let matching: Vec<&Toleration> = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
-        let limit = if matching.is_empty() {
-            Some(Duration::ZERO)
-        } else {
-            // The shortest tolerance counts; one without a time tolerates forever.
-            let seconds = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min();
-            seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
+        // The first match counts, as upstream. One without a time tolerates forever.
+        let seconds = match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
+            Some(toleration) => toleration.toleration_seconds,
+            None => Some(0),
         };
+        let limit = seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
         shortest = match (shortest, limit) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
@@ -201,6 +199,37 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
+/// The toleration period of a pod whose [`Stay`] is limited.
+///
+/// When taints or tolerations change the limit, the new one counts from that moment, so a new taint is never charged
+/// with the time of an earlier one. The longest limit bounds the whole period, so changes cannot extend it forever.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Countdown {
+    pub started: Instant,
+    longest_limit: Duration,
+    limit: Duration,
+    limit_since: Instant,
+}
+
+impl Countdown {
+    fn start(limit: Duration, now: Instant) -> Self {
+        Self { started: now, longest_limit: limit, limit, limit_since: now }
+    }
+
+    fn with_limit(self, limit: Duration, now: Instant) -> Self {
+        if limit == self.limit {
+            return self;
+        }
+        Self { longest_limit: self.longest_limit.max(limit), limit, limit_since: now, ..self }
+    }
+
+    pub fn remaining(&self, now: Instant) -> Duration {
+        let current = self.limit.saturating_sub(now.saturating_duration_since(self.limit_since));
+        let overall = self.longest_limit.saturating_sub(now.saturating_duration_since(self.started));
+        current.min(overall)
+    }
+}
+
 /// A node's last heartbeat.
 #[derive(Debug)]
 struct Heartbeat {
@@ -209,23 +238,25 @@ struct Heartbeat {
     since: Instant,
     /// The mark has changed while this process was watching, which proves that the node is alive.
     alive: bool,
+    /// A grace period has ended since. Restarting the timers does not undo that.
+    expired: bool,
 }
 
 /// The time of each node's last heartbeat, and the start of each pod's toleration period, by this process's own clock.
 #[derive(Debug, Default)]
 pub struct Memory {
     heard: BTreeMap<String, Heartbeat>,
-    /// For each tainted node: its pods by uid, and when this process first saw them under the taints.
-    leaving: BTreeMap<String, HashMap<String, Instant>>,
+    /// For each tainted node: the pods whose stay is limited, by uid.
+    leaving: BTreeMap<String, HashMap<String, Countdown>>,
 }
 
 impl Memory {
     /// Records the heartbeat fingerprint `mark` of node `name`, and returns when it last changed.
     pub fn note(&mut self, name: &str, mark: String, now: Instant) -> Instant {
-        let first = || Heartbeat { mark: mark.clone(), since: now, alive: false };
+        let first = || Heartbeat { mark: mark.clone(), since: now, alive: false, expired: false };
         let heard = self.heard.entry(name.to_owned()).or_insert_with(first);
         if heard.mark != mark {
-            *heard = Heartbeat { mark, since: now, alive: true };
+            *heard = Heartbeat { mark, since: now, alive: true, expired: false };
         }
         heard.since
     }
@@ -233,13 +264,22 @@ impl Memory {
     /// Records a heartbeat of `name` as it arrives. Returns true if no reconcile is needed: the node already had one in
     /// this term, less than `grace` ago.
     pub fn hear(&mut self, name: &str, mark: String, now: Instant, grace: Duration) -> bool {
-        let before = self.heard.insert(name.to_owned(), Heartbeat { mark, since: now, alive: true });
-        before.is_some_and(|before| before.alive && now.saturating_duration_since(before.since) < grace)
+        let before = self.heard.insert(name.to_owned(), Heartbeat { mark, since: now, alive: true, expired: false });
+        before.is_some_and(|before| {
+            before.alive && !before.expired && now.saturating_duration_since(before.since) < grace
+        })
     }
 
     /// True if this process has seen a heartbeat of `name` in this term. Earlier ones prove nothing.
     pub fn has_heard(&self, name: &str) -> bool {
         self.heard.get(name).is_some_and(|heard| heard.alive)
+    }
+
+    /// Records whether `name` is silent now. Returns true if it has been since its last heartbeat.
+    pub(super) fn record_silence(&mut self, name: &str, is_silent: bool) -> bool {
+        let Some(heard) = self.heard.get_mut(name) else { return is_silent };
+        heard.expired |= is_silent;
+        heard.expired
     }
 
     /// Every node gets its full grace again, and every pod its full time.
@@ -248,14 +288,26 @@ impl Memory {
         self.leaving.clear();
     }
 
-    /// Returns the start of the toleration period of each of `pods` on the tainted node `name`. Pods that are not
-    /// listed are forgotten.
-    pub fn leaving(&mut self, name: &str, pods: &[&str], now: Instant) -> Vec<Instant> {
+    /// Starts or updates the countdowns of the pods on node `name`, from the uid and limit of each, and returns them by
+    /// uid. Pods that are not listed are forgotten.
+    pub(crate) fn count_down(
+        &mut self,
+        name: &str,
+        pods: &[(&str, Duration)],
+        now: Instant,
+    ) -> HashMap<String, Countdown> {
         let before = self.leaving.remove(name).unwrap_or_default();
-        let since: Vec<Instant> = pods.iter().map(|uid| before.get(*uid).copied().unwrap_or(now)).collect();
-        let kept = pods.iter().zip(&since).map(|(uid, since)| ((*uid).to_owned(), *since));
-        self.leaving.insert(name.to_owned(), kept.collect());
-        since
+        let mut countdowns = HashMap::new();
+        for &(uid, limit) in pods {
+            let countdown = match before.get(uid) {
+                Some(running) => running.with_limit(limit, now),
+                None => Countdown::start(limit, now),
+            };
+            countdowns.insert(uid.to_owned(), countdown);
+        }
+
+        self.leaving.insert(name.to_owned(), countdowns.clone());
+        countdowns
     }
 
     /// Resets the toleration periods of a node that has no `NoExecute` taint.
@@ -467,5 +519,42 @@ mod tests {
         assert_eq!(step("b", Some(true)), (true, false));
         assert_eq!(step("b", Some(true)), (false, false));
         assert_eq!(step("b", None), (false, false));
+    }
+
+    #[test]
+    fn first_matching_toleration_counts() {
+        let taints = [Taint { key: "k".to_owned(), effect: NO_EXECUTE.to_owned(), ..Taint::default() }];
+        let forever = json!({"key": "k", "operator": "Exists"});
+        let briefly = json!({"operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 2});
+        let stay_with = |tolerations: serde_json::Value| {
+            let pod = json!({"spec": {"containers": [], "tolerations": tolerations}});
+            stay(&serde_json::from_value(pod).expect("pod"), &taints)
+        };
+
+        assert_eq!(stay_with(json!([forever, briefly])), Stay::Forever);
+        assert_eq!(stay_with(json!([briefly, forever])), Stay::For(Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn changed_limit_counts_from_the_change_within_the_longest_limit() {
+        // Each step is a time and the limit from then on. Returns the seconds that remain after the last.
+        let remaining = |steps: &[(u64, u64)]| {
+            let start = pintle_base::clock::now();
+            let mut memory = Memory::default();
+            let mut remaining = Duration::ZERO;
+            for &(second, limit) in steps {
+                let now = start + Duration::from_secs(second);
+                remaining = memory.count_down("n", &[("p", Duration::from_secs(limit))], now)["p"].remaining(now);
+            }
+            remaining.as_secs()
+        };
+
+        assert_eq!(remaining(&[(0, 300), (100, 300)]), 200);
+        assert_eq!(remaining(&[(0, 3600), (1000, 300)]), 300);
+        assert_eq!(remaining(&[(0, 3600), (3500, 300)]), 100);
+        assert_eq!(remaining(&[(0, 3600), (1000, 300), (1100, 3600)]), 2500);
+        assert_eq!(remaining(&[(0, 30), (20, 300)]), 280);
+        assert_eq!(remaining(&[(0, 60), (20, 30), (40, 60), (60, 30)]), 0);
+        assert_eq!(remaining(&[(0, u64::MAX), (1, u64::MAX)]), u64::MAX - 1);
     }
 }

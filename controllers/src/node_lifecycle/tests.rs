@@ -1,4 +1,5 @@
-//! The controller against a server that records what is written, on a paused clock.
+//! The controller against a server that records what is written, on a paused clock. The server rejects all writes to
+//! objects named `denied`.
 
 use futures::FutureExt;
 use kube::client::Body;
@@ -6,7 +7,7 @@ use pintle_client::{Clients, WorkQueue};
 use serde_json::Value;
 
 use super::*;
-use crate::limits;
+use crate::runtime::fake_api;
 
 const GRACE: Duration = Duration::from_secs(8);
 
@@ -33,6 +34,10 @@ impl World {
                     return Ok(http::Response::new(lease));
                 }
                 let line = format!("{} {}", request.method(), request.uri().path());
+                if line.contains("/denied") {
+                    let (code, status) = fake_api::failure(403, "Forbidden");
+                    return Ok(http::Response::builder().status(code).body(status.to_string())?);
+                }
                 let body = request.into_body().collect_bytes().await?;
                 seen.lock().push((line, serde_json::from_slice(&body).unwrap_or_default()));
                 let response = json!({"metadata": {"name": "x"}}).to_string();
@@ -44,6 +49,7 @@ impl World {
             nodes: SharedReflector::detached(),
             leases: SharedReflector::detached(),
             pods_by_node: Index::new(&pods, |pod| pod.spec.as_ref()?.node_name.clone()),
+            pod_writer: PodWriter::new(pods.clone(), Recorder::discarding()),
             pods,
             grace: GRACE,
             liveness: LivenessClock::default(),
@@ -91,12 +97,51 @@ impl World {
         self.controller.pods.apply(serde_json::from_value(value).expect("pod"));
     }
 
+    fn ready_pod(&self, name: &str, node: &str, tolerations: Value) {
+        let pod = json!({
+            "metadata": {"namespace": "ns", "name": name, "uid": name},
+            "spec": {"nodeName": node, "containers": [], "tolerations": tolerations},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        });
+        self.controller.pods.apply(serde_json::from_value(pod).expect("pod"));
+    }
+
+    /// Stores a ready node with a new heartbeat and these `NoExecute` taints.
+    fn tainted_node(&self, name: &str, keys: &[&str]) {
+        let version = self.next();
+        let taints: Vec<Value> = keys.iter().map(|key| json!({"key": key, "effect": "NoExecute"})).collect();
+        let heartbeat = format!("2001-01-01T00:00:{version:0>2}Z");
+        let node = json!({
+            "metadata": {"name": name, "resourceVersion": version},
+            "spec": {"taints": taints},
+            "status": {"conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": heartbeat}]},
+        });
+        self.controller.nodes.apply(serde_json::from_value(node).expect("node"));
+    }
+
+    /// Reconciles each pod that has a pending action.
+    async fn write_pods(&self) {
+        for key in self.controller.pod_writer.all() {
+            let result = self.controller.reconcile(&key, &self.lead).await;
+            assert_eq!(result.is_err(), key.name == "denied", "{key}: {result:?}");
+        }
+    }
+
+    fn is_marked_not_ready(&self, pod: &str) -> bool {
+        self.log.lock().iter().any(|(line, patch)| {
+            line.ends_with(&format!("/pods/{pod}/status"))
+                && patch["metadata"]["uid"] == pod
+                && patch["status"]["conditions"][0]["reason"] == "NodeLost"
+        })
+    }
+
     /// Reconciles `name` until nothing more is written, and returns the deleted pods.
     async fn look(&self, name: &str) -> Vec<String> {
         let mut deleted = Vec::new();
         for _ in 0..5 {
             self.log.lock().clear();
             self.controller.reconcile(&Key::cluster(name), &self.lead).await.expect("reconciled");
+            self.write_pods().await;
             if self.log.lock().is_empty() {
                 break;
             }
@@ -316,4 +361,119 @@ async fn a_renewal_that_the_cache_lacks_keeps_the_node_ready() {
     pass(8).await;
     world.look("a").await;
     assert!(world.is_ready("a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn denied_pod_status_blocks_neither_the_node_nor_other_pods() {
+    let world = World::new();
+    world.beat("a", OLD).await;
+    world.ready_pod("denied", "a", json!([]));
+    world.ready_pod("other", "a", json!([]));
+
+    pass(8).await;
+    world.look("a").await;
+
+    assert!(!world.is_ready("a"));
+    assert_eq!(world.taints("a"), ["NoSchedule"]);
+    assert!(world.is_marked_not_ready("other"));
+
+    world.beat("a", FUTURE).await;
+    assert!(world.controller.pod_writer.all().is_empty(), "the retry ends when the node is back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn denied_node_status_does_not_keep_its_pods_ready() {
+    let world = World::new();
+    world.beat("denied", OLD).await;
+    world.ready_pod("p", "denied", json!([]));
+
+    pass(8).await;
+    assert!(world.controller.reconcile(&Key::cluster("denied"), &world.lead).await.is_err());
+    world.write_pods().await;
+
+    assert!(world.is_marked_not_ready("p"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn denied_eviction_blocks_no_other_and_is_withdrawn_with_the_taint() {
+    let world = World::new();
+    world.tainted_node("a", &["drain"]);
+    for name in ["before", "denied", "later"] {
+        world.ready_pod(name, "a", json!([]));
+    }
+
+    assert_eq!(world.look("a").await, ["before", "later"]);
+    assert_eq!(world.controller.pod_writer.all(), [Key::new("ns", "denied")]);
+
+    world.tainted_node("a", &[]);
+    world.look("a").await;
+    assert!(world.controller.pod_writer.all().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pending_eviction_is_enqueued_once_and_ends_with_its_term() {
+    let world = World::new();
+    world.tainted_node("a", &["drain"]);
+    world.ready_pod("p", "a", json!([]));
+    let queue = WorkQueue::new();
+    let _open = world.controller.intake.get().expect("watches").open(queue.clone());
+
+    for enqueued in [vec!["p"], vec![]] {
+        world.controller.reconcile(&Key::cluster("a"), &world.lead).await.expect("reconciled");
+        assert_eq!(asked(&queue), enqueued);
+    }
+
+    let next_term = Lead { term: 2, ..world.lead.clone() };
+    world.controller.reconcile(&Key::new("ns", "p"), &next_term).await.expect("reconciled");
+    assert!(world.log.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn toleration_does_not_run_under_a_taint_that_is_tolerated_forever() {
+    let world = World::new();
+    let forever = json!({"key": "dedicated", "operator": "Exists"});
+    let limited = json!({"key": "drain", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30});
+    world.ready_pod("p", "a", json!([forever, limited]));
+    let standing = ["dedicated"].as_slice();
+    let both = ["dedicated", "drain"].as_slice();
+
+    for (taints, seconds) in [(standing, 100), (both, 20), (standing, 100), (both, 29), (both, 1)] {
+        world.tainted_node("a", taints);
+        assert!(world.look("a").await.is_empty());
+        pass(seconds).await;
+    }
+
+    assert_eq!(world.look("a").await, ["p"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undecodable_node_is_reported_and_marked_lost() {
+    let node = fake_api::undecodable_node("damaged");
+    let context = fake_api::context_with::<Node>(&[json!({"type": "ADDED", "object": node})]).await;
+    assert!(pintle_client::failures::current().contains(&"Node damaged (informer)".to_owned()));
+    let api = fake_api::FakeApi::new(move |_, _| (200, node.clone()));
+    let controller = NodeLifecycle::new(&context, GRACE);
+
+    for _ in 0..2 {
+        controller.reconcile(&Key::cluster("damaged"), &api.lead).await.expect("reconciled");
+        clock::sleep(GRACE).await;
+    }
+    assert_eq!(api.take_writes(), ["PATCH /api/v1/nodes/damaged/status"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undecodable_lease_does_not_keep_a_silent_node_ready() {
+    let lease = json!({"metadata": {"namespace": LEASES, "name": "n"},
+        "spec": {"acquireTime": "never", "renewTime": "2001-01-01T00:00:00.000000Z"}});
+    let context = fake_api::context_with::<Lease>(&[json!({"type": "ADDED", "object": lease})]).await;
+    let mut world = World::new();
+    world.controller.leases = context.reflectors.of();
+    *world.stored_lease.lock() = lease;
+    world.node("n", "True", "2001-01-01T00:00:00Z");
+
+    for is_ready in [true, false] {
+        world.look("n").await;
+        assert_eq!(plan::is_ready(&world.controller.nodes.list()[0]), is_ready);
+        clock::sleep(GRACE).await;
+    }
 }

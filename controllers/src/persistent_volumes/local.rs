@@ -4,14 +4,14 @@
 //! The agent is called through the API, under `nodes/NAME/proxy`, so it needs no permissions on volumes.
 //!
 //! Invariants: a PV is created after its directory and deleted after it. A directory is removed only if the PV's
-//! reclaim policy says so.
+//! reclaim policy says so and no PVC is bound to it, both as read from the API.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
-use kube::api::{DeleteParams, PostParams};
+use kube::api::{DeleteParams, PostParams, Preconditions};
 use pintle_base::clock;
 use pintle_client::nodes::has_kubelet;
 use pintle_client::object::reference;
@@ -19,12 +19,12 @@ use pintle_client::{Key, Recorder, SharedReflector};
 use pintle_rules::claims::{self, class_of_claim};
 use serde_json::{Value, json};
 
-use super::plan::{PendingEvent, unfilled};
-use super::{patch, patch_status, preconditions, record};
+use super::plan::{self, PendingEvent, VolumeStep, unfilled};
+use super::{patch, patch_status, preconditions, read_claim, record};
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, hold, is_already_exists, message,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, hold, is_already_exists, is_not_found, message,
     release,
 };
 
@@ -270,14 +270,54 @@ async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), Reconcil
 /// Deletes released local PVs and their directories.
 pub struct Remover {
     volumes: SharedReflector<PersistentVolume>,
-    nodes: SharedReflector<Node>,
     recorder: Recorder,
 }
 
 impl Remover {
     pub fn new(context: &Context) -> Self {
-        let reflectors = &context.reflectors;
-        Self { volumes: reflectors.of(), nodes: reflectors.of(), recorder: context.recorder(PROVISIONER) }
+        Self { volumes: context.reflectors.of(), recorder: context.recorder(PROVISIONER) }
+    }
+
+    async fn remove_directory(&self, volume: &PersistentVolume, name: &str, lead: &Lead) -> Result<(), ReconcileError> {
+        let node = claims::annotation(&volume.metadata, claims::LOCAL_NODE).unwrap_or_default();
+        let nodes: Api<Node> = Api::all(lead.client.clone());
+        // With its node the directory is gone, too.
+        if node.is_empty() || nodes.get_metadata_opt(node).await.map_err(api(format!("read node {node}")))?.is_none() {
+            return Ok(());
+        }
+
+        call_agent(lead, node, name, DirectoryOperation::Remove).await.map(drop).inspect_err(|error| {
+            record(&self.recorder, volume, PendingEvent::warning("VolumeFailedDelete", error_message(error)));
+        })
+    }
+}
+
+/// The phase that the PV should have, according to the API. Returns `None` if the cached PV is outdated.
+///
+/// The stored phase is no proof: it still says `Released` right after an administrator has bound the PV to a new PVC.
+async fn confirmed_step(volume: &PersistentVolume, lead: &Lead) -> Result<Option<VolumeStep>, ReconcileError> {
+    let claim = read_claim(volume, lead).await?;
+
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    let stored: Api<PersistentVolume> = Api::all(lead.client.clone());
+    let live = stored.get_opt(name).await.map_err(api(format!("read volume {name}")))?;
+    let is_current = live.is_some_and(|live| live.metadata.resource_version == volume.metadata.resource_version);
+    Ok(is_current.then(|| plan::volume(volume, claim.as_ref())))
+}
+
+/// Deletes the PV if it is still released, and unchanged.
+async fn delete_released(volume: &PersistentVolume, lead: &Lead) -> Result<Outcome, ReconcileError> {
+    if !matches!(confirmed_step(volume, lead).await?, Some(VolumeStep::Phase("Released", _))) {
+        return Ok(Outcome::After(limits::RETRY_AWAITED));
+    }
+
+    let meta = &volume.metadata;
+    let name = meta.name.as_deref().unwrap_or_default();
+    let unchanged = Preconditions { uid: meta.uid.clone(), resource_version: meta.resource_version.clone() };
+    let stored: Api<PersistentVolume> = Api::all(lead.client.clone());
+    match stored.delete(name, &DeleteParams { preconditions: Some(unchanged), ..DeleteParams::default() }).await {
+        Err(error) if !is_not_found(&error) => Err(api(format!("delete volume {name}"))(error)),
+        _ => Ok(Outcome::Done),
     }
 }
 
@@ -305,10 +345,7 @@ impl Controller for Remover {
             volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()) == Some("Delete");
         if volume.metadata.deletion_timestamp.is_none() {
             match phase {
-                "Released" if is_for_once && is_held => {
-                    let deleted = delete_same(&stored, &volume.metadata, DeleteParams::default()).await;
-                    deleted.map_err(api(format!("delete volume {}", key.name)))?;
-                }
+                "Released" if is_for_once && is_held => return delete_released(&volume, lead).await,
                 "Released" if is_for_once => hold(stored, &*volume, FINALIZER).await?,
                 _ => (),
             }
@@ -317,12 +354,11 @@ impl Controller for Remover {
         if !is_held || phase == "Bound" {
             return Ok(Outcome::Done);
         }
-        let node = claims::annotation(&volume.metadata, claims::LOCAL_NODE).unwrap_or_default();
-        // With its node the directory is gone, too.
-        if is_for_once && self.nodes.get(&Key::cluster(node)).is_some() {
-            call_agent(lead, node, &key.name, DirectoryOperation::Remove).await.inspect_err(|error| {
-                record(&self.recorder, &*volume, PendingEvent::warning("VolumeFailedDelete", error_message(error)));
-            })?;
+        if is_for_once {
+            match confirmed_step(&volume, lead).await? {
+                None | Some(VolumeStep::Phase("Bound", _)) => return Ok(Outcome::After(limits::RETRY_AWAITED)),
+                Some(_) => self.remove_directory(&volume, &key.name, lead).await?,
+            }
         }
         release(stored, &*volume, FINALIZER).await.map(|()| Outcome::Done)
     }

@@ -9,6 +9,8 @@
 pub mod ephemeral;
 pub mod local;
 pub mod plan;
+#[cfg(test)]
+mod tests;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -262,13 +264,27 @@ impl Volumes {
         if let Some(claim) = self.claims.get(&Key::new(&namespace, &name)).filter(|claim| is_same(claim)) {
             return Ok(Some((*claim).clone()));
         }
-        if claim_ref.uid.as_deref().unwrap_or_default().is_empty() || name.is_empty() {
-            return Ok(None);
-        }
-        let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), &namespace);
-        let found = stored.get_opt(&name).await.map_err(api(format!("read claim {namespace}/{name}")))?;
-        Ok(found.filter(is_same))
+        read_claim(volume, lead).await
     }
+}
+
+/// Reads the PVC that the PV is bound to from the API. Returns `None` if the PV is unbound, or that PVC is gone.
+async fn read_claim(volume: &PersistentVolume, lead: &Lead) -> Result<Option<PersistentVolumeClaim>, ReconcileError> {
+    let Some(claim_ref) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return Ok(None) };
+    if claim_ref.uid.as_deref().unwrap_or_default().is_empty() {
+        return Ok(None);
+    }
+
+    let namespace = claim_ref.namespace.as_deref().unwrap_or_default();
+    let name = claim_ref.name.as_deref().unwrap_or_default();
+    if namespace.is_empty() || name.is_empty() {
+        let text = "cannot look up the volume's PVC: set namespace and name in spec.claimRef, or remove it";
+        return Err(ReconcileError::Invalid(text.to_owned()));
+    }
+
+    let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), namespace);
+    let found = stored.get_opt(name).await.map_err(api(format!("read claim {namespace}/{name}")))?;
+    Ok(found.filter(|claim| claim.metadata.uid == claim_ref.uid))
 }
 
 impl Controller for Volumes {
@@ -301,7 +317,10 @@ impl Controller for Volumes {
                 let message = event.as_ref().map(|event| event.message.as_str());
                 let at = pods::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
                 let status = json!({"phase": phase, "message": message, "lastPhaseTransitionTime": at});
-                patch_status(&stored, &volume.metadata, status).await?;
+                // Provisioners delete a released PV, so the phase must not land on one that was bound again.
+                let change = Patch::Merge(json!({"metadata": preconditions(&volume.metadata), "status": status}));
+                let written = stored.patch_status(&key.name, &PatchParams::default(), &change).await;
+                written.map_err(api(format!("write the status of {}", key.name)))?;
                 event.into_iter().for_each(|event| record(&self.recorder, &*volume, event));
             }
             VolumeStep::Phase(..) | VolumeStep::Nothing => (),

@@ -17,12 +17,15 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
-use pintle_client::object::time_now;
+use pintle_base::task;
+use pintle_client::failures::Failure;
+use pintle_client::json::Lenient;
+use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, SharedReflector};
 use serde_json::json;
 
 use crate::limits;
-use crate::runtime::{Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, pods};
+use crate::runtime::{Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, isolate, pods};
 use plan::Quarantine;
 
 /// The messages of the `DisruptionTarget` condition of a collected pod.
@@ -43,19 +46,39 @@ impl PodGc {
     pub async fn run(self: Arc<Self>, lead: Lead) {
         let mut quarantine = Quarantine::default();
         let mut ticker = clock::ticker(limits::POD_GC_PERIOD);
+        let mut _failures = Vec::new();
         loop {
             // Use the scheduled time, not the clock's. The quarantine is a whole number of periods, and a first scan
             // that woke slightly later than the last would extend it by one.
             let due = ticker.tick().await;
-            self.scan(&mut quarantine, due, &lead).await;
+            _failures = self.scan(&mut quarantine, due, &lead).await;
         }
     }
 
-    async fn scan(&self, quarantine: &mut Quarantine, now: Instant, lead: &Lead) {
+    /// Returns the pods that caused a panic.
+    async fn scan(&self, quarantine: &mut Quarantine, now: Instant, lead: &Lead) -> Vec<Failure> {
         let all = self.pods.list();
         let gone = self.gone_nodes(&all, quarantine, now, lead).await;
-        let mut work: Vec<(Arc<Pod>, Option<&'static str>)> = Vec::new();
-        for pod in &all {
+        let (work, mut panics) = isolate(&all, |pods| self.select(pods, &gone));
+        drop(all);
+
+        let removals = futures::stream::iter(0..work.len()).map(|at| {
+            let (pod, why) = work[at].clone();
+            async move { (task::catch_async(remove(&pod, why, lead)).await, pod) }
+        });
+        let mut removals = removals.buffer_unordered(limits::WORKERS);
+        while let Some((result, pod)) = removals.next().await {
+            if let Err(panic) = result {
+                panics.push((pod, panic));
+            }
+        }
+        panics.iter().map(|(pod, panic)| Failure::panicked("pod-garbage-collector", reference(&**pod), panic)).collect()
+    }
+
+    /// The pods to delete, each with the message of its `DisruptionTarget` condition.
+    fn select(&self, all: &[Arc<Pod>], gone: &BTreeSet<String>) -> Vec<(Arc<Pod>, Option<&'static str>)> {
+        let mut work = Vec::new();
+        for pod in all {
             let ending = pod.metadata.deletion_timestamp.is_some();
             let node = plan::node_of(pod);
             if node.is_some_and(|node| gone.contains(node)) {
@@ -66,9 +89,8 @@ impl PodGc {
                 work.push((Arc::clone(pod), Some(OUT_OF_SERVICE)));
             }
         }
-        work.extend(plan::surplus(all, limits::ENDED_PODS).into_iter().map(|pod| (pod, None)));
-        let removals = futures::stream::iter(work);
-        removals.for_each_concurrent(limits::WORKERS, |(pod, why)| async move { remove(&pod, why, lead).await }).await;
+        work.extend(plan::surplus(all.to_vec(), limits::ENDED_PODS).into_iter().map(|pod| (pod, None)));
+        work
     }
 
     fn node(&self, name: &str) -> Option<Arc<Node>> {
@@ -108,14 +130,17 @@ async fn remove(pod: &Pod, why: Option<&str>, lead: &Lead) {
     }
 }
 
-/// Sets the pod's `DisruptionTarget` condition, for pod failure policies, and deletes it without a grace period.
+/// Marks the pod as Failed, and deletes it without a grace period. With `why`, it also gets the condition
+/// `DisruptionTarget`, for pod failure policies.
 async fn settle(pod: &Pod, key: &Key, why: Option<&str>, lead: &Lead) -> Result<(), ReconcileError> {
-    let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
-    if let Some(why) = why.filter(|_| !pods::is_finished(pod)) {
-        let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC",
-            "message": why, "lastTransitionTime": time_now()});
-        let patch =
-            json!({"metadata": {"uid": pod.metadata.uid}, "status": {"phase": "Failed", "conditions": [condition]}});
+    let stored: Api<Lenient<Pod>> = Api::namespaced(lead.client.clone(), &key.namespace);
+    // A Job holds its pod by a finalizer until the pod has finished, and no agent will finish this one.
+    if !pods::is_finished(pod) {
+        let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"phase": "Failed"}});
+        if let Some(why) = why {
+            patch["status"]["conditions"] = json!([{"type": "DisruptionTarget", "status": "True",
+                "reason": "DeletionByPodGC", "message": why, "lastTransitionTime": time_now()}]);
+        }
         match stored.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
             Err(error) => return Err(api("mark a pod that is collected")(error)),

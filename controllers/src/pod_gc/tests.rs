@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use pintle_client::Clients;
 
 use super::*;
+use crate::runtime::fake_api::{self, FakeApi};
 
 struct World {
     gc: PodGc,
@@ -93,9 +94,31 @@ async fn a_look_that_wakes_a_moment_late_does_not_lengthen_the_quarantine() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_ends_without_a_node_is_taken_away_at_once() {
+async fn an_unscheduled_terminating_pod_is_marked_failed_and_deleted() {
     let mut world = World::new();
     world.pod("waiting", None, "Pending", false);
     world.pod("ending", None, "Pending", true);
-    assert_eq!(world.scan().await, "DELETE ending");
+    assert_eq!(world.scan().await, "DELETE ending, PATCH ending/status");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_names_one_pod_and_the_others_are_collected() {
+    let api = FakeApi::new(|request, _| {
+        assert!(!request.ends_with("/bad"), "planted");
+        fake_api::ok()
+    });
+    let is_reported = || pintle_client::failures::current().contains(&"Pod ns/bad (pod-garbage-collector)".to_owned());
+    let world = World::new();
+    world.pod("bad", None, "Failed", true);
+    world.pod("good", None, "Failed", true);
+    let pods = world.gc.pods.clone();
+    let mut run = std::pin::pin!(Arc::new(world.gc).run(api.lead.clone()));
+
+    assert!(clock::timeout(limits::POD_GC_PERIOD / 2, &mut run).await.is_err());
+    assert_eq!(api.take_writes(), ["DELETE /api/v1/namespaces/ns/pods/good"]);
+    assert!(is_reported());
+
+    pods.replace(Vec::new());
+    assert!(clock::timeout(limits::POD_GC_PERIOD, &mut run).await.is_err());
+    assert!(!is_reported());
 }

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{DeleteParams, Preconditions};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use super::error::{is_conflict, is_not_found};
@@ -30,7 +31,7 @@ where
 {
     let same = Preconditions { uid: meta.uid.clone(), resource_version: None };
     let how = DeleteParams { preconditions: Some(same), ..how };
-    match stored.delete(meta.name.as_deref().unwrap_or_default(), &how).await {
+    match stored.delete(&path_segment(meta.name.as_deref().unwrap_or_default()), &how).await {
         Ok(response) => {
             let held = response.left().is_some_and(|object| object.meta().deletion_timestamp.is_some());
             Ok(if held { Deleted::Marked } else { Deleted::Gone })
@@ -39,4 +40,10 @@ where
         Err(error) if is_conflict(&error) => Ok(Deleted::Replaced),
         Err(error) => Err(error),
     }
+}
+
+/// Escapes a name for a URL, which the client does not do. The names of roles, for example, may contain `?` and `#`.
+pub(crate) fn path_segment(name: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }

@@ -9,6 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, ObjectEvent, SharedReflector, WorkQueue};
 
+use super::Subjects;
 use crate::limits;
 use crate::replaceable::Replaceable;
 
@@ -18,6 +19,7 @@ pub struct Intake {
     queue: Arc<RwLock<Option<WorkQueue<Key>>>>,
     /// The latest keys that were added without a queue, newest first.
     recent: Arc<Mutex<VecDeque<Key>>>,
+    pub(super) subjects: Arc<Subjects>,
 }
 
 /// Closes the intake and its queue when the term ends, however it ends.
@@ -62,6 +64,7 @@ impl Intake {
 
     /// Registers a handler that enqueues each object of `reflector` that changes.
     pub fn every<K: Reflected>(&self, reflector: &SharedReflector<K>) {
+        self.subjects.keyed_by(reflector.clone());
         self.mapped(reflector, |object| [Key::of(object.meta())]);
     }
 

@@ -5,34 +5,44 @@
 //!
 //! Invariants: handlers are registered once; queues, workers and clients live for one term. A term begins when the
 //! caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes. Each controller
-//! reconciles recent and new changes at once, and all of its keys when its turn comes ([`resync`]).
+//! reconciles recent and new changes at once, and all of its keys when its turn comes ([`resync`]). A panic in a
+//! reconcile fails only that key; any other panic restarts only that controller.
 
 mod delete;
+pub(crate) mod dependencies;
 mod error;
 mod evict;
 mod expectations;
+#[cfg(test)]
+pub(crate) mod fake_api;
 mod finalizer;
 mod intake;
+mod isolate;
 mod kinds;
 mod owned_pods;
 pub mod ownership;
 pub mod pods;
 mod resync;
+mod subjects;
 #[cfg(test)]
 mod tests;
 mod written;
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_base::{clock, task};
-use pintle_client::{Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, WorkQueue};
+use pintle_base::task::{self, Outage};
+use pintle_client::{Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, WorkQueue, failures};
 use tokio::task::JoinSet;
 
+pub(crate) use delete::path_segment;
 pub use delete::{Deleted, delete_same};
 pub use error::{ReconcileError, api, is_already_exists, is_conflict, is_not_found};
 pub(crate) use error::{is_refused, is_terminating, message};
@@ -40,13 +50,18 @@ pub(crate) use evict::evict;
 pub use expectations::Expectations;
 pub use finalizer::{hold, release};
 pub use intake::Intake;
+pub(crate) use isolate::isolate;
 pub use kinds::Kinds;
 pub use owned_pods::PodOwner;
 pub(crate) use owned_pods::{Failure, OwnedPods, availability_delay, offer, owner_of, pause};
 use resync::Turns;
+use subjects::Subjects;
 pub use written::Written;
 
 use crate::limits;
+
+/// How often a key that waits for a quarantined object is checked again.
+const QUARANTINE_POLL: Duration = Duration::from_secs(5);
 
 /// The shared dependencies of all controllers. Cheap to clone.
 #[derive(Clone)]
@@ -124,6 +139,11 @@ impl Runtime {
     }
 
     pub fn add<C: Controller>(&mut self, controller: C) {
+        self.register(controller);
+    }
+
+    /// As [`add`](Self::add), for a controller whose keys need to be described further.
+    pub(crate) fn register<C: Controller>(&mut self, controller: C) -> Arc<Subjects> {
         let intake = Intake::default();
         controller.watch(&intake);
         self.led.push(Arc::new(Keyed {
@@ -131,8 +151,10 @@ impl Runtime {
             workers: C::WORKERS,
             retry_longest: C::RETRY_LONGEST,
             controller: Box::new(controller),
-            intake,
+            intake: intake.clone(),
+            reflectors: self.context.reflectors.clone(),
         }));
+        intake.subjects
     }
 
     /// Adds work without keys: `run` is called in each term, and dropped with it. It should not return before.
@@ -157,16 +179,21 @@ impl Runtime {
         let mut tasks = JoinSet::new();
         let (lease, client) = (self.lease.clone(), lead.client.clone());
         tasks.spawn(async move { lease.hold(client).await });
-        self.context.reflectors.ready().await;
-        self.context.reflectors.catch_up().await;
+        self.context.reflectors.sync_for(Outage::CONTROLLERS).await;
         tracing::info!(term, controllers = self.led.len(), waited = ?started.elapsed(), "controllers lead");
         let mut turns = Turns::default();
         for led in &self.led {
-            tasks.spawn(Arc::clone(led).lead(lead.clone(), turns.take()));
+            let name = led.name();
+            let (led, lead) = (Arc::clone(led), lead.clone());
+            let mut turn = Some(turns.take());
+            // A restart does not wait for other controllers.
+            let start =
+                move || Arc::clone(&led).lead(lead.clone(), turn.take().unwrap_or_else(|| Turns::default().take()));
+            tasks.spawn(task::supervise(Outage::CONTROLLERS, name, start));
         }
         while let Some(ended) = tasks.join_next().await {
             match ended {
-                // A panic reaches the task group, which stops the process: half a control plane is worse than none.
+                // Only the Lease's task is not supervised. Its panic stops the process.
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
                 Ok(()) | Err(_) => (),
             }
@@ -201,7 +228,11 @@ struct Keyed {
     retry_longest: Duration,
     controller: Box<dyn AnyController>,
     intake: Intake,
+    reflectors: Reflectors,
 }
+
+/// The keys whose last reconcile in this term panicked.
+type Panicked = Mutex<HashMap<Key, failures::Failure>>;
 
 impl Led for Keyed {
     fn name(&self) -> &'static str {
@@ -215,16 +246,43 @@ impl Led for Keyed {
             // Open the queue before adding all keys: an event in between causes at worst a second reconcile.
             let _open = self.intake.open(queue.clone());
             queue.resync(self.intake.take_recent());
-            let resync = turn.run(|| queue.resync(self.controller.all()));
-            tokio::join!(resync, queue.drain(self.workers, |key| self.work(key, &queue, &lead)));
+            let resync = self.resync(turn, &queue);
+            let panicked = Panicked::default();
+            tokio::join!(resync, queue.drain(self.workers, |key| self.work(key, &queue, &panicked, &lead)));
         })
     }
 }
 
 impl Keyed {
+    /// Queues all keys. If finding them panics, the workers go on with changes while it is retried.
+    async fn resync(&self, turn: resync::Turn, queue: &WorkQueue<Key>) {
+        let scan = || queue.resync(self.controller.all());
+        let mut is_scanned = false;
+        turn.run(|| is_scanned = task::catch(scan).is_ok()).await;
+        if !is_scanned {
+            task::supervise(Outage::CONTROLLERS, self.name, || async move { scan() }).await;
+        }
+    }
+
     #[tracing::instrument(skip_all, fields(controller = self.name, key = %key))]
-    async fn work(&self, key: Key, queue: &WorkQueue<Key>, lead: &Lead) {
-        match self.controller.reconcile(&key, lead).await {
+    async fn work(&self, key: Key, queue: &WorkQueue<Key>, panicked: &Panicked, lead: &Lead) {
+        let subjects = &self.intake.subjects;
+        if let Some(other) = self.reflectors.quarantined().iter().find(|other| subjects.must_wait(&key, other)) {
+            tracing::debug!(kind = other.kind, object = %other.key, "reconcile waits for a quarantined object");
+            return queue.add_after(key, QUARANTINE_POLL);
+        }
+
+        let reconciled = match task::catch_async(async { self.controller.reconcile(&key, lead).await }).await {
+            Ok(reconciled) => reconciled,
+            Err(panic) => {
+                let failure = failures::Failure::panicked(self.name, subjects.reference(&key), &panic);
+                panicked.lock().insert(key.clone(), failure);
+                return queue.add_after(key, limits::RETRY_AWAITED);
+            }
+        };
+        panicked.lock().remove(&key);
+
+        match reconciled {
             Ok(outcome) => {
                 queue.forget(&key);
                 if let Outcome::After(delay) = outcome {

@@ -79,14 +79,17 @@ where
     if !adopt.is_empty() && !is_still_there(owner, lead).await? {
         return Ok(owned);
     }
+
+    let mut first_error = None;
     for object in adopt {
         let mut patch =
             json!({"metadata": {"uid": object.meta().uid, "ownerReferences": [controller_reference(owner)]}});
         if !finalizers.is_empty() {
             patch["metadata"]["finalizers"] = json!(finalizers);
         }
-        if let Some(adopted) = patched(&objects, &object, &Patch::Strategic(patch), "adopt").await? {
-            owned.push(Arc::new(adopted));
+        match patched(&objects, &object, &Patch::Strategic(patch), "adopt").await {
+            Ok(adopted) => owned.extend(adopted.map(Arc::new)),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
     for object in release {
@@ -97,9 +100,10 @@ where
         if !finalizers.is_empty() {
             patch["metadata"]["$deleteFromPrimitiveList/finalizers"] = json!(finalizers);
         }
-        patched(&objects, &object, &Patch::Strategic(patch), "release").await?;
+        let released = patched(&objects, &object, &Patch::Strategic(patch), "release").await;
+        first_error = first_error.or(released.err());
     }
-    Ok(owned)
+    first_error.map_or(Ok(owned), Err)
 }
 
 /// An object that controls others.

@@ -1,4 +1,7 @@
-use pintle_client::Leadership;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
+use pintle_client::{Leadership, SharedReflector};
+use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
 use super::*;
@@ -55,4 +58,161 @@ async fn a_new_leader_reconciles_recent_changes_first_and_then_everything() {
     let position = |wanted: &str| seen.iter().position(|line| line == wanted).expect(wanted);
     assert!(["a999", "a998", "a0", "a900"].map(position).is_sorted());
     assert!(["b999", "scan b", "b0", "b900"].map(position).is_sorted());
+}
+
+/// Reconciles PVCs, and panics on the one named `poison`.
+struct Fragile {
+    claims: SharedReflector<PersistentVolumeClaim>,
+    reconciled: Arc<Mutex<Vec<String>>>,
+}
+
+impl Controller for Fragile {
+    const NAME: &'static str = "fragile";
+
+    fn watch(&self, intake: &Intake) {
+        intake.every(&self.claims);
+    }
+
+    fn all(&self) -> Vec<Key> {
+        self.claims.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, _: &Lead) -> Result<Outcome, ReconcileError> {
+        assert!(key.name != "poison" || self.claims.get(key).is_none(), "planted");
+        self.reconciled.lock().push(key.name.clone());
+        Ok(Outcome::Done)
+    }
+}
+
+/// A leader with a [`Fragile`] controller.
+struct Leader {
+    context: Context,
+    claims: SharedReflector<PersistentVolumeClaim>,
+    reconciled: Arc<Mutex<Vec<String>>>,
+    events: Arc<Mutex<Vec<Value>>>,
+    _leadership: watch::Sender<Leadership>,
+}
+
+impl Leader {
+    /// The server has `pods`. `more` adds other controllers.
+    async fn start(pods: Vec<Value>, more: impl FnOnce(&mut Runtime)) -> Self {
+        let end = json!({"metadata": {"resourceVersion": "9", "annotations": {"k8s.io/initial-events-end": "true"}}});
+        let mut stream: Vec<_> = pods.iter().map(|pod| json!({"type": "ADDED", "object": pod}).to_string()).collect();
+        stream.push(json!({"type": "BOOKMARK", "object": end}).to_string());
+        let list = json!({"metadata": {"resourceVersion": "9"}, "items": pods});
+
+        let events = Arc::new(Mutex::new(Vec::<Value>::new()));
+        let recorded = Arc::clone(&events);
+        let clients = Clients::in_process(tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let (stream, list, recorded) = (stream.join("\n"), list.to_string(), Arc::clone(&recorded));
+            async move {
+                let uri = request.uri().to_string();
+                let body = if uri.contains("/events") {
+                    let event = request.into_body().collect_bytes().await?;
+                    recorded.lock().push(serde_json::from_slice(&event)?);
+                    "{}".to_owned()
+                } else if uri.contains("sendInitialEvents") {
+                    stream
+                } else if uri.contains("limit=") {
+                    list
+                } else {
+                    std::future::pending().await
+                };
+                Ok::<_, tower::BoxError>(http::Response::new(body))
+            }
+        }));
+
+        let group = task::Group::new("test");
+        let context = Context::new(clients.clone(), Reflectors::new(clients.unfenced(), &group), group);
+        context.reflectors.of::<Pod>();
+        let claims = SharedReflector::detached();
+        let reconciled = Arc::default();
+        let mut runtime = Runtime::new(context.clone(), LeaderLease::new("lease", "server"));
+        more(&mut runtime);
+        let fragile = Fragile { claims: claims.clone(), reconciled: Arc::clone(&reconciled) };
+        runtime.register(fragile).waits_for(dependencies::user_of_claim);
+
+        let (leadership, state) = watch::channel(Leadership { leading: true, term: 1 });
+        runtime.start(LeaderGate::new(state));
+        clock::sleep(Duration::from_secs(1)).await;
+        Self { context, claims, reconciled, events, _leadership: leadership }
+    }
+
+    /// Replaces the PVCs, and returns the keys that are then reconciled.
+    async fn set_claims(&self, names: &[&str]) -> Vec<String> {
+        let claim = |name| serde_json::from_value(json!({"metadata": {"namespace": "ns", "name": name, "uid": name}}));
+        self.claims.replace(names.iter().map(|name| claim(name).expect("a PVC")).collect());
+        clock::sleep(Duration::from_secs(20)).await;
+        std::mem::take(&mut *self.reconciled.lock())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_in_a_reconcile_fails_and_reports_one_object() {
+    let leader = Leader::start(Vec::new(), |_| ()).await;
+    let is_reported = || failures::current().contains(&"PersistentVolumeClaim ns/poison (fragile)".to_owned());
+    assert_eq!(leader.set_claims(&["poison", "sound"]).await, ["sound"]);
+    assert!(is_reported());
+
+    tokio::spawn(failures::record_events(leader.context.recorder("test")));
+    assert_eq!(leader.set_claims(&["later", "poison", "sound"]).await, ["later"]);
+    let is_about_it = |event: &Value| event["involvedObject"]["uid"] == "poison" && event["reason"] == "InternalError";
+    assert!(leader.events.lock().iter().any(is_about_it));
+
+    assert_eq!(leader.set_claims(&["later", "sound"]).await, ["poison"]);
+    assert!(!is_reported());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panicking_loop_is_an_outage_and_other_controllers_go_on() {
+    let leader = Leader::start(Vec::new(), |runtime| runtime.add_loop("broken", |_| async { panic!("planted") })).await;
+    assert_eq!(leader.set_claims(&["a"]).await, ["a"]);
+    assert_eq!(Outage::of(Outage::CONTROLLERS), ["the task broken panicked"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_keys_that_depend_on_an_undecodable_object_wait() {
+    let pod = json!({
+        "metadata": {"namespace": "ns", "name": "p", "uid": "p", "resourceVersion": "3",
+            "ownerReferences": [{"kind": "PersistentVolumeClaim", "name": "owner"}]},
+        "spec": {"priority": "high", "volumes": [{"persistentVolumeClaim": {"claimName": "used"}}]},
+    });
+    let leader = Leader::start(vec![pod], |_| ()).await;
+    assert_eq!(leader.set_claims(&["other", "owner", "p-scratch", "used"]).await, ["other"]);
+}
+
+#[tokio::test]
+async fn a_refused_adoption_or_release_does_not_block_the_others() {
+    let server = fake_api::FakeApi::new(|line, _| {
+        if line.ends_with("denied") { fake_api::failure(403, "Forbidden") } else { fake_api::ok() }
+    });
+    let pod = |name: &str| -> Arc<Pod> {
+        serde_json::from_value(json!({"metadata": {"namespace": "ns", "name": name}})).expect("a pod")
+    };
+    let adopt = vec![pod("denied"), pod("adopted")];
+    let release = vec![pod("also-denied"), pod("released")];
+
+    let claim = ownership::Claim { owned: Vec::new(), adopt, release };
+    assert!(ownership::settle(&*pod("owner"), claim, &server.lead).await.is_err());
+    assert_eq!(server.take_writes().len(), 4);
+}
+
+#[tokio::test]
+async fn keys_wait_for_an_object_of_which_only_the_name_is_known() {
+    let omitted = |namespace: &str| [json!({"type": "OMITTED", "object": [[namespace, "db-x"]]})];
+    let keys = [Key::new("ns", "db"), Key::new("ns", "web")];
+
+    let caches = fake_api::context_with::<Pod>(&omitted("ns")).await.reflectors;
+    let jobs = Subjects::default();
+    jobs.keyed_by(caches.of::<Job>());
+    assert_eq!(keys.each_ref().map(|key| jobs.must_wait(key, &caches.quarantined()[0])), [true, false]);
+
+    let caches = fake_api::context_with::<PersistentVolume>(&omitted("")).await.reflectors;
+    let claim = json!({"metadata": {"namespace": "ns", "name": "db"}, "spec": {"volumeName": "db-x"}});
+    caches.of::<PersistentVolumeClaim>().apply(serde_json::from_value(claim).expect("a PVC"));
+    let waits = dependencies::volume_of_claim(&caches);
+    assert_eq!(keys.each_ref().map(|key| waits(key, &caches.quarantined()[0])), [true, false]);
+
+    let caches = fake_api::context_with::<Service>(&omitted("ns")).await.reflectors;
+    assert!(dependencies::holder_of_address(&caches)(&keys[1], &caches.quarantined()[0]));
 }

@@ -95,10 +95,7 @@ impl StatefulSets {
         let status = StatefulSetStatus { collision_count: Some(collisions), ..plan.status };
         self.publish(key, set, status, lead).await?;
         done?;
-        for revision in expired(spec, &revisions, [current.as_str(), update.as_str()], own) {
-            history::delete(&revision, lead).await?;
-        }
-        Ok(())
+        history::delete_all(&expired(spec, &revisions, [current.as_str(), update.as_str()], own), lead).await
     }
 }
 

@@ -10,6 +10,7 @@ pub mod plan;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
@@ -25,9 +26,7 @@ use serde_json::json;
 
 use self::plan::{Step, Users};
 use crate::limits;
-use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_not_found,
-};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists};
 
 /// Manages VolumeAttachments, with one key per PV.
 pub struct Attachments {
@@ -92,6 +91,8 @@ impl Attachments {
 
 impl Controller for Attachments {
     const NAME: &'static str = "attachdetach-controller";
+    /// A write that keeps failing for one node must not postpone the recheck of the others.
+    const RETRY_LONGEST: Duration = limits::ATTACHMENT_RECHECK;
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.volumes);
@@ -128,6 +129,14 @@ impl Controller for Attachments {
         if volume.is_some() && source.is_none() {
             return Ok(Outcome::Done); // not a CSI volume
         }
+        if volume.is_none() {
+            let volumes: Api<PersistentVolume> = Api::all(lead.client.clone());
+            if volumes.get_opt(&key.name).await.map_err(api(format!("read volume {key}")))?.is_some() {
+                // Only the cache lacks the PV, so its pods are unknown.
+                return Ok(Outcome::After(limits::ATTACHMENT_RECHECK));
+            }
+        }
+
         let pods = match (&volume, source) {
             (Some(volume), Some(source)) if self.is_attached(&source.driver) => self.pods(volume),
             _ => Vec::new(),
@@ -156,6 +165,7 @@ impl Controller for Attachments {
         }
         let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
         let mut waits = attachments.iter().any(|one| !users.contains_key(&one.spec.node_name));
+        let mut result = Ok(());
         for step in steps {
             match step {
                 Step::Attach { node, name } => {
@@ -163,26 +173,42 @@ impl Controller for Attachments {
                     let attachment = attachment(name, node, driver, &key.name);
                     match stored.create(&PostParams::default(), &attachment).await {
                         Err(error) if !is_already_exists(&error) => {
-                            return Err(api(format!("have volume {key} attached"))(error));
+                            result = result.and(Err(api(format!("have volume {key} attached"))(error)));
                         }
                         _ => (),
                     }
                 }
-                Step::Detach { name } => match stored.delete(&name, &DeleteParams::default()).await {
-                    Err(error) if !is_not_found(&error) => {
-                        return Err(api(format!("have volume {key} detached"))(error));
+                Step::Detach { name } => {
+                    if let Some(attachment) = attachments.iter().find(|one| one.metadata.name.as_ref() == Some(&name)) {
+                        let detached = detach(attachment, key, lead).await;
+                        result = result.and(detached);
                     }
-                    _ => (),
-                },
+                }
                 Step::Refuse { node, message } => {
                     self.record_event(&pods, &node, &message);
                     waits = true;
                 }
             }
         }
+        result?;
+
         // Requeue, because a node becomes lost by timeout and without an event.
         Ok(if waits { Outcome::After(limits::ATTACHMENT_RECHECK) } else { Outcome::Done })
     }
+}
+
+/// Deletes the attachment, unless the API shows a mount on its node that the cache did not.
+async fn detach(attachment: &VolumeAttachment, volume: &Key, lead: &Lead) -> Result<(), ReconcileError> {
+    let name = &attachment.spec.node_name;
+    let nodes: Api<Node> = Api::all(lead.client.clone());
+    let node = nodes.get_opt(name).await.map_err(api(format!("read node {name}")))?;
+    if plan::keeps(node.as_ref(), attachment, clock::unix_seconds()) {
+        return Ok(());
+    }
+
+    let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
+    let deleted = delete_same(&stored, &attachment.metadata, DeleteParams::default()).await;
+    deleted.map(drop).map_err(api(format!("have volume {volume} detached")))
 }
 
 fn attachment(name: String, node: String, driver: &str, volume: &str) -> VolumeAttachment {
@@ -250,5 +276,48 @@ impl Controller for AttachedVolumes {
         let stored: Api<Node> = Api::all(lead.client.clone());
         let patched = stored.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(change)).await;
         patched.map(|_| Outcome::Done).map_err(api(format!("update the attached volumes of node {key}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pintle_client::attachments::attachment_name;
+
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, Response, failure, not_found, ok};
+
+    /// Counts the attempts to detach a PV from two nodes, which all fail. The caches lack the PV and the nodes.
+    async fn detach_attempts(volume: Response, node: Response) -> usize {
+        let controller = Attachments::new(&fake_api::context());
+        for node in ["a", "b"] {
+            controller.attachments.apply(attachment(
+                attachment_name("csi", "disk", node),
+                node.to_owned(),
+                "csi",
+                "pv",
+            ));
+        }
+        let api = FakeApi::new(move |request, _| match request {
+            "GET /api/v1/persistentvolumes/pv" => volume.clone(),
+            "GET /api/v1/nodes/a" | "GET /api/v1/nodes/b" => node.clone(),
+            _ => failure(403, "Forbidden"),
+        });
+
+        let result = controller.reconcile(&Key::cluster("pv"), &api.lead).await;
+        let attempts = api.take_writes().len();
+        assert_eq!(result.is_err(), attempts > 0);
+        attempts
+    }
+
+    #[tokio::test]
+    async fn cache_miss_detaches_nothing() {
+        let mounted = (200, json!({"status": {"volumesInUse": [unique_name("csi", "disk")]}}));
+        assert_eq!(detach_attempts(not_found("pv"), mounted).await, 0);
+        assert_eq!(detach_attempts(ok(), ok()).await, 0);
+    }
+
+    #[tokio::test]
+    async fn failed_detach_does_not_block_other_nodes() {
+        assert_eq!(detach_attempts(not_found("pv"), ok()).await, 2);
     }
 }

@@ -43,7 +43,7 @@ fn is_exclusive(volume: &PersistentVolume) -> bool {
 
 /// True if the node still has the volume mounted and is not lost. The volume is identified by the attachment's name,
 /// which works even if the PV is gone.
-fn keeps(node: Option<&Node>, attachment: &VolumeAttachment, now: i64) -> bool {
+pub(super) fn keeps(node: Option<&Node>, attachment: &VolumeAttachment, now: i64) -> bool {
     let Some(node) = node else { return false };
     let status = node.status.as_ref();
     let is_it = |used: &String| {

@@ -13,6 +13,7 @@ use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kube::Api;
 use kube::api::ListParams;
 use kube::core::NamespaceResourceScope;
+use pintle_client::json::Lenient;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, SharedReflector};
 
@@ -56,9 +57,9 @@ impl Controller for Claims {
         if self.pods.in_namespace(&key.namespace).iter().any(|pod| plan::uses(pod, key)) {
             return Ok(Outcome::Done);
         }
-        let pods: Api<Pod> = namespaced(lead, key);
+        let pods: Api<Lenient<Pod>> = namespaced(lead, key);
         let pods = pods.list(&ListParams::default()).await.map_err(api("list the pods of a claim"))?;
-        if pods.items.iter().any(|pod| plan::uses(pod, key)) {
+        if pods.items.iter().any(|Lenient(pod)| plan::uses(pod, key)) {
             return Ok(Outcome::After(plan::AGAIN));
         }
         release(namespaced(lead, key), &*claim, plan::CLAIM).await.map(|()| Outcome::Done)
@@ -144,5 +145,30 @@ impl Controller for Classes {
             Need::Release | Need::Nothing => (),
         }
         Ok(Outcome::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi};
+
+    #[tokio::test]
+    async fn an_undecodable_pod_protects_only_its_own_claim() {
+        let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "used"}});
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": {"nodeName": "n", "volumes": [volume]},
+            "status": {"startTime": "-001-12-31T23:00:00Z"}});
+        let api = FakeApi::new(move |_, _| (200, json!({"items": [pod]})));
+        let controller = Claims::new(&fake_api::context());
+
+        for name in ["used", "unused"] {
+            let claim = json!({"metadata": {"namespace": "ns", "name": name, "finalizers": [plan::CLAIM],
+                "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+            controller.claims.apply(serde_json::from_value(claim).expect("a PVC"));
+            controller.reconcile(&Key::new("ns", name), &api.lead).await.expect("reconciled");
+        }
+        assert_eq!(api.take_writes(), ["PATCH /api/v1/namespaces/ns/persistentvolumeclaims/unused"]);
     }
 }

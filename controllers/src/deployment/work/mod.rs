@@ -22,6 +22,8 @@ impl Deployments {
         let namespace = current.metadata.namespace.clone().unwrap_or_default();
         let sets: Api<ReplicaSet> = Api::namespaced(lead.client.clone(), &namespace);
         let mut noted = false;
+        // An old ReplicaSet that cannot be deleted must not block the rollout or the status.
+        let mut cleanup = Ok(());
         for write in plan.writes {
             match write {
                 Write::Create(set) => {
@@ -34,7 +36,10 @@ impl Deployments {
                     let name = set.metadata.name.clone().unwrap_or_default();
                     sets.replace(&name, &PostParams::default(), &set).await.map_err(api(format!("update {name}")))?;
                 }
-                Write::Delete(set) => delete(&sets, &set).await?,
+                Write::Delete(set) => {
+                    let deleted = delete(&sets, &set).await;
+                    cleanup = cleanup.and(deleted);
+                }
                 Write::Revision(number) => {
                     let annotations = current.metadata.annotations.get_or_insert_default();
                     annotations.insert(revision::REVISION.to_owned(), number.to_string());
@@ -45,14 +50,15 @@ impl Deployments {
         for message in plan.scaled {
             self.recorder.normal(reference(&**deployment), "ScalingReplicaSet", message);
         }
-        match plan.status {
+        let written = match plan.status {
             Some(status) => write_status(&mut current, status, lead).await,
             None if noted => {
                 let status = current.status.clone().unwrap_or_default();
                 write_status(&mut current, status, lead).await
             }
             None => Ok(()),
-        }
+        };
+        written.and(cleanup)
     }
 
     /// Creates the newest set. Returns false if an earlier reconcile already has. If its name is taken by a set of

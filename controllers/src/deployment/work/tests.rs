@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::runtime::Context;
+use crate::runtime::fake_api::{self, FakeApi, failure, ok};
 
 /// Executes `write` for a Deployment with the UID `u`, whose ReplicaSet's name is taken by a set of `owner`. Returns the
 /// result, and the request lines and bodies of all writes.
@@ -65,4 +66,15 @@ async fn an_existing_replica_set_is_an_error_only_if_it_is_a_collision() {
     let (result, writes) = execute(Write::Create(replica_set("u").into()), "other").await;
     assert!(result.is_err());
     assert_eq!(writes[1].1["status"]["collisionCount"], 1);
+}
+
+#[tokio::test]
+async fn denied_cleanup_does_not_block_the_status() {
+    let api = FakeApi::new(|request, _| if request.starts_with("DELETE") { failure(403, "Forbidden") } else { ok() });
+    let deployment = json!({"metadata": {"name": "web", "namespace": "ns"}});
+    let deployment = Arc::new(serde_json::from_value(deployment).expect("deployment"));
+    let plan = Plan { writes: vec![Write::Delete(replica_set("u").into()), Write::Revision(3)], ..Plan::default() };
+
+    assert!(Deployments::new(&fake_api::context()).execute(&deployment, plan, &api.lead).await.is_err());
+    assert_eq!(api.take_writes()[1..], ["PUT /apis/apps/v1/namespaces/ns/deployments/web/status"]);
 }

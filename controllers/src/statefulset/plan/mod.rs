@@ -80,7 +80,7 @@ struct Draft<'a> {
     replicas: BTreeMap<i64, &'a Arc<Pod>>,
     condemned: BTreeMap<i64, &'a Arc<Pod>>,
     steps: Vec<Step>,
-    /// Pods deleted for the new template.
+    /// Pods of the current revision that are deleted for the new template.
     replaced: i32,
 }
 
@@ -200,7 +200,9 @@ impl<'a> Draft<'a> {
         };
         for pod in outdated {
             self.push(Vec::new(), pod, Act::Delete);
-            self.replaced += 1;
+            if identity::revision(pod) == self.input.current.name {
+                self.replaced += 1;
+            }
         }
     }
 
@@ -219,14 +221,21 @@ impl<'a> Draft<'a> {
         None
     }
 
-    /// As many of the highest outdated pods as leave no more than `most` replicas unavailable.
+    /// The outdated pods that are not ready, and as many of the highest ready ones as leave no more than `most`
+    /// replicas unavailable.
+    ///
+    /// Replacing an unready pod costs no availability, and is the only way back from a broken template. An ordered
+    /// set has none here, because it updates only while all of its pods are available. A ready pod serves traffic
+    /// even before `minReadySeconds` have passed, so it is not replaced for free, as it is upstream.
     fn some_outdated(&self, lowest: i64, most: i32) -> Vec<&'a Arc<Pod>> {
         let up = self.replicas.values().filter(|pod| self.is_up(pod)).count();
         let down = (self.ordinals.end - self.ordinals.start).saturating_sub(i64::try_from(up).unwrap_or(i64::MAX));
         let free = usize::try_from(i64::from(most) - down).unwrap_or(0);
         let above = self.replicas.iter().rev().take_while(|(ordinal, _)| **ordinal >= lowest);
         let outdated = above.map(|(_, pod)| *pod).filter(|pod| self.is_outdated(pod) && !pods::is_finished(pod));
-        outdated.take(free).collect()
+
+        let (ready, unready): (Vec<_>, Vec<_>) = outdated.partition(|pod| pods::is_ready(pod));
+        unready.into_iter().chain(ready.into_iter().take(free)).collect()
     }
 
     fn is_outdated(&self, pod: &Pod) -> bool {

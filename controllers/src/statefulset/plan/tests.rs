@@ -289,3 +289,53 @@ fn a_pod_counts_once_it_was_ready_long_enough() {
     assert_eq!(world.settle(), "+web-0:v1");
     assert_eq!((world.status().ready_replicas, world.status().available_replicas), (Some(1), Some(0)));
 }
+
+/// A `Parallel` set whose three pods are ready.
+fn parallel_set(max_unavailable: i32) -> World {
+    let rolling =
+        json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": max_unavailable}});
+    let mut world = World::new(json!({"podManagementPolicy": "Parallel", "updateStrategy": rolling}));
+    world.settle();
+    world
+}
+
+#[test]
+fn parallel_set_rolls_back_from_a_broken_template() {
+    let mut world = parallel_set(1);
+    world.image("v2");
+    world.reconcile();
+    world.broken = vec!["web-2".to_owned()];
+    assert_eq!(world.settle(), "-web-2 +web-2:v2");
+
+    world.image("v1");
+    assert_eq!(world.reconcile(), "-web-2");
+    assert_eq!(world.status().current_replicas, Some(2), "the deleted pod was not of the current revision");
+    assert_eq!(world.reconcile(), "+web-2:v1");
+}
+
+#[test]
+fn unavailable_pods_are_replaced_first_and_count_against_the_budget() {
+    let first_step = |max_unavailable: i32, partition: i32| {
+        let mut world = parallel_set(max_unavailable);
+        world.partition(partition);
+        set_phase(&mut world.pods[0], "Running", false);
+        world.image("v2");
+        world.reconcile()
+    };
+
+    assert_eq!(first_step(1, 0), "-web-0");
+    assert_eq!(first_step(2, 0), "-web-0 -web-2");
+    assert_eq!(first_step(1, 1), "");
+    assert_eq!(first_step(2, 1), "-web-2");
+}
+
+#[test]
+fn ready_pods_within_min_ready_seconds_are_not_replaced_at_once() {
+    let mut world = parallel_set(1);
+    world.spec().min_ready_seconds = Some(86_400);
+    world.image("v2");
+    assert_eq!(world.reconcile(), "");
+
+    world.spec().min_ready_seconds = None;
+    assert_eq!(world.reconcile(), "-web-2");
+}

@@ -1,0 +1,149 @@
+//! Marks pods as not ready and evicts them, as the reconcile of their node has decided.
+//!
+//! Each pod is a key with its own backoff, in a queue apart from the nodes'. A write that admission denies, or that
+//! waits for a webhook on the lost node, therefore delays no node, and occupies one worker at most.
+//!
+//! Invariant: an action is taken only in the term that decided it, and only until its node's reconcile withdraws it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
+use pintle_base::error::Chain;
+use pintle_client::object::{reference, time_now};
+use pintle_client::{Key, Recorder, SharedReflector};
+use serde_json::json;
+
+use crate::limits;
+use crate::runtime::{Controller, Intake, Lead, Outcome, ReconcileError, api, evict, is_not_found, message};
+
+/// The writes that one pod needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Action {
+    pub term: u64,
+    pub uid: Option<String>,
+    pub mark_not_ready: bool,
+    pub evict: bool,
+}
+
+/// Cheap to clone; clones share the pending actions.
+#[derive(Clone)]
+pub(super) struct PodWriter {
+    pods: SharedReflector<Pod>,
+    /// By node, then by pod.
+    pending: Arc<Mutex<BTreeMap<String, BTreeMap<Key, Action>>>>,
+    intake: Arc<OnceLock<Intake>>,
+    recorder: Recorder,
+}
+
+impl PodWriter {
+    pub fn new(pods: SharedReflector<Pod>, recorder: Recorder) -> Self {
+        Self { pods, pending: Arc::default(), intake: Arc::default(), recorder }
+    }
+
+    /// Replaces the pending actions on the pods of `node`. One that was pending already keeps its backoff.
+    pub fn set(&self, node: &str, actions: BTreeMap<Key, Action>) {
+        let mut pending = self.pending.lock();
+        let before = pending.remove(node).unwrap_or_default();
+
+        if let Some(intake) = self.intake.get() {
+            for (key, action) in &actions {
+                if before.get(key) != Some(action) {
+                    intake.add(key.clone());
+                }
+            }
+        }
+        if !actions.is_empty() {
+            pending.insert(node.to_owned(), actions);
+        }
+    }
+
+    /// Withdraws all actions.
+    pub fn clear(&self) {
+        self.pending.lock().clear();
+    }
+
+    fn action(&self, node: &str, key: &Key) -> Option<Action> {
+        self.pending.lock().get(node)?.get(key).cloned()
+    }
+
+    fn complete(&self, node: &str, key: &Key, action: &Action) {
+        if let Some(actions) = self.pending.lock().get_mut(node)
+            && actions.get(key) == Some(action)
+        {
+            actions.remove(key);
+        }
+    }
+
+    async fn evict(&self, pod: &Pod, key: &Key, lead: &Lead) -> Result<(), ReconcileError> {
+        self.recorder.normal(reference(pod), "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
+        evict(pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", lead).await
+    }
+
+    fn record_failure(&self, pod: &Pod, reason: &str, error: &ReconcileError) {
+        let text = match error {
+            _ if error.is_conflict() => return,
+            ReconcileError::Api { what, source } => format!("Cannot {what}, will retry: {}", message(source)),
+            other => Chain(other).to_string(),
+        };
+        self.recorder.warning(reference(pod), reason, text);
+    }
+}
+
+impl Controller for PodWriter {
+    const NAME: &'static str = "node-lifecycle-pods";
+    const WORKERS: usize = limits::NODE_POD_WRITES;
+    const RETRY_LONGEST: Duration = limits::NODE_RETRY;
+
+    /// The first intake counts.
+    fn watch(&self, intake: &Intake) {
+        self.intake.get_or_init(|| intake.clone());
+    }
+
+    fn all(&self) -> Vec<Key> {
+        self.pending.lock().values().flat_map(BTreeMap::keys).cloned().collect()
+    }
+
+    async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
+        let Some(pod) = self.pods.get(key) else { return Ok(Outcome::Done) };
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
+        let Some(action) = self.action(node, key) else { return Ok(Outcome::Done) };
+        if action.term != lead.term || action.uid != pod.metadata.uid {
+            return Ok(Outcome::Done);
+        }
+
+        let mut result = Ok(());
+        if action.mark_not_ready {
+            let marked = mark_not_ready(&pod, key, lead).await;
+            result = marked.inspect_err(|error| self.record_failure(&pod, "FailedMarkNotReady", error));
+        }
+        // The node may have recovered during a slow first write.
+        if action.evict && self.action(node, key).is_some_and(|latest| latest.evict) {
+            let evicted = self.evict(&pod, key, lead).await;
+            result = result.and(evicted.inspect_err(|error| self.record_failure(&pod, "FailedEviction", error)));
+        }
+        result?;
+
+        self.complete(node, key, &action);
+        Ok(Outcome::Done)
+    }
+}
+
+/// Clears the pod's `Ready` condition, so that Services stop sending to it.
+async fn mark_not_ready(pod: &Pod, key: &Key, lead: &Lead) -> Result<(), ReconcileError> {
+    if !crate::endpoints::select::is_ready(pod) {
+        return Ok(());
+    }
+
+    let condition = json!({"type": "Ready", "status": "False", "reason": "NodeLost", "lastTransitionTime": time_now()});
+    let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
+    let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+    match pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+        Err(error) if !is_not_found(&error) => Err(api("mark a pod of a lost node as not ready")(error)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,81 @@
+//! Tests of reclaiming a PV while the cache or its phase is outdated.
+
+use super::*;
+use crate::runtime::fake_api::{self, FakeApi, not_found, ok};
+
+const DELETE: &str = "DELETE /api/v1/persistentvolumes/pv";
+const REMOVE_DIRECTORY: &str = "DELETE /api/v1/nodes/n/proxy/volumes/pv";
+const REMOVE_FINALIZER: &str = "PATCH /api/v1/persistentvolumes/pv";
+
+fn local_volume(phase: &str) -> Value {
+    json!({
+        "metadata": {"name": "pv", "uid": "pv", "resourceVersion": "5", "finalizers": ["pintle.io/local-volume"],
+            "annotations": {claims::PROVISIONED_BY: local::PROVISIONER, claims::LOCAL_NODE: "n"}},
+        "spec": {"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "ns", "name": "data", "uid": "c"}},
+        "status": {"phase": phase},
+    })
+}
+
+fn cached(volume: Value) -> Context {
+    let context = fake_api::context();
+    context.reflectors.of::<PersistentVolume>().apply(serde_json::from_value(volume).expect("a PV"));
+    context
+}
+
+/// The remover's writes for a cached `volume`, which the API has in `live_version`. Only the API knows its node.
+async fn reclaim(volume: &Value, live_version: &'static str, has_claim: bool) -> Vec<String> {
+    let api = FakeApi::new(move |request, body| match request {
+        "GET /api/v1/persistentvolumes/pv" => (200, json!({"metadata": {"resourceVersion": live_version}})),
+        "GET /api/v1/namespaces/ns/persistentvolumeclaims/data" if has_claim => {
+            (200, json!({"metadata": {"uid": "c"}, "spec": {"volumeName": "pv"}}))
+        }
+        "GET /api/v1/namespaces/ns/persistentvolumeclaims/data" => not_found("data"),
+        DELETE if body["preconditions"]["resourceVersion"] != "5" => fake_api::failure(400, "NoPrecondition"),
+        _ => ok(),
+    });
+
+    let remover = local::Remover::new(&cached(volume.clone()));
+    remover.reconcile(&Key::cluster("pv"), &api.lead).await.expect("reconciled");
+    api.take_writes()
+}
+
+#[tokio::test]
+async fn released_volume_is_deleted_only_if_unchanged_and_unbound() {
+    let volume = local_volume("Released");
+
+    assert_eq!(reclaim(&volume, "5", false).await, [DELETE]);
+    assert!(reclaim(&volume, "6", false).await.is_empty());
+    assert!(reclaim(&volume, "5", true).await.is_empty());
+}
+
+#[tokio::test]
+async fn directory_is_removed_only_if_the_volume_is_unchanged_and_unbound() {
+    let mut volume = local_volume("Released");
+    volume["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+
+    assert_eq!(reclaim(&volume, "5", false).await, [REMOVE_DIRECTORY, REMOVE_FINALIZER]);
+    assert!(reclaim(&volume, "6", false).await.is_empty());
+    assert!(reclaim(&volume, "5", true).await.is_empty());
+}
+
+#[tokio::test]
+async fn volume_is_released_only_in_the_evaluated_version() {
+    let api = FakeApi::new(|request, body| match body["metadata"]["resourceVersion"].as_str() {
+        _ if request.starts_with("GET") => not_found("data"),
+        Some("5") => fake_api::failure(409, "Conflict"),
+        _ => ok(),
+    });
+
+    let result = Volumes::new(&cached(local_volume("Bound"))).reconcile(&Key::cluster("pv"), &api.lead).await;
+    assert!(result.is_err_and(|error| error.is_conflict()));
+}
+
+#[tokio::test]
+async fn claim_reference_without_a_namespace_releases_nothing() {
+    let mut volume = local_volume("Bound");
+    volume["spec"]["claimRef"]["namespace"] = Value::Null;
+    let api = FakeApi::new(|_, _| fake_api::not_served());
+
+    assert!(Volumes::new(&cached(volume)).reconcile(&Key::cluster("pv"), &api.lead).await.is_err());
+    assert!(api.take_writes().is_empty());
+}
