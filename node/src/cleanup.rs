@@ -17,7 +17,7 @@ use crate::pod_spec::resources::Amounts;
 use crate::pods::sandbox_metadata::{Creator, creator};
 use crate::runtime::{CriRuntime, Runtime, RuntimeError, label};
 use crate::volumes::PodDirs;
-use crate::{limits, volumes};
+use crate::{limits, tree, volumes};
 
 /// Why pods, or parts of them, remain. Calling [`remove_pods`] again continues the work.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub enum CleanupError {
 
 /// Kills and removes the pods that the agent with these options started. Call it after the agent has stopped.
 ///
-/// Also removes their cgroups and logs, and unmounts everything below the data directory and the run directory. Does
+/// Also removes their cgroups and logs, and unmounts their volumes. The administrator's mounts stay. Does
 /// nothing if the agent never ran.
 ///
 /// # Errors
@@ -89,12 +89,10 @@ pub async fn remove_pods(options: &AgentOptions) -> Result<(), CleanupError> {
     }
     let logs: Vec<PathBuf> = logs.into_iter().filter(|directory| uids.contains(&uid_of_logs(directory))).collect();
     remove_logs(&logs, options.log_links.as_deref())?;
-    for directory in [&options.data_dir].into_iter().chain(&options.run_dir) {
-        let owned = directory.clone();
-        let unmounted = tokio::task::spawn_blocking(move || volumes::unmount_all(&owned)).await;
-        unmounted.unwrap_or_else(|error| Err(error.into())).map_err(failed("unmount the volumes below", directory))?;
-    }
-    Ok(())
+
+    let data_dir = options.data_dir.clone();
+    let unmounted = tokio::task::spawn_blocking(move || volumes::unmount_all(&data_dir)).await;
+    unmounted.unwrap_or_else(|error| Err(error.into())).map_err(failed("unmount the volumes below", &options.data_dir))
 }
 
 /// Tries all, and returns the first error. The runtime removes the containers of a sandbox with it.
@@ -118,9 +116,7 @@ fn remove_logs(directories: &[PathBuf], links: Option<&Path>) -> Result<(), Clea
             fs::remove_file(&link).map_err(failed("remove", &link))?;
         }
     }
-    // The default log directory is listed twice.
-    let mut present = directories.iter().filter(|directory| directory.exists());
-    present.try_for_each(|directory| fs::remove_dir_all(directory).map_err(failed("remove", directory)))
+    directories.iter().try_for_each(|directory| tree::remove(directory).map_err(failed("remove", directory)))
 }
 
 fn uid_of(sandbox: &PodSandbox) -> &str {

@@ -49,6 +49,9 @@ pub mod driver {
 }
 
 pub mod limits {
+    /// Has no effect: disk usage is measured at any depth.
+    pub const SPACE_DEPTH: usize = 128;
+
     use std::time::Duration;
 
     #[deprecated(note = "renamed to `RUNTIME_DOWN_LOG_INTERVAL`")]

@@ -45,6 +45,8 @@ mod run_dir;
 pub mod runtime;
 pub mod shutdown;
 pub mod streams;
+#[doc(hidden)]
+pub mod tree;
 pub mod usage;
 pub mod volumes;
 
@@ -68,6 +70,8 @@ pub use credential_providers::CredentialProviders;
 pub use join::JoinError;
 pub use options::{AgentOptions, AgentSettings, NetworkOptions, RuntimeChoice, Trust};
 pub use pintle_dataplane::dns;
+#[doc(hidden)]
+pub use readiness::API_READY_PATH;
 pub use run_dir::forget_secrets;
 
 use agent::{Agent, Chosen};

@@ -45,6 +45,8 @@ pub const RELIST: Duration = Duration::from_secs(1);
 pub const RUNTIME_DOWN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A pod worker syncs its pod at least this often.
 pub const RESYNC: Duration = Duration::from_secs(60);
+/// Delay before a pod is synced again after a panic, unless the pod changes. The same input would panic again.
+pub(crate) const SYNC_AFTER_PANIC: Duration = Duration::from_secs(30);
 /// Factor by which a simulated node stretches its periodic syncs, because thousands share one CPU.
 pub const SIMULATED_SLOWDOWN: u32 = 15;
 /// Retry interval of a deferred in-place resize.
@@ -65,6 +67,8 @@ pub const TERMINATION_LOG_LINES: i64 = 80;
 pub const PROBE_BODY: usize = 10 << 10;
 /// Output of an exec probe that ends up in an event.
 pub const PROBE_OUTPUT: usize = 1024;
+/// An exec probe that timed out counts as failed only if the runtime then responds within this time.
+pub(crate) const PROBE_RUNTIME_CHECK: Duration = Duration::from_secs(1);
 /// Redirects an HTTP probe follows.
 pub const PROBE_REDIRECTS: usize = 10;
 /// ConfigMaps and Secrets cached per agent, so that restarts do not need a server (I10).
@@ -73,6 +77,10 @@ pub const REFERENCES_CACHED: usize = 2048;
 pub const REFERENCE_WAIT: Duration = Duration::from_secs(2);
 /// After such a timeout, cached values are used for this long without contacting a server.
 pub const REFERENCE_SILENCE: Duration = Duration::from_secs(10);
+/// Volumes of one pod that are refreshed at once, so that a slow one does not delay the others.
+pub(crate) const VOLUME_REFRESHES: usize = 8;
+/// Timeout for the service account tokens of one volume. The next refresh must come before a 10-minute token expires.
+pub(crate) const TOKEN_REQUEST: Duration = Duration::from_secs(30);
 /// Bytes of one projected volume; ConfigMap and Secret are bounded at 1 MiB each by the API server.
 pub const PROJECTED_BYTES: usize = 16 << 20;
 /// Size of the tmpfs of a volume with secrets. During an update it holds two generations of [`PROJECTED_BYTES`], each
@@ -152,10 +160,15 @@ pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 pub const PRESSURE_HOLD: Duration = Duration::from_secs(300);
 /// Measuring the disk usage of pods takes at most 1/N of the time.
 pub const PRESSURE_SHARE: u32 = 20;
-/// Maximum directory depth when measuring disk usage. Each level holds a file descriptor.
-pub const SPACE_DEPTH: usize = 128;
 /// Longest wait for an evicted pod to stop before the next one is evicted.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
+/// Longest pause of disk evictions while an evicted pod's files are being deleted. Millions of files take minutes.
+pub(crate) const EVICTION_DELETION_WAIT: Duration = Duration::from_secs(300);
+/// Maximum age of the runtime's figures for writable layers: two of containerd's measuring periods.
+pub(crate) const LAYER_USAGE_AGE: Duration = Duration::from_secs(20);
+/// How long the layers of removed containers count as free space. containerd deletes them in the background, after 50
+/// times the duration of its average garbage collection.
+pub(crate) const LAYER_DELETION_WAIT: Duration = Duration::from_secs(120);
 /// Grace period of an evicted pod, in seconds. The node needs its resources at once.
 pub const EVICTION_GRACE: i64 = 1;
 /// Longest wait after the grace period of a node shutdown for the final pod statuses to reach a server.

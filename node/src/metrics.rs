@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use pintle_base::clock;
+use pintle_base::task::Outage;
 use prometheus::{
     Gauge, Histogram, HistogramTimer, HistogramVec, IntCounter, IntCounterVec, TextEncoder, register_gauge,
     register_histogram, register_histogram_vec, register_int_counter, register_int_counter_vec,
@@ -25,6 +26,7 @@ struct Series {
     cgroups: HistogramVec,
     storage: HistogramVec,
     evictions: IntCounter,
+    failing_tasks: Gauge,
     certificate_ttl: Gauge,
     renewal_errors: IntCounter,
 }
@@ -52,6 +54,7 @@ fn register() -> prometheus::Result<Series> {
             &["operation_name"],
         )?,
         evictions: register_int_counter!("kubelet_evictions", "Pods evicted for lack of resources.")?,
+        failing_tasks: register_gauge!("pintle_agent_failing_tasks", "Tasks that have not recovered from a panic.")?,
         certificate_ttl: register_gauge!(
             "kubelet_certificate_manager_client_ttl_seconds",
             "Time until the node's client certificate expires."
@@ -69,6 +72,7 @@ pub(crate) fn text() -> String {
         0 => f64::INFINITY,
         end => end as f64 - clock::unix_seconds() as f64,
     });
+    SERIES.failing_tasks.set(Outage::all().len() as f64);
     TextEncoder::new().encode_to_string(&prometheus::gather()).unwrap_or_default()
 }
 

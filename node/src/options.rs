@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
+use pintle_api::family::Family;
 
 use crate::credential_providers::CredentialProviders;
 use crate::pod_spec::sysctls::Allowed;
@@ -102,6 +103,9 @@ pub struct AgentSettings {
     pub credential_providers: CredentialProviders,
     /// Files in the format of Docker's `config.json`, or named `.dockercfg`. The first that has credentials is used.
     pub docker_config_files: Vec<PathBuf>,
+    /// Internal. The MTU of pods; `None` for that of the node's network.
+    #[doc(hidden)]
+    pub pod_mtu: Option<u32>,
 }
 
 /// The configuration of an agent.
@@ -222,6 +226,20 @@ impl AgentOptions {
             Ok(services) => std::net::Ipv6Addr::from_bits(services.network().to_bits().saturating_add(10)).into(),
             Err(_) => self.cluster_dns.into(),
         }
+    }
+
+    /// The address at which pods reach the host's resolvers: the first of the Service CIDR, which no Service gets.
+    ///
+    /// Cluster DNS's address would not do: it leads to CoreDNS if that is installed, which would then forward to itself.
+    pub(crate) fn dns_forwarder(&self) -> Option<IpAddr> {
+        let services = Family::of(self.dns_address()).part(&self.network.service_cidr)?;
+        let first = services.parse::<ipnet::IpNet>().ok()?.network();
+        (first != self.dns_address()).then_some(first)
+    }
+
+    /// The addresses on the loopback interface at which the agent serves DNS.
+    pub(crate) fn dns_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        [self.dns_address()].into_iter().chain(self.dns_forwarder())
     }
 
     /// The addresses of this node, one of each family that it has.

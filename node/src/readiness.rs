@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
+/// Internal: asks a server whether it can serve requests. Failing controllers are no reason for a client to leave it,
+/// and probably fail on all servers.
+pub const API_READY_PATH: &str = "/readyz?exclude=pintle-informers&exclude=pintle-controllers\
+    &exclude=pintle-scheduler&exclude=pintle-apiserver-controllers";
+
 /// The current problems of the node, at most one for each component. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Readiness(watch::Sender<BTreeMap<&'static str, String>>);

@@ -181,4 +181,30 @@ fn an_address_outlives_its_worker() {
         shown.stdout.split(' ').any(|shown| shown == living).then_some(())
     });
     cluster.until("it answers there", 20, || answer(&living));
+
+    println!("step: a program of the machine keeps port 80, and the Ingress says so and keeps 443");
+    let node = format!("w{}", 3 - holder);
+    let until_event = |object: &str, text: &str| {
+        cluster.until(text, 40, || cluster.kubectl(&["describe", object]).stdout.contains(text).then_some(()));
+    };
+    cluster.kubectl(&["label", "node", &node, "pintle.io/shared-address=true"]).ok();
+    until_event("service/outside", "is reserved for Ingresses");
+    cluster.kubectl(&["delete", "gateway", "door"]).ok();
+    cluster.kubectl(&["patch", "service", "outside", "-p", r#"{"spec": {"type": "ClusterIP"}}"#]).ok();
+    let script = "echo program > /tmp/index.html && exec httpd -f -p 80 -h /tmp";
+    let program = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "program" },
+        "spec": { "nodeName": node, "hostNetwork": true, "terminationGracePeriodSeconds": 0,
+            "containers": [{ "name": "c", "image": "pintle.local/busybox:1", "command": ["sh", "-c", script] }] } });
+    cluster.kubectl_with(&["apply", "-f", "-"], &program.to_string()).ok();
+    until_event("ingress/web", &format!("port 80/TCP of node {node} is in use by another program"));
+    until_event(&format!("node/{node}"), &format!("pintle.io/ports-in-use: {living}:80/tcp"));
+    cluster.until("the program responds", 20, || answer(&living).filter(|page| page == "program"));
+    cluster.until("the Ingress responds with TLS", 30, || site.ask(&living, "https", "/", &[]));
+    cluster.kubectl(&["delete", "pod", "program"]).ok();
+    cluster
+        .until("the Ingress has port 80", 30, || site.ask(&living, "http", "/", &[]).filter(|page| page != "program"));
+
+    println!("step: no Service gets the port of ssh");
+    cluster.kubectl(&["create", "service", "loadbalancer", "git", "--tcp=22"]).ok();
+    until_event("service/git", "is reserved for ssh");
 }

@@ -8,7 +8,7 @@ use pintle_tests::{Cluster, can_run_containers};
 const PODS: &str = r#"
 apiVersion: v1
 kind: Pod
-metadata: {name: server}
+metadata: {name: server, labels: {name: server}}
 spec:
   nodeName: w1
   terminationGracePeriodSeconds: 0
@@ -25,6 +25,13 @@ spec:
   terminationGracePeriodSeconds: 0
   containers: [{name: c, image: "pintle.local/busybox:1", command: [sleep, "100000"]}]
 "#;
+
+const SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: server}
+spec: {selector: {name: server}, ipFamilyPolicy: RequireDualStack, ports: [{port: 8080}]}
+";
 
 #[test]
 fn pods_reach_each_other_behind_a_router() {
@@ -70,5 +77,19 @@ fn pods_reach_each_other_behind_a_router() {
         let fetch = format!("timeout 10 wget -qO- http://{server}:8080/file | wc -c");
         let size = cluster.kubectl(&["exec", "client", "--", "sh", "-c", &fetch]).ok();
         assert_eq!(size.trim(), "3000000", "the whole file arrives from {server}");
+    }
+
+    println!("step: a node reaches a ClusterIP, although the router drops pod addresses");
+    cluster.kubectl_with(&["apply", "-f", "-"], SERVICE).ok();
+    let drop_pods = "add table inet router; add chain inet router forward { type filter hook forward priority 0; }";
+    let drop_pods = format!(
+        "{drop_pods}; add rule inet router forward ip saddr {} drop; add rule inet router forward ip6 saddr {} drop",
+        both[0], both[1]
+    );
+    cluster.on_node("w3", &["nft", &drop_pods]).ok();
+    let cluster_ips = cluster.fields("service/server", ".spec.clusterIPs[*]");
+    for url in [format!("http://{}:8080/file", cluster_ips[0]), format!("http://[{}]:8080/file", cluster_ips[1])] {
+        let curl = ["curl", "-sfg", "--noproxy", "*", "--max-time", "5", "-o", "/dev/null", &url];
+        cluster.until(&url, 30, || (cluster.on_node("w2", &curl).code == 0).then_some(()));
     }
 }

@@ -7,9 +7,13 @@
 pub mod dns;
 pub mod endpoints;
 pub mod ingress;
+#[doc(hidden)]
+pub mod isolation;
 pub mod limits;
 pub mod metrics;
 mod permits;
+#[doc(hidden)]
+pub mod sockets;
 pub mod tls;
 
 use pintle_base::clock;

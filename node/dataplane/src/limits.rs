@@ -14,6 +14,9 @@ pub const DNS_IDLE: Duration = Duration::from_secs(10);
 pub const DNS_UPSTREAM: Duration = Duration::from_secs(2);
 /// Maximum backoff between health checks of an unresponsive upstream resolver.
 pub const DNS_UPSTREAM_PAUSE: Duration = Duration::from_secs(10);
+/// Queries that wait for upstream resolvers of which none works. Further ones fail at once, so that they do not use up
+/// a client's share, which cluster names need too.
+pub(crate) const DNS_WAITING_IN_OUTAGE: usize = 16;
 /// Cached upstream responses. Each is at most [`DNS_CACHED_BYTES`] long, so the cache is at most 16 MiB.
 pub const DNS_CACHE: usize = 4096;
 /// See [`DNS_CACHE`].
@@ -41,6 +44,11 @@ pub const HTTP_HELLO: Duration = Duration::from_secs(10);
 pub const HTTP_HEAD: Duration = Duration::from_secs(60);
 /// Maximum size of a request's headers. Some browsers send 16 KiB of cookies.
 pub const HTTP_HEADERS: usize = 64 << 10;
+/// Interpretations of one request path that are checked against access control and rewrites. A path with more gets 400.
+/// One that contains a URL, encoded twice, has about ten.
+pub(crate) const PATH_INTERPRETATIONS: usize = 64;
+/// Their total size, which bounds the CPU time of a request.
+pub(crate) const PATH_INTERPRETATION_BYTES: usize = 128 << 10;
 /// Concurrent streams of one HTTP/2 connection, as most servers allow.
 pub const INGRESS_STREAMS: u32 = 128;
 /// Timeout for connecting to a pod.

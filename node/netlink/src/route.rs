@@ -7,7 +7,8 @@ use ipnet::IpNet;
 use libc::{RTM_DELROUTE, RTM_GETROUTE, RTM_NEWROUTE};
 use netlink_packet_core::Parseable;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMessageBuffer, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMessageBuffer, RouteMetric, RouteScope,
+    RouteType,
 };
 
 use crate::error::{Error, Failure};
@@ -53,6 +54,20 @@ pub async fn list(family: Family, protocol: u8) -> Result<Vec<Route>, Error> {
 pub async fn gateway_to(address: IpAddr) -> Result<Option<IpAddr>, Error> {
     socket::run(format!("look up the route to {address}"), move |socket| {
         Ok(Entry::parse(&socket.get(RTM_GETROUTE, &to(address.into()))?)?.gateway)
+    })
+    .await
+}
+
+/// Internal. Returns the MTU of the route to `address`, or else that of its interface. Sends no packet.
+///
+/// # Errors
+/// `ENETUNREACH` if there is no route.
+#[doc(hidden)]
+pub async fn mtu_to(address: IpAddr) -> Result<Option<u32>, Error> {
+    socket::run(format!("look up the route to {address}"), move |socket| {
+        let entry = Entry::parse(&socket.get(RTM_GETROUTE, &to(address.into()))?)?;
+        let interface = link::by_index(socket, entry.index)?;
+        Ok(entry.mtu.or(interface.map(|link| link.mtu)))
     })
     .await
 }
@@ -152,6 +167,7 @@ struct Entry {
     prefix_len: u8,
     gateway: Option<IpAddr>,
     index: u32,
+    mtu: Option<u32>,
 }
 
 impl Entry {
@@ -168,6 +184,12 @@ impl Entry {
                 RouteAttribute::Destination(address) => entry.destination = ip(address),
                 RouteAttribute::Gateway(address) => entry.gateway = ip(address),
                 RouteAttribute::Oif(index) => entry.index = index,
+                RouteAttribute::Metrics(metrics) => {
+                    entry.mtu = metrics.iter().find_map(|metric| match metric {
+                        RouteMetric::Mtu(mtu) => Some(*mtu),
+                        _ => None,
+                    });
+                }
                 _ => (),
             }
         }

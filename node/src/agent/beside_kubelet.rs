@@ -46,7 +46,8 @@ pub(crate) async fn run(mut options: AgentOptions, connection: Connection, group
         ..proxy::Settings::default()
     });
     // Without Services, the proxy's table only masquerades traffic that leaves the cluster.
-    let masquerade = proxy::run_reporting(empty(), empty(), settings.subscribe(), readiness.clone());
+    let masquerade =
+        proxy::run_reporting(empty(), empty(), settings.subscribe(), proxy::HostViews::none(), readiness.clone());
     group.spawn_until_stopped("masquerade", masquerade);
     group.spawn_until_stopped("sysctls", kernel::run(options(), readiness.clone()));
     group.spawn_until_stopped("firewall", firewall::run(options(), readiness.clone()));
@@ -54,10 +55,14 @@ pub(crate) async fn run(mut options: AgentOptions, connection: Connection, group
     group.spawn_until_stopped("host-ports", HostPorts::new(pods.clone()).run(options(), None, readiness.clone()));
     let views = policies::Views { policies: follow(&client, Selection::all(), group), slices, pods };
     group.spawn_until_stopped("network-policies", policies::run(views, Guard::reporting(readiness.clone())));
+    let options = options();
     loop {
-        network::bring_up_reporting(&options(), &cidr, &readiness).await;
+        network::bring_up_reporting(&options, &cidr, None, &readiness).await;
         tracing::info!(cidr, "the pod network is up");
-        cidr = network::pod_cidr(&nodes, &name, &cidr).await;
+        cidr = tokio::select! {
+            cidr = network::pod_cidr(&nodes, &name, &cidr) => cidr,
+            never = network::mtu::follow(&options, &cidr, None) => match never {},
+        };
         settings.send_modify(|settings| settings.pod_cidr.clone_from(&cidr));
     }
 }

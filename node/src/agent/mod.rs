@@ -8,11 +8,11 @@
 pub(crate) mod beside_kubelet;
 mod credentials;
 mod networking;
+mod resolvers;
 mod servers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
@@ -96,6 +96,9 @@ pub struct Agent {
     /// The node's pressure conditions.
     pressed: watch::Sender<NodePressure>,
     readiness: Readiness,
+    recorder: Recorder,
+    /// The host's current resolver configuration.
+    host_resolver: watch::Sender<HostResolver>,
     drivers: Arc<Drivers>,
     devices: Arc<Devices>,
     group: Group,
@@ -122,6 +125,7 @@ impl Agent {
         let pressed = watch::Sender::default();
         let drivers = Arc::new(Drivers::new(options.data_dir.clone(), &options.node_name));
         let devices = Devices::new(&options.data_dir, group.clone());
+        let recorder = Recorder::start(client.clone(), "kubelet", &options.node_name, &group);
         Self {
             options,
             settings,
@@ -134,6 +138,8 @@ impl Agent {
             pace,
             pressed,
             readiness,
+            recorder,
+            host_resolver: watch::Sender::default(),
             drivers,
             devices,
             group,
@@ -208,7 +214,11 @@ impl Agent {
         let nodes = self.view(kind::NODES, node, restored.nodes.take(), is_own);
         let pods = self.view(kind::PODS, here, restored.pods.take(), |_| true);
         let policies = match self.enforces_policies() {
-            true => self.view(kind::POLICIES, Selection::all(), restored.policies.take(), |_| true),
+            true => {
+                let view = self.seeded_view(kind::POLICIES, Selection::all(), restored.policies.take());
+                self.checkpoint.track_list(kind::POLICIES, &view, crate::policies::effective, &self.group);
+                view
+            }
             false => SharedReflector::detached(),
         };
         let ingresses = options.network.ingress_port.map(|_| {
@@ -234,13 +244,18 @@ impl Agent {
         seed: Option<Vec<K>>,
         kept: impl Fn(&K) -> bool + Send + Sync + 'static,
     ) -> SharedReflector<K> {
+        let view = self.seeded_view(kind, selection, seed);
+        self.checkpoint.track(kind, &view, kept, &self.group);
+        view
+    }
+
+    fn seeded_view<K: Reflected>(&self, kind: &str, selection: Selection, seed: Option<Vec<K>>) -> SharedReflector<K> {
         let view = SharedReflector::detached();
         if let Some(objects) = seed {
             tracing::info!(kind, count = objects.len(), "cache restored from the checkpoint");
             view.seed(objects);
         }
         view.follow(self.client.clone(), selection, &self.group);
-        self.checkpoint.track(kind, &view, kept, &self.group);
         view
     }
 
@@ -284,11 +299,14 @@ impl Agent {
     ) -> Arc<Context> {
         let (options, pods) = (&self.options, &views.pods);
         let statuses = Statuses::start(self.client.clone(), &self.group);
-        let recorder = Recorder::start(self.client.clone(), "kubelet", &options.node_name, &self.group);
+        let recorder = self.recorder.clone();
+        self.group.spawn_until_stopped("failure-events", pintle_client::failures::record_events(recorder.clone()));
         let guard = self.start_policies(views);
         let (services, setup) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
         let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), setup);
         context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.settings);
+        context.host_dns.current = Some(self.host_resolver.subscribe());
+        context.host_dns.forwarder = self.dns_forwarder();
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
@@ -366,7 +384,7 @@ impl Agent {
             dns: DnsSettings {
                 cluster_ip: if options.network.dns { options.dns_address().to_string() } else { String::new() },
                 domain: options.cluster_domain.clone(),
-                host: host_resolver(&options.resolv_conf),
+                host: self.host_resolver.borrow().clone(),
             },
             seccomp_default: options.seccomp_default,
             sysctls: options.sysctls.clone(),
@@ -396,21 +414,6 @@ async fn retain_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: Sh
         Ok(logs) => drop(context.retained_logs.set(logs)),
         Err(error) => tracing::error!(%error, "container logs are not retained until the agent restarts"),
     }
-}
-
-/// Returns the host's resolvers in a form that pods can use. The stub of systemd-resolved is reachable only from the
-/// host, so its upstream resolvers are read from its own file instead.
-fn host_resolver(path: &Path) -> HostResolver {
-    resolver_of(path, Path::new("/run/systemd/resolve/resolv.conf"))
-}
-
-fn resolver_of(path: &Path, behind: &Path) -> HostResolver {
-    let read = |path: &Path| HostResolver::parse(&std::fs::read_to_string(path).unwrap_or_default());
-    let found = read(path);
-    if !found.is_stub() {
-        return found;
-    }
-    Some(read(behind)).filter(|behind| !behind.servers.is_empty()).unwrap_or(found)
 }
 
 #[cfg(test)]

@@ -11,16 +11,18 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use pintle_api::family::Family;
 use pintle_base::error::Chain;
+use pintle_base::task::supervise;
 use pintle_client::{Key, SharedReflector};
+use pintle_dataplane::sockets::SocketErrors;
 use pintle_dataplane::{dns, ingress};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
-use super::{Agent, Views, host_resolver};
+use super::resolvers::{self, Resolvers};
+use super::{Agent, Views};
 use crate::network::{COMPONENT as POD_NETWORK, HostPorts, firewall, kernel, leftovers};
-use crate::options::{AgentOptions, SHARED_DNS_PORT};
+use crate::options::SHARED_DNS_PORT;
 use crate::pods::Context;
-use crate::pods::config::HostResolver;
 use crate::policies::{self, Guard};
 use crate::{balancers, network, proxy};
 
@@ -31,6 +33,8 @@ pub(super) struct Network {
     /// The Node's pod CIDR; empty until it has one.
     cidr: String,
     settings: watch::Sender<proxy::ruleset::Settings>,
+    ingress_errors: SocketErrors,
+    dns_errors: SocketErrors,
 }
 
 /// Gives Ingresses their Secrets from the cache that pods use, which is checkpointed.
@@ -53,7 +57,12 @@ impl Agent {
     /// Keeps the node NotReady until [`Self::start_network`] has finished.
     pub(super) fn prepare_network(&self) -> Network {
         self.readiness.fail(POD_NETWORK, NO_POD_CIDR);
-        Network { cidr: String::new(), settings: watch::Sender::new(self.proxy_settings()) }
+        Network {
+            cidr: String::new(),
+            settings: watch::Sender::new(self.proxy_settings()),
+            ingress_errors: SocketErrors::default(),
+            dns_errors: SocketErrors::default(),
+        }
     }
 
     /// Waits for the Node's pod CIDR, sets up the pod network and starts the tasks that depend on it.
@@ -98,16 +107,21 @@ impl Agent {
         };
         match &self.chosen.simulated {
             Some(simulated) => simulated.set_pod_cidr(cidr),
-            None => network::bring_up_reporting(&self.options, cidr, &self.readiness).await,
+            None => network::bring_up_reporting(&self.options, cidr, self.settings.pod_mtu, &self.readiness).await,
         }
         self.readiness.clear(POD_NETWORK);
         network.settings.send_modify(|settings| cidr.clone_into(&mut settings.pod_cidr));
     }
 
-    /// Applies later changes of the node's pod CIDR. Runs until the agent stops.
+    /// Applies later changes of the node's pod CIDR and MTU. Runs until the agent stops.
     pub(super) async fn follow_range(&self, nodes: &SharedReflector<Node>, mut network: Network) {
         loop {
-            let cidr = network::pod_cidr(nodes, &self.options.node_name, &network.cidr).await;
+            let configured = network.settings.borrow().pod_cidr.clone();
+            let follow_mtu = network::mtu::follow(&self.options, &configured, self.settings.pod_mtu);
+            let cidr = tokio::select! {
+                cidr = network::pod_cidr(nodes, &self.options.node_name, &network.cidr) => cidr,
+                never = follow_mtu, if self.runtime().is_real() && self.options.network.own => match never {},
+            };
             tracing::warn!(before = network.cidr, now = cidr, "the node's pod CIDR changed");
             self.take_range(&cidr, &network).await;
             network.cidr = cidr;
@@ -130,18 +144,25 @@ impl Agent {
         self.group.spawn_until_stopped("cni-addresses", stale.release(self.runtime()));
     }
 
-    fn start_routes_and_dns(&self, views: &Views, network: &Network) {
+    fn start_routes_and_dns(&self, views: &Views, network: &mut Network) {
         let options = &self.options;
         if self.runtime().is_real() && options.network.routes && options.network.own {
-            let routes = network::follow_routes(Arc::clone(options), views.nodes.clone());
+            let options = Arc::clone(options);
+            let nodes = views.nodes.clone();
+            let routes =
+                supervise("agent", "routes", move || network::follow_routes(Arc::clone(&options), nodes.clone()));
             self.group.spawn_until_stopped("routes", routes);
         }
+
+        // `resolvers::follow` reports an error.
+        let initial = Resolvers::read(options).unwrap_or_default();
+        self.host_resolver.send_replace(initial.host);
         if options.network.dns {
             let settings = dns::Settings {
                 address: options.cluster_dns,
                 port: options.network.dns_port,
                 domain: options.cluster_domain.clone(),
-                upstreams: upstreams(&host_resolver(&options.resolv_conf), options),
+                upstreams: initial.upstreams,
                 stubs: options.network.stub_domains.clone().into_iter().collect(),
             };
             let (pods, known) = (network::networks(&options.network.cluster_cidr), network.settings.subscribe());
@@ -149,8 +170,32 @@ impl Agent {
                 move |client| pods.iter().any(|pods| pods.contains(&client)) || known.borrow().nodes.contains(&client);
             let (services, slices) = (views.services.clone(), views.slices.clone());
             let shared = SocketAddr::new(options.node_ip, SHARED_DNS_PORT);
-            dns::start_shared(&settings, options.dns_address(), services, slices, shared, is_in_cluster, &self.group);
+            let server = dns::Handle::start(&settings, options.dns_address(), services, slices.clone(), &self.group);
+            server.share(slices, shared, is_in_cluster, &self.group);
+
+            // The proxy redirects queries to the second port while another program has the first.
+            let has_second_port =
+                self.runtime().is_real() && options.network.proxy && options.network.dns_port != SHARED_DNS_PORT;
+            if has_second_port {
+                server.add_second_port(SocketAddr::new(options.dns_address(), SHARED_DNS_PORT), &self.group);
+            }
+            if let Some(address) = self.dns_forwarder() {
+                let forwarder = server.start_forwarder(SocketAddr::new(address, options.network.dns_port), &self.group);
+                if has_second_port {
+                    forwarder.add_second_port(SocketAddr::new(address, SHARED_DNS_PORT), &self.group);
+                }
+            }
+            network.dns_errors = server.socket_errors();
+
+            let host = self.host_resolver.clone();
+            let follow = resolvers::follow(Arc::clone(options), server, has_second_port, host, self.recorder.clone());
+            self.group.spawn_until_stopped("resolvers", follow);
         }
+    }
+
+    /// The address of the DNS forwarder, if this agent runs one.
+    pub(super) fn dns_forwarder(&self) -> Option<IpAddr> {
+        if self.runtime().is_real() && self.options.network.dns { self.options.dns_forwarder() } else { None }
     }
 
     fn start_proxy(&self, views: &Views, network: &Network) {
@@ -158,8 +203,27 @@ impl Agent {
             let follow = proxy::follow_nodes(views.nodes.clone(), network.settings.clone());
             self.group.spawn_until_stopped("proxy-nodes", follow);
             let settings = network.settings.subscribe();
-            let proxy =
-                proxy::run_reporting(views.services.clone(), views.slices.clone(), settings, self.readiness.clone());
+            let host = proxy::HostViews {
+                nodes: views.nodes.clone(),
+                ingresses: views.ingresses.clone(),
+                recorder: self.recorder.clone(),
+                client: Some(self.client.clone()),
+                pods: views.pods.clone(),
+                ingress_errors: network.ingress_errors.clone(),
+                dns_errors: network.dns_errors.clone(),
+            };
+            let services = views.services.clone();
+            let slices = views.slices.clone();
+            let readiness = self.readiness.clone();
+            let proxy = supervise("agent", "proxy", move || {
+                proxy::run_reporting(
+                    services.clone(),
+                    slices.clone(),
+                    settings.clone(),
+                    host.clone(),
+                    readiness.clone(),
+                )
+            });
             self.group.spawn_until_stopped("proxy", proxy);
             // Load balancers need all nodes, which are watched only if routes are enabled.
             if self.options.network.routes {
@@ -184,7 +248,8 @@ impl Agent {
         let port = self.options.network.ingress_port.filter(|_| self.options.network.proxy);
         if let (Some((ingresses, classes)), Some(port)) = (views.ingresses.clone(), port) {
             let (services, slices) = (views.services.clone(), views.slices.clone());
-            let views = ingress::Views::new(ingresses, classes, services, slices);
+            let views =
+                ingress::Views::new(ingresses, classes, services, slices).reporting_to(network.ingress_errors.clone());
             let addresses = self.options.node_ips().map(|ip| SocketAddr::new(ip, port)).collect();
             let topology = WatchStream::new(network.settings.subscribe()).map(|now| (now.node_name, now.zone));
             let secrets = Box::new(IngressSecrets(Arc::clone(context)));
@@ -223,11 +288,4 @@ impl Agent {
 /// The address in `host:port`, if the host is not given by name.
 fn address_of(server: &str) -> Option<IpAddr> {
     server.parse::<SocketAddr>().ok().map(|server| server.ip())
-}
-
-/// Returns the host's resolvers that are usable as upstreams: neither the cluster DNS address nor loopback.
-fn upstreams(host: &HostResolver, options: &AgentOptions) -> Vec<SocketAddr> {
-    let addresses = host.servers.iter().filter_map(|server| server.parse::<std::net::IpAddr>().ok());
-    let usable = addresses.filter(|address| !address.is_loopback() && *address != options.dns_address());
-    usable.map(|address| SocketAddr::new(address, 53)).collect()
 }

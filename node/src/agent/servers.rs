@@ -143,7 +143,7 @@ pub(super) async fn leave_without_quorum(connection: Connection, is_late: Arc<No
 /// Returns `None` unless the server reports that it is not ready.
 async fn check_readiness(client: &kube::Client) -> Option<Unready> {
     let mut request = http::Request::new(kube::client::Body::empty());
-    *request.uri_mut() = http::Uri::from_static("/readyz");
+    *request.uri_mut() = http::Uri::from_static(crate::readiness::API_READY_PATH);
     let response = client.send(request).await.ok()?;
     if response.status() != http::StatusCode::INTERNAL_SERVER_ERROR {
         return None;

@@ -171,17 +171,3 @@ async fn a_damaged_checkpoint_is_no_reason_not_to_start() {
     assert!(world.runtime.sandboxes(None).await.expect("list").is_empty());
     agent.stop(DEADLINE).await.expect("stops");
 }
-
-#[test]
-fn the_resolvers_behind_systemd_resolved_are_used() {
-    let dir = tempfile::tempdir().expect("directory");
-    let (file, behind) = (dir.path().join("resolv.conf"), dir.path().join("behind"));
-    let servers = |text: &str| {
-        std::fs::write(&file, text).expect("write");
-        resolver_of(&file, &behind).servers
-    };
-    assert_eq!(servers("nameserver 127.0.0.53"), ["127.0.0.53"], "there is nothing better");
-    std::fs::write(&behind, "nameserver 192.0.2.1\nsearch corp.example").expect("write");
-    assert_eq!(servers("nameserver 127.0.0.53"), ["192.0.2.1"]);
-    assert_eq!(servers("nameserver 192.0.2.7"), ["192.0.2.7"]);
-}

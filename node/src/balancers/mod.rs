@@ -23,7 +23,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
 use pintle_base::clock;
 use pintle_base::error::Chain;
+use pintle_base::task::supervise;
 use pintle_client::SharedReflector;
+use pintle_dataplane::isolation::Isolation;
 use pintle_netlink::address::{self, Lifetime};
 use pintle_netlink::link;
 use tokio::sync::watch;
@@ -51,6 +53,11 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
         pintle_dataplane::settled(&views.slices),
         pintle_dataplane::settled(&views.nodes)
     );
+    supervise("agent", "balancers", || announce(&views, &own, &addresses)).await;
+}
+
+async fn announce(views: &Views, own: &str, addresses: &[IpAddr]) {
+    let mut isolation = Isolation::new("balancers");
     let (targets, pinged) = watch::channel(BTreeSet::new());
     let (dead, mut deaths) = watch::channel(BTreeSet::new());
     let announcing = async {
@@ -59,19 +66,17 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
         let mut held: Option<BTreeSet<IpAddr>> = None;
         let mut verify = clock::ticker(limits::ROUTES_VERIFY);
         loop {
-            let candidates: Vec<Candidate> = views.nodes.list().iter().filter_map(|node| Candidate::of(node)).collect();
-            let services = views.services.list();
-            let ranks = plan::ranks(services.iter().map(|service| &**service), &views.slices.list(), &candidates);
-            let watched = plan::watched(&ranks, &own);
+            let ranks = rank(views, &mut isolation);
+            let watched = plan::watched(&ranks, own);
             targets.send_if_modified(|targets| {
                 *targets != watched && {
                     *targets = watched;
                     true
                 }
             });
-            let wanted = plan::held(&ranks, &own, &deaths.borrow_and_update());
+            let wanted = plan::held(&ranks, own, &deaths.borrow_and_update());
             if held.as_ref() != Some(&wanted) {
-                match bring_all(&wanted, &addresses).await {
+                match bring_all(&wanted, addresses).await {
                     Ok(()) => held = Some(wanted),
                     Err(error) => {
                         tracing::warn!(error = %Chain(&error), "addresses of load balancers not announced, will retry");
@@ -104,6 +109,17 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
         std::future::pending::<()>().await;
     };
     tokio::join!(announcing, pinging);
+}
+
+fn rank(views: &Views, isolation: &mut Isolation) -> plan::Ranks {
+    let nodes = views.nodes.list();
+    let services = views.services.list();
+    let slices = views.slices.list();
+    isolation.build(|filter| {
+        let candidates: Vec<Candidate> = filter.admit(&nodes).iter().filter_map(|node| Candidate::of(node)).collect();
+        let services = filter.admit(&services);
+        plan::ranks(services.iter().map(|service| &**service), &filter.admit(&slices), &candidates)
+    })
 }
 
 /// Syncs and announces each family separately: a failure in one must not leave moved addresses of the other
@@ -244,5 +260,22 @@ mod tests {
             bring_all(&BTreeSet::from([four, six]), &nodes).await.expect_err("no interface takes a multicast address");
             assert_eq!(addresses().await, BTreeSet::from([four]));
         });
+    }
+
+    #[test]
+    fn a_service_that_causes_a_panic_loses_only_its_own_address() {
+        let service = |name: &str, ip: &str| {
+            let announced = json!({ "type": pintle_client::balancers::ANNOUNCED, "status": "True",
+                "reason": "", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
+            let service = json!({ "metadata": { "name": name, "generateName": name, "namespace": "ns" },
+                "status": { "conditions": [announced], "loadBalancer": { "ingress": [{ "ip": ip }] } } });
+            serde_json::from_value(service).expect("service")
+        };
+        let services = SharedReflector::detached();
+        services.replace(vec![service("panic", "198.51.100.1"), service("web", "198.51.100.2")]);
+        let views = Views { services, slices: SharedReflector::detached(), nodes: SharedReflector::detached() };
+
+        let ranks = rank(&views, &mut Isolation::new("balancers"));
+        assert_eq!(Vec::from_iter(ranks.into_keys()), [IpAddr::from([198, 51, 100, 2])]);
     }
 }

@@ -54,6 +54,8 @@ pub fn ranks<'a>(
 ) -> Ranks {
     let mut ranks = Ranks::new();
     for service in services.into_iter().filter(|service| is_announced(service)) {
+        #[cfg(test)]
+        assert_ne!(service.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
         let is_local = service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local");
         let serving = is_local.then(|| serving(service, slices));
         let serves =

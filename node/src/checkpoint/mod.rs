@@ -127,6 +127,18 @@ impl Checkpoint {
         wanted: impl Fn(&K) -> bool + Send + Sync + 'static,
         group: &Group,
     ) {
+        let list = move |cache: &SharedReflector<K>| cache.list().into_iter().filter(|object| wanted(object)).collect();
+        self.track_list(kind, reflector, list, group);
+    }
+
+    /// As [`Self::track`], for the objects that `list` derives from the cache.
+    pub(crate) fn track_list<K: Reflected + Serialize>(
+        &self,
+        kind: &'static str,
+        reflector: &SharedReflector<K>,
+        list: impl Fn(&SharedReflector<K>) -> Vec<Arc<K>> + Send + Sync + 'static,
+        group: &Group,
+    ) {
         let Some(directory) = self.files.clone() else { return };
         let (reflector, stop) = (reflector.clone(), group.token());
         group.spawn("checkpoint", async move {
@@ -136,7 +148,7 @@ impl Checkpoint {
             while confirmed.is_some() {
                 // Read the flag first, so that the final write includes every change made before the stop.
                 let last = stop.is_cancelled();
-                let objects: Vec<Arc<K>> = reflector.list().into_iter().filter(|object| wanted(object)).collect();
+                let objects = list(&reflector);
                 let directory = directory.clone();
                 let written = write(move || directory.write(kind, &objects)).await;
                 if last {

@@ -24,7 +24,7 @@ use super::driver::{Driver, DriverError, MountParams};
 use super::records::{self, Record};
 use super::source::Source;
 use crate::limits;
-use crate::volumes::{PodDirs, is_mounted, link_volume, ownership};
+use crate::volumes::{PodDirs, has_selinux_labels, is_mounted, link_volume, ownership};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
@@ -134,13 +134,19 @@ impl Drivers {
         let parent = spot.target.parent().map(Path::to_owned).unwrap_or_default();
         blocking(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
         driver.publish(source, &given, &staging, &self.paths.known(&spot.target)).await?;
-        let (target, link) = (spot.target, dirs.volume(name));
+        let target = spot.target;
+        let dirs = dirs.clone();
+        let name = name.to_owned();
+        let has_writable_files = !source.read_only && !source.is_block;
         let ownership = ownership.filter(|_| !driver.gives_to_groups());
         let finished = blocking(move || {
             if let Some(Ownership { group, unless_right }) = ownership {
                 ownership::give(&target, group, unless_right)?;
             }
-            link_volume(&link, &target)
+            if has_writable_files && has_selinux_labels(&target)? {
+                dirs.allow_relabel(&name)?;
+            }
+            link_volume(&dirs.volume(&name), &target)
         });
         finished.await.map_err(failed("apply fsGroup and link the volume into the pod"))
     }

@@ -5,6 +5,7 @@
 
 pub mod archive;
 mod pause;
+pub(crate) mod unreachable;
 
 use std::path::Path;
 

@@ -47,7 +47,11 @@ impl Machine {
             architecture: architecture.to_owned(),
             boot_id: first_line("/proc/sys/kernel/random/boot_id"),
             kernel_version: first_line("/proc/sys/kernel/osrelease"),
-            kubelet_version: format!("{}+pintle{}", pintle_api::KUBERNETES_VERSION, env!("CARGO_PKG_VERSION")),
+            kubelet_version: format!(
+                "{}+pintle{}",
+                pintle_api::KUBERNETES_VERSION,
+                pintle_base::build::version_as_metadata()
+            ),
             machine_id: first_line("/etc/machine-id"),
             operating_system: "linux".to_owned(),
             os_image: os_name(&fs::read_to_string("/etc/os-release").unwrap_or_default()),

@@ -28,24 +28,33 @@ fn has_bandwidth_plugin(dirs: &[impl AsRef<Path>]) -> bool {
 
 /// The configuration's text. Address records are kept below the node's own data directory: several nodes may share a
 /// file system.
-fn configuration(data_dir: &Path, bridge: &str, cidr: &str, bandwidth: bool) -> String {
+fn configuration(data_dir: &Path, bridge: &str, cidr: &str, mtu: u32, bandwidth: bool) -> String {
     let ranges: Vec<_> = family::parts(cidr).map(|block| json!([{ "subnet": block }])).collect();
     let everywhere = |block| json!({ "dst": Family::of_text(block).choose("0.0.0.0/0", "::/0") });
     let routes: Vec<_> = family::parts(cidr).map(everywhere).collect();
     // No plugin may write firewall rules: nobody would restore them after a flush.
     let mut plugins = vec![json!({
         "type": "bridge", "bridge": bridge, "isGateway": true, "hairpinMode": true, "ipMasq": false,
-        "forceAddress": true,
+        "forceAddress": true, "mtu": mtu,
         "ipam": { "type": "host-local", "dataDir": addresses_dir(data_dir), "ranges": ranges, "routes": routes },
     })];
     plugins.extend(bandwidth.then(|| json!({ "type": "bandwidth", "capabilities": { "bandwidth": true } })));
     format!("{:#}\n", json!({ "cniVersion": "0.4.0", "name": NETWORK, "plugins": plugins }))
 }
 
+fn written(conf_dir: &Path) -> Value {
+    let text = fs::read_to_string(conf_dir.join(FILE)).unwrap_or_default();
+    serde_json::from_str(&text).unwrap_or_default()
+}
+
+/// The MTU in the written configuration.
+pub fn written_mtu(conf_dir: &Path) -> Option<u32> {
+    written(conf_dir)["plugins"][0]["mtu"].as_u64()?.try_into().ok()
+}
+
 /// The pod ranges in the written configuration; none if there is none.
 pub fn written_ranges(conf_dir: &Path) -> Vec<IpNet> {
-    let text = fs::read_to_string(conf_dir.join(FILE)).unwrap_or_default();
-    let conf: Value = serde_json::from_str(&text).unwrap_or_default();
+    let conf = written(conf_dir);
     let ranges = conf["plugins"][0]["ipam"]["ranges"].as_array().into_iter().flatten();
     ranges.filter_map(|range| range[0]["subnet"].as_str()?.parse().ok()).collect()
 }
@@ -64,12 +73,12 @@ pub fn remove(conf_dir: &Path) -> io::Result<()> {
 }
 
 /// Writes the configuration so that a reader sees the old or the new one.
-pub fn write(conf_dir: &Path, data_dir: &Path, bridge: &str, cidr: &str) -> io::Result<()> {
+pub fn write(conf_dir: &Path, data_dir: &Path, bridge: &str, cidr: &str, mtu: u32) -> io::Result<()> {
     let bandwidth = has_bandwidth_plugin(&PLUGIN_DIRS);
     if !bandwidth {
         tracing::warn!(dirs = ?PLUGIN_DIRS, "no CNI bandwidth plugin: bandwidth annotations of pods have no effect");
     }
-    let text = configuration(data_dir, bridge, cidr, bandwidth);
+    let text = configuration(data_dir, bridge, cidr, mtu, bandwidth);
     let path = conf_dir.join(FILE);
     if fs::read_to_string(&path).is_ok_and(|now| now == text) {
         return Ok(());
@@ -87,7 +96,7 @@ mod tests {
     #[test]
     fn the_file_is_json_with_the_nodes_range() {
         let dir = tempfile::tempdir().expect("directory");
-        write(dir.path(), Path::new("/data"), "br0", "10.244.3.0/24").expect("write");
+        write(dir.path(), Path::new("/data"), "br0", "10.244.3.0/24", 1500).expect("write");
         let text = fs::read_to_string(dir.path().join(FILE)).expect("read");
         let conf: serde_json::Value = serde_json::from_str(&text).expect("json");
         assert_eq!(conf["plugins"][0]["ipam"]["ranges"][0][0]["subnet"], "10.244.3.0/24");
@@ -103,7 +112,10 @@ mod tests {
             assert_eq!(has_bandwidth_plugin(&dirs), used, "after {plugin} in {dir}");
         }
         for used in [false, true] {
-            assert_eq!(configuration(Path::new("/data"), "br0", "10.244.3.0/24", used).contains("bandwidth"), used);
+            assert_eq!(
+                configuration(Path::new("/data"), "br0", "10.244.3.0/24", 1500, used).contains("bandwidth"),
+                used
+            );
         }
     }
 }

@@ -5,13 +5,17 @@ mod alarm;
 mod cni;
 mod error;
 pub(crate) mod firewall;
-mod host_ports;
+pub(crate) mod host_ports;
 mod iptables;
 pub(crate) mod kernel;
 pub(crate) mod leftovers;
+pub(crate) mod limits;
+pub(crate) mod listeners;
+pub(crate) mod mtu;
 mod removal;
 mod routes;
-mod tunnel;
+pub(crate) mod tunnel;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +35,7 @@ use tokio::sync::watch;
 
 #[doc(hidden)]
 pub use crate::compat::network::*;
-use crate::limits;
+use crate::limits::ROUTES_VERIFY;
 use crate::options::{AgentOptions, NetworkOptions};
 use crate::readiness::Readiness;
 pub(crate) use alarm::Alarm;
@@ -39,6 +43,7 @@ pub(crate) use error::ChangeError;
 pub(crate) use host_ports::HostPorts;
 pub(crate) use removal::hand_over;
 pub use removal::{RemoveError, remove};
+pub(crate) use warnings::Warnings;
 
 /// The key of the pod network's setup in [`Readiness`].
 pub(crate) const COMPONENT: &str = "pod network";
@@ -81,16 +86,21 @@ pub async fn pod_cidr(nodes: &SharedReflector<Node>, name: &str, held: &str) -> 
 
 /// Sets up the pod network for `cidr`, retrying until it succeeds, and then sets `ready`.
 pub async fn bring_up(options: &AgentOptions, cidr: &str, ready: &watch::Sender<bool>) {
-    bring_up_reporting(options, cidr, &Readiness::default()).await;
+    bring_up_reporting(options, cidr, None, &Readiness::default()).await;
     ready.send_replace(true);
 }
 
 /// As [`bring_up`]; the node is NotReady, with the cause, until it succeeds.
-pub(crate) async fn bring_up_reporting(options: &AgentOptions, cidr: &str, readiness: &Readiness) {
+pub(crate) async fn bring_up_reporting(
+    options: &AgentOptions,
+    cidr: &str,
+    pod_mtu: Option<u32>,
+    readiness: &Readiness,
+) {
     // A failure here makes the node NotReady, but does not stop the rest: running pods still need DNS and Services.
     kernel::Kernel::default().configure(options, readiness).await;
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-    while let Err(error) = try_bring_up(options, cidr).await {
+    while let Err(error) = try_bring_up(options, cidr, pod_mtu).await {
         tracing::error!(error = %Chain(&error), "pod network not set up, will retry");
         readiness
             .fail(COMPONENT, format!("cannot set up the pod network: {}; {}", Chain(&error), fix(&error, options)));
@@ -109,7 +119,7 @@ fn fix(error: &SetupError, options: &AgentOptions) -> String {
     }
 }
 
-async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), SetupError> {
+async fn try_bring_up(options: &AgentOptions, cidr: &str, pod_mtu: Option<u32>) -> Result<(), SetupError> {
     let is_usable = match Family::primary(&options.network.cluster_cidr) {
         Family::V4 => Family::V4.part(cidr).and_then(parse_cidr).is_some(),
         Family::V6 => cidr.parse::<ipnet::Ipv6Net>().is_ok(),
@@ -118,12 +128,14 @@ async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), SetupErr
         return Err(SetupError::Range { cidr: cidr.to_owned() });
     }
     if options.network.dns {
-        let added = address::replace("lo", options.dns_address(), address::Options::default()).await;
-        added.map_err(SetupError::DnsAddress)?;
+        for dns in options.dns_addresses() {
+            address::replace("lo", dns, address::Options::default()).await.map_err(SetupError::DnsAddress)?;
+        }
     }
+    let mtu = mtu::of_pods(options, pod_mtu).await.unwrap_or(mtu::ETHERNET);
     let NetworkOptions { cni_conf_dir, bridge, own, .. } = &options.network;
     let configured = match own {
-        true => cni::write(cni_conf_dir, &options.data_dir, bridge, cidr),
+        true => cni::write(cni_conf_dir, &options.data_dir, bridge, cidr, mtu),
         false => cni::remove(cni_conf_dir),
     };
     configured.map_err(SetupError::Configuration)
@@ -135,7 +147,7 @@ pub(crate) fn networks(setting: &str) -> Vec<IpNet> {
 }
 
 /// Every address of this machine, with the name of its interface.
-fn local_addresses() -> io::Result<Vec<(String, IpAddr)>> {
+pub(crate) fn local_addresses() -> io::Result<Vec<(String, IpAddr)>> {
     let read = |entry: nix::ifaddrs::InterfaceAddress| {
         let address = entry.address?;
         let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
@@ -158,7 +170,7 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
     loop {
         // The kernel drops routes when their interface goes down, and does not restore them.
         if verify <= clock::now() {
-            verify = clock::now() + limits::ROUTES_VERIFY;
+            verify = clock::now() + ROUTES_VERIFY;
             made.clear();
         }
         let (all, mut has_failed) = (nodes.list(), false);
@@ -213,7 +225,7 @@ mod tests {
                 eventually(async || is_reported()).await;
                 std::fs::remove_file(&options.network.cni_conf_dir).expect("remove");
             };
-            tokio::join!(bring_up_reporting(&options, "10.244.1.0/24", &readiness), operator);
+            tokio::join!(bring_up_reporting(&options, "10.244.1.0/24", None, &readiness), operator);
             assert!(!is_reported());
         });
     }

@@ -61,8 +61,8 @@ pub async fn remove(options: &AgentOptions) -> Result<(), RemoveError> {
             errors.note(&format!("the interface {interface}"), link::delete(interface).await.err());
         }
     }
-    if network.dns && of("lo").contains(&options.dns_address()) {
-        errors.note("the address of cluster DNS", address::delete("lo", options.dns_address()).await.err());
+    for dns in options.dns_addresses().filter(|dns| network.dns && of("lo").contains(dns)) {
+        errors.note("the address of cluster DNS", address::delete("lo", dns).await.err());
     }
     for family in nft::families() {
         let flushed = route::flush(netlink_family(*family), routes::PROTOCOL).await;
@@ -181,7 +181,7 @@ mod tests {
             let before = sh(STATE).await;
 
             // The range is not in cluster-cidr, as with an agent that lacks the servers' setting.
-            super::super::try_bring_up(&options, "10.42.1.0/24").await.expect("set up");
+            super::super::try_bring_up(&options, "10.42.1.0/24", None).await.expect("set up");
             let opened = eventually(async || sh(STATE).await.matches("-j PINTLE-").count() == 4);
             tokio::select! {
                 () = firewall::run(Arc::new(options.clone()), Default::default()) => (),

@@ -69,6 +69,18 @@ pub async fn clamp_mss(family: Family) -> Result<(), ProgramError> {
     nft::load(table.emptied() + &clamp).await
 }
 
+/// Fits the interface, if it exists, into a network with the MTU `around`.
+pub async fn resize(node: IpAddr, around: u32) -> Result<(), netlink::Error> {
+    let mtu = around.saturating_sub(Family::of(node).choose(OVERHEAD, OVERHEAD_V6));
+    match link::get(INTERFACE).await? {
+        // With another MAC address, it is about to be recreated.
+        Some(link) if link.mtu != mtu && link.mac == Some(hardware(node)) => {
+            link::set_mac_and_mtu(INTERFACE, hardware(node), mtu).await
+        }
+        _ => Ok(()),
+    }
+}
+
 impl End {
     /// Sets up the interface for the family of the pod CIDR, if necessary.
     pub async fn open(&self) -> Result<(), ChangeError> {

@@ -2,7 +2,8 @@
 //!
 //! No I/O: referenced objects are loaded beforehand and passed in as [`Sources`].
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, FileKeySelector, Pod, Service};
@@ -204,6 +205,24 @@ pub fn expand<'a>(input: &str, lookup: impl Fn(&str) -> Option<&'a [u8]>) -> Vec
 pub fn expand_text(input: &str, variables: &Variables) -> String {
     let lookup = |name: &str| variables.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_ref());
     String::from_utf8_lossy(&expand(input, lookup)).into_owned()
+}
+
+/// Like [`expand_text`], but an undefined or empty variable is an error, with the kubelet's message.
+pub(crate) fn expand_required(input: &str, variables: &Variables) -> Result<String, String> {
+    let missing = RefCell::new(BTreeSet::new());
+    let expanded = expand(input, |name| {
+        let value = variables.iter().find(|(other, _)| other == name).map(|(_, value)| &value[..]);
+        if value.is_none_or(<[u8]>::is_empty) {
+            missing.borrow_mut().insert(name.to_owned());
+        }
+        value
+    });
+
+    let missing = Vec::from_iter(missing.into_inner());
+    if !missing.is_empty() {
+        return Err(format!("missing value for {}", missing.join(", ")));
+    }
+    Ok(String::from_utf8_lossy(&expanded).into_owned())
 }
 
 /// Returns the Service variables of a pod, as its `enableServiceLinks` asks.

@@ -92,6 +92,10 @@ async fn pull(
     if let Err(error) = pulled.await {
         let text = format!("failed to pull image \"{name}\": {error}");
         context.recorder.warning(wish.about.clone(), "Failed", format!("Failed to pull image \"{name}\": {error}"));
+        // A separate Event, because tools match the text of the kubelet's.
+        if let Some(advice) = crate::images::unreachable::explain(name, &error) {
+            context.recorder.warning(wish.about.clone(), "RegistryUnreachable", advice);
+        }
         return Err(("ErrImagePull", text));
     }
     let text = format!("Successfully pulled image \"{name}\" in {:.3}s", started.elapsed().as_secs_f64());

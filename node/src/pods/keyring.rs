@@ -19,7 +19,7 @@ pub struct Keyring(Vec<(String, api::AuthConfig)>);
 impl Keyring {
     /// Adds the credentials of one Secret, and skips invalid entries.
     pub fn add(&mut self, secret: &std::collections::BTreeMap<String, Bytes>) {
-        let object = |key: &str| match serde_json::from_slice(secret.get(key)?) {
+        let object = |key: &str| match pintle_api::codec::parse_untrusted(secret.get(key)?) {
             Ok(Value::Object(fields)) => Some(fields),
             _ => None,
         };

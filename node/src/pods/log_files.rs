@@ -74,7 +74,7 @@ pub fn remove_all(links: Option<&Path>, pod: &Pod, dir: &Path) -> io::Result<()>
             gone_is_fine(fs::remove_file(entry.path()))?;
         }
     }
-    gone_is_fine(fs::remove_dir_all(dir))
+    crate::tree::remove(dir)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod deferred;
 mod dispatch;
 mod env_files;
 mod expansion;
+mod final_status;
 mod hooks;
 mod images;
 mod keyring;
@@ -37,8 +38,10 @@ mod start;
 mod status;
 mod statuses;
 mod stop;
+pub(crate) mod terminated;
 pub mod tokens;
 mod userns;
+mod volume_setup;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -97,12 +100,16 @@ pub struct Context {
     /// Set before the first pod is synced, if the node retains logs.
     pub(crate) retained_logs: OnceLock<RetainedLogs>,
     pub(crate) cgroups: Cgroups,
+    pub(crate) host_dns: names::HostDns,
     pub starts: Semaphore,
     /// Storage drivers.
     pub drivers: Arc<Drivers>,
     pub devices: Arc<Devices>,
     pub guard: Guard,
     pub evictions: Evictions,
+    pub(crate) terminated: terminated::TerminatedPods,
+    /// The pods that are gone from the API but still have a worker, by uid.
+    pub(crate) orphans: Mutex<BTreeMap<String, Arc<Pod>>>,
     /// The node's pressure conditions.
     pub pressed: watch::Sender<NodePressure>,
     /// The resources and host ports allocated to each pod, by uid.
@@ -130,6 +137,7 @@ impl Context {
         let usage = Usage::new(Arc::clone(&runtime), &node.name);
         Self {
             usage,
+            host_dns: names::HostDns::default(),
             cgroups: Cgroups::new(&node.facts.cgroup_root, &node.allocatable, node.facts.memory_bound),
             retained_logs: OnceLock::new(),
             pull_records: pull_records::PullRecords::new(&node.data_dir),
@@ -156,6 +164,8 @@ impl Context {
             devices: node.devices,
             guard: node.guard,
             evictions: Evictions::default(),
+            terminated: Default::default(),
+            orphans: Mutex::default(),
             pressed: node.pressed,
             claims: Mutex::default(),
             deferred: Mutex::default(),

@@ -1,7 +1,16 @@
 //! A pod's host name, resolv.conf and /etc/hosts. No I/O.
 
+use std::net::IpAddr;
+
 use k8s_openapi::api::core::v1::{HostAlias, Pod};
 use pintle_proto::cri_v1 as api;
+use tokio::sync::watch;
+
+/// What C libraries accept in a resolv.conf, as in Kubernetes' validation.
+const MAX_SERVERS: usize = 3;
+const MAX_SEARCHES: usize = 32;
+const MAX_SEARCH_LINE: usize = 2048;
+const MAX_DOMAIN: usize = 253;
 
 /// The kernel's maximum host name length.
 const KERNEL_NAME: usize = 64;
@@ -31,11 +40,15 @@ impl HostResolver {
     pub fn parse(text: &str) -> Self {
         let mut found = Self::default();
         for line in text.lines() {
-            let mut words = line.split_whitespace();
+            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("nameserver") => found.servers.extend(words.next().map(str::to_owned)),
-                Some("search") => found.searches = words.map(str::to_owned).collect(),
-                Some("options") => found.options = words.map(str::to_owned).collect(),
+                // systemd-resolved writes `search .`, with which some versions of musl resolve nothing.
+                Some("search" | "domain") => {
+                    let domains = words.map(|domain| domain.trim_end_matches('.')).filter(|domain| !domain.is_empty());
+                    found.searches = domains.map(str::to_owned).collect();
+                }
+                Some("options") => words.for_each(|option| set_option(&mut found.options, option.to_owned())),
                 _ => (),
             }
         }
@@ -44,9 +57,93 @@ impl HostResolver {
 
     /// True if it names only resolvers on the machine's loopback, as systemd-resolved writes it: no pod reaches them.
     pub fn is_stub(&self) -> bool {
-        let loopback = |server: &String| server.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
+        let loopback = |server: &String| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
         !self.servers.is_empty() && self.servers.iter().all(loopback)
     }
+}
+
+/// Adds an option, in place of an earlier one of the same name.
+fn set_option(options: &mut Vec<String>, option: String) {
+    options.retain(|old| old.split(':').next() != option.split(':').next());
+    options.push(option);
+}
+
+/// The host's resolver configuration, which changes while the agent runs.
+#[derive(Default)]
+pub(crate) struct HostDns {
+    /// Replaces [`DnsSettings::host`].
+    pub(crate) current: Option<watch::Receiver<HostResolver>>,
+    /// The address at which the agent forwards queries to the host's current resolvers.
+    pub(crate) forwarder: Option<IpAddr>,
+}
+
+impl HostDns {
+    /// Returns the resolv.conf of a new sandbox, and the messages of its `DNSConfigForming` Events.
+    pub(crate) fn pod_config(&self, pod: &Pod, settings: &DnsSettings) -> (api::DnsConfig, Vec<String>) {
+        let mut settings = settings.clone();
+        if let Some(current) = &self.current {
+            settings.host = current.borrow().clone();
+        }
+
+        let forwarder = match source(pod, &settings) {
+            Source::Host => self.forwarder.map(|address| address.to_string()),
+            Source::Cluster | Source::None => None,
+        };
+        if let Some(forwarder) = &forwarder
+            && !has_host_network(pod)
+        {
+            for server in settings.host.servers.iter_mut().filter(|server| !is_reachable_from_pods(server)) {
+                server.clone_from(forwarder);
+            }
+        }
+
+        let mut config = dns(pod, &settings);
+        let warnings = fit_limits(&mut config);
+        // The file is written once. With this fallback, the pod outlives a change of the host's resolvers.
+        if let Some(forwarder) = forwarder
+            && config.servers.len() < MAX_SERVERS
+            && !config.servers.contains(&forwarder)
+        {
+            config.servers.push(forwarder);
+        }
+        (config, warnings)
+    }
+}
+
+/// Also false for an address with a zone, which names an interface of the host.
+fn is_reachable_from_pods(server: &str) -> bool {
+    server.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback() && !address.is_unspecified())
+}
+
+/// Removes duplicates and what exceeds the limits. Returns the kubelet's warnings for the latter.
+fn fit_limits(config: &mut api::DnsConfig) -> Vec<String> {
+    for list in [&mut config.servers, &mut config.searches] {
+        let mut seen = std::collections::BTreeSet::new();
+        list.retain(|item| seen.insert(item.clone()));
+    }
+
+    let mut warnings = Vec::new();
+    if config.servers.len() > MAX_SERVERS {
+        config.servers.truncate(MAX_SERVERS);
+        warnings.push(format!(
+            "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
+            config.servers.join(" ")
+        ));
+    }
+
+    let wanted = config.searches.len();
+    config.searches.retain(|domain| domain.len() <= MAX_DOMAIN);
+    config.searches.truncate(MAX_SEARCHES);
+    while config.searches.join(" ").len() > MAX_SEARCH_LINE {
+        config.searches.pop();
+    }
+    if config.searches.len() < wanted {
+        warnings.push(format!(
+            "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",
+            config.searches.join(" ")
+        ));
+    }
+    warnings
 }
 
 /// The name a pod's processes see, at most 63 bytes.
@@ -88,10 +185,30 @@ pub fn kernel_name(pod: &Pod, domain: &str) -> Result<String, String> {
     }
 }
 
+/// The configuration to which a pod's `dnsConfig` is added.
+enum Source {
+    None,
+    Host,
+    Cluster,
+}
+
+fn source(pod: &Pod, settings: &DnsSettings) -> Source {
+    match pod.spec.as_ref().and_then(|spec| spec.dns_policy.as_deref()).unwrap_or("ClusterFirst") {
+        "None" => Source::None,
+        "Default" => Source::Host,
+        "ClusterFirst" if has_host_network(pod) => Source::Host,
+        _ if settings.cluster_ip.is_empty() => Source::Host,
+        _ => Source::Cluster,
+    }
+}
+
+fn has_host_network(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true)
+}
+
 /// The pod's resolv.conf by its policy.
 pub fn dns(pod: &Pod, settings: &DnsSettings) -> api::DnsConfig {
     let spec = pod.spec.as_ref();
-    let host_network = spec.and_then(|spec| spec.host_network) == Some(true);
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let cluster = || api::DnsConfig {
         servers: vec![settings.cluster_ip.clone()],
@@ -110,12 +227,10 @@ pub fn dns(pod: &Pod, settings: &DnsSettings) -> api::DnsConfig {
         searches: settings.host.searches.clone(),
         options: settings.host.options.clone(),
     };
-    let mut config = match spec.and_then(|spec| spec.dns_policy.as_deref()).unwrap_or("ClusterFirst") {
-        "None" => api::DnsConfig::default(),
-        "Default" => host(),
-        "ClusterFirst" if host_network => host(),
-        _ if settings.cluster_ip.is_empty() => host(),
-        _ => cluster(),
+    let mut config = match source(pod, settings) {
+        Source::None => api::DnsConfig::default(),
+        Source::Host => host(),
+        Source::Cluster => cluster(),
     };
     if let Some(own) = spec.and_then(|spec| spec.dns_config.as_ref()) {
         let add = |to: &mut Vec<String>, from: &Option<Vec<String>>| {
@@ -129,10 +244,8 @@ pub fn dns(pod: &Pod, settings: &DnsSettings) -> api::DnsConfig {
         add(&mut config.searches, &own.searches);
         for option in own.options.iter().flatten() {
             let Some(name) = option.name.as_deref().filter(|name| !name.is_empty()) else { continue };
-            config.options.retain(|old| old.split(':').next() != Some(name));
-            config
-                .options
-                .push(option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")));
+            let text = option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
+            set_option(&mut config.options, text);
         }
     }
     config
@@ -246,5 +359,44 @@ mod tests {
         assert_eq!(kernel(sub(json!({ "hostnameOverride": "x.example" }))).as_deref(), Ok("x.example"));
         let error = kernel(sub(json!({ "hostname": "h".repeat(60) }))).expect_err("too long");
         assert!(error.contains("is too long (64 characters is the max, "), "{error}");
+    }
+
+    fn config_on(host: &str, spec: Value) -> (api::DnsConfig, Vec<String>) {
+        let current = Some(watch::channel(HostResolver::parse(host)).1);
+        HostDns { current, forwarder: Some([10, 96, 0, 0].into()) }.pod_config(&pod(spec), &settings())
+    }
+
+    #[test]
+    fn search_domains_and_options_are_normalised() {
+        assert!(HostResolver::parse("search a.example\nsearch .").searches.is_empty());
+        assert_eq!(HostResolver::parse("domain a.example. # DHCP").searches, ["a.example"]);
+        assert_eq!(HostResolver::parse("options ndots:1 edns0\noptions ndots:2").options, ["edns0", "ndots:2"]);
+        let (config, warnings) = config_on("search cluster.local. lan", json!({ "containers": [] }));
+        assert_eq!(config.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local", "lan"]);
+        assert!(warnings.is_empty());
+    }
+
+    #[test]
+    fn pods_that_use_the_hosts_resolvers_get_the_forwarder() {
+        for (host, policy, host_network, want) in [
+            ("nameserver 127.0.0.1\nnameserver ::1", "Default", false, "10.96.0.0"),
+            ("nameserver fe80::1%eth0\nnameserver 192.0.2.7", "Default", false, "10.96.0.0 192.0.2.7"),
+            ("nameserver 192.0.2.7", "Default", false, "192.0.2.7 10.96.0.0"),
+            ("nameserver 127.0.0.1", "ClusterFirst", true, "127.0.0.1 10.96.0.0"),
+            ("nameserver 127.0.0.1", "ClusterFirst", false, "10.96.0.10"),
+            ("nameserver 127.0.0.1", "None", false, ""),
+        ] {
+            let spec = json!({ "containers": [], "dnsPolicy": policy, "hostNetwork": host_network });
+            assert_eq!(config_on(host, spec).0.servers.join(" "), want, "{host} {policy}");
+        }
+    }
+
+    #[test]
+    fn excess_servers_and_search_domains_are_omitted_with_a_warning() {
+        let servers: Vec<_> = (1..5).map(|last| format!("nameserver 192.0.2.{last}")).collect();
+        let domains: Vec<_> = (0..40).map(|number| format!("d{number}.example")).collect();
+        let host = format!("{}\nsearch {}", servers.join("\n"), domains.join(" "));
+        let (config, warnings) = config_on(&host, json!({ "containers": [], "dnsPolicy": "Default" }));
+        assert_eq!((config.servers.len(), config.searches.len(), warnings.len()), (3, 32, 2));
     }
 }

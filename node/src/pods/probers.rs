@@ -7,7 +7,9 @@ use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, Probe};
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::rng;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, catch_async};
+use pintle_client::failures::Failure;
+use pintle_client::object::reference;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -136,10 +138,11 @@ impl Probers {
                 target,
             };
             let stop = if kind == Kind::Readiness { stops.all.clone() } else { stops.liveness_and_startup.clone() };
+            let pod = Arc::clone(pod);
             self.group.spawn("probe", async move {
-                tokio::select! {
-                    () = stop.cancelled() => (),
-                    () = task.run() => (),
+                if let Some(Err(panic)) = stop.run_until_cancelled(catch_async(Box::pin(task.run()))).await {
+                    let _failure = Failure::panicked("prober", reference(pod.as_ref()), &panic);
+                    stop.cancelled().await;
                 }
             });
         }
@@ -191,8 +194,10 @@ impl Task {
                 ProbeResult::Success => (),
                 ProbeResult::Warning(text) => event("ProbeWarning", "warning", text),
                 ProbeResult::Failure(text) => event("Unhealthy", "failed", text),
+                ProbeResult::Unknown(text) => event("Unhealthy", "errored and resulted in unknown state", text),
             }
-            if let Some(result) = counter.take(!matches!(outcome, ProbeResult::Failure(_)))
+            if !matches!(outcome, ProbeResult::Unknown(_))
+                && let Some(result) = counter.take(!matches!(outcome, ProbeResult::Failure(_)))
                 && self.record(result, &outcome)
             {
                 return;
@@ -208,7 +213,7 @@ impl Task {
     /// Records a result. Returns true if this probe is finished.
     fn record(&self, success: bool, outcome: &ProbeResult) -> bool {
         let text = match outcome {
-            ProbeResult::Success | ProbeResult::Warning(_) => String::new(),
+            ProbeResult::Success | ProbeResult::Warning(_) | ProbeResult::Unknown(_) => String::new(),
             ProbeResult::Failure(text) => text.clone(),
         };
         let mut found = self.found.lock();

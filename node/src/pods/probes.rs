@@ -15,6 +15,9 @@ use tokio::net::TcpStream;
 use crate::limits;
 use crate::runtime::{Runtime, RuntimeError};
 
+/// Time beyond its timeout in which a probe can still report a more specific error.
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
+
 /// The type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -50,6 +53,8 @@ pub enum ProbeResult {
     /// Counts as success, but is reported.
     Warning(String),
     Failure(String),
+    /// The probe could not run, which says nothing about the container. Counts towards neither threshold.
+    Unknown(String),
 }
 
 /// The end of an HTTP probe or hook.
@@ -112,27 +117,23 @@ impl Counter {
 
 /// Probes once.
 pub async fn run(probe: &Probe, target: &Target, timeout: Duration) -> ProbeResult {
-    match clock::timeout(timeout + Duration::from_millis(500), try_run(probe, target, timeout)).await {
+    if let Some(exec) = &probe.exec {
+        return exec_probe(exec.command.as_deref().unwrap_or_default(), target, timeout).await;
+    }
+    if !target.runtime.is_real() {
+        return ProbeResult::Success; // nothing listens behind a simulated address
+    }
+
+    match clock::timeout(timeout + TIMEOUT_MARGIN, network_probe(probe, target, timeout)).await {
         Ok(Ok(result)) => result,
         Ok(Err(text)) => ProbeResult::Failure(text),
         Err(_) => ProbeResult::Failure(format!("probe did not respond within {timeout:?}")),
     }
 }
 
-async fn try_run(probe: &Probe, target: &Target, timeout: Duration) -> Result<ProbeResult, String> {
-    if let Some(exec) = &probe.exec {
-        exec_probe(exec.command.as_deref().unwrap_or_default(), target, timeout).await?;
-        return Ok(ProbeResult::Success);
-    }
-    if !target.runtime.is_real() {
-        return Ok(ProbeResult::Success); // nothing listens behind a simulated address
-    }
-    network_probe(probe, target, timeout).await
-}
-
 async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Result<ProbeResult, String> {
     if let Some(get) = &probe.http_get {
-        let port = port(&get.port, &target.container).ok_or("port not found in the container")?;
+        let Some(port) = port(&get.port, &target.container) else { return Ok(unknown_port()) };
         let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
         let https = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
         let path = get.path.as_deref().unwrap_or("/");
@@ -142,7 +143,7 @@ async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Res
             .map_err(|_| exceeded(host, port, path))?;
     }
     if let Some(tcp) = &probe.tcp_socket {
-        let port = port(&tcp.port, &target.container).ok_or("port not found in the container")?;
+        let Some(port) = port(&tcp.port, &target.container) else { return Ok(unknown_port()) };
         let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
         tcp_probe(host, port, timeout).await?;
     } else if let Some(grpc) = &probe.grpc {
@@ -152,22 +153,49 @@ async fn network_probe(probe: &Probe, target: &Target, timeout: Duration) -> Res
     Ok(ProbeResult::Success)
 }
 
+fn unknown_port() -> ProbeResult {
+    ProbeResult::Unknown("port not found in the container".to_owned())
+}
+
 fn exceeded(host: &str, port: u16, path: &str) -> String {
     format!(
         "Get \"http://{host}:{port}{path}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
     )
 }
 
-async fn exec_probe(command: &[String], target: &Target, timeout: Duration) -> Result<(), String> {
-    match target.runtime.run_command(&target.container_id, command, timeout).await {
-        Ok(output) if output.exit_code == 0 => Ok(()),
-        Ok(output) => {
-            let text = if output.stdout.is_empty() { &output.stderr } else { &output.stdout };
-            Err(String::from_utf8_lossy(&text[..text.len().min(limits::PROBE_OUTPUT)]).into_owned())
-        }
-        Err(RuntimeError::Deadline { .. }) => Err(format!("command {command:?} timed out")),
-        Err(error) => Err(error.to_string()),
+async fn exec_probe(command: &[String], target: &Target, timeout: Duration) -> ProbeResult {
+    let runtime = &target.runtime;
+    // The wait for a runtime that hangs must not use up the command's time.
+    if let Err(error) = runtime.version().await {
+        return ProbeResult::Unknown(error.to_string());
     }
+
+    match clock::timeout(timeout + TIMEOUT_MARGIN, runtime.run_command(&target.container_id, command, timeout)).await {
+        Ok(Ok(output)) if output.exit_code == 0 => ProbeResult::Success,
+        Ok(Ok(output)) => {
+            let text = if output.stdout.is_empty() { &output.stderr } else { &output.stdout };
+            ProbeResult::Failure(String::from_utf8_lossy(&text[..text.len().min(limits::PROBE_OUTPUT)]).into_owned())
+        }
+        // A healthy containerd is also late while a child of the command keeps its output open.
+        Ok(Err(RuntimeError::Deadline { .. })) | Err(_) => {
+            match clock::timeout(limits::PROBE_RUNTIME_CHECK, runtime.version()).await {
+                Ok(Ok(_)) => ProbeResult::Failure(format!("command {command:?} timed out")),
+                Ok(Err(_)) | Err(_) => ProbeResult::Unknown("the container runtime does not respond".to_owned()),
+            }
+        }
+        Ok(Err(error)) => ProbeResult::Unknown(without_exec_id(&error.to_string())),
+    }
+}
+
+/// Removes the random id that containerd gives each command, because only identical events are aggregated.
+fn without_exec_id(error: &str) -> String {
+    if let Some((before, rest)) = error.split_once(" exec \"")
+        && let Some((id, after)) = rest.split_once('"')
+        && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
+        return format!("{before} exec{after}");
+    }
+    error.to_owned()
 }
 
 async fn tcp_probe(host: &str, port: u16, timeout: Duration) -> Result<(), String> {
@@ -333,6 +361,13 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
+    fn errors_of_the_same_exec_probe_are_identical() {
+        let want = r#"failed to exec in container: failed to start exec: exec: "dd": executable file not found"#;
+        assert_eq!(without_exec_id(&want.replace("start exec", r#"start exec "07af""#)), want);
+        assert_eq!(without_exec_id(want), want);
+    }
+
+    #[test]
     fn results_change_after_enough_equal_answers() {
         let probe: Probe =
             serde_json::from_value(json!({ "failureThreshold": 2, "successThreshold": 2 })).expect("probe");
@@ -464,5 +499,24 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let port = listener.local_addr().expect("address").port();
         assert_eq!(probed(json!({ "tcpSocket": { "host": "127.0.0.1", "port": port } }), "").await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn probe_that_cannot_run_has_an_unknown_result() {
+        let dir = tempfile::tempdir().expect("directory");
+        let _hung = tokio::net::UnixListener::bind(dir.path().join("hung")).expect("bind");
+        let exec = json!({ "exec": { "command": ["true"] } });
+        let unnamed_port = json!({ "tcpSocket": { "port": "http" } });
+
+        for (socket, probe) in [("stopped", exec.clone()), ("hung", exec), ("stopped", unnamed_port)] {
+            let target = Target {
+                runtime: Arc::new(crate::runtime::CriRuntime::new(&dir.path().join(socket))),
+                container_id: "c".to_owned(),
+                ip: String::new(),
+                container: Container::default(),
+            };
+            let result = run(&serde_json::from_value(probe).expect("probe"), &target, Duration::from_secs(1)).await;
+            assert!(matches!(result, ProbeResult::Unknown(_)), "{socket}: {result:?}");
+        }
     }
 }

@@ -253,8 +253,27 @@ impl References {
     /// # Errors
     /// [`ReferenceError`] for an object that is not cached and cannot be read.
     pub async fn load(&self, pod: &Pod, part: Part, age: Duration) -> Result<Loaded, ReferenceError> {
+        self.load_named(pod, names(pod, part), age).await
+    }
+
+    /// Like [`Self::load`], for one volume.
+    pub(super) async fn load_volume(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        age: Duration,
+    ) -> Result<Loaded, ReferenceError> {
+        self.load_named(pod, names_of_volume(pod, volume), age).await
+    }
+
+    async fn load_named(
+        &self,
+        pod: &Pod,
+        names: BTreeSet<(Kind, String)>,
+        age: Duration,
+    ) -> Result<Loaded, ReferenceError> {
         let mut loaded = Loaded::default();
-        for (kind, name) in names(pod, part) {
+        for (kind, name) in names {
             if let Some(data) = self.get(kind, namespace(pod, kind), &name, age).await? {
                 loaded.0.insert((kind, name), data);
             }
@@ -463,16 +482,19 @@ fn names_of_containers(pod: &Pod) -> BTreeSet<(Kind, String)> {
 }
 
 fn names_of_volumes(pod: &Pod) -> BTreeSet<(Kind, String)> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.flat_map(|volume| names_of_volume(pod, volume)).collect()
+}
+
+fn names_of_volume(pod: &Pod, volume: &Volume) -> BTreeSet<(Kind, String)> {
     let mut names = BTreeSet::new();
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        names.extend(claims::claim_of(pod, volume).map(|claim| (Kind::Claim, claim)));
-        names.extend(volume.config_map.iter().map(|source| (Kind::ConfigMap, source.name.clone())));
-        let secret = volume.secret.iter().filter_map(|source| source.secret_name.clone());
-        names.extend(secret.map(|name| (Kind::Secret, name)));
-        for part in volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()) {
-            names.extend(part.config_map.iter().map(|source| (Kind::ConfigMap, source.name.clone())));
-            names.extend(part.secret.iter().map(|source| (Kind::Secret, source.name.clone())));
-        }
+    names.extend(claims::claim_of(pod, volume).map(|claim| (Kind::Claim, claim)));
+    names.extend(volume.config_map.iter().map(|source| (Kind::ConfigMap, source.name.clone())));
+    let secret = volume.secret.iter().filter_map(|source| source.secret_name.clone());
+    names.extend(secret.map(|name| (Kind::Secret, name)));
+    for part in volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()) {
+        names.extend(part.config_map.iter().map(|source| (Kind::ConfigMap, source.name.clone())));
+        names.extend(part.secret.iter().map(|source| (Kind::Secret, source.name.clone())));
     }
     names
 }

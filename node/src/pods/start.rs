@@ -1,25 +1,23 @@
-//! Starts a pod's volumes, sandbox and containers. Each step is idempotent.
+//! Starts a pod's sandbox and containers. Each step is idempotent.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod};
 use pintle_api::quantity::Quantity;
 use pintle_base::error::Chain;
 use pintle_client::Key;
 use pintle_client::object::reference;
 use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
-use pintle_rules::claims::claim_of;
 use tokio::sync::{AcquireError, SemaphorePermit};
 
 use super::admission::{self, Allocation, Host};
 use super::config::{self, Parts};
-use super::csi_volumes::{self, Unready};
+use super::csi_volumes::Unready;
 use super::env_files::WithFiles;
 use super::images::{self, ImageRequest, PresentImage, WaitingReason, about};
 use super::observed::{Observed, ObservedSandbox};
@@ -27,8 +25,9 @@ use super::probes::Target;
 use super::references::{Loaded, Part};
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
-use super::{Context, certificates, hooks, log_files, names, userns};
+use super::{Context, hooks, log_files, names, userns, volume_setup};
 use crate::devices::allocator::DeviceRequest;
+use crate::limits;
 use crate::pod_spec::downward::DownwardContext;
 use crate::pod_spec::env;
 use crate::pod_spec::expanded_size;
@@ -36,14 +35,12 @@ use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
 use crate::volumes::ReadyMount;
-use crate::volumes::payload::Known;
-use crate::volumes::{self, ByRuntime, PodDirs, Stage};
-use crate::{limits, metrics};
+use crate::volumes::{self, ByRuntime, PodDirs};
 
 /// Maximum age of referenced objects when a pod starts: fresh enough to see what was applied together with it.
-const START_AGE: Duration = Duration::from_secs(2);
+pub(super) const START_AGE: Duration = Duration::from_secs(2);
 
-fn around(context: &Context, sandbox: Option<&ObservedSandbox>, pod: &Pod) -> DownwardContext {
+pub(super) fn around(context: &Context, sandbox: Option<&ObservedSandbox>, pod: &Pod) -> DownwardContext {
     let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
     let pod_ips =
         if on_host { context.host_ips.clone() } else { sandbox.map(|sandbox| sandbox.ips.clone()).unwrap_or_default() };
@@ -53,67 +50,6 @@ fn around(context: &Context, sandbox: Option<&ObservedSandbox>, pod: &Pod) -> Do
         pod_ips,
         allocatable: context.allocatable.clone(),
     }
-}
-
-/// Makes all volumes of the pod ready, or brings its projected files up to date.
-pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: Stage) -> Result<(), Unready> {
-    if !context.runtime.is_real() {
-        return Ok(()); // nobody would read them
-    }
-    let _timer = (stage == Stage::Start).then(metrics::time_mount);
-    let age = match stage {
-        Stage::Start => START_AGE,
-        Stage::Refresh => limits::REFERENCE_AGE,
-    };
-    let loaded = context.references.load(pod, Part::Volumes, age).await.map_err(|error| Chain(&error).to_string())?;
-    let tokens = context.tokens.of(pod).await.map_err(|error| Chain(&error).to_string())?;
-    let around = around(context, None, pod);
-    let (mut driven, mut unready) = (BTreeSet::new(), Ok(()));
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        if let Some(claim) = claim_of(pod, volume).filter(|_| stage == Stage::Start) {
-            let bound = loaded.volume(pod, volume, &claim)?;
-            volumes::uses::check_mode(pod, &volume.name, &bound)?;
-            volumes::exclusive::take(dirs, &bound)?;
-        }
-        if let Some(source) = csi_volumes::source(pod, volume, &loaded)? {
-            driven.insert(volume.name.clone());
-            if !volumes::uses::is_used(pod, &volume.name) {
-                continue;
-            }
-            let done = csi_volumes::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;
-            // An unavailable CSI driver must not block ConfigMap updates of a running pod.
-            match stage {
-                Stage::Start => done?,
-                Stage::Refresh => unready = unready.and(done),
-            }
-        }
-    }
-    let (mut credentials, refreshed) = Box::pin(certificates::files(context, pod, dirs, stage)).await?;
-    let unready = unready.and(refreshed);
-    let (pod, dirs) = (Arc::clone(pod), dirs.clone());
-    let work = move || {
-        let known = Known { sources: &loaded, around: &around, tokens: &tokens };
-        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        // Mounted volumes need no refresh, and touching one would block if its file server hangs.
-        let is_mounted = |volume: &Volume| volume.nfs.is_some() || claim_of(&pod, volume).is_some();
-        let is_done =
-            |volume: &Volume| driven.contains(&volume.name) || (stage == Stage::Refresh && is_mounted(volume));
-        for volume in volumes.filter(|volume| !is_done(volume)) {
-            if let Some(claim) = claim_of(&pod, volume) {
-                let bound = loaded.volume(&pod, volume, &claim)?;
-                volumes::mounted::claimed(&dirs, &pod, &volume.name, &bound)
-                    .map_err(|error| Chain(&error).to_string())?;
-                continue;
-            }
-            let given = credentials.remove(&volume.name).unwrap_or_default();
-            let payload = volumes::payload::payload_with(&pod, volume, &known, given)
-                .map_err(|error| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name))?;
-            volumes::set_up(&dirs, &pod, volume, payload.as_ref(), stage).map_err(|error| Chain(&error).to_string())?;
-        }
-        Ok(())
-    };
-    let done: Result<(), String> = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
-    done.map_err(Unready::Failed).and(unready)
 }
 
 /// Returns the security settings that the node adds; the same for the sandbox and all containers.
@@ -144,9 +80,7 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
 
 /// Sets up the volumes and the devices of claims, then creates the sandbox.
 pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Unready> {
-    volumes(context, pod, dirs, Stage::Start)
-        .await
-        .inspect_err(|unready| record_mount_failure(context, pod, unready))?;
+    volume_setup::set_up_all(context, pod, dirs).await?;
     if context.runtime.is_real() {
         context.dra.prepare(pod).await.map_err(|text| {
             let text = format!("Failed to prepare dynamic resources: {text}");
@@ -161,16 +95,16 @@ pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt:
     })
 }
 
-fn record_mount_failure(context: &Context, pod: &Pod, unready: &Unready) {
-    if let Unready::Failed(text) = unready {
-        context.recorder.warning(reference(pod), "FailedMount", text.clone());
-    }
-}
-
 async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
     let handler = handler(context, pod).await?;
     let given = given(context, pod, dirs, &handler).await?;
     let mut config = config::sandbox(pod, attempt, &context.facts, &given).map_err(|error| error.to_string())?;
+    let (dns, warnings) = context.host_dns.pod_config(pod, &context.facts.dns);
+    config.dns_config = Some(dns);
+    for warning in warnings {
+        context.recorder.warning(reference(pod), "DNSConfigForming", warning);
+    }
+
     let omitted = Metadata::of(pod).omitted;
     if let Some(first) = omitted.first() {
         let text =
@@ -215,10 +149,8 @@ pub async fn prepare<'a>(
         context.recorder.warning(about(pod, container), "Failed", format!("Error: {text}"));
         ("CreateContainerConfigError", text)
     };
-    if container.role == Role::Ephemeral && lacks_volume(pod, container, dirs) {
-        let ready = volumes(context, pod, dirs, Stage::Refresh)
-            .await
-            .inspect_err(|unready| record_mount_failure(context, pod, unready));
+    if container.role == Role::Ephemeral {
+        let ready = volume_setup::publish_missing(context, pod, dirs, container).await;
         ready.map_err(|unready| ("ContainerCreating", unready.to_string()))?;
     }
     if !sandbox.ips.is_empty() {
@@ -279,16 +211,6 @@ pub async fn prepare<'a>(
         context.cgroups.complete(&cgroup, &resources::container_limits(pod, container), linux);
     }
     Ok(Some(Prepared { sandbox, config, sandbox_config, _turn: context.starts.acquire().await }))
-}
-
-/// Whether the container mounts a volume that was not published, because no container used it when the pod started.
-fn lacks_volume(pod: &Pod, container: &Member<'_>, dirs: &PodDirs) -> bool {
-    let is_mounted = |volume: &&Volume| container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
-    let mut own = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(is_mounted);
-    own.any(|volume| {
-        (volume.csi.is_some() || claim_of(pod, volume).is_some())
-            && dirs.volume(&volume.name).symlink_metadata().is_err()
-    })
 }
 
 /// Allocates the devices that the container requests.

@@ -213,6 +213,25 @@ pub async fn pod(
     Ok(())
 }
 
+/// Waits for an eviction of a pod that is already stopping, and kills its containers after the eviction's grace period.
+pub async fn kill_if_evicted(context: &Context, uid: &str, observed: &Observed) -> Result<(), RuntimeError> {
+    let grace = loop {
+        match context.evictions.grace(uid) {
+            Some(grace) => break grace,
+            None => clock::sleep(limits::RELIST).await,
+        }
+    };
+    clock::sleep(grace.max(limits::STOP_GRACE_MIN)).await;
+
+    for container in &observed.containers {
+        context.runtime.stop_container(&container.id, Duration::ZERO).await?;
+    }
+    for sandbox in &observed.sandboxes {
+        context.runtime.stop_sandbox(&sandbox.id).await?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

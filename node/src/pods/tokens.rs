@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
-use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount, Volume};
 use kube::Api;
 use kube::api::PostParams;
 use parking_lot::Mutex;
@@ -115,12 +115,23 @@ impl Tokens {
     /// used until it expires.
     pub async fn of(&self, pod: &Pod) -> Result<BTreeMap<TokenSpec, String>, TokenError> {
         let mut tokens = BTreeMap::new();
-        let uid = pod.metadata.uid.clone().unwrap_or_default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            for wish in token_specs(volume) {
-                let token = self.get(pod, &uid, &wish).await?;
-                tokens.insert(wish, token);
-            }
+            tokens.extend(self.of_volume(pod, volume).await?);
+        }
+        Ok(tokens)
+    }
+
+    /// Like [`Self::of`], for one volume.
+    pub(super) async fn of_volume(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+    ) -> Result<BTreeMap<TokenSpec, String>, TokenError> {
+        let mut tokens = BTreeMap::new();
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        for spec in token_specs(volume) {
+            let token = self.get(pod, uid, &spec).await?;
+            tokens.insert(spec, token);
         }
         Ok(tokens)
     }

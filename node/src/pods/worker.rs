@@ -14,21 +14,23 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, catch_async};
+use pintle_client::failures::Failure;
 use pintle_client::object::reference;
 use tokio::sync::{Notify, watch};
 
 use super::admission::{self, Allocation, Host};
 use super::csi_volumes::Unready;
 use super::images::about;
-use super::observed::{Observed, ObservedContainer};
+use super::observed::{Observed, ObservedContainer, State};
 use super::oom::OomKills;
 use super::plan::{self, Action, Memory, Plan, Verdict};
 use super::probers::Probers;
 use super::resize::{Given, Sizes};
 use super::restart_all::{self, RestartAll};
 use super::statuses::PodId;
-use super::{Context, Wanted, log_files, resize, start, status, stop};
+use super::terminated::Release;
+use super::{Context, Wanted, final_status, log_files, resize, start, status, stop, volume_setup};
 use crate::cgroups::Limits;
 use crate::container_logs;
 use crate::csi::mounting::MountError;
@@ -37,8 +39,8 @@ use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
 use crate::pressure::Eviction;
 use crate::runtime::RuntimeError;
-use crate::volumes::{PodDirs, Stage, exclusive};
-use crate::{limits, metrics};
+use crate::volumes::{PodDirs, exclusive};
+use crate::{limits, metrics, tree};
 
 /// Initial backoff after a failed start, other than an image error. Most causes are short-lived races.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -55,6 +57,10 @@ enum SyncError {
     Runtime(#[from] RuntimeError),
     #[error("remove the files and cgroups of a terminated pod")]
     Traces(#[source] io::Error),
+    #[error("remove the pod's volumes")]
+    Files(#[source] io::Error),
+    #[error("save the status of a terminated pod")]
+    FinalStatus(#[source] io::Error),
     #[error("release the pod's devices")]
     Devices(#[source] io::Error),
     #[error("unmount the pod's volumes")]
@@ -86,8 +92,10 @@ pub struct Worker {
     /// The pod's resource version at which a status overwritten by others was last restored.
     restored: Option<String>,
     termination_messages: BTreeMap<String, String>,
+    /// When the CSI volumes were last refreshed.
     refreshed: clock::Instant,
-    token_renewals: watch::Receiver<()>,
+    /// The pod with its allocated resources, from which projected files are refreshed.
+    latest: watch::Sender<Arc<Pod>>,
     /// The allocation of the other pods when this one arrived; `None` once it has been admitted.
     others: Option<Allocation>,
     /// The final status, set when cleanup begins.
@@ -96,7 +104,13 @@ pub struct Worker {
     sizes: Option<Sizes>,
     /// The assumed limits of the pod's cgroup. A running pod keeps those it started with until it is resized.
     limits: Option<Limits>,
-    /// Whether a terminated pod's volumes have been released.
+    /// How much of a terminated pod has been removed from the disk.
+    freed: Release,
+    /// The last state of a terminated pod's containers, once their removal has begun. The status still needs it.
+    removed_containers: Option<Vec<ObservedContainer>>,
+    /// The status with which the pod ended, once this agent or an earlier one has saved it.
+    saved_status: Option<PodStatus>,
+    /// Whether a terminated pod's CSI volumes, devices and cgroup have been released.
     released: bool,
     /// When a Pending pod arrived, until it runs.
     arrived: Option<clock::Instant>,
@@ -120,9 +134,12 @@ impl Worker {
         let dirs = PodDirs::new(&context.data_dir, &id.uid)?;
         let probers = Probers::new(Arc::clone(&context), group.clone(), Arc::clone(&wake));
         let is_pending = wanted.borrow().pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Pending");
+        let latest = watch::Sender::new(Arc::clone(&wanted.borrow().pod));
+        let saved_status =
+            if context.runtime.is_real() { final_status::load(&dirs, &wanted.borrow().pod) } else { None };
         Some(Self {
             arrived: is_pending.then(clock::now),
-            token_renewals: context.tokens.renewals(),
+            latest,
             context,
             id,
             wanted,
@@ -139,6 +156,9 @@ impl Worker {
             parting: None,
             sizes: None,
             limits: None,
+            freed: Release::Nothing,
+            removed_containers: None,
+            saved_status,
             released: false,
         })
     }
@@ -146,13 +166,38 @@ impl Worker {
     /// Runs until the pod is gone from this node and its deletion is confirmed. Dropped when the agent stops; the next
     /// agent picks up any unfinished work.
     pub async fn run(mut self) {
+        let refreshing =
+            volume_setup::keep_files_current(Arc::clone(&self.context), self.latest.subscribe(), self.dirs.clone());
+        tokio::select! {
+            () = self.sync_until_gone() => (),
+            () = refreshing => (),
+        }
+
+        // A refresh may have obtained new credentials during the cleanup.
+        self.forget_credentials();
+        self.context.terminated.forget(&self.id.uid);
+    }
+
+    async fn sync_until_gone(&mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         // The last error logged, because an unavailable runtime fails every pod every few seconds.
         let mut logged = String::new();
+        let mut failure = None;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             // Boxed, so that an idle worker does not hold the memory of a sync's future.
-            match Box::pin(self.round(&wanted)).await {
+            let synced = match catch_async(Box::pin(self.round(&wanted))).await {
+                Ok(synced) => synced,
+                Err(panic) => {
+                    // The containers keep running: a bug in the agent is no reason to stop them.
+                    failure.replace(Failure::panicked("agent", reference(wanted.pod.as_ref()), &panic));
+                    self.pause(limits::SYNC_AFTER_PANIC).await;
+                    continue;
+                }
+            };
+            failure.take();
+
+            match synced {
                 Ok(Next::End) => return,
                 Ok(next) => {
                     backoff.reset();
@@ -162,8 +207,8 @@ impl Worker {
                     }
                 }
                 Err(error) => {
-                    if let SyncError::Volumes(cause) = &error {
-                        let text = format!("UnmountVolume.TearDown failed : {}", Chain(cause));
+                    if matches!(error, SyncError::Volumes(_) | SyncError::Files(_)) {
+                        let text = format!("UnmountVolume.TearDown failed : {}", Chain(&error));
                         self.context.recorder.warning(reference(wanted.pod.as_ref()), "FailedUnmount", text);
                     }
                     let error = Chain(&error).to_string();
@@ -190,8 +235,10 @@ impl Worker {
     #[tracing::instrument(skip_all, fields(pod = %self.id.name, namespace = %self.id.namespace))]
     async fn round(&mut self, wanted: &Wanted) -> Result<Next, SyncError> {
         let _timer = metrics::time_pod_sync();
-        let observed = self.observe(&wanted.pod).await?;
-        let pod = &self.sized(&wanted.pod, &observed).await?;
+        let pod = self.with_saved_status(&wanted.pod);
+        let observed = self.observe(&pod).await?;
+        let pod = &self.sized(&pod, &observed).await?;
+        self.latest.send_replace(Arc::clone(pod));
         if let Some(status) = self.parting.clone().filter(|_| !observed.anything_runs()) {
             Box::pin(self.clean_up(wanted, &observed, status)).await?;
             return Ok(Next::End);
@@ -224,21 +271,27 @@ impl Worker {
         if self.settle() {
             return Ok(Next::Round);
         }
-        // Release a terminated pod's volumes early: another node may need them while its object still exists.
-        if !self.released && is_over(pod) && !observed.anything_runs() {
-            self.context.drivers.release(&self.dirs).await?;
-            self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
-            exclusive::release(&self.dirs).map_err(SyncError::Traces)?;
-            if self.context.runtime.is_real() {
-                self.context.cgroups.remove_pod(&self.id.uid).await.map_err(SyncError::Traces)?;
-            }
-            self.released = true;
+        // This does not wait for the API to show the terminal phase: a full disk may have stopped the server too.
+        if plan::is_ending(pod, &observed, &self.memory) {
+            Box::pin(self.release(pod, &observed)).await?;
         }
         Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &observed, &plan)))
     }
 
+    /// Returns the pod with its saved status, until the API shows that it has ended.
+    fn with_saved_status(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+        if self.saved_status.is_none() || is_over(pod) {
+            return Arc::clone(pod);
+        }
+        Arc::new(Pod { status: self.saved_status.clone(), ..Pod::clone(pod) })
+    }
+
     async fn observe(&mut self, pod: &Pod) -> Result<Observed, RuntimeError> {
         let mut observed = self.context.observe(&self.id.uid).await?;
+        if let Some(containers) = &self.removed_containers {
+            observed.containers.clone_from(containers);
+            return Ok(observed);
+        }
         if self.context.runtime.is_real() {
             self.oom_kills.correct(pod, &mut observed, || self.context.cgroups.oom_kills(&self.id.uid));
         }
@@ -365,7 +418,7 @@ impl Worker {
         if let Some(arrived) = self.arrived.take_if(|_| status.phase.as_deref() == Some("Running")) {
             metrics::pod_started(arrived.elapsed());
         }
-        let known = pod.status.as_ref() == Some(&status);
+        let known = self.wanted.borrow().pod.status.as_ref() == Some(&status);
         if self.reported.as_ref() != Some(&status) && !(self.reported.is_none() && known) {
             self.context.statuses.post(self.id.clone(), status.clone());
         }
@@ -386,8 +439,20 @@ impl Worker {
                 Action::Resize { id, name } => self.resize(pod, &id, &name).await,
                 Action::Stop { id, why, .. } => stop::one(&self.context, pod, observed, &id, &why).await?,
                 Action::RunSandbox { attempt } => {
+                    // A pod that seemed finished by an outdated checkpoint gets its resources again.
+                    self.context.terminated.forget(&self.id.uid);
+                    self.freed = Release::Nothing;
+                    self.removed_containers = None;
+                    self.released = false;
+
                     let starting = start::sandbox(&self.context, pod, &self.dirs, attempt);
                     let Some(result) = until_deleted(&mut self.wanted, starting).await else { return Ok(()) };
+                    if result.is_ok()
+                        && self.context.runtime.is_real()
+                        && let Err(error) = final_status::reserve(&self.dirs)
+                    {
+                        tracing::warn!(%error, "no file was reserved for the pod's final status");
+                    }
                     if matches!(result, Err(Unready::Awaited(_))) {
                         self.memory.trouble.remove(plan::SANDBOX); // nothing has failed, so the delay does not grow
                     }
@@ -414,9 +479,12 @@ impl Worker {
         let (context, wake, mut wanted) = (Arc::clone(&self.context), Arc::clone(&self.wake), self.wanted.clone());
         let most = self.memory.verdict.as_ref().and_then(|verdict| verdict.evicted).unwrap_or(i64::MAX);
         let mut stopping = pin!(stop::pod(&context, &mut wanted, observed, most));
+        let uid = self.id.uid.clone();
+        let mut killing = pin!(stop::kill_if_evicted(&context, &uid, observed));
         loop {
             tokio::select! {
                 stopped = &mut stopping => return stopped,
+                killed = &mut killing => return killed,
                 () = wake.notified() => {
                     // A later sync reports the status; an error here must not cancel the stop.
                     let Ok(observed) = self.observe(pod).await else { continue };
@@ -541,13 +609,12 @@ impl Worker {
     async fn wait(&mut self, pod: &Arc<Pod>, mut limit: Duration) {
         // Somebody else may have changed the status, such as a controller that considered this node dead. Our own
         // update has normally come back after `RESTORE_AFTER`; resend at most once per resource version.
-        let foreign = pod.status != self.reported && self.restored != pod.metadata.resource_version;
+        let foreign =
+            self.wanted.borrow().pod.status != self.reported && self.restored != pod.metadata.resource_version;
         if foreign {
             limit = limit.min(RESTORE_AFTER);
         }
-        let mut has_new_tokens = false;
         tokio::select! {
-            Ok(()) = self.token_renewals.changed() => has_new_tokens = true,
             () = clock::sleep(limit) => {
                 if foreign && limit == RESTORE_AFTER {
                     self.restored.clone_from(&pod.metadata.resource_version);
@@ -561,12 +628,10 @@ impl Worker {
                 }
             }
         }
-        if (has_new_tokens || self.refreshed.elapsed() >= limits::RESYNC) && !is_over(pod) {
+        if self.refreshed.elapsed() >= limits::RESYNC && !is_over(pod) && !self.released {
             self.refreshed = clock::now();
-            let refreshing = Box::pin(start::volumes(&self.context, pod, &self.dirs, Stage::Refresh));
-            if let Some(Err(text)) = until_deleted(&mut self.wanted, refreshing).await {
-                tracing::warn!(pod = %self.id.name, namespace = %self.id.namespace, error = %text, "volumes not brought up to date");
-            }
+            let refreshing = Box::pin(volume_setup::refresh_csi(&self.context, pod, &self.dirs));
+            until_deleted(&mut self.wanted, refreshing).await;
         }
     }
 
@@ -590,6 +655,97 @@ impl Worker {
         }
     }
 
+    /// Releases the resources of a pod that has stopped for good. Its object may exist for much longer.
+    async fn release(&mut self, pod: &Pod, observed: &Observed) -> Result<(), SyncError> {
+        // A container of which the runtime has lost track may still use its volumes.
+        if !self.released {
+            for container in &observed.containers {
+                if container.state == State::Unknown {
+                    self.context.runtime.stop_sandbox(&container.sandbox_id).await?;
+                }
+            }
+        }
+
+        let requested = self.context.terminated.register(&self.id.uid, &self.wake);
+        let freed = self.free_disk(pod, observed, requested).await;
+        self.context.terminated.attempted(&self.id.uid, requested);
+
+        self.release_allocations().await.and(freed)
+    }
+
+    async fn free_disk(&mut self, pod: &Pod, observed: &Observed, requested: Release) -> Result<(), SyncError> {
+        let is_evicted = self.reported.as_ref().is_some_and(|status| status.reason.as_deref() == Some("Evicted"));
+        let has_failed = self.reported.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Failed"));
+        let level = if is_evicted {
+            requested.max(Release::Containers)
+        } else if has_failed || is_over(pod) {
+            requested
+        } else {
+            // The containers stay until the API has the result, because a full disk may have no room for their statuses.
+            Release::Volumes
+        };
+        if level <= self.freed || !self.context.runtime.is_real() {
+            return Ok(());
+        }
+
+        let mut result = self.remove_files(PodDirs::remove_volumes).await;
+        if level >= Release::Logs {
+            result = result.and(self.remove_logs(pod).await.map_err(SyncError::Traces));
+        }
+        // Last, because the runtime needs some free space to record a removal.
+        if level >= Release::Containers {
+            self.removed_containers = Some(observed.containers.clone());
+            result = result.and(self.remove_files(|dirs| tree::remove(&dirs.termination_files())).await);
+            if !observed.containers.is_empty() {
+                match self.save_status().await {
+                    Err(error) if is_over(pod) => tracing::warn!(%error, "the pod's final status is only in the API"),
+                    saved => saved.map_err(SyncError::FinalStatus)?,
+                }
+            }
+            for container in &observed.containers {
+                self.context.runtime.remove_container(&container.id).await?;
+            }
+        }
+
+        result?;
+        self.freed = level;
+        Ok(())
+    }
+
+    async fn save_status(&mut self) -> io::Result<()> {
+        let (None, Some(status)) = (&self.saved_status, self.reported.clone()) else { return Ok(()) };
+        let dirs = self.dirs.clone();
+        tokio::task::spawn_blocking(move || final_status::save(&dirs, &status)).await??;
+        self.saved_status.clone_from(&self.reported);
+        Ok(())
+    }
+
+    /// Releases what other pods may be waiting for, also on other nodes.
+    async fn release_allocations(&mut self) -> Result<(), SyncError> {
+        self.forget_credentials();
+        if self.released || !self.context.runtime.is_real() {
+            return Ok(());
+        }
+
+        self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
+        self.context.drivers.release(&self.dirs).await?;
+        self.remove_files(exclusive::release).await?;
+        self.context.cgroups.remove_pod(&self.id.uid).await.map_err(SyncError::Traces)?;
+        self.released = true;
+        Ok(())
+    }
+
+    fn forget_credentials(&self) {
+        self.context.tokens.forget(&self.id.uid);
+        self.context.certificates.forget(&self.id.uid);
+    }
+
+    async fn remove_files(&self, remove: fn(&PodDirs) -> io::Result<()>) -> Result<(), SyncError> {
+        let dirs = self.dirs.clone();
+        let removal = tokio::task::spawn_blocking(move || remove(&dirs));
+        removal.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(SyncError::Files)
+    }
+
     /// Removes everything of the pod from this node, then confirms its deletion to the API.
     async fn clean_up(&mut self, wanted: &Wanted, observed: &Observed, status: PodStatus) -> Result<(), SyncError> {
         // Save the status first: a retry would no longer observe what is removed below.
@@ -598,13 +754,17 @@ impl Worker {
             self.context.runtime.stop_sandbox(&sandbox.id).await?;
             self.context.runtime.remove_sandbox(&sandbox.id).await?;
         }
-        self.context.tokens.forget(&self.id.uid);
-        self.context.certificates.forget(&self.id.uid);
+
         if self.context.runtime.is_real() {
-            self.context.drivers.release(&self.dirs).await?;
-            self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
-            self.remove_traces(&wanted.pod).await.map_err(SyncError::Traces)?;
+            self.context.terminated.register(&self.id.uid, &self.wake);
+            let volumes = self.remove_files(PodDirs::remove_volumes).await;
+            let logs = self.remove_logs(&wanted.pod).await.map_err(SyncError::Traces);
+            self.context.terminated.attempted(&self.id.uid, Release::Logs);
+
+            self.release_allocations().await.and(volumes).and(logs)?;
+            self.remove_files(PodDirs::remove).await?;
         }
+
         if !wanted.gone {
             self.context.statuses.finish(self.id.clone(), status).await;
         }
@@ -617,16 +777,13 @@ impl Worker {
         }
     }
 
-    /// Removes files and cgroups.
-    async fn remove_traces(&self, pod: &Pod) -> io::Result<()> {
-        let (dirs, logs) = (self.dirs.clone(), super::config::log_directory(&self.context.facts, pod));
+    async fn remove_logs(&self, pod: &Pod) -> io::Result<()> {
+        let logs = super::config::log_directory(&self.context.facts, pod);
         self.retain_logs(&logs).await;
         // Earlier versions kept all logs below the data directory.
         let earlier = logs.file_name().map(|name| self.context.data_dir.join("logs").join(name));
-        self.context.cgroups.remove_pod(&self.id.uid).await?;
         let (pod, links) = (pod.clone(), self.context.facts.log_links.clone());
         let removal = tokio::task::spawn_blocking(move || {
-            dirs.remove()?;
             earlier.into_iter().chain([logs]).try_for_each(|logs| log_files::remove_all(links.as_deref(), &pod, &logs))
         });
         removal.await.unwrap_or_else(|error| Err(io::Error::other(error)))

@@ -4,9 +4,10 @@
 //! transaction → [`nft::load`]. A table that another process changed is reloaded.
 //!
 //! Invariants: no container starts before the rules for its pod are loaded ([`Guard::admit`]); without policies there
-//! is no table; without servers the rules stay.
+//! is no table; without servers the rules stay; a policy that cannot be processed still isolates its pods.
 
 mod model;
+mod substitute;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,7 +23,9 @@ use pintle_api::family::Family;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
+use pintle_base::task::supervise;
 use pintle_client::SharedReflector;
+use pintle_dataplane::isolation::Isolation;
 use tokio::sync::watch;
 
 use crate::limits;
@@ -31,6 +34,7 @@ use crate::nft::{self, Content, Table};
 use crate::readiness::Readiness;
 use model::OverLimits;
 pub(crate) use model::TABLE;
+pub(crate) use substitute::effective;
 
 /// The caches that the rules are built from.
 pub struct Views {
@@ -150,6 +154,15 @@ pub async fn run(views: Views, guard: Guard) {
         pintle_dataplane::settled(&views.slices),
         pintle_dataplane::settled(&views.pods)
     );
+    if !effective(&views.policies).is_empty() {
+        // The policies are known now, so pods must wait even if the first load never succeeds.
+        inner.loaded_generation.send_replace(Some(0));
+    }
+    supervise("agent", "network-policies", || enforce(&views, &inner)).await;
+}
+
+async fn enforce(views: &Views, inner: &Inner) {
+    let mut isolation = Isolation::new("network-policies");
     let (mut policies, mut slices, mut pods) = (views.policies.changes(), views.slices.changes(), views.pods.changes());
     let mut requests = inner.requested.subscribe();
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -170,7 +183,11 @@ pub async fn run(views: Views, guard: Guard) {
             verify_at = clock::now() + limits::PROXY_VERIFY;
         }
         let turn = *requests.borrow_and_update();
-        let (wanted, over_limit) = inner.wanted(&views);
+        let current = effective(&views.policies);
+        let (wanted, over_limit) = isolation.build(|filter| {
+            let admitted = filter.admit_or(&current, |policy| Some(substitute::of(policy)));
+            inner.wanted(&admitted, views)
+        });
         for (namespace, policy) in over_limit.iter().filter(|(namespace, _)| !reported.contains_key(*namespace)) {
             tracing::warn!(
                 namespace,
@@ -218,11 +235,11 @@ pub async fn run(views: Views, guard: Guard) {
 type Tables = BTreeMap<Family, Content>;
 
 impl Inner {
-    fn wanted(&self, views: &Views) -> (Tables, OverLimits) {
-        let (policies, slices) = (views.policies.list(), views.slices.list());
+    fn wanted(&self, policies: &[Arc<NetworkPolicy>], views: &Views) -> (Tables, OverLimits) {
+        let slices = views.slices.list();
         let (mut tables, mut over_limit) = (Tables::new(), OverLimits::new());
         for family in nft::families() {
-            let built = model::build(*family, &policies, &slices, &self.addressed(*family, &views.pods));
+            let built = model::build(*family, policies, &slices, &self.addressed(*family, &views.pods));
             tables.insert(*family, built.content);
             over_limit.extend(built.over_limit);
         }

@@ -187,6 +187,8 @@ impl<'a> Builder<'a> {
         }
         let mut rules = Vec::new();
         for policy in over {
+            #[cfg(test)]
+            assert_ne!(policy.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
             // Stopping at the first excess also bounds the time of a build.
             if self.built.over_limit.contains_key(namespace) {
                 break;

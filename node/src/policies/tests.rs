@@ -69,8 +69,9 @@ fn the_node_is_not_ready_while_the_kernel_refuses_the_rules() {
     alone(|| async {
         let (group, readiness) = (Group::new("policies-test"), Readiness::default());
         let owner = occupy("ip pintle-policies").await;
-        isolate(&group, &readiness);
+        let (guard, _) = isolate(&group, &readiness);
         eventually(async || readiness.problems().concat().contains("cannot load the rules of NetworkPolicies")).await;
+        guard.admit("u1", &["10.244.0.5".to_owned()]).await.expect_err("the pod would not be isolated");
         drop(owner);
         eventually(async || readiness.problems().is_empty()).await;
         group.stop(DEADLINE).await.expect("stops");
@@ -118,4 +119,76 @@ async fn while_nothing_is_known_of_policies_pods_start_late_but_start() {
     let Some(inner) = &guard.policies else { panic!("it guards") };
     inner.loaded_generation.send_replace(Some(0));
     assert!(guard.admit("u", &["10.244.0.5".to_owned()]).await.is_err());
+}
+
+/// Returns the rules with which the pod `u1` starts.
+async fn rules_under(policies: SharedReflector<NetworkPolicy>, group: &Group) -> String {
+    let views = Views { policies, slices: SharedReflector::detached(), pods: SharedReflector::detached() };
+    views.slices.replace(Vec::new());
+    views.pods.replace(vec![pod("u1")]);
+    let guard = Guard::enforced();
+    group.spawn_until_stopped("policies", run(views, guard.clone()));
+    guard.admit("u1", &["10.244.0.5".to_owned()]).await.expect("in time");
+    table().await
+}
+
+/// A client of a server that has one policy, as a list or a streamed list.
+fn serving(spec: Value) -> kube::Client {
+    let policy = json!({ "metadata": { "name": "p", "namespace": "a", "resourceVersion": "1" }, "spec": spec });
+    let end = json!({ "resourceVersion": "1", "annotations": { "k8s.io/initial-events-end": "true" } });
+    let added = json!({ "type": "ADDED", "object": policy });
+    let bookmark = json!({ "type": "BOOKMARK", "object": { "metadata": end } });
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let body = if request.uri().to_string().contains("watch=") {
+            format!("{added}\n{bookmark}\n")
+        } else {
+            json!({ "metadata": { "resourceVersion": "1" }, "items": [policy] }).to_string()
+        };
+        async move {
+            clock::sleep(Duration::from_millis(20)).await;
+            Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::from(body.into_bytes())))
+        }
+    });
+    kube::Client::new(service, "default")
+}
+
+#[test]
+fn an_undecodable_policy_isolates_the_pods_that_it_may_select() {
+    let cases = [
+        (json!({ "podSelector": {}, "policyTypes": ["Ingress"], "ingress": 1 }), 1),
+        (json!({ "podSelector": 1, "policyTypes": 1, "ingress": [{}] }), 2),
+        (json!({ "podSelector": { "matchLabels": { "app": "other" } }, "ingress": 1 }), 0),
+    ];
+    for (spec, directions) in cases {
+        alone(move || async move {
+            let group = Group::new("policies-test");
+            let policies = SharedReflector::detached();
+            policies.seed(vec![policy(json!({ "ingress": [{}] }))]);
+            policies.follow(serving(spec), Default::default(), &group);
+            policies.ready().await;
+
+            let rules = rules_under(policies, &group).await;
+            assert_eq!(rules.matches("10.244.0.5 : jump").count(), directions, "{rules}");
+            assert!(!rules.contains("return"), "its earlier state allows nothing: {rules}");
+            group.stop(DEADLINE).await.expect("stops");
+        });
+    }
+}
+
+#[test]
+fn a_policy_that_causes_a_panic_allows_nothing_and_leaves_the_others() {
+    alone(|| async {
+        let group = Group::new("policies-test");
+        let mut broken = policy(json!({ "policyTypes": ["Egress"], "egress": [{}] }));
+        broken.metadata.name = Some("broken".to_owned());
+        broken.metadata.generate_name = Some("panic".to_owned());
+        let policies = SharedReflector::detached();
+        policies.replace(vec![broken, policy(json!({ "ingress": [{ "ports": [{ "port": 81 }] }] }))]);
+
+        let rules = rules_under(policies, &group).await;
+        assert!(rules.contains("10.244.0.5 : jump from-") && rules.contains("dport 81 return"), "{rules}");
+        assert_eq!(rules.matches("return").count(), 1, "{rules}");
+        assert!(pintle_client::failures::current().contains(&"NetworkPolicy a/broken (network-policies)".to_owned()));
+        group.stop(DEADLINE).await.expect("stops");
+    });
 }

@@ -9,7 +9,8 @@ use pintle_proto::cri_v1::Image;
 
 use crate::images::PAUSE_IMAGE;
 use crate::limits;
-use crate::runtime::{Runtime, RuntimeError};
+use crate::pod_spec::is_over;
+use crate::runtime::{Runtime, RuntimeError, label};
 
 /// When each image first appeared, and when it was last used.
 #[derive(Debug, Default)]
@@ -33,8 +34,11 @@ impl Images {
     /// Records which images are in use, and returns the removable ones.
     pub async fn record_use(&mut self, runtime: &dyn Runtime, pods: &[&Pod]) -> Result<Vec<Image>, RuntimeError> {
         let images = runtime.images().await?;
-        let used = in_use(runtime, pods).await?;
-        self.note(&images, &used, clock::now());
+        let InUse { active, terminated } = in_use(runtime, pods).await?;
+        // The images of terminated pods can be removed as soon as their containers are.
+        self.note(&images, &active, clock::now());
+
+        let used = &active | &terminated;
         Ok(images.into_iter().filter(|image| !used.contains(&image.id) && !is_kept(image)).collect())
     }
 
@@ -84,16 +88,29 @@ fn is_kept(image: &Image) -> bool {
     image.pinned || image.repo_tags.iter().any(is_pause)
 }
 
+/// Images in use, by the state of their pods.
+#[derive(Default)]
+struct InUse {
+    active: BTreeSet<String>,
+    terminated: BTreeSet<String>,
+}
+
 /// The images of all containers, also of those that have ended, and of volumes.
-async fn in_use(runtime: &dyn Runtime, pods: &[&Pod]) -> Result<BTreeSet<String>, RuntimeError> {
-    let containers = runtime.containers(None).await?;
-    let named =
-        containers.into_iter().flat_map(|one| [one.image_ref, one.image_id, one.image.unwrap_or_default().image]);
-    let mut used: BTreeSet<String> = named.collect();
-    let volumes = pods.iter().flat_map(|pod| &pod.spec).flat_map(|spec| spec.volumes.iter().flatten());
+async fn in_use(runtime: &dyn Runtime, pods: &[&Pod]) -> Result<InUse, RuntimeError> {
+    let (terminated, active): (Vec<&Pod>, Vec<&Pod>) = pods.iter().copied().partition(|pod| is_over(pod));
+    let terminated: BTreeSet<&String> = terminated.iter().filter_map(|pod| pod.metadata.uid.as_ref()).collect();
+
+    let mut used = InUse::default();
+    for container in runtime.containers(None).await? {
+        let is_terminated = container.labels.get(label::POD_UID).is_some_and(|uid| terminated.contains(uid));
+        let images = if is_terminated { &mut used.terminated } else { &mut used.active };
+        images.extend([container.image_ref, container.image_id, container.image.unwrap_or_default().image]);
+    }
+
+    let volumes = active.iter().flat_map(|pod| &pod.spec).flat_map(|spec| spec.volumes.iter().flatten());
     let mounted: BTreeSet<&String> = volumes.filter_map(|volume| volume.image.as_ref()?.reference.as_ref()).collect();
     for name in mounted {
-        used.extend(runtime.image(name).await?.map(|image| image.id));
+        used.active.extend(runtime.image(name).await?.map(|image| image.id));
     }
     Ok(used)
 }

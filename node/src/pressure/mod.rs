@@ -1,9 +1,10 @@
 //! Node-pressure eviction and image garbage collection, as in the kubelet's eviction manager.
 //!
-//! Flow: [`pressure_signals`] → the Node's conditions; unused [`images`] are removed; [`plan`] picks a pod by
-//! the usage from [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
+//! Flow: [`pressure_signals`] → the Node's conditions; the remains of terminated pods and unused [`images`] are
+//! removed; [`plan`] picks a pod by the usage from [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
 //!
-//! Invariants: one pod is evicted at a time, and the next only after it has stopped; critical pods are never evicted.
+//! Invariants: of the pods in the API, one is evicted at a time, and the next only after its resources are free, or a
+//! timeout; critical pods are never evicted.
 
 mod images;
 mod plan;
@@ -21,10 +22,12 @@ use pintle_base::error::Chain;
 use pintle_client::object::reference;
 use pintle_client::{Key, SharedReflector};
 
+use crate::pod_spec::is_over;
+use crate::pods::terminated::Release;
 use crate::pods::{Context, config};
 use crate::pressure_signals::{self, Observations, Resource, Shortage, Signal};
 pub use crate::pressure_signals::{Settings, Soft};
-use crate::runtime::RuntimeError;
+use crate::runtime::{RuntimeError, label};
 use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;
 use crate::{limits, metrics};
@@ -33,6 +36,9 @@ use plan::Candidate;
 
 #[doc(hidden)]
 pub use crate::compat::pressure::*;
+
+/// Interval at which the progress of pod workers is checked.
+const WORKER_POLL: Duration = Duration::from_millis(200);
 
 /// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,6 +71,11 @@ impl Evictions {
         self.0.lock().remove(uid)
     }
 
+    /// Returns the grace period of the pod's pending eviction.
+    pub(crate) fn grace(&self, uid: &str) -> Option<Duration> {
+        self.0.lock().get(uid).map(|eviction| Duration::from_secs(u64::try_from(eviction.grace).unwrap_or_default()))
+    }
+
     /// Returns the uids of the pods whose worker has not yet taken the eviction.
     pub fn waiting(&self) -> Vec<String> {
         self.0.lock().keys().cloned().collect()
@@ -84,6 +95,27 @@ struct EvictionManager {
     pressed: BTreeMap<Resource, Instant>,
     /// When each soft threshold was first crossed.
     crossed: BTreeMap<Signal, Instant>,
+    /// When pods were evicted, by uid, for as long as disk evictions wait for their files.
+    evicted: BTreeMap<String, Instant>,
+    /// When the current shortage began.
+    short_since: Option<Instant>,
+    /// The layers that were given up during the current shortage, by pod uid.
+    removed_layers: BTreeMap<String, RemovedLayers>,
+}
+
+/// The writable layers of a pod, which the runtime may not have deleted yet.
+struct RemovedLayers {
+    at: Instant,
+    bytes: u64,
+    inodes: u64,
+}
+
+/// The writable layers of all containers, also of dead ones, by pod uid.
+#[derive(Default)]
+struct Layers {
+    /// By container name.
+    bytes: BTreeMap<String, BTreeMap<String, u64>>,
+    inodes: BTreeMap<String, u64>,
 }
 
 /// Runs the eviction manager until dropped.
@@ -98,6 +130,9 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         limits_due: clock::now(),
         pressed: BTreeMap::new(),
         crossed: BTreeMap::new(),
+        evicted: BTreeMap::new(),
+        short_since: None,
+        removed_layers: BTreeMap::new(),
     };
     manager.pods.ready().await;
     loop {
@@ -110,11 +145,15 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
 
 impl EvictionManager {
     async fn check(&mut self) -> Result<(), RuntimeError> {
+        self.evicted.retain(|_, at| at.elapsed() < limits::EVICTION_DELETION_WAIT);
+        self.removed_layers.retain(|_, layers| layers.at.elapsed() < limits::LAYER_DELETION_WAIT);
         if self.limits_due <= clock::now() {
             let began = clock::now();
-            self.enforce_storage_limits().await?;
+            let evicted = self.enforce_storage_limits().await?;
             // Measure less often if there are many files.
             self.limits_due = clock::now() + began.elapsed() * limits::PRESSURE_SHARE;
+            // These pods may also be the cause of a shortage.
+            self.wait_for_release(&evicted, limits::EVICTION_WAIT).await;
         }
         if self.settings.is_none() {
             return Ok(());
@@ -129,7 +168,13 @@ impl EvictionManager {
             self.collect_images(&observations).await?;
             observations = self.read();
         }
-        let Some(mut short) = self.shortages(&observations).first().copied() else { return Ok(()) };
+        let Some(mut short) = self.shortages(&observations).first().copied() else {
+            self.short_since = None;
+            self.removed_layers.clear();
+            return Ok(());
+        };
+        self.short_since.get_or_insert_with(clock::now);
+
         let called = short.signal.called();
         if let Some(node) = self.context.nodes.get(&Key::cluster(self.context.node_name.clone())) {
             self.context.recorder.warning(
@@ -138,19 +183,122 @@ impl EvictionManager {
                 format!("Attempting to reclaim {called}"),
             );
         }
-        if short.signal.resource() == Resource::Disk && self.settings.images.0 < 100 {
+        if self.evict_orphans(&short).await {
+            let observations = self.read();
+            let Some(remaining) = self.shortages(&observations).first().copied() else { return Ok(()) };
+            short = remaining;
+        }
+        if short.signal.resource() == Resource::Disk {
+            if self.evicted.keys().any(|uid| self.context.terminated.is_releasing(uid)) {
+                return Ok(());
+            }
+            let Some(remaining) = self.free_disk(short.signal).await? else { return Ok(()) };
+            short = remaining;
+        }
+        self.reclaim(short).await
+    }
+
+    /// Shortens the grace period of force-deleted pods, which may be the cause of the shortage. Returns whether there
+    /// were any.
+    async fn evict_orphans(&mut self, short: &Shortage) -> bool {
+        let mut orphans = self.context.orphans.lock().clone();
+        orphans.retain(|uid, pod| self.is_evictable(pod) && !self.evicted.contains_key(uid));
+        if orphans.is_empty() {
+            return false;
+        }
+
+        let layers = self.layers().await.unwrap_or_default();
+        for (uid, pod) in &orphans {
+            self.expect_deletion(uid, &layers);
+            self.evict(pod, format!("The node was low on resource: {}. ", short.signal.called()), short.grace);
+        }
+
+        let uids: Vec<String> = orphans.into_keys().collect();
+        let grace = Duration::from_secs(u64::try_from(short.grace).unwrap_or_default());
+        self.wait_for_release(&uids, limits::EVICTION_WAIT + grace).await;
+        true
+    }
+
+    /// Removes what no running pod needs, until the shortage is over. Returns the shortage that remains.
+    async fn free_disk(&mut self, signal: Signal) -> Result<Option<Shortage>, RuntimeError> {
+        self.wait_for_terminated_pods().await;
+        let layers = self.layers().await?;
+        let uids = self.context.terminated.request(Release::Containers);
+        if !uids.is_empty() {
+            tracing::warn!(pods = uids.len(), "the disk is full: removing the containers of terminated pods");
+            self.wait_for_release(&uids, limits::EVICTION_WAIT).await;
+            for uid in &uids {
+                self.expect_deletion(uid, &layers);
+            }
+        }
+
+        if self.settings.images.0 < 100 && self.shortage_of(signal).is_some() {
             let pods = self.pods.list();
             let pods: Vec<&Pod> = pods.iter().map(|pod| &**pod).collect();
             let freed = self.images.collect(&*self.context.runtime, &pods, u64::MAX).await?;
             if freed.images > 0 {
-                tracing::warn!(?freed, called, "the disk is full: removed all images that are not used");
+                tracing::warn!(?freed, "the disk is full: removed all images that are not used");
             }
-            let observations = self.read();
-            let left = self.shortages(&observations).into_iter().find(|one| one.signal == short.signal);
-            let Some(still) = left else { return Ok(()) };
-            short = still;
         }
-        self.reclaim(short).await
+
+        if self.shortage_of(signal).is_some() {
+            let uids = self.context.terminated.request(Release::Logs);
+            if !uids.is_empty() {
+                tracing::warn!(pods = uids.len(), "the disk is full: removing the logs of terminated pods");
+                self.wait_for_release(&uids, limits::EVICTION_WAIT).await;
+            }
+        }
+        Ok(self.shortage_of(signal))
+    }
+
+    /// Waits until the workers of terminated pods take requests. After the agent's start, they need a first sync.
+    async fn wait_for_terminated_pods(&self) {
+        let is_missing = |pod: &Arc<Pod>| {
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            is_over(pod) && pod.metadata.deletion_timestamp.is_none() && !self.context.terminated.contains(uid)
+        };
+        let since = self.short_since.unwrap_or_else(clock::now);
+        while since.elapsed() < limits::EVICTION_WAIT && self.pods.list().iter().any(is_missing) {
+            clock::sleep(WORKER_POLL).await;
+        }
+    }
+
+    fn expect_deletion(&mut self, uid: &str, layers: &Layers) {
+        let Some(by_container) = layers.bytes.get(uid) else { return };
+        let bytes = by_container.values().sum();
+        let inodes = layers.inodes.get(uid).copied().unwrap_or(0);
+        self.removed_layers.insert(uid.to_owned(), RemovedLayers { at: clock::now(), bytes, inodes });
+    }
+
+    /// Returns the shortage of a disk signal, unless it will end when the runtime deletes the removed layers.
+    fn shortage_of(&mut self, signal: Signal) -> Option<Shortage> {
+        let observations = self.read();
+        let short = self.shortages(&observations).into_iter().find(|short| short.signal == signal)?;
+
+        let counts_inodes = matches!(signal, Signal::Inodes | Signal::ImageInodes);
+        let pending =
+            self.removed_layers.values().map(|layers| if counts_inodes { layers.inodes } else { layers.bytes });
+        (short.left.saturating_add(pending.sum()) < short.least).then_some(short)
+    }
+
+    /// Waits until these pods have stopped, and their workers have removed what was requested.
+    async fn wait_for_release(&self, uids: &[String], timeout: Duration) {
+        let began = clock::now();
+        while began.elapsed() < timeout && uids.iter().any(|uid| self.holds_resources(uid)) {
+            clock::sleep(WORKER_POLL).await;
+        }
+    }
+
+    fn holds_resources(&self, uid: &str) -> bool {
+        if self.context.terminated.contains(uid) {
+            return self.context.terminated.is_releasing(uid);
+        }
+        self.context.claims.lock().contains_key(uid) || self.context.orphans.lock().contains_key(uid)
+    }
+
+    /// Without a server, the API does not show that a pod has terminated.
+    fn is_evictable(&self, pod: &Pod) -> bool {
+        plan::is_evictable(pod) && !self.context.terminated.contains(pod.metadata.uid.as_deref().unwrap_or_default())
     }
 
     /// Returns the crossed hard thresholds, then the soft ones whose grace period is over. Hard ones come first,
@@ -207,27 +355,44 @@ impl EvictionManager {
         Ok(())
     }
 
-    /// Evicts pods that exceed their ephemeral storage limits.
-    async fn enforce_storage_limits(&self) -> Result<(), RuntimeError> {
+    /// Evicts pods that exceed their ephemeral storage limits. Returns those that were not evicted before.
+    async fn enforce_storage_limits(&mut self) -> Result<Vec<String>, RuntimeError> {
         let pods = self.pods.list();
         let limited: Vec<&Pod> =
-            pods.iter().map(|pod| &**pod).filter(|pod| plan::is_limited(pod) && plan::is_evictable(pod)).collect();
+            pods.iter().map(|pod| &**pod).filter(|pod| plan::is_limited(pod) && self.is_evictable(pod)).collect();
         if limited.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
+
+        let mut uids = Vec::new();
         for candidate in self.candidates(&limited, Resource::Disk).await? {
             if let Some(why) = plan::excess(&candidate) {
+                let layers = self.layers().await.unwrap_or_default();
+                self.expect_deletion(candidate.pod.metadata.uid.as_deref().unwrap_or_default(), &layers);
+                uids.extend(candidate.pod.metadata.uid.clone().filter(|uid| !self.evicted.contains_key(uid)));
                 self.evict(candidate.pod, why, limits::EVICTION_GRACE);
             }
         }
-        Ok(())
+        Ok(uids)
     }
 
-    async fn reclaim(&self, short: Shortage) -> Result<(), RuntimeError> {
+    async fn reclaim(&mut self, short: Shortage) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
-        let there: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| plan::is_evictable(pod)).collect();
-        let candidates = self.candidates(&there, short.signal.resource()).await?;
-        let Some(chosen) = plan::first(&candidates, short.signal.resource()) else {
+        let there: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| self.is_evictable(pod)).collect();
+        let mut candidates = self.candidates(&there, short.signal.resource()).await?;
+
+        // A container that fills the disk often exits because of that.
+        let layers = if short.signal.resource() == Resource::Disk { self.layers().await? } else { Layers::default() };
+        for candidate in &mut candidates {
+            let uid = candidate.pod.metadata.uid.as_deref().unwrap_or_default();
+            candidate.written = layers.bytes.get(uid).cloned().unwrap_or_default();
+        }
+
+        let chosen = match short.signal {
+            Signal::Inodes | Signal::ImageInodes => plan::first_for_inodes(&candidates, &layers.inodes),
+            signal => plan::first(&candidates, signal.resource()),
+        };
+        let Some(chosen) = chosen else {
             tracing::warn!(
                 called = short.signal.called(),
                 left = short.left,
@@ -236,25 +401,52 @@ impl EvictionManager {
             );
             return Ok(());
         };
+
+        // If this pod does not explain a new shortage, the runtime may not have measured the cause yet.
+        if matches!(short.signal, Signal::Disk | Signal::ImageDisk)
+            && chosen.taken(Resource::Disk) < short.least.saturating_sub(short.left)
+            && self.short_since.is_some_and(|since| since.elapsed() < limits::LAYER_USAGE_AGE)
+        {
+            return Ok(());
+        }
+        if let Some(text) = plan::unexplained_shortage(&candidates, &short)
+            && let Some(node) = self.context.nodes.get(&Key::cluster(self.context.node_name.clone()))
+        {
+            self.context.recorder.warning(reference(&*node), "EvictionInsufficient", text.to_owned());
+        }
         self.evict(chosen.pod, plan::reason(chosen, &short), short.grace);
-        // Its resources are free only once it has stopped.
+
         let uid = chosen.pod.metadata.uid.clone().unwrap_or_default();
-        let gone = async {
-            while self.context.claims.lock().contains_key(&uid) {
-                clock::sleep(Duration::from_millis(200)).await;
-            }
-        };
         let time = Duration::from_secs(u64::try_from(short.grace).unwrap_or_default());
-        let _ = clock::timeout(limits::EVICTION_WAIT + time, gone).await;
+        self.expect_deletion(&uid, &layers);
+        self.wait_for_release(&[uid], limits::EVICTION_WAIT + time).await;
         Ok(())
     }
 
-    fn evict(&self, pod: &Pod, message: String, grace: i64) {
+    fn evict(&mut self, pod: &Pod, message: String, grace: i64) {
         let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
         tracing::warn!(namespace, name, why = message, "evicting a pod");
         metrics::pod_evicted();
         let eviction = Eviction { reason: "Evicted", message, grace };
-        self.context.evictions.request(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
+        let uid = pod.metadata.uid.clone().unwrap_or_default();
+        self.context.evictions.request(&uid, eviction);
+        self.evicted.insert(uid, clock::now());
+    }
+
+    async fn layers(&self) -> Result<Layers, RuntimeError> {
+        let mut layers = Layers::default();
+        for stats in self.context.runtime.usage().await? {
+            let (Some(attributes), Some(layer)) = (stats.attributes, stats.writable_layer) else { continue };
+            let value_of = |label: &str| attributes.labels.get(label).cloned().unwrap_or_default();
+
+            let of_pod = layers.bytes.entry(value_of(label::POD_UID)).or_default();
+            let bytes = of_pod.entry(value_of(label::CONTAINER_NAME)).or_default();
+            *bytes = bytes.saturating_add(layer.used_bytes.unwrap_or_default().value);
+
+            let inodes = layers.inodes.entry(value_of(label::POD_UID)).or_default();
+            *inodes = inodes.saturating_add(layer.inodes_used.unwrap_or_default().value);
+        }
+        Ok(layers)
     }
 
     /// Returns `pods` with their usage.

@@ -12,7 +12,7 @@ use pintle_api::quantity::Quantity;
 use super::space::Space;
 use crate::pod_spec::members;
 use crate::pod_spec::resources::{self, Amounts, CRITICAL};
-use crate::pressure_signals::{Resource, Shortage};
+use crate::pressure_signals::{Resource, Shortage, Signal};
 
 /// A running pod and its usage.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub struct Candidate<'p> {
 }
 
 impl Candidate<'_> {
-    fn taken(&self, resource: Resource) -> u64 {
+    pub fn taken(&self, resource: Resource) -> u64 {
         match resource {
             Resource::Memory => self.memory.values().sum(),
             Resource::Disk => self.written.values().sum::<u64>() + self.space.sum(),
@@ -61,9 +61,9 @@ fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
-/// Whether the pod may be evicted.
+/// Whether the pod may be evicted. One that is being deleted may, because it can be the cause of a shortage.
 pub fn is_evictable(pod: &Pod) -> bool {
-    priority(pod) < CRITICAL && !crate::pod_spec::is_over(pod) && pod.metadata.deletion_timestamp.is_none()
+    priority(pod) < CRITICAL && !crate::pod_spec::is_over(pod)
 }
 
 /// Returns the pod to evict first.
@@ -73,6 +73,18 @@ pub fn first<'c, 'p>(candidates: &'c [Candidate<'p>], resource: Resource) -> Opt
         (taken <= requested, priority(one.pod), Reverse(i128::from(taken) - i128::from(requested)))
     };
     candidates.iter().filter(|one| is_evictable(one.pod)).min_by_key(rank)
+}
+
+/// Returns the pod to evict first for inodes, which no pod can request. `in_layers` has those of the writable layers, by
+/// pod uid.
+pub fn first_for_inodes<'c, 'p>(
+    candidates: &'c [Candidate<'p>],
+    in_layers: &BTreeMap<String, u64>,
+) -> Option<&'c Candidate<'p>> {
+    candidates.iter().filter(|candidate| is_evictable(candidate.pod)).min_by_key(|candidate| {
+        let layers = candidate.pod.metadata.uid.as_ref().and_then(|uid| in_layers.get(uid)).copied().unwrap_or(0);
+        (priority(candidate.pod), Reverse(candidate.space.inodes.saturating_add(layers)))
+    })
 }
 
 /// Returns the eviction message for the pod's status.
@@ -98,6 +110,16 @@ pub fn reason(candidate: &Candidate<'_>, short: &Shortage) -> String {
         }
     }
     text
+}
+
+/// Returns a warning if disk space would still be short after evicting all candidates.
+pub fn unexplained_shortage(candidates: &[Candidate<'_>], short: &Shortage) -> Option<&'static str> {
+    let reclaimable = candidates.iter().map(|candidate| candidate.taken(Resource::Disk)).fold(0, u64::saturating_add);
+    let is_space = matches!(short.signal, Signal::Disk | Signal::ImageDisk);
+    (is_space && short.left.saturating_add(reclaimable) < short.least).then_some(
+        "The ephemeral storage of all evictable pods is less than the missing disk space. Check local and hostPath \
+         volumes, images and the machine's own files, and free space there or enlarge the disk.",
+    )
 }
 
 fn bytes(amount: u64) -> String {
@@ -151,7 +173,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::pressure_signals::Signal;
 
     fn pod(name: &str, priority: i32, resources: Value) -> Pod {
         let volumes = json!([{ "name": "tmp", "emptyDir": { "sizeLimit": "1Mi" } }]);
@@ -199,11 +220,24 @@ mod tests {
     }
 
     #[test]
+    fn disk_usage_outside_of_pods_is_reported() {
+        let pod = pod("a", 0, json!({}));
+        let candidates = [Candidate { space: Space { files: 10, ..Space::default() }, ..taking(&pod, 0) }];
+        let warns = |signal, left| {
+            unexplained_shortage(&candidates, &Shortage { signal, least: 100, left, grace: 1 }).is_some()
+        };
+
+        assert!(warns(Signal::Disk, 89));
+        assert!(!warns(Signal::Disk, 90));
+        assert!(!warns(Signal::Memory, 0));
+    }
+
+    #[test]
     fn a_pods_own_limits_are_kept() {
         let limited = pod("a", 0, json!({ "limits": { "ephemeral-storage": "4Mi" } }));
         let with = |volume: u64, written: u64, logs: u64| {
             let of = |name: &str, bytes| BTreeMap::from([(name.to_owned(), bytes)]);
-            let space = Space { volumes: of("tmp", volume), logs: of("c", logs) };
+            let space = Space { volumes: of("tmp", volume), logs: of("c", logs), ..Space::default() };
             excess(&Candidate { written: of("c", written), space, ..taking(&limited, 0) })
         };
         assert_eq!(with(1 << 20, 1 << 20, 1 << 20), None);
@@ -214,5 +248,29 @@ mod tests {
         let whole = "Pod ephemeral local storage usage exceeds the total limit of containers 4Mi. ";
         assert_eq!(with(0, 3 << 20, 2 << 20), Some(whole.to_owned()));
         assert!(is_limited(&limited));
+    }
+
+    #[test]
+    fn inode_shortage_evicts_the_pod_with_most_files() {
+        let mut large = pod("large", 0, json!({}));
+        large.metadata.uid = Some("u1".to_owned());
+        let many = pod("many", 0, json!({}));
+        let candidates = [
+            Candidate { space: Space { files: 1 << 30, inodes: 1, ..Space::default() }, ..taking(&large, 0) },
+            Candidate { space: Space { inodes: 1000, ..Space::default() }, ..taking(&many, 0) },
+        ];
+
+        let first = |in_layer| first_for_inodes(&candidates, &[("u1".to_owned(), in_layer)].into()).expect("a pod").pod;
+        assert_eq!([first(0), first(2000)], [&many, &large]);
+    }
+
+    #[test]
+    fn pod_in_its_grace_period_is_ranked_too() {
+        let idle = pod("idle", 0, json!({}));
+        let mut deleted = pod("deleted", 0, json!({}));
+        deleted.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time");
+
+        let candidates = [taking(&idle, 1), taking(&deleted, 1 << 30)];
+        assert_eq!(first(&candidates, Resource::Memory).expect("a pod").pod, &deleted);
     }
 }

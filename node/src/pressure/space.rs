@@ -3,17 +3,12 @@
 //! Invariant: the walk never follows a pod's symlinks out of its directories, even if the pod changes them meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
-use nix::fcntl::{AT_FDCWD, OFlag, openat};
-use nix::sys::stat::Mode;
+use rustix::fs::{Mode, OFlags, Stat, fstat, open};
 
-use crate::limits;
+use crate::tree;
 use crate::volumes::PodDirs;
 
 /// A pod's disk usage in bytes, without its containers' writable layers.
@@ -23,73 +18,80 @@ pub struct Space {
     pub volumes: BTreeMap<String, u64>,
     /// By the name of the container.
     pub logs: BTreeMap<String, u64>,
+    /// `/etc/hosts` and the termination messages, which containers can write too.
+    pub files: u64,
+    /// The inodes of all these.
+    pub inodes: u64,
 }
 
 impl Space {
     pub fn sum(&self) -> u64 {
-        self.volumes.values().chain(self.logs.values()).sum()
+        self.volumes.values().chain(self.logs.values()).sum::<u64>() + self.files
     }
 }
 
 /// Measures the pod's `emptyDir` volumes and logs. Blocks.
 pub fn of(pod: &Pod, dirs: &PodDirs, logs: &Path) -> Space {
+    let mut inodes = 0;
+    let mut taken = |root: &Path| {
+        let usage = measure(root);
+        inodes += usage.inodes;
+        usage.bytes
+    };
+
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let on_disk = volumes.filter(|volume| {
         volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
     });
     let volumes = on_disk.map(|volume| (volume.name.clone(), taken(&dirs.volume(&volume.name)))).collect();
     let names = crate::pod_spec::members::all(pod).map(|container| container.name.clone());
-    Space { volumes, logs: names.map(|name| (name.clone(), taken(&logs.join(name)))).collect() }
+    let logs = names.map(|name| (name.clone(), taken(&logs.join(name)))).collect();
+    let files = taken(&dirs.hosts()) + taken(&dirs.termination_files());
+    Space { volumes, logs, files, inodes }
 }
 
-/// Returns the bytes allocated to the files below `root`. Unreadable files count as 0.
-pub fn taken(root: &Path) -> u64 {
-    let Ok(directory) = open(AT_FDCWD, root) else { return 0 };
-    let Ok(found) = fs::metadata(fd_path(&directory)) else { return 0 };
-    let mut walk = Walk { device: found.dev(), shared: BTreeSet::new(), bytes: found.blocks() * 512 };
-    walk.enter(&directory, 0);
-    walk.bytes
-}
-
-fn open(parent: impl std::os::fd::AsFd, name: &Path) -> io::Result<OwnedFd> {
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    openat(parent, name, flags, Mode::empty()).map_err(io::Error::from)
-}
-
-fn fd_path(directory: &OwnedFd) -> String {
-    format!("/proc/self/fd/{}", directory.as_raw_fd())
-}
-
-struct Walk {
-    /// The device of the root. Other file systems mounted below it are skipped.
-    device: u64,
-    /// Inodes of hard-linked files that were already counted.
-    shared: BTreeSet<u64>,
+#[derive(Default)]
+struct TreeUsage {
     bytes: u64,
+    inodes: u64,
 }
 
-impl Walk {
-    fn enter(&mut self, directory: &OwnedFd, depth: usize) {
-        let Ok(entries) = fs::read_dir(fd_path(directory)) else { return };
-        for entry in entries.filter_map(Result::ok) {
-            let Ok(found) = entry.metadata() else { continue };
-            if found.dev() != self.device || (!found.is_dir() && found.nlink() > 1 && !self.shared.insert(found.ino()))
-            {
-                continue;
-            }
-            self.bytes = self.bytes.saturating_add(found.blocks().saturating_mul(512));
-            if found.is_dir()
-                && depth < limits::SPACE_DEPTH
-                && let Ok(below) = open(directory, Path::new(&entry.file_name()))
-            {
-                self.enter(&below, depth + 1);
-            }
-        }
+impl TreeUsage {
+    fn add(&mut self, stat: &Stat) {
+        self.bytes = self.bytes.saturating_add(stat.st_blocks.unsigned_abs().saturating_mul(512));
+        self.inodes += 1;
     }
+}
+
+/// Measures `root` and the files below it. Unreadable files do not count.
+fn measure(root: &Path) -> TreeUsage {
+    let mut usage = TreeUsage::default();
+    let Ok(file) = open(root, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) else { return usage };
+    let Ok(stat) = fstat(&file) else { return usage };
+    usage.add(&stat);
+    if !tree::is_directory(&stat) {
+        return usage;
+    }
+
+    let mut hard_links = BTreeSet::new();
+    let skipped = tree::walk(&file, &mut |entry| {
+        let has_one_name = tree::is_directory(entry.stat) || entry.stat.st_nlink <= 1;
+        if has_one_name || hard_links.insert(tree::file_id(entry.stat)) {
+            usage.add(entry.stat);
+        }
+        Ok(())
+    });
+    if let Some(error) = skipped.error {
+        tracing::warn!(%error, directory = %root.display(), "the disk usage of a pod is incomplete");
+    }
+    usage
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::io::Write;
+
     use super::*;
 
     #[test]
@@ -102,9 +104,23 @@ mod tests {
         fs::write(volume.join("deep/file"), vec![1; 1 << 20]).expect("write");
         fs::hard_link(volume.join("deep/file"), volume.join("again")).expect("link");
         std::os::unix::fs::symlink(&outside, volume.join("out")).expect("link");
+        let taken = |root: &Path| measure(root).bytes;
         let bytes = taken(&volume);
         assert!((1 << 20..2 << 20).contains(&bytes), "{bytes}");
         assert_eq!(taken(&volume.join("out")), 0, "a link is no directory");
         assert_eq!(taken(&volume.join("none")), 0);
+    }
+
+    #[test]
+    fn deeply_nested_files_and_the_hosts_file_count() {
+        let dir = tempfile::tempdir().expect("directory");
+        let dirs = PodDirs::new(dir.path(), "u1").expect("plain");
+        tree::tests::nest(&dirs.volume("v"), 200).write_all(&vec![1; 2 << 20]).expect("write");
+        fs::write(dirs.hosts(), vec![1; 2 << 20]).expect("write");
+
+        let pod = serde_json::json!({ "spec": { "containers": [], "volumes": [{ "name": "v", "emptyDir": {} }] } });
+        let space = of(&serde_json::from_value(pod).expect("pod"), &dirs, dir.path());
+        assert!(space.sum() >= 4 << 20, "{space:?}");
+        assert_eq!(space.inodes, 203);
     }
 }

@@ -13,6 +13,9 @@ pub mod model;
 
 pub(crate) mod connections;
 mod health;
+mod host;
+mod host_monitor;
+mod ports_in_use;
 pub mod ruleset;
 
 use std::collections::BTreeMap;
@@ -25,6 +28,7 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
+use pintle_dataplane::isolation::Isolation;
 use tokio::sync::watch;
 
 use crate::network::Alarm;
@@ -32,6 +36,8 @@ use crate::program::ProgramError;
 use crate::readiness::Readiness;
 use crate::{limits, nft};
 use health::Health;
+use host_monitor::HostMonitor;
+pub(crate) use host_monitor::HostViews;
 use model::{HealthCheck, Model};
 pub use pintle_dataplane::endpoints;
 pub use settings::{Settings, follow as follow_nodes};
@@ -42,7 +48,7 @@ pub async fn run(
     slices: SharedReflector<EndpointSlice>,
     settings: watch::Receiver<Settings>,
 ) {
-    run_reporting(services, slices, settings, Readiness::default()).await;
+    run_reporting(services, slices, settings, HostViews::none(), Readiness::default()).await;
 }
 
 /// As [`run`]; the node is NotReady while the rules cannot be loaded.
@@ -50,6 +56,7 @@ pub(crate) async fn run_reporting(
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     settings: watch::Receiver<Settings>,
+    host: HostViews,
     readiness: Readiness,
 ) {
     tokio::join!(pintle_dataplane::settled(&services), pintle_dataplane::settled(&slices));
@@ -58,8 +65,23 @@ pub(crate) async fn run_reporting(
         let health = watch::Sender::new(Health::default());
         let server = health::serve(family, health.subscribe());
         let alarm = Alarm::new(&readiness, family.choose("service proxy", "service proxy for IPv6"));
-        let proxy = Proxy { family, services, slices, settings, health, table: Table::Unknown, hashed_affinities: 0 };
-        futures::future::join(proxy.run(alarm), server)
+        let monitor = HostMonitor::new(host.clone());
+        let (in_use, listed) = watch::channel(None);
+        let node_name = settings.borrow().node_name.clone();
+        let publisher = ports_in_use::publish(host.client.clone(), host.nodes.clone(), node_name, family, listed);
+        let proxy = Proxy {
+            family,
+            monitor,
+            services,
+            slices,
+            settings,
+            health,
+            in_use,
+            isolation: Isolation::new("service-proxy"),
+            table: Table::Unknown,
+            hashed_affinities: 0,
+        };
+        futures::future::join3(proxy.run(alarm), server, publisher)
     };
     let cidr = settings.borrow().cluster_cidr.clone();
     let families =
@@ -78,10 +100,14 @@ enum Table {
 
 struct Proxy {
     family: Family,
+    monitor: HostMonitor,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     settings: watch::Receiver<Settings>,
     health: watch::Sender<Health>,
+    /// See [`ports_in_use`].
+    in_use: watch::Sender<Option<String>>,
+    isolation: Isolation,
     table: Table,
     /// See [`ruleset::hashed_affinities`].
     hashed_affinities: usize,
@@ -131,12 +157,19 @@ impl Proxy {
     async fn load(&mut self) -> Result<(), ProgramError> {
         let settings = self.settings.borrow_and_update().of(self.family);
         let (services, slices) = (self.services.list(), self.slices.list());
-        let checks = model::health_checks(&services, &slices, &settings.node_name);
+        let host = self.monitor.refresh(self.family, &settings.node_name, &services).await;
+        let (checks, (wanted, conflicts)) = self.isolation.build(|filter| {
+            let services = filter.admit(&services);
+            let slices = filter.admit(&slices);
+            let checks = model::health_checks(&services, &slices, &settings.node_name);
+            (checks, model::build_on(host, &services, &slices, &settings))
+        });
         if matches!(self.table, Table::Adopted) && !self.confirmed() {
             self.publish_health(checks);
             return Ok(());
         }
-        let wanted = model::build(&services, &slices, &settings);
+        self.in_use.send_replace(Some(ports_in_use::list(&conflicts)));
+        self.monitor.report(&conflicts);
         let text = match &self.table {
             Table::Loaded(before, loaded) if before.write_alike(&settings) => {
                 ruleset::difference(&settings, loaded, &wanted)

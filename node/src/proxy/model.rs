@@ -4,17 +4,21 @@
 //! address of the cluster itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
+use pintle_client::ingresses;
+use pintle_rules::gateways;
 
 pub use super::endpoints::{Back, Protocol};
 use super::endpoints::{Reachable, Slices, ready_here};
+use super::host::{Claim, Conflict, Host};
 use super::settings::Settings;
+use crate::options::SHARED_DNS_PORT;
 
 #[doc(hidden)]
 pub use crate::compat::model::*;
@@ -70,15 +74,29 @@ pub struct HealthCheck {
 /// Builds the model, skipping malformed parts of objects. The agent serves the cluster DNS address itself, unless an
 /// installed DNS server is ready.
 pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings: &Settings) -> Model {
+    build_on(&Host::default(), services, slices, settings).0
+}
+
+/// As [`build`], on a machine whose programs have ports of their own. Also returns the conflicts with those.
+pub(super) fn build_on(
+    host: &Host,
+    services: &[Arc<Service>],
+    slices: &[Arc<EndpointSlice>],
+    settings: &Settings,
+) -> (Model, Vec<Conflict>) {
     let slices = proxied(slices);
     let slices = Slices::of(&slices);
-    let taken = ReservedAddresses::of(services, &slices, settings);
+    let taken = ReservedAddresses::of(services, &slices, settings, host);
+    let mut conflicts = Vec::new();
     let mut model = Model::new();
     for service in in_order(services) {
+        #[cfg(test)]
+        assert_ne!(service.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
         let Some(spec) = &service.spec else { continue };
         let all = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
         if let Some(cluster_ip) = of_family(all, settings.family).next() {
-            add(service, spec, cluster_ip, slices.of_family(service, settings.family), &taken, settings, &mut model);
+            let slices = slices.of_family(service, settings.family);
+            conflicts.extend(add(service, spec, cluster_ip, slices, &taken, settings, &mut model));
         }
     }
     let dns = settings.dns_address.parse::<IpAddr>().ok();
@@ -90,7 +108,15 @@ pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings:
         route.inside = Some(route.backs.clone());
         !route.backs.is_empty()
     });
-    model
+
+    // A resolver that listens on all addresses has the DNS port, so queries go to the agent's second port.
+    for blocked in host.blocked_dns.iter().filter(|blocked| Family::of(blocked.ip()) == settings.family) {
+        let agent = Back { address: blocked.ip(), port: SHARED_DNS_PORT };
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            model.entry(Front::Address(blocked.ip(), protocol, blocked.port())).or_insert(route_to(agent, protocol));
+        }
+    }
+    (model, conflicts)
 }
 
 fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> impl Iterator<Item = IpAddr> {
@@ -156,10 +182,11 @@ struct ReservedAddresses<'a> {
     /// The endpoints of the API server.
     api: BTreeSet<IpAddr>,
     settings: &'a Settings,
+    host: &'a Host,
 }
 
 impl<'a> ReservedAddresses<'a> {
-    fn of(services: &[Arc<Service>], slices: &Slices<'_>, settings: &'a Settings) -> Self {
+    fn of(services: &[Arc<Service>], slices: &Slices<'_>, settings: &'a Settings, host: &'a Host) -> Self {
         let texts = [&settings.service_cidr, &settings.cluster_cidr, &settings.pod_cidr];
         let dns = settings.dns_address.parse::<IpAddr>().ok();
         let specs = services.iter().filter_map(|service| service.spec.as_ref());
@@ -170,6 +197,7 @@ impl<'a> ReservedAddresses<'a> {
             cluster_ips: cluster_ips.filter_map(|ip| ip.parse().ok()).chain(dns).collect(),
             api: api.flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.parse().ok()).collect(),
             settings,
+            host,
         }
     }
 
@@ -178,7 +206,16 @@ impl<'a> ReservedAddresses<'a> {
     }
 
     fn by_node(&self, address: &IpAddr) -> bool {
-        self.settings.node_ip.as_ref() == Some(address) || self.settings.nodes.contains(address)
+        self.by_this_node(address) || self.settings.nodes.contains(address)
+    }
+
+    fn by_this_node(&self, address: &IpAddr) -> bool {
+        self.settings.node_ip.as_ref() == Some(address) || self.host.node_addresses.contains(address)
+    }
+
+    fn is_on_server(&self) -> bool {
+        let mut servers = self.api.iter().chain(&self.settings.servers);
+        servers.any(|server| self.by_this_node(server) || self.host.local_addresses.contains(server))
     }
 
     fn by_server(&self, address: &IpAddr) -> bool {
@@ -192,6 +229,9 @@ impl<'a> ReservedAddresses<'a> {
 
     /// A load balancer controller chooses these, and some use node addresses, so those are allowed.
     fn bars_ingress(&self, address: &IpAddr) -> bool {
+        if self.by_this_node(address) {
+            return self.by_cluster(address) || (self.by_server(address) && !self.host.is_shared());
+        }
         self.by_cluster(address) || self.by_server(address)
     }
 }
@@ -204,7 +244,9 @@ fn add(
     taken: &ReservedAddresses<'_>,
     settings: &Settings,
     model: &mut Model,
-) {
+) -> Vec<Conflict> {
+    let is_of_agents = is_served_by_agents(service);
+    let mut conflicts = if is_of_agents { taken.host.ingress_conflicts(service) } else { Vec::new() };
     let affinity = affinity(spec);
     let external = of_family(spec.external_ips.iter().flatten(), settings.family);
     let external: Vec<IpAddr> = external.filter(|ip| !taken.bars_external_ip(ip)).collect();
@@ -215,7 +257,18 @@ fn add(
         let (Some(protocol), Ok(number)) = (Protocol::parse(port.protocol.as_deref()), u16::try_from(port.port)) else {
             continue;
         };
-        let found = Reachable::of(port, slices, &settings.node_name, &settings.zone);
+        let mut found = Reachable::of(port, slices, &settings.node_name, &settings.zone);
+        if is_of_agents {
+            let listens =
+                |back: &Back| !taken.host.ingress_errors.contains_key(&SocketAddr::new(back.address, back.port));
+            found.local.retain(listens);
+            found.cluster.retain(listens);
+        }
+        if is_of_agents && service.metadata.name.as_deref() == Some(ingresses::SERVICE) && !allowed.is_empty() {
+            restrict_agents(&found.local, &allowed, taken, model);
+        }
+        // On its way to another node's agent, a pod's connection would be masqueraded.
+        let for_pods = if is_of_agents && !found.local.is_empty() { &found.local } else { &found.cluster };
         let anywhere = !found.cluster.is_empty();
         let route = |local: bool| PortRoute {
             protocol,
@@ -228,21 +281,99 @@ fn add(
             serving: if protocol == Protocol::Udp { found.serving.clone() } else { Vec::new() },
         };
         let local = is_local(&spec.external_traffic_policy);
-        let outside = PortRoute { masquerade: !local, inside: local.then(|| found.cluster.clone()), ..route(local) };
+        let outside =
+            PortRoute { masquerade: !local, inside: (local || is_of_agents).then(|| for_pods.clone()), ..route(local) };
         let mut serve = |front, route| {
+            let is_on_host = match &front {
+                Front::Node(..) => true,
+                Front::Address(address, ..) if external.contains(address) => {
+                    taken.host.local_addresses.contains(address)
+                }
+                Front::Address(address, ..) => taken.by_this_node(address),
+            };
+            if is_on_host
+                && let Some(conflict) = taken.host.conflict(&Claim { service, slices, front }, taken.is_on_server())
+            {
+                let is_served = conflict.is_served;
+                conflicts.push(conflict);
+                if !is_served {
+                    return;
+                }
+            }
             model.entry(front).or_insert(route);
         };
         serve(Front::Address(cluster_ip, protocol, number), route(is_local(&spec.internal_traffic_policy)));
         for address in &external {
             serve(Front::Address(*address, protocol, number), outside.clone());
         }
-        for address in balancers.iter().filter(|address| !taken.by_node(address) || is_granted(service, port)) {
+        for address in balancers.iter().filter(|address| !taken.by_node(address) || is_granted(service, address, port))
+        {
+            if taken.host.leaves_to_peer(address, protocol, number) {
+                continue;
+            }
             let sources = with_own(&allowed, settings.node_ip, *address);
             serve(Front::Address(*address, protocol, number), PortRoute { sources, ..outside.clone() });
+        }
+        // A pod's connection would arrive at another node with this node's address, so it is translated here.
+        for address in of_family(self::balancers(service), settings.family) {
+            if is_granted(service, &address, port)
+                && taken.host.is_shared_by_peer(&address, taken.by_server(&address), protocol, number)
+            {
+                let peer = Back { address, port: number };
+                let mut route = pass_through(peer, protocol, &allowed, taken.host);
+                route.inside = Some(for_pods.clone());
+                route.affinity = affinity;
+                route.serving.extend(&outside.serving);
+                serve(Front::Address(address, protocol, number), route);
+            }
         }
         if let Some(node_port) = port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0) {
             serve(Front::Node(protocol, node_port), outside);
         }
+    }
+    conflicts
+}
+
+/// Whether it is the Service of the Ingresses or of a Gateway.
+fn is_served_by_agents(service: &Service) -> bool {
+    let metadata = &service.metadata;
+    let is_of_gateway = metadata.annotations.as_ref().is_some_and(|all| all.contains_key(gateways::GATE));
+    metadata.namespace.as_deref() == Some("kube-system")
+        && (is_of_gateway || metadata.name.as_deref() == Some(ingresses::SERVICE))
+}
+
+/// Applies source ranges to outside clients that connect directly to the ingress port, which a firewall must leave open.
+fn restrict_agents(agents: &[Back], allowed: &[IpNet], taken: &ReservedAddresses<'_>, model: &mut Model) {
+    let nodes = taken.settings.nodes.iter().filter(|node| Family::of(**node) == taken.settings.family);
+    let mut clients: Vec<IpNet> = nodes.map(|node| IpNet::from(*node)).collect();
+    clients.extend(taken.ranges.iter().chain(allowed));
+
+    for agent in agents {
+        let route = pass_through(*agent, Protocol::Tcp, &clients, taken.host);
+        model.insert(Front::Address(agent.address, Protocol::Tcp, agent.port), route);
+    }
+}
+
+/// A route that keeps the destination, and drops clients that are neither `allowed` nor this machine.
+fn pass_through(peer: Back, protocol: Protocol, allowed: &[IpNet], host: &Host) -> PortRoute {
+    if allowed.is_empty() {
+        return route_to(peer, protocol);
+    }
+    let own = host.local_addresses.iter().filter(|own| Family::of(**own) == Family::of(peer.address));
+    let sources: Vec<IpNet> = own.map(|own| IpNet::from(*own)).chain(allowed.iter().copied()).collect();
+    PortRoute { sources: IpNet::aggregate(&sources), ..route_to(peer, protocol) }
+}
+
+fn route_to(back: Back, protocol: Protocol) -> PortRoute {
+    PortRoute {
+        protocol,
+        backs: vec![back],
+        inside: None,
+        affinity: None,
+        masquerade: false,
+        drop_empty: false,
+        sources: Vec::new(),
+        serving: if protocol == Protocol::Udp { vec![back] } else { Vec::new() },
     }
 }
 
@@ -257,11 +388,12 @@ fn affinity(spec: &ServiceSpec) -> Option<u32> {
     })
 }
 
-/// Whether the status lists `port`, or lists no ports at all. Services share the nodes' addresses, so a port that was
-/// just added may belong to another one.
-fn is_granted(service: &Service, port: &ServicePort) -> bool {
+/// Whether the status lists `port` for `address`, or no ports at all. Services share the nodes' addresses, so a port
+/// that was just added may belong to another one.
+fn is_granted(service: &Service, address: &IpAddr, port: &ServicePort) -> bool {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let ingress = status.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
+    let ingress = ingress.filter(|ingress| ingress.ip.as_ref().is_some_and(|ip| ip.parse() == Ok(*address)));
     let mut granted = ingress.flat_map(|ingress| ingress.ports.iter().flatten()).peekable();
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     granted.peek().is_none() || granted.any(|one| one.port == port.port && one.protocol == protocol)

@@ -20,6 +20,7 @@ use ipnet::IpNet;
 use super::model::{Back, Front, Model, PortRoute};
 pub use super::settings::Settings;
 use crate::limits;
+use crate::network::tunnel;
 use crate::nft::{self, Content, Shape, Table, digest, ranges};
 
 /// The name of the table.
@@ -124,9 +125,11 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: 
         if !settings.cluster_cidr.is_empty() {
             rules.push(format!("{ip} saddr {} goto {name}", settings.cluster_cidr));
         }
-        // If the frontend's address is local, it is also the source of this node's own traffic to it.
-        rules.push(format!("fib saddr type local meta mark set meta mark or {MASQUERADE}"));
-        rules.push(format!("fib saddr type local goto {name}"));
+        if !keeps_destination(front, route) {
+            // If the frontend's address is local, it is also the source of this node's own traffic to it.
+            rules.push(format!("fib saddr type local meta mark set meta mark or {MASQUERADE}"));
+            rules.push(format!("fib saddr type local goto {name}"));
+        }
         content.chains.insert(name, spread(inside));
     }
     if route.masquerade {
@@ -150,6 +153,11 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: 
         content.clients.insert(set, seconds);
         content.chains.insert(name, rules);
     }
+}
+
+/// Whether the frontend is its own endpoint, as at another node's shared address. Only pods are then sent elsewhere.
+fn keeps_destination(front: &Front, route: &PortRoute) -> bool {
+    matches!(*front, Front::Address(address, _, port) if route.backs == [Back { address, port }])
 }
 
 /// Returns the rules that pick one of `backs`: by session affinity, or else round-robin. `ip` is `ip` or `ip6`.
@@ -260,6 +268,17 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
         leave.push(format!(
             "{ip} saddr {} {ip} daddr != {} fib daddr type != local masquerade",
             settings.pod_cidr, settings.cluster_cidr
+        ));
+        // A client chooses its source address for the route to the Service, not to the endpoint. Replies to that
+        // address would bypass the tunnel, or take another network than the request.
+        leave.push(format!(
+            "ct status dnat {ip} daddr {} {ip} daddr != {} fib saddr type local masquerade",
+            settings.cluster_cidr, settings.pod_cidr
+        ));
+        leave.push(format!(
+            "ct status dnat oifname {} {ip} saddr != {} masquerade",
+            tunnel::INTERFACE,
+            settings.cluster_cidr
         ));
     }
     chain("postrouting", "{ type nat hook postrouting priority srcnat ; }", &leave);

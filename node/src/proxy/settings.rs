@@ -75,7 +75,7 @@ pub async fn follow(nodes: SharedReflector<Node>, settings: watch::Sender<Settin
     }
 }
 
-fn addresses(node: &Node) -> Vec<IpAddr> {
+pub(super) fn addresses(node: &Node) -> Vec<IpAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     all.filter(|address| address.type_.ends_with("IP")).filter_map(|address| address.address.parse().ok()).collect()
 }

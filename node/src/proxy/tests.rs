@@ -49,6 +49,12 @@ impl World {
         self.group.spawn_until_stopped("proxy", task);
     }
 
+    fn start_on(&self, host: HostViews) {
+        let settings = self.settings.subscribe();
+        let task = run_reporting(self.services.clone(), self.slices.clone(), settings, host, Readiness::default());
+        self.group.spawn_until_stopped("proxy", task);
+    }
+
     async fn stop(self) {
         self.group.stop(DEADLINE).await.expect("stops");
     }
@@ -110,7 +116,7 @@ fn the_node_is_not_ready_while_the_kernel_refuses_the_rules() {
         world.slices.replace(Vec::new());
         let owner = occupy("ip pintle").await;
         let (services, slices) = (world.services.clone(), world.slices.clone());
-        let proxy = run_reporting(services, slices, world.settings.subscribe(), readiness.clone());
+        let proxy = run_reporting(services, slices, world.settings.subscribe(), HostViews::none(), readiness.clone());
         world.group.spawn_until_stopped("proxy", proxy);
         eventually(async || !readiness.problems().is_empty()).await;
         let problem = readiness.problems().remove(0);
@@ -333,6 +339,96 @@ fn check_local_policy(other_ports: usize) {
         world.services.replace(vec![other.clone(), balanced(json!(["203.0.113.0/24", "10.244.0.0/16"]))]);
         until("not from there", OUTSIDE, "nothing").await;
         assert_eq!(clients.ask(POD).await, "here");
+        world.stop().await;
+    });
+}
+
+#[test]
+fn a_service_that_causes_a_panic_is_named_and_leaves_the_others() {
+    alone(|| async {
+        let mut broken = service(60);
+        broken.metadata.name = Some("broken".to_owned());
+        broken.metadata.generate_name = Some("panic".to_owned());
+        let world = World::new();
+        world.services.replace(vec![broken, service(60)]);
+        world.slices.replace(vec![slice(&["10.244.7.2"])]);
+        world.start();
+
+        until_listed("loaded", |text| text.contains("dnat to 10.244.7.2:53")).await;
+        assert!(pintle_client::failures::current().contains(&"Service ns/broken (service-proxy)".to_owned()));
+        world.stop().await;
+    });
+}
+
+#[test]
+fn at_another_nodes_shared_address_only_pods_are_translated_and_keep_their_address() {
+    let peer = json!({ "metadata": { "name": "peer", "labels": { "pintle.io/shared-address": "true" } },
+        "status": { "addresses": [{ "type": "InternalIP", "address": "198.51.100.1" }] } });
+    let service = json!({ "metadata": { "name": "web", "namespace": "ns" },
+        "spec": { "clusterIP": "10.96.0.5", "type": "LoadBalancer", "ports": [{ "port": 80 }] },
+        "status": { "loadBalancer": { "ingress": [{ "ip": "198.51.100.1" }] } } });
+    alone(|| async {
+        let clients = Clients::new().await;
+        let world = World::new();
+        for (name, address, port) in [("peer", "198.51.100.1", 80), ("endpoint", "10.244.8.2", 53)] {
+            ip(&format!("address add {address}/32 dev lo"), "").await;
+            let listener = tokio::net::TcpListener::bind((address, port)).await.expect("bind");
+            world.group.spawn_until_stopped("server", async move {
+                while let Ok((mut stream, client)) = listener.accept().await {
+                    let response = format!("{name} sees {}", client.ip());
+                    let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, response.as_bytes()).await;
+                }
+            });
+        }
+
+        let mut endpoints = slice(&["10.244.8.2"]);
+        endpoints.ports.as_mut().expect("ports")[0].protocol = None;
+        world.slices.replace(vec![endpoints]);
+        world.services.replace(vec![serde_json::from_value(service).expect("service")]);
+        let host = HostViews::none();
+        host.nodes.replace(vec![serde_json::from_value(peer).expect("node")]);
+        world.start_on(host);
+
+        eventually(async || clients.ask("10.244.7.9").await == "endpoint sees 10.244.7.9").await;
+        eventually(async || connect("192.0.2.1").await == "peer sees 192.0.2.1").await;
+        assert!(!nft("list ruleset").await.contains("set meta mark |"), "nothing is marked for masquerading");
+        world.stop().await;
+    });
+}
+
+#[test]
+fn cluster_dns_works_beside_a_resolver_on_all_addresses() {
+    use pintle_dataplane::dns;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+    const QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x02ns\x03svc\x05local\0\0\x01\0\x01";
+    alone(|| async {
+        sh("ip link set lo up; ip address add 10.96.0.10/32 dev lo").await;
+        let _resolver_udp = UdpSocket::bind("0.0.0.0:53").await.expect("bind");
+        let _resolver_tcp = TcpListener::bind("0.0.0.0:53").await.expect("bind");
+        let world = World::new();
+        world.services.replace(vec![service(60)]);
+        world.slices.replace(Vec::new());
+
+        let address = std::net::Ipv4Addr::new(10, 96, 0, 10);
+        let settings = dns::Settings { address, port: 53, domain: "local".into(), upstreams: vec![], stubs: vec![] };
+        let server =
+            dns::Handle::start(&settings, address.into(), world.services.clone(), world.slices.clone(), &world.group);
+        server.add_second_port((address, crate::options::SHARED_DNS_PORT).into(), &world.group);
+        world.start_on(HostViews { dns_errors: server.socket_errors(), ..HostViews::none() });
+        until_listed("redirected", |text| text.contains("10.96.0.10 . udp . 53")).await;
+
+        let socket = UdpSocket::bind((address, 0)).await.expect("bind");
+        socket.connect((address, 53)).await.expect("connect");
+        socket.send(QUERY).await.expect("send");
+        let mut response = Vec::with_capacity(512);
+        socket.recv_buf(&mut response).await.expect("response");
+        assert!(response.ends_with(&[10, 96, 0, 5]), "{response:?}");
+
+        let mut stream = TcpStream::connect((address, 53)).await.expect("connect");
+        stream.write_all(&[&[0, QUERY.len() as u8], QUERY].concat()).await.expect("send");
+        assert_eq!(usize::from(stream.read_u16().await.expect("length")), response.len());
         world.stop().await;
     });
 }

@@ -105,6 +105,11 @@ fn error_of(call: &'static str, status: &tonic::Status) -> RuntimeError {
     }
 }
 
+/// Whether the runtime has ended a command at its timeout. The word alone may be the name of a missing program.
+fn is_exec_timeout(message: &str) -> bool {
+    message.contains("deadline exceeded") || (message.contains("timeout") && message.contains("exceeded"))
+}
+
 /// True for runtimes that mount images: containerd since 2.1, CRI-O since 1.31.
 fn mounts_images(name: &str, version: &str) -> bool {
     let mut numbers = version.trim_start_matches('v').split(['.', '-', '~', '+']).map(|part| part.parse::<u32>().ok());
@@ -315,7 +320,7 @@ impl Runtime for CriRuntime {
         // The runtime enforces the timeout itself; ours only guards against a runtime that hangs.
         let guard = limit.saturating_add(limits::RUNTIME_CALL);
         let response = match call("ExecSync", guard, client.exec_sync(request)).await {
-            Err(RuntimeError::Refused { message, .. }) if message.contains("timeout") => {
+            Err(RuntimeError::Refused { message, .. }) if is_exec_timeout(&message) => {
                 return Err(RuntimeError::Deadline { call: "ExecSync", limit });
             }
             other => other?,

@@ -26,8 +26,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{api, forward};
 use crate::machine::lease::Pace;
-use crate::pods::Context;
 use crate::pods::observed::{ObservedContainer, ObservedSandbox};
+use crate::pods::{Context, config};
 use crate::runtime::{Interactive, Wanted, channel, failure};
 use crate::{container_logs, limits};
 
@@ -93,7 +93,7 @@ impl Sessions {
         let (out, messages) = mpsc::channel(limits::STREAM_FRAMES);
         let hello = Hello {
             node_name: self.context.node_name.clone(),
-            agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+            agent_version: pintle_base::build::version().to_owned(),
             tells_life: true,
         };
         let hello = AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
@@ -289,6 +289,18 @@ impl Sessions {
         let name = Self::container_name(pod, requested)?;
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
         let instances = self.instances(pod, &name).await?;
+        if instances.is_empty() && crate::pod_spec::is_over(pod) {
+            let directory = config::log_directory(&self.context.facts, pod);
+            if let Some(log) = reported_log(pod, &name, request.previous).map(|log| directory.join(log))
+                && tokio::fs::try_exists(&log).await.unwrap_or(false)
+            {
+                return Ok((log, watch::channel(false).1));
+            }
+            if !request.previous {
+                let text = format!("container \"{name}\" in pod \"{pod_name}\" is terminated");
+                return Err(Refusal(400, "BadRequest", text));
+            }
+        }
         let Some(chosen) = meant(pod, &name, &instances, request.previous) else {
             let text = if request.previous {
                 format!("previous terminated container \"{name}\" in pod \"{pod_name}\" not found")
@@ -535,6 +547,15 @@ fn meant<'a>(
         .iter()
         .find(|instance| Some(instance.id.as_str()) == last)
         .or_else(|| earlier.iter().find(|instance| instance.exited()))
+}
+
+/// Returns the name of a container's log by the pod's status. The logs of a terminated pod outlive its containers.
+fn reported_log(pod: &Pod, name: &str, previous: bool) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    let lists = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
+    let reported = lists.into_iter().flatten().flatten().find(|status| status.name == name)?;
+    let attempt = u32::try_from(reported.restart_count).ok()?.checked_sub(u32::from(previous))?;
+    Some(config::log_name(name, attempt))
 }
 
 /// Reads the server's side of a stream to its end.

@@ -12,6 +12,7 @@ use std::path::{Component, Path};
 use pintle_base::rng;
 
 use super::payload::{File, Payload};
+use crate::tree;
 
 const DATA: &str = "..data";
 const DATA_NEXT: &str = "..data_tmp";
@@ -27,7 +28,7 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
     }
     let generation = format!("..{:016x}", rng::u64());
     let dir = target.join(&generation);
-    fill(&dir, payload, group).inspect_err(|_| fs::remove_dir_all(&dir).unwrap_or_default())?;
+    fill(&dir, payload, group).inspect_err(|_| tree::remove(&dir).unwrap_or_default())?;
     match fs::remove_file(target.join(DATA_NEXT)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => (),
@@ -36,7 +37,7 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
     fs::rename(target.join(DATA_NEXT), target.join(DATA))?;
     link_names(target, payload)?;
     if let Some(old) = current {
-        fs::remove_dir_all(target.join(old))?;
+        tree::remove(&target.join(old))?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::{copy, local};
-use crate::limits;
+use crate::{limits, tree};
 
 /// A request for the result of a clone: its path, or the error.
 type Poll = mpsc::Sender<io::Result<PathBuf>>;
@@ -56,10 +56,10 @@ impl Clones {
     fn run(&self, name: &str, source: &Path, partial: &Path, path: PathBuf) {
         let is_wanted =
             || self.0.lock().get(name).is_some_and(|clone| clone.polled.elapsed() < limits::CLONE_ABANDONED);
-        let copied = remove(partial).and_then(|()| copy::tree(source, partial, &is_wanted));
+        let copied = tree::remove(partial).and_then(|()| copy::tree(source, partial, &is_wanted));
         let copied = copied.and_then(|()| source.metadata().map(drop)); // a source that was deleted meanwhile lacks files
         let discard = || {
-            if let Err(error) = remove(partial) {
+            if let Err(error) = tree::remove(partial) {
                 tracing::warn!(%error, volume = name, "an incomplete clone stays until the agent restarts");
             }
         };
@@ -87,13 +87,6 @@ fn publish(partial: &Path, path: PathBuf) -> io::Result<PathBuf> {
     // The directory must be durable, because the response leads to binding a PVC.
     File::open(path.parent().unwrap_or(&path))?.sync_all()?;
     Ok(path)
-}
-
-fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 #[cfg(test)]

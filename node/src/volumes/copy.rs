@@ -1,12 +1,13 @@
 //! Copies a directory tree, with owners, modes, times, extended attributes, hard links and holes.
 //!
-//! Invariant: no symlink is followed. A running pod can replace any entry of the source at any time, so each is opened
-//! relative to its directory, and judged by the descriptor.
+//! Invariant: no symlink is followed, and no mount is entered. A running pod can replace any entry of the source at any
+//! time, so each is opened relative to its directory, and judged by the descriptor.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::io::{self, Read, Seek};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +17,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use crate::limits;
+use crate::tree::open_entry;
 
 /// The kernel's limit for an extended attribute, and for the list of their names.
 const XATTR_BYTES: usize = 64 << 10;
@@ -59,8 +61,12 @@ impl Copier<'_> {
 
     fn entry(&mut self, parent: &File, name: &CStr, target: &Path, depth: usize) -> io::Result<()> {
         // Opening a device or a FIFO has effects, which `O_PATH` has not.
-        let handle = fs::openat(parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-        let stat = fs::fstat(&handle)?;
+        let (handle, stat) = match open_entry(parent.as_fd(), name) {
+            Err(Errno::XDEV) => {
+                return Err(io::Error::other(format!("{name:?} in the source is a mount point; unmount it")));
+            }
+            opened => opened?,
+        };
         let open = || File::open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&handle)));
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => return self.directory(&open()?, target, depth + 1),

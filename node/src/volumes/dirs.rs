@@ -8,17 +8,22 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nix::errno::Errno;
-use nix::mount::{MntFlags, umount2};
-
+use super::mount_table::MountTable;
+use super::unmount::unmount_below;
 use crate::plugins::KubeletPaths;
+use crate::tree;
+
+/// The entry of a pod's `volumes` directory in which CSI drivers mount.
+const CSI_VOLUMES: &str = "kubernetes.io~csi";
 
 /// Directories of one pod below the agent's data directory.
 #[derive(Clone, Debug)]
 pub struct PodDirs {
     root: PathBuf,
     paths: KubeletPaths,
+    lock: Arc<Mutex<()>>,
 }
 
 impl PodDirs {
@@ -26,7 +31,11 @@ impl PodDirs {
     pub fn new(data_dir: &Path, uid: &str) -> Option<Self> {
         let plain =
             !uid.is_empty() && uid.len() <= 128 && uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        plain.then(|| Self { root: data_dir.join("pods").join(uid), paths: KubeletPaths::new(data_dir) })
+        plain.then(|| Self {
+            root: data_dir.join("pods").join(uid),
+            paths: KubeletPaths::new(data_dir),
+            lock: Arc::default(),
+        })
     }
 
     /// The directories of all pods below `data_dir`.
@@ -42,8 +51,12 @@ impl PodDirs {
     pub fn remove_unclaimed(data_dir: &Path, claimed: &BTreeSet<String>) -> io::Result<usize> {
         let mut unclaimed = Self::all(data_dir)?;
         unclaimed.retain(|dirs| !claimed.contains(&dirs.uid()));
-        unclaimed.iter().try_for_each(Self::remove)?;
-        Ok(unclaimed.len())
+
+        let mut result = Ok(());
+        for dirs in &unclaimed {
+            result = result.and(dirs.remove());
+        }
+        result.map(|()| unclaimed.len())
     }
 
     pub fn root(&self) -> &Path {
@@ -75,7 +88,25 @@ impl PodDirs {
     }
 
     pub fn termination(&self, container: &str, attempt: u32) -> PathBuf {
-        self.root.join("containers").join(container).join(attempt.to_string())
+        self.termination_files().join(container).join(attempt.to_string())
+    }
+
+    pub(crate) fn termination_files(&self) -> PathBuf {
+        self.root.join("containers")
+    }
+
+    /// Serializes the writing and the removal of volumes, among the clones of this value. Blocks.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ()> {
+        self.lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a PVC or CSI volume may get the pod's SELinux label. The pod's spec does not show that.
+    pub(crate) fn allow_relabel(&self, volume: &str) -> io::Result<()> {
+        fs::create_dir_all(self.relabel_marker(volume))
+    }
+
+    pub(super) fn relabel_marker(&self, volume: &str) -> PathBuf {
+        self.root.join("relabel").join(volume)
     }
 
     /// Unmounts the pod's subPath bind mounts.
@@ -96,60 +127,30 @@ impl PodDirs {
 
     /// Unmounts and removes everything of the pod. What is still busy is tried again at the next start of the agent.
     pub fn remove(&self) -> io::Result<()> {
+        let _lock = self.lock();
         unmount_below(&self.root)?;
-        self.remove_mount_points()?;
-        match fs::remove_dir_all(&self.root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
+        tree::remove(&self.root)
+    }
+
+    /// Unmounts and removes the volumes of a terminated pod, except those of CSI drivers. Tries all, and returns the
+    /// first error.
+    pub(crate) fn remove_volumes(&self) -> io::Result<()> {
+        let _lock = self.lock();
+        let entries = match fs::read_dir(self.root.join("volumes")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            other => other?.collect::<io::Result<Vec<_>>>()?,
+        };
+        let mut paths = vec![self.subpaths(), self.hosts()];
+        paths.extend(entries.iter().filter(|entry| entry.file_name() != CSI_VOLUMES).map(fs::DirEntry::path));
+
+        // Disk space is freed first, because an unmount can hang. This pass fails on mounts.
+        paths.retain(|path| tree::remove(path).is_err());
+
+        let mut result = Ok(());
+        for path in paths {
+            result = result.and(unmount_below(&path).and_then(|()| tree::remove(&path)));
         }
-    }
-
-    /// A slow NFS mount can complete after the unmounting; a recursive removal would then delete the server's files.
-    /// Removing an empty directory is atomic: either it fails on that mount, or the mount fails.
-    fn remove_mount_points(&self) -> io::Result<()> {
-        for volume in fs::read_dir(self.root.join("volumes")).into_iter().flatten().flatten() {
-            match fs::remove_dir(volume.path()) {
-                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return Err(error),
-                _ => (),
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Unmounts everything below an agent's directory, and deletes nothing. A disk at `directory` itself stays mounted.
-pub(crate) fn unmount_all(directory: &Path) -> io::Result<()> {
-    let root = match fs::canonicalize(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other?,
-    };
-    let below = || mounts_below(&root).map(|targets| targets.into_iter().filter(|target| *target != root));
-    below()?.try_for_each(|target| unmount(&target))?;
-    if let Some(target) = below()?.next() {
-        return Err(io::Error::other(format!("{} is still mounted", target.display())));
-    }
-    if super::shared::is_bound_to_itself(&fs::read_to_string("/proc/self/mountinfo")?, &root) {
-        super::unshare(&root)?;
-    }
-    Ok(())
-}
-
-/// Unmounts everything below `root`.
-///
-/// # Errors
-/// Also if something stays mounted: that data may belong to somebody else, and must not be removed with the directory.
-fn unmount_below(root: &Path) -> io::Result<()> {
-    // The kernel's table has no symbolic links in its paths.
-    let root = match fs::canonicalize(root) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other?,
-    };
-    for target in mounts_below(&root)? {
-        unmount(&target)?;
-    }
-    match mounts_below(&root)?.first() {
-        None => Ok(()),
-        Some(target) => Err(io::Error::other(format!("{} is still mounted", target.display()))),
+        result
     }
 }
 
@@ -174,30 +175,19 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Mount points at and below `root`, the deepest first.
-pub(super) fn mounts_below(root: &Path) -> io::Result<Vec<PathBuf>> {
-    let table = fs::read_to_string("/proc/self/mountinfo")?;
-    let mut targets: Vec<PathBuf> = table
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .map(|path| PathBuf::from(path.replace("\\040", " ")))
-        .filter(|path| path.starts_with(root))
-        .collect();
-    targets.sort_by_key(|path| std::cmp::Reverse(path.components().count()));
-    Ok(targets)
+/// Whether the file system that `path` is on stores SELinux labels.
+pub(crate) fn has_selinux_labels(path: &Path) -> io::Result<bool> {
+    let path = match fs::canonicalize(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        other => other?,
+    };
+    Ok(MountTable::read()?.containing(&path).is_some_and(|mount| mount.has_selinux_labels))
 }
 
-/// Unmounts `target`; lazily if it is busy.
-fn unmount(target: &Path) -> io::Result<()> {
-    let result = match umount2(target, MntFlags::empty()) {
-        Err(Errno::EBUSY) => umount2(target, MntFlags::MNT_DETACH),
-        other => other,
-    };
-    match result {
-        // Gone since the table was read.
-        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+/// Mount points at and below `root`.
+pub(super) fn mounts_below(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let table = MountTable::read()?;
+    Ok(table.iter().filter(|mount| mount.point.starts_with(root)).map(|mount| mount.point.clone()).collect())
 }
 
 /// Makes `path` a symlink to `to`, replacing any other link there.
@@ -218,8 +208,6 @@ pub fn link_volume(path: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use nix::mount::MsFlags;
-
     use super::*;
 
     #[test]
@@ -232,19 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_that_completes_late_stops_the_removal() {
-        let dir = tempfile::tempdir().expect("directory");
+    fn deeply_nested_volume_is_removed() {
+        // In memory, because a disk can take a minute for this.
+        let dir = tempfile::tempdir_in("/dev/shm").expect("directory");
         let dirs = PodDirs::new(dir.path(), "u1").expect("plain");
-        let target = dirs.volume("nfs");
-        fs::create_dir_all(&target).expect("mkdir");
-        if let Err(error) = nix::mount::mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>) {
-            return pintle_base::testing::skip(format_args!("mounting is refused: {error}"));
-        }
-        let refused = dirs.remove_mount_points();
-        unmount_all(dir.path()).expect("unmounted");
-        assert!(refused.is_err() && target.exists());
-        dirs.remove_mount_points().expect("removed");
-        assert!(!target.exists());
+        tree::tests::nest(&dirs.volume("v"), 20_000);
+
+        dirs.remove().expect("removed");
+        assert!(!dirs.root().exists());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 
 use super::PodDirs;
+use crate::tree;
 
 /// Held from checking the other pods until the file is written.
 static TURN: Mutex<()> = Mutex::new(());
@@ -45,10 +46,7 @@ pub fn take(dirs: &PodDirs, volume: &PersistentVolume) -> Result<(), String> {
 /// # Errors
 /// Any I/O error.
 pub fn release(dirs: &PodDirs) -> io::Result<()> {
-    match fs::remove_dir_all(held_by(dirs.root())) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    tree::remove(&held_by(dirs.root()))
 }
 
 #[cfg(test)]

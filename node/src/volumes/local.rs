@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::tree;
+
 /// Name prefix of directories that are being deleted. No volume name starts with it.
 const REMOVED: &str = ".removed-";
 /// Name prefix of clones that are being copied.
@@ -86,11 +88,7 @@ pub fn sweep(data_dir: &Path) -> io::Result<()> {
     for entry in entries {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(REMOVED) {
-            let removed = fs::remove_dir_all(entry.path());
-            // Another sweep may be running.
-            result = result.and(
-                removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }),
-            );
+            result = result.and(tree::remove(&entry.path()));
         }
     }
     result

@@ -15,7 +15,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use super::Stage;
-use crate::limits;
+use crate::{limits, tree};
 
 /// Ensures that a missing mount permission is logged once, not for every volume.
 static REFUSAL_LOGGED: Once = Once::new();
@@ -44,7 +44,7 @@ pub fn ensure(target: &Path, stage: Stage) -> io::Result<()> {
         if stage == Stage::Refresh {
             return Ok(());
         }
-        fs::remove_dir_all(target)?;
+        tree::remove(target)?;
         fs::create_dir(target)?;
     }
     match mount_memory(target) {

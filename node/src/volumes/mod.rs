@@ -4,20 +4,25 @@
 //! [`dirs`] has a pod's directories. [`payload`] computes the files of a projected volume, [`memory`] keeps secrets on
 //! a tmpfs, and [`atomic`] updates the files atomically. [`subpath`] opens subPaths safely. [`mounted`] mounts
 //! PersistentVolumes and NFS; [`local`] manages the directories of local volumes, which outlive their pods.
+//! [`unmount`] removes mounts without affecting those of the machine.
 
 mod atomic;
 pub(crate) mod clones;
 mod copy;
 mod dirs;
 pub mod exclusive;
+#[cfg(test)]
+mod host_tests;
 mod huge_pages;
 pub mod local;
 mod memory;
+mod mount_table;
 pub mod mounted;
 pub mod ownership;
 pub mod payload;
 mod shared;
 mod subpath;
+mod unmount;
 pub mod uses;
 
 use std::collections::BTreeMap;
@@ -35,10 +40,13 @@ use pintle_proto::cri_v1::{Device, MountPropagation};
 
 use crate::pod_spec::env;
 
-pub(crate) use dirs::unmount_all;
+pub(crate) use dirs::has_selinux_labels;
 pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};
 pub use payload::{Payload, PayloadError};
 pub use shared::{share, unshare};
+pub(crate) use unmount::unmount_all;
+#[doc(hidden)]
+pub use unmount::unmount_below;
 
 #[doc(hidden)]
 pub use crate::compat::volumes::*;
@@ -252,9 +260,7 @@ pub fn mounts(
             Some(source) => dirs.on_host(&source.path),
             None => dirs.found(&volume.name),
         };
-        let expression = mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
-        let expanded = expression.map(|text| env::expand_text(text, environment));
-        let sub_path = expanded.or_else(|| mount.sub_path.clone()).filter(|path| !path.is_empty());
+        let sub_path = sub_path(container, mount, environment)?;
         let propagation = match mount.mount_propagation.as_deref() {
             Some("HostToContainer") => MountPropagation::PropagationHostToContainer,
             Some("Bidirectional") => MountPropagation::PropagationBidirectional,
@@ -271,29 +277,55 @@ pub fn mounts(
             });
             continue;
         }
-        let host_path = match sub_path {
-            None => source,
-            Some(path) => {
-                let target = dirs.subpath(&container.name, index);
-                subpath::bind(&source, &path, &target).map_err(|source| VolumeError::SubPath {
-                    container: container.name.clone(),
-                    path,
-                    source,
-                })?;
-                target
-            }
-        };
+        let host_path =
+            match sub_path {
+                None => source,
+                Some(path) => {
+                    let target = dirs.subpath(&container.name, index);
+                    let is_bidirectional = propagation == MountPropagation::PropagationBidirectional as i32;
+                    subpath::bind(&source, &path, &target, is_bidirectional)
+                        .map_err(|source| VolumeError::SubPath { container: container.name.clone(), path, source })?;
+                    target
+                }
+            };
         mounts.push(ReadyMount {
             container_path: absolute(&mount.mount_path),
             host_path,
             read_only: mount.read_only == Some(true) || is_read_only(volume),
             recursive_read_only: recursive(mount, by_runtime.recursive_read_only)?,
             propagation,
-            relabel: volume.host_path.is_none(),
+            relabel: may_relabel(dirs, volume),
             ..ReadyMount::default()
         });
     }
     Ok(mounts)
+}
+
+/// Returns the mount's `subPath`, or its expanded `subPathExpr`.
+fn sub_path(
+    container: &Container,
+    mount: &VolumeMount,
+    environment: &env::Variables,
+) -> Result<Option<String>, VolumeError> {
+    let path = match mount.sub_path_expr.as_deref() {
+        None | Some("") => mount.sub_path.clone().unwrap_or_default(),
+        Some(expression) => env::expand_required(expression, environment)
+            .map_err(io::Error::other)
+            .map_err(failed(&mount.name, "expand subPathExpr"))?,
+    };
+    if path.is_empty() {
+        return Ok(None);
+    }
+
+    match subpath::check_relative(Path::new(&path)) {
+        Ok(()) => Ok(Some(path)),
+        Err(source) => Err(VolumeError::SubPath { container: container.name.clone(), path, source }),
+    }
+}
+
+/// Whether the volume's files may get the pod's SELinux label, which takes them away from their other users.
+fn may_relabel(dirs: &PodDirs, volume: &Volume) -> bool {
+    volume.empty_dir.is_some() || is_projected(volume) || dirs.relabel_marker(&volume.name).exists()
 }
 
 /// Whether every mount of the volume is read-only, whatever the container requests.
@@ -477,5 +509,32 @@ mod tests {
                 ["/dev/null", "/dev/data", permissions]
             );
         }
+    }
+
+    #[test]
+    fn only_the_pods_own_inline_volumes_are_relabelled() {
+        for (volume, want) in [
+            (json!({ "emptyDir": {} }), true),
+            (json!({ "secret": { "secretName": "s" } }), true),
+            (json!({ "hostPath": { "path": "/srv" } }), false),
+            (json!({ "nfs": { "server": "files", "path": "/srv" } }), false),
+            (json!({ "image": { "reference": "x:1" } }), false),
+        ] {
+            assert_eq!(mount_of(volume.clone(), json!({})).relabel, want, "{volume}");
+        }
+    }
+
+    #[test]
+    fn sub_path_expr_needs_a_value_for_each_variable() {
+        let environment = vec![("POD".into(), "web-0".into()), ("EMPTY".into(), "".into()), ("UP".into(), "..".into())];
+        let expand = |expression: &str| {
+            let mount = VolumeMount { sub_path_expr: Some(expression.to_owned()), ..VolumeMount::default() };
+            sub_path(&Container::default(), &mount, &environment)
+                .map_err(|error| pintle_base::error::Chain(&error).to_string())
+        };
+
+        assert_eq!(expand("$(POD)/$$(ESCAPED)"), Ok(Some("web-0/$(ESCAPED)".to_owned())));
+        assert!(expand("$(TYPO)/$(EMPTY)").expect_err("no values").ends_with("missing value for EMPTY, TYPO"));
+        assert!(expand("$(UP)/x").expect_err("outside").contains("not inside the volume"));
     }
 }

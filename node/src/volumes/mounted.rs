@@ -2,31 +2,45 @@
 //!
 //! Invariants: existing mounts stay, so each step is idempotent; an unresponsive NFS server blocks only its own pod.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::Ipv6Addr;
-use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::{NFSVolumeSource, PersistentVolume, Pod};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
+use parking_lot::Mutex;
 
-use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, ownership};
+use super::mount_table::MountTable;
+use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, ownership, unmount, uses};
 use crate::{limits, program};
 
 /// Mounts the PersistentVolume `volume` as the pod's volume `name`. Blocks.
 pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume) -> Result<(), VolumeError> {
+    mount_claimed(dirs, pod, name, volume).map(drop)
+}
+
+/// Like [`claimed`]. Returns a warning if another pod's use of the volume keeps it from getting this pod's `fsGroup`.
+pub(crate) fn mount_claimed(
+    dirs: &PodDirs,
+    pod: &Pod,
+    name: &str,
+    volume: &PersistentVolume,
+) -> Result<Option<String>, VolumeError> {
     let target = dirs.volume(name);
     let unsupported = || VolumeError::Unsupported { volume: name.to_owned() };
     let spec = volume.spec.as_ref().ok_or_else(unsupported)?;
     if spec.volume_mode.as_deref() == Some("Block") {
         let source = spec.local.as_ref().ok_or_else(unsupported)?;
-        return device(name, &dirs.on_host(&source.path), &target);
+        return device(name, &dirs.on_host(&source.path), &target).map(|()| None);
     }
     let options = spec.mount_options.as_deref().unwrap_or_default();
     if let Some(source) = &spec.nfs {
-        return nfs(name, source, options, &target);
+        return nfs(name, source, options, &target).map(|()| None);
     }
     let (path, is_local) = match (&spec.local, &spec.host_path) {
         (Some(source), _) => {
@@ -43,21 +57,83 @@ pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume)
         }
         (None, None) => return Err(unsupported()),
     };
-    if is_mount_point(&target).map_err(failed(name, "inspect directory"))? {
-        // An earlier attempt may have ended between the two steps.
-        return apply_options(name, &target, options);
+
+    // As in the kubelet, the files of a hostPath or read-only volume keep their owners and labels.
+    let is_managed = is_local && !is_read_only(pod, name, options);
+    if is_managed {
+        dirs.allow_relabel(name).map_err(failed(name, "make directory"))?;
     }
-    // Before the mount, because the mount marks the setup as complete.
-    if let Some(group) = super::group_of(pod).filter(|_| is_local) {
-        let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-        let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
-        let given = ownership::give(&path, group, policy == Some("OnRootMismatch"));
-        given.map_err(failed(name, "apply fsGroup"))?;
+
+    let mut warning = None;
+    if !is_mount_point(&target).map_err(failed(name, "inspect directory"))? {
+        let path = fs::canonicalize(&path).map_err(failed(name, format!("resolve {}", path.display())))?;
+        let lock = lock_of(&path);
+        let _guard = lock.lock();
+
+        // Before the mount, because the mount marks the setup as complete.
+        if is_local && let Some(group) = super::group_of(pod) {
+            if is_used_by_another_pod(dirs, &path).map_err(failed(name, "look for its other users"))? {
+                warning = group_mismatch(volume, &path, group).map_err(failed(name, "inspect directory"))?;
+            } else if is_managed {
+                apply_fs_group(pod, &path, group).map_err(failed(name, "apply fsGroup"))?;
+            }
+        }
+        mount(Some(&path), &target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
+            .map_err(|error| failed(name, format!("mount {}", path.display()))(error.into()))?;
     }
-    let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-    mount(Some(&path), &target, None::<&str>, flags, None::<&str>)
-        .map_err(|error| failed(name, format!("mount {}", path.display()))(error.into()))?;
-    apply_options(name, &target, options)
+
+    // Also for an existing mount, because an earlier attempt may have ended here.
+    if !uses::is_bidirectional(pod, name) {
+        unmount::stop_propagation_to_source(&target).map_err(failed(name, "set mount propagation"))?;
+    }
+    apply_options(name, &target, options)?;
+    Ok(warning)
+}
+
+fn is_read_only(pod: &Pod, name: &str, options: &[String]) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.any(|volume| volume.name == name && super::is_read_only(volume))
+        || bind_flags(options, FsFlags::empty()).contains(MsFlags::MS_RDONLY)
+}
+
+/// Returns the lock that decides which of several starting pods mounts a directory first.
+fn lock_of(source: &Path) -> Arc<Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+
+    let mut locks = LOCKS.lock();
+    locks.retain(|_, lock| lock.strong_count() > 0);
+    let lock = locks.get(source).and_then(Weak::upgrade).unwrap_or_default();
+    locks.insert(source.to_owned(), Arc::downgrade(&lock));
+    lock
+}
+
+fn is_used_by_another_pod(dirs: &PodDirs, source: &Path) -> io::Result<bool> {
+    let own = fs::canonicalize(dirs.root())?;
+    let table = MountTable::read()?;
+    let Some(source) = table.locate(source) else { return Ok(false) };
+
+    // A volume is mounted at `<pod>/volumes/<name>`.
+    let mut pods =
+        table.iter().filter(|mount| mount.source == source).filter_map(|mount| mount.point.ancestors().nth(2));
+    Ok(pods.any(|pod| pod != own && pod.parent() == own.parent()))
+}
+
+/// Returns the kubelet's warning if the volume belongs to another group.
+fn group_mismatch(volume: &PersistentVolume, path: &Path, group: u32) -> io::Result<Option<String>> {
+    let actual = fs::metadata(path)?.gid();
+    if actual == group {
+        return Ok(None);
+    }
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    Ok(Some(format!(
+        "The requested fsGroup is {group}, but the volume {name} has GID {actual}. The volume may not be shareable."
+    )))
+}
+
+fn apply_fs_group(pod: &Pod, path: &Path, group: u32) -> io::Result<()> {
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
+    ownership::give(path, group, policy == Some("OnRootMismatch"))
 }
 
 /// Applies `mountOptions` to a bind mount. The kernel ignores flags when it creates one, so this takes a remount.
@@ -185,7 +261,7 @@ mod tests {
         let is_there = dirs.volume("data").join("row").exists();
         let noexec = [dirs.volume("data"), disk]
             .map(|path| statvfs(&path).map(|found| found.flags().contains(FsFlags::ST_NOEXEC)));
-        crate::volumes::unmount_all(data.path()).expect("unmounted");
+        unmount::unmount_below(data.path()).expect("unmounted");
         written.expect("written");
         mounted.expect("mounted");
         assert!(is_there);

@@ -1,18 +1,20 @@
 //! Applies a pod's `fsGroup` to the files of a volume, as the kubelet does.
 //!
 //! Invariant: nothing outside the volume is changed, even if a running pod replaces a file with a symlink meanwhile.
-//! Each file is opened without following links, and then inspected and changed through that descriptor.
+//! Each file is opened without following links, and then inspected and changed through that descriptor. File systems
+//! that are mounted below the volume are left alone.
 
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, open, openat2};
+use nix::fcntl::{AtFlags, OFlag, open};
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::{Gid, fchownat};
+
+use crate::tree;
 
 const SETGID: u32 = 0o2000;
 const FOR_DIRECTORIES: u32 = SETGID | 0o070;
@@ -27,34 +29,15 @@ pub fn give(root: &Path, group: u32, unless_right: bool) -> io::Result<()> {
     if unless_right && is_right {
         return Ok(());
     }
-    // Paths and not descriptors, of which a deep or wide tree would need too many.
-    let mut pending = vec![PathBuf::from(".")];
-    while let Some(path) = pending.pop() {
-        let Some(directory) = open_beneath(&root, &path, OFlag::O_DIRECTORY)? else { continue };
-        for entry in fs::read_dir(through_proc(&directory))? {
-            let name = PathBuf::from(entry?.file_name());
-            let Some(file) = open_beneath(&directory, &name, OFlag::empty())? else { continue };
-            if change(&file, group)? {
-                pending.push(path.join(name));
-            }
-        }
+
+    if let Some(error) = tree::walk(&root, &mut |entry| change(entry.file, group)).error {
+        return Err(error);
     }
     // The root is changed last, because it marks the work as complete.
-    change(&root, group).map(drop)
+    change(&root, group)
 }
 
-/// Opens a file or a symlink itself. `None` if a running pod has removed or replaced a part of the path.
-fn open_beneath(directory: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<Option<OwnedFd>> {
-    let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
-    match openat2(directory, path, how.resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS)) {
-        Ok(file) => Ok(Some(file)),
-        Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Returns whether the file is a directory.
-fn change(file: &OwnedFd, group: u32) -> io::Result<bool> {
+fn change(file: &OwnedFd, group: u32) -> io::Result<()> {
     let found = fstat(file)?;
     if found.st_gid != group {
         fchownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::AT_EMPTY_PATH | AtFlags::AT_SYMLINK_NOFOLLOW)?;
@@ -64,10 +47,10 @@ fn change(file: &OwnedFd, group: u32) -> io::Result<bool> {
     if kind != libc::S_IFLNK && wanted != found.st_mode {
         fs::set_permissions(through_proc(file), fs::Permissions::from_mode(wanted & 0o7777))?;
     }
-    Ok(kind == libc::S_IFDIR)
+    Ok(())
 }
 
-/// A path that leads to exactly this file. `O_PATH` descriptors support neither `fchmod` nor reading.
+/// A path that leads to exactly this file. `O_PATH` descriptors do not support `fchmod`.
 fn through_proc(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }

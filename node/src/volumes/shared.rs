@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::dirs::mounts_below;
+use super::mount_table::MountTable;
 
 /// Makes the data directory a shared mount, unless it is on one already, as with systemd. Returns true if that took a
 /// new bind mount, which [`unshare`] removes.
@@ -17,7 +18,7 @@ use super::dirs::mounts_below;
 pub fn share(data_dir: &Path) -> io::Result<bool> {
     fs::create_dir_all(data_dir)?;
     let here = fs::canonicalize(data_dir)?;
-    if is_shared(&fs::read_to_string("/proc/self/mountinfo")?, &here) {
+    if is_shared(&MountTable::read()?, &here) {
         return Ok(false);
     }
     // Only a mount of its own can be shared without changing the rest of the machine.
@@ -47,29 +48,14 @@ pub fn unshare(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Whether the top mount at `path` is the bind mount that [`share`] makes, by the kernel's table.
-pub(super) fn is_bound_to_itself(table: &str, path: &Path) -> bool {
-    let mounts: Vec<Vec<&str>> = table.lines().map(|line| line.split(' ').collect()).collect();
-    let unescaped = |field: &str| PathBuf::from(field.replace("\\040", " "));
-    let top = mounts.iter().rev().find(|mount| mount.get(4).is_some_and(|point| unescaped(point) == path));
-    let Some([_, parent, device, root, ..]) = top.map(Vec::as_slice) else { return false };
-    mounts.iter().any(|mount| match mount[..] {
-        [id, _, parent_device, parent_root, point, ..] if id == *parent && parent_device == *device => {
-            path.strip_prefix(unescaped(point)).is_ok_and(|rest| unescaped(parent_root).join(rest) == unescaped(root))
-        }
-        _ => false,
-    })
+pub(super) fn is_bound_to_itself(table: &MountTable, path: &Path) -> bool {
+    let Some(top) = table.containing(path) else { return false };
+    top.point == path && table.covered_by(top).as_ref() == Some(&top.source)
 }
 
-/// Whether the mount that `path` is on is shared, by the kernel's table.
-fn is_shared(table: &str, path: &Path) -> bool {
-    let mounts = table.lines().filter_map(|line| {
-        let (before, _) = line.split_once(" - ")?;
-        let mut fields = before.split(' ');
-        let point = PathBuf::from(fields.nth(4)?.replace("\\040", " "));
-        path.starts_with(&point).then(|| (point.components().count(), fields.any(|field| field.starts_with("shared:"))))
-    });
-    // Of several mounts at one path, the last one is on top.
-    mounts.max_by_key(|(depth, _)| *depth).is_some_and(|(_, shared)| shared)
+/// Whether the mount that `path` is on is shared.
+fn is_shared(table: &MountTable, path: &Path) -> bool {
+    table.containing(path).is_some_and(|mount| mount.peer_group.is_some())
 }
 
 #[cfg(test)]
@@ -80,7 +66,7 @@ mod tests {
     fn the_agents_bind_mount_differs_from_an_operators_mounts() {
         let table = "1 0 8:1 / / rw - ext4 a rw\n2 1 8:1 /own /own rw - ext4 a rw\n\
                      3 1 8:2 / /disk rw - ext4 b rw\n4 1 8:1 /srv /bound rw - ext4 a rw\n";
-        let own = |path: &str| is_bound_to_itself(table, Path::new(path));
+        let own = |path: &str| is_bound_to_itself(&MountTable::parse(table.as_bytes()), Path::new(path));
         assert_eq!(["/own", "/disk", "/bound", "/plain"].map(own), [true, false, false, false]);
     }
 
@@ -89,7 +75,7 @@ mod tests {
         let table = "1 0 8:1 / / rw,noatime shared:1 - ext4 /dev/sda rw\n\
                      2 1 8:1 /a /data/my\\040disk rw - ext4 /dev/sdb rw\n\
                      3 2 8:1 /b /data/my\\040disk/w1 rw shared:7 master:2 - ext4 /dev/sdb rw\n";
-        let shared = |path: &str| is_shared(table, Path::new(path));
+        let shared = |path: &str| is_shared(&MountTable::parse(table.as_bytes()), Path::new(path));
         assert_eq!(["/", "/x", "/data/my disk/w2", "/data/my disk/w1/pods"].map(shared), [true, true, false, true]);
     }
 }

@@ -9,18 +9,17 @@ use std::path::{Component, Path};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 
+use super::unmount::{stop_propagation_to_source, unmount_below};
+
 /// Binds `volume`/`path` to `target`, making missing directories.
-pub fn bind(volume: &Path, path: &str, target: &Path) -> io::Result<()> {
+pub fn bind(volume: &Path, path: &str, target: &Path, is_bidirectional: bool) -> io::Result<()> {
     let inside = open_inside(volume, Path::new(path))?;
     let is_dir = fstat(inside.as_fd())?.st_mode & libc::S_IFMT == libc::S_IFDIR;
     // A binding of an earlier container instance is replaced.
-    match umount2(target, MntFlags::MNT_DETACH) {
-        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => (),
-        Err(error) => return Err(error.into()),
-    }
+    unmount_below(target)?;
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -31,14 +30,22 @@ pub fn bind(volume: &Path, path: &str, target: &Path) -> io::Result<()> {
     }
     let source = format!("/proc/self/fd/{}", inside.as_raw_fd());
     mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+    if !is_bidirectional {
+        stop_propagation_to_source(target)?;
+    }
     Ok(())
 }
 
-fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
+pub(super) fn check_relative(path: &Path) -> io::Result<()> {
     let plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
     if !path.components().all(plain) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "must be a relative path without .."));
     }
+    Ok(())
+}
+
+fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
+    check_relative(path)?;
     let root = open(volume, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     let how = |flags| {
         OpenHow::new()

@@ -16,6 +16,14 @@ pub fn is_used(pod: &Pod, name: &str) -> bool {
     of(pod, name) != (false, false)
 }
 
+/// Whether a container's own mounts in the volume must reach the host.
+pub(super) fn is_bidirectional(pod: &Pod, name: &str) -> bool {
+    members::all(pod).any(|member| {
+        let mut mounts = member.volume_mounts.iter().flatten();
+        mounts.any(|mount| mount.name == name && mount.mount_propagation.as_deref() == Some("Bidirectional"))
+    })
+}
+
 /// Checks that containers use the pod's volume `name` according to the `volumeMode` of `bound`.
 ///
 /// # Errors

@@ -17,6 +17,7 @@ pub struct Kept {
     pub pods: BTreeMap<String, Value>,
     pub events: Vec<String>,
     pub version: u64,
+    pub is_unavailable: bool,
 }
 
 #[derive(Clone, Default)]
@@ -42,7 +43,9 @@ impl Api {
         let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let parts: Vec<&str> = head.uri.path().split('/').skip(1).collect();
+        let is_unavailable = self.0.lock().is_unavailable;
         let (code, response) = match (&head.method, parts.as_slice()) {
+            _ if is_unavailable => (503, failure(503, "ServiceUnavailable")),
             (&Method::PATCH, ["api", "v1", "namespaces", _, "pods", name, "status"]) => self.patch(name, &body, &shown),
             (&Method::DELETE, ["api", "v1", "namespaces", _, "pods", name]) => self.remove(name, &shown),
             (&Method::GET, ["api", "v1", "namespaces", _, "configmaps", "config"]) => (
@@ -80,7 +83,7 @@ impl Api {
         (200, pod)
     }
 
-    fn remove(&self, name: &str, shown: &SharedReflector<Pod>) -> (u16, Value) {
+    pub fn remove(&self, name: &str, shown: &SharedReflector<Pod>) -> (u16, Value) {
         match self.0.lock().pods.remove(name) {
             Some(pod) => {
                 shown.remove(serde_json::from_value(pod.clone()).expect("pod"));

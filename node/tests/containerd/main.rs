@@ -4,6 +4,7 @@
 //! Everything it starts ends with it, also when it fails.
 
 mod api;
+mod eviction;
 mod world;
 
 use std::time::{Duration, Instant};
@@ -333,6 +334,12 @@ async fn crashes_restart_and_probes_kill(world: &World) {
         .until("absent", |status| status["containerStatuses"][0]["state"]["waiting"]["reason"] == "ErrImageNeverPull")
         .await;
 
+    for (name, command) in [("unprobed", json!(["/missing/timeout"])), ("slow", json!(["sh", "-c", "sleep 99; true"]))]
+    {
+        let probe = json!({ "exec": { "command": command }, "periodSeconds": 1, "failureThreshold": 1,
+            "timeoutSeconds": if name == "slow" { 2 } else { 60 } });
+        world.apply(world::sleeper(name, json!({ "livenessProbe": probe })));
+    }
     let probe = json!({ "exec": { "command": ["test", "-e", "/alive"] }, "periodSeconds": 1, "failureThreshold": 1 });
     world.apply(world::sleeper("sick", json!({ "livenessProbe": probe })));
     world.until("sick", |status| status["containerStatuses"][0]["restartCount"].as_i64() >= Some(1)).await;
@@ -340,6 +347,9 @@ async fn crashes_restart_and_probes_kill(world: &World) {
         world.events().iter().any(|reason| reason == "Unhealthy")
             && world.events().iter().any(|reason| reason == "Killing")
     );
+
+    world.until("slow", |status| status["containerStatuses"][0]["restartCount"].as_i64() >= Some(1)).await;
+    assert_eq!(world.status("unprobed")["containerStatuses"][0]["restartCount"], 0, "its probe never ran");
 }
 
 async fn a_new_agent_adopts_what_runs(world: World) {
@@ -349,7 +359,7 @@ async fn a_new_agent_adopts_what_runs(world: World) {
     world.until("web", |status| world::condition(status, "Ready") == "True").await;
     assert_eq!(world.container_id("web", "httpd").await, before, "a healthy container was replaced");
     assert_eq!(world.status("web")["containerStatuses"][0]["restartCount"], count);
-    for name in ["web", "plain", "crash", "once", "absent", "sick", "named", "host", "strict"] {
+    for name in ["web", "plain", "crash", "once", "absent", "sick", "slow", "unprobed", "named", "host", "strict"] {
         world.delete(name, 1);
     }
     world.until_gone().await;

@@ -21,7 +21,7 @@ use pintle_node::pod_spec::resources::Amounts;
 use pintle_node::pods::config::{DnsSettings, NodeFacts};
 use pintle_node::pods::{Context, Dispatch, NodeSetup, Statuses};
 use pintle_node::runtime::{CriRuntime, Runtime, Sandbox};
-use pintle_node::{AgentOptions, RuntimeChoice, csi, devices, dns, network, policies, proxy};
+use pintle_node::{AgentOptions, RuntimeChoice, csi, devices, dns, network, policies, pressure, proxy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -183,6 +183,8 @@ pub struct World {
     pub options: AgentOptions,
     /// The agent's tasks.
     agent: Group,
+    /// The eviction thresholds of the next agent.
+    pub eviction: pressure::Settings,
     /// Proxy and name server.
     net: Group,
 }
@@ -227,8 +229,17 @@ impl World {
         dns::start(&settings, services.clone(), slices.clone(), &net);
         let pods = SharedReflector::detached();
         pods.replace(Vec::new());
-        let world =
-            Self { runtime, api: Api::default(), pods, services, slices, options, agent: Group::new("agent"), net };
+        let world = Self {
+            runtime,
+            api: Api::default(),
+            pods,
+            services,
+            slices,
+            options,
+            agent: Group::new("agent"),
+            eviction: pressure::Settings::none(),
+            net,
+        };
         world.start_agent();
         world
     }
@@ -263,7 +274,10 @@ impl World {
             allocatable: Amounts::of([("cpu", "64"), ("memory", "64Gi"), ("pods", "110")]),
         };
         let context = Context::new(client, statuses, recorder, self.services.clone(), Arc::clone(&self.runtime), setup);
-        let dispatch = Dispatch::new(Arc::new(context), self.pods.clone(), self.agent.clone());
+        let context = Arc::new(context);
+        let evictions = pressure::run(Arc::clone(&context), self.pods.clone(), self.eviction.clone());
+        self.agent.spawn_until_stopped("evictions", evictions);
+        let dispatch = Dispatch::new(context, self.pods.clone(), self.agent.clone());
         self.agent.spawn_until_stopped("pods", dispatch.run());
     }
 
@@ -352,6 +366,14 @@ impl World {
         pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         pod["metadata"]["deletionGracePeriodSeconds"] = json!(grace);
         self.api.put(pod, &self.pods);
+    }
+
+    pub fn force_delete(&self, name: &str) {
+        self.api.remove(name, &self.pods);
+    }
+
+    pub fn set_api_available(&self, is_available: bool) {
+        self.api.0.lock().is_unavailable = !is_available;
     }
 
     pub fn status(&self, name: &str) -> Value {

@@ -44,10 +44,13 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "client",
-        "addresses attachments balancers json leader nodes object request_metrics
+        "addresses attachments json leader nodes object request_metrics
          limits
-         clients events lease reflector work_queue
-         ingresses remote",
+         clients events lease work_queue
+         failures
+         reflector
+         ingresses remote
+         balancers",
     ),
     (
         "apiserver",
@@ -90,7 +93,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "credential_providers metrics readiness retained_logs run_dir
+        "credential_providers metrics readiness retained_logs run_dir tree
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
          devices dra images manifests nft options

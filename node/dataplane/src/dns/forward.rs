@@ -2,48 +2,88 @@
 //!
 //! Queries go to the first healthy resolver. One that does not respond is skipped and probed in the background until it
 //! recovers, so that no query waits for it. If none is healthy, all are queried concurrently.
+//!
+//! Invariant: a resolver that forwards to cluster DNS causes no endless loop. A query that comes back joins the one in
+//! flight instead of being sent again, and a resolver whose probe comes back gets no more queries.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use pintle_base::backoff::Backoff;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::cache::{Cache, CacheKey};
 use crate::limits;
 
+/// A type that clients rarely ask for, so that few queries are compared with the probes.
+const PROBE_TYPE: RecordType = RecordType::HINFO;
+
 /// The upstream resolvers and the cache of their responses.
 pub struct Forward {
-    /// Sorted most specific domain first. The last is the root, with the host's resolvers.
-    domains: Vec<(Name, Vec<Arc<Resolver>>)>,
+    /// The stub domains, most specific first.
+    stubs: Vec<(Name, Vec<Arc<Resolver>>)>,
+    /// The host's resolvers, for all other names.
+    upstreams: RwLock<Vec<Arc<Resolver>>>,
+    /// The response that equal queries wait for. Bounded by the server's limits on queries and connections.
+    in_flight: Mutex<HashMap<FlightKey, Arc<OnceCell<Option<Vec<u8>>>>>>,
+    waiting_in_outage: Semaphore,
     cache: Mutex<Cache>,
     /// Timeout of one exchange with a resolver.
     timeout: Duration,
     group: Group,
 }
 
+/// Omits EDNS options, because each forwarder of a loop may change them.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct FlightKey {
+    question: Query,
+    tcp: bool,
+    dnssec_ok: bool,
+    checking_disabled: bool,
+    recursion_desired: bool,
+}
+
 struct Resolver {
     address: SocketAddr,
-    /// Set while the resolver is unresponsive and a background task probes it.
-    unresponsive: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    health: Health,
+    has_prober: bool,
+    /// The random name of the last probe, until it comes back to this server.
+    probe: Option<Name>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Health {
+    #[default]
+    Working,
+    /// A query failed, which may be the fault of its name.
+    Suspect,
+    /// A probe failed too.
+    Unresponsive,
+    /// It forwards to this server.
+    Looping,
 }
 
 impl Forward {
     /// Ignores stub domains that are not valid DNS names.
     pub fn new(upstreams: &[SocketAddr], stubs: &[(String, Vec<SocketAddr>)], group: &Group) -> Self {
-        let resolver =
-            |address: &SocketAddr| Arc::new(Resolver { address: *address, unresponsive: AtomicBool::new(false) });
+        let resolver = |address: &SocketAddr| Resolver::new(*address);
         let stub = |(domain, servers): &(String, Vec<SocketAddr>)| match Name::from_ascii(format!(
             "{}.",
             domain.trim_matches('.')
@@ -56,8 +96,56 @@ impl Forward {
         };
         let mut domains: Vec<(Name, Vec<_>)> = stubs.iter().filter_map(stub).collect();
         domains.sort_by_key(|(name, _)| std::cmp::Reverse(name.num_labels()));
-        domains.push((Name::root(), upstreams.iter().map(resolver).collect()));
-        Self { domains, cache: Mutex::default(), timeout: limits::DNS_UPSTREAM, group: group.clone() }
+        Self {
+            stubs: domains,
+            upstreams: RwLock::new(upstreams.iter().map(resolver).collect()),
+            in_flight: Mutex::default(),
+            waiting_in_outage: Semaphore::new(limits::DNS_WAITING_IN_OUTAGE),
+            cache: Mutex::default(),
+            timeout: limits::DNS_UPSTREAM,
+            group: group.clone(),
+        }
+    }
+
+    /// Replaces the host's resolvers, if they differ, and drops the responses of the old ones.
+    pub fn set_upstreams(&self, addresses: &[SocketAddr]) {
+        let mut upstreams = self.upstreams.write();
+        if upstreams.iter().map(|resolver| &resolver.address).eq(addresses) {
+            return;
+        }
+        tracing::info!(resolvers = ?addresses, "the host's resolvers changed");
+        *upstreams = addresses.iter().copied().map(Resolver::new).collect();
+        *self.cache.lock() = Cache::default();
+    }
+
+    /// Describes each resolver that does not work.
+    pub fn problems(&self) -> Vec<String> {
+        let describe = |resolver: &Arc<Resolver>| match resolver.health() {
+            Health::Working | Health::Suspect => None,
+            Health::Unresponsive => Some(format!("resolver {} does not respond", resolver.address)),
+            Health::Looping => Some(format!("resolver {} forwards queries back to cluster DNS", resolver.address)),
+        };
+        self.all_resolvers().iter().filter_map(describe).collect()
+    }
+
+    /// Whether no resolver for `name` works.
+    pub fn is_down(&self, name: &Name) -> bool {
+        self.resolvers_for(name)
+            .iter()
+            .all(|resolver| matches!(resolver.health(), Health::Unresponsive | Health::Looping))
+    }
+
+    fn resolvers_for(&self, name: &Name) -> Vec<Arc<Resolver>> {
+        match self.stubs.iter().find(|(domain, _)| domain.zone_of(name)) {
+            Some((_, resolvers)) => resolvers.clone(),
+            None => self.upstreams.read().clone(),
+        }
+    }
+
+    fn all_resolvers(&self) -> Vec<Arc<Resolver>> {
+        let mut all = self.upstreams.read().clone();
+        all.extend(self.stubs.iter().flat_map(|(_, resolvers)| resolvers).cloned());
+        all
     }
 
     /// Returns the first upstream response to `query`, or a SERVFAIL built from `reply`.
@@ -86,76 +174,148 @@ impl Forward {
     }
 
     async fn answer(&self, query: &Message, tcp: bool) -> Option<Vec<u8>> {
-        let question = CacheKey::of(query);
-        let cached = question.as_ref().and_then(|question| self.cache.lock().get(question));
-        if let Some(mut cached) = cached {
-            cached.metadata.id = query.metadata.id;
-            // Echo the client's spelling of the name: some clients compare case.
-            cached.queries.clone_from(&query.queries);
-            cached.edns = cached.edns.filter(|_| query.edns.is_some());
-            return cached.to_vec().ok();
+        let cache_key = CacheKey::of(query);
+        if let Some(cached) = cache_key.as_ref().and_then(|key| self.cache.lock().get(key)) {
+            return adapt(cached, query);
         }
-        let mut answer = self.exchange(query, tcp).await?;
-        if let (Some(question), Ok(message)) = (question, Message::from_vec(&answer)) {
-            self.cache.lock().put(question, &answer, &message);
+
+        let question = query.queries.first()?;
+        if question.query_type() == PROBE_TYPE
+            && self.all_resolvers().iter().any(|resolver| resolver.detect_loop(question.name()))
+        {
+            return None;
+        }
+        let _permit =
+            if self.is_down(question.name()) { Some(self.waiting_in_outage.try_acquire().ok()?) } else { None };
+
+        let key = FlightKey {
+            question: question.clone(),
+            tcp,
+            dnssec_ok: query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
+            checking_disabled: query.metadata.checking_disabled,
+            recursion_desired: query.metadata.recursion_desired,
+        };
+        let flight = Arc::clone(self.in_flight.lock().entry(key.clone()).or_default());
+        let mut was_sent = false;
+        let send = async {
+            was_sent = true;
+            let answer = self.exchange(query, tcp).await;
+            self.in_flight.lock().remove(&key);
+            answer
+        };
+        let mut answer = flight.get_or_init(|| send).await.clone()?;
+        if !was_sent {
+            return adapt(Message::from_vec(&answer).ok()?, query);
+        }
+
+        if let (Some(cache_key), Ok(message)) = (cache_key, Message::from_vec(&answer)) {
+            self.cache.lock().put(cache_key, &answer, &message);
         }
         answer.get_mut(..2)?.copy_from_slice(&query.metadata.id.to_be_bytes());
         Some(answer)
     }
 
     async fn exchange(&self, query: &Message, tcp: bool) -> Option<Vec<u8>> {
-        let name = query.queries.first()?.name();
-        let (_, resolvers) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
+        let mut resolvers = self.resolvers_for(query.queries.first()?.name());
+        resolvers.retain(|resolver| resolver.health() != Health::Looping);
         // The response is cached for other clients, so the id that guards against spoofing must not be the client's
         // choice.
         let mut query = query.clone();
         query.metadata.id = rng::below(1 << 16) as u16;
         let bytes = query.to_vec().ok()?;
         let (unresponsive, working): (Vec<_>, Vec<_>) =
-            resolvers.iter().partition(|resolver| resolver.unresponsive.load(Ordering::Relaxed));
+            resolvers.iter().partition(|resolver| resolver.health() != Health::Working);
+
+        let mut failure = None;
         for resolver in working {
             match resolver.exchange(&query, &bytes, tcp, self.timeout).await {
+                // Like the C library, try the next one.
+                Ok(answer) if is_failure(&answer) => failure = failure.or(Some(answer)),
+                Ok(answer) if resolver.address.ip().is_loopback() && has_host_alias(&answer) => failure = Some(answer),
                 Ok(answer) => return Some(answer),
                 Err(error) => {
                     tracing::debug!(resolver = %resolver.address, %error, "resolver does not respond");
                     // Not every resolver serves TCP.
                     if !tcp {
-                        self.mark_unresponsive(resolver);
+                        self.mark_suspect(resolver);
                     }
                 }
             }
         }
-        let mut answers: FuturesUnordered<_> =
-            unresponsive.into_iter().map(|resolver| resolver.exchange(&query, &bytes, tcp, self.timeout)).collect();
-        while let Some(answer) = answers.next().await {
-            if let Ok(answer) = answer {
-                return Some(answer);
+        if failure.as_deref().is_some_and(has_host_alias) {
+            return failure;
+        }
+
+        let mut answers = FuturesUnordered::new();
+        for resolver in unresponsive {
+            let exchange = resolver.exchange(&query, &bytes, tcp, self.timeout);
+            answers.push(async move { (resolver, exchange.await) });
+        }
+        while let Some((resolver, answer)) = answers.next().await {
+            match answer {
+                Ok(answer) if is_failure(&answer) => failure = Some(answer),
+                Ok(answer) => {
+                    // A resolver without a route to the root servers may never answer a probe.
+                    let mut state = resolver.state.lock();
+                    if !tcp && state.health != Health::Looping {
+                        state.health = Health::Working;
+                    }
+                    return Some(answer);
+                }
+                Err(_) => (),
             }
         }
-        None
+        failure
     }
 
-    fn mark_unresponsive(&self, resolver: &Arc<Resolver>) {
-        if resolver.unresponsive.swap(true, Ordering::Relaxed) {
+    fn mark_suspect(&self, resolver: &Arc<Resolver>) {
+        let mut state = resolver.state.lock();
+        if state.health == Health::Working {
+            state.health = Health::Suspect;
+        }
+        if !state.has_prober {
+            state.has_prober = true;
+            self.group.spawn_until_stopped("dns-resolver", probe_until_working(Arc::downgrade(resolver), self.timeout));
+        }
+    }
+}
+
+/// Also ends when the resolver is no longer configured.
+async fn probe_until_working(resolver: Weak<Resolver>, timeout: Duration) {
+    let mut backoff = Backoff::new(Duration::from_millis(500), limits::DNS_UPSTREAM_PAUSE);
+    while let Some(resolver) = resolver.upgrade() {
+        if resolver.probe(timeout).await == Health::Working {
             return;
         }
-        tracing::info!(resolver = %resolver.address, "resolver does not respond; using the others until it recovers");
-        let (resolver, timeout) = (Arc::clone(resolver), self.timeout);
-        self.group.spawn_until_stopped("dns-resolver", async move {
-            let mut backoff = Backoff::new(Duration::from_millis(500), limits::DNS_UPSTREAM_PAUSE);
-            loop {
-                let probe = question(Name::root(), RecordType::NS);
-                if let Ok(bytes) = probe.to_vec()
-                    && resolver.exchange(&probe, &bytes, false, timeout).await.is_ok()
-                {
-                    break;
-                }
-                clock::sleep(backoff.next_delay()).await;
-            }
-            tracing::info!(resolver = %resolver.address, "resolver recovered");
-            resolver.unresponsive.store(false, Ordering::Relaxed);
-        });
+        clock::sleep(backoff.next_delay()).await;
     }
+}
+
+/// Encodes the response to another client's query for the client of `query`.
+fn adapt(mut response: Message, query: &Message) -> Option<Vec<u8>> {
+    response.metadata.id = query.metadata.id;
+    // Echo the client's spelling of the name: some clients compare case.
+    response.queries.clone_from(&query.queries);
+    match &mut response.edns {
+        // A client discards a response with another client's cookie.
+        Some(edns) if query.edns.is_some() => edns.options_mut().options.clear(),
+        edns => *edns = None,
+    }
+    response.to_vec().ok()
+}
+
+/// Whether a response has the address that Debian's /etc/hosts gives the machine's own name. A local resolver serves
+/// that file, but in a pod the address is the pod itself, so another resolver's response is better.
+fn has_host_alias(response: &[u8]) -> bool {
+    let is_alias =
+        |record: &Record| matches!(&record.data, RData::A(address) if address.0 == Ipv4Addr::new(127, 0, 1, 1));
+    Message::from_vec(response).is_ok_and(|response| response.answers.iter().any(is_alias))
+}
+
+/// Whether an encoded response says nothing about the name.
+pub fn is_failure(response: &[u8]) -> bool {
+    let code = response.get(3).map(|flags| ResponseCode::from_low(flags & 0x0f));
+    matches!(code, Some(ResponseCode::ServFail | ResponseCode::Refused | ResponseCode::NotImp))
 }
 
 /// Looks up the targets and ports of the SRV records of the fully qualified `name`; none if it does not exist.
@@ -167,7 +327,7 @@ pub async fn lookup_srv(resolvers: &[SocketAddr], name: &str) -> io::Result<Vec<
     let bytes = query.to_vec().map_err(io::Error::other)?;
     let mut failure = io::Error::other("no resolver is configured");
     for address in resolvers {
-        let resolver = Resolver { address: *address, unresponsive: AtomicBool::new(false) };
+        let resolver = Resolver::new(*address);
         let ask = async |tcp| {
             let response = resolver.exchange(&query, &bytes, tcp, limits::DNS_UPSTREAM).await?;
             Message::from_vec(&response).map_err(io::Error::other)
@@ -199,6 +359,39 @@ fn question(name: Name, kind: RecordType) -> Message {
 }
 
 impl Resolver {
+    fn new(address: SocketAddr) -> Arc<Self> {
+        Arc::new(Self { address, state: Mutex::default() })
+    }
+
+    fn health(&self) -> Health {
+        self.state.lock().health
+    }
+
+    /// Asks for a random name, which no cache has, and updates the health.
+    async fn probe(&self, timeout: Duration) -> Health {
+        let name = format!("{}.{}.", rng::below(1 << 60), rng::below(1 << 60));
+        let name = Name::from_ascii(name).unwrap_or_else(|_| Name::root());
+        self.state.lock().probe = Some(name.clone());
+        let query = question(name, PROBE_TYPE);
+        let has_responded = self.exchange(&query, &query.to_vec().unwrap_or_default(), false, timeout).await.is_ok();
+
+        let mut state = self.state.lock();
+        state.health = if state.probe.is_none() {
+            Health::Looping
+        } else if has_responded || state.health == Health::Working {
+            Health::Working
+        } else {
+            Health::Unresponsive
+        };
+        state.has_prober = state.health != Health::Working;
+        state.health
+    }
+
+    /// Whether a received query for `name` is this resolver's probe.
+    fn detect_loop(&self, name: &Name) -> bool {
+        self.state.lock().probe.take_if(|probe| *probe == *name).is_some()
+    }
+
     /// `bytes` is the encoded `query`.
     async fn exchange(&self, query: &Message, bytes: &[u8], tcp: bool, timeout: Duration) -> io::Result<Vec<u8>> {
         let exchange = async {
@@ -258,7 +451,7 @@ fn answers(query: &Message, bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
     use hickory_proto::rr::rdata::A;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// Answers every name with the address 192.0.2.`last`, and counts the queries.
     async fn serve(socket: &UdpSocket, last: u8, calls: &AtomicUsize) {
@@ -334,7 +527,8 @@ mod tests {
         let timeout = Duration::from_millis(50);
         let forward = Forward { timeout, ..Forward::new(&[first, second], &[], &group) };
         assert_eq!(found(&forward, "a.example.org.").await, None);
-        assert!(forward.domains[0].1.iter().all(|resolver| resolver.unresponsive.load(Ordering::Relaxed)));
+        until_reported(&forward, &format!("resolver {first} does not respond")).await;
+        until_reported(&forward, &format!("resolver {second} does not respond")).await;
         assert_eq!(found(&forward, "a.example.org.").await, None);
         group.stop(Duration::from_secs(5)).await.expect("stops");
     }
@@ -357,5 +551,89 @@ mod tests {
         }
         assert_eq!(calls.load(Ordering::Relaxed), 2, "one name was asked for twice");
         group.stop(Duration::from_secs(5)).await.expect("stops");
+    }
+
+    async fn until_reported(forward: &Forward, problem: &String) {
+        let wait = async {
+            while !forward.problems().contains(problem) {
+                clock::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        clock::timeout(Duration::from_secs(30), wait).await.expect(problem);
+    }
+
+    #[tokio::test]
+    async fn new_upstreams_replace_the_old_ones_and_their_cached_responses() {
+        let group = Group::new("dns-test");
+        let forward = Forward::new(&[resolver(1).await.0], &[], &group);
+        assert_eq!(found(&forward, "a.example.").await, Some(1));
+        forward.set_upstreams(&[resolver(2).await.0]);
+        assert_eq!(found(&forward, "a.example.").await, Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_resolver_that_refuses_is_followed_by_the_next() {
+        let group = Group::new("dns-test");
+        let (refusing, socket) = bind().await;
+        let forward = Forward::new(&[refusing, resolver(2).await.0], &[], &group);
+        let refuse = async {
+            let mut buffer = [0; 512];
+            let (_, from) = socket.recv_from(&mut buffer).await.expect("query");
+            let id = u16::from_be_bytes([buffer[0], buffer[1]]);
+            let refusal = Message::error_msg(id, OpCode::Query, ResponseCode::Refused);
+            socket.send_to(&refusal.to_vec().expect("bytes"), from).await.expect("send");
+        };
+        assert_eq!(tokio::join!(found(&forward, "a.example."), refuse).0, Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_forwarding_loop_ends_and_is_reported() {
+        let group = Group::new("dns-test");
+        let (looping, socket) = bind().await;
+        let socket = Arc::new(socket);
+        let forward = Arc::new(Forward::new(&[looping, resolver(2).await.0], &[], &group));
+        let queries = AtomicUsize::new(0);
+        let send_back = async {
+            let mut buffer = [0; 512];
+            while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+                let query = Message::from_vec(&buffer[..length]).expect("query");
+                queries.fetch_add(usize::from(query.queries[0].query_type() == RecordType::A), Ordering::Relaxed);
+                let forward = Arc::clone(&forward);
+                let socket = Arc::clone(&socket);
+                tokio::spawn(async move {
+                    let reply = Message::response(query.metadata.id, OpCode::Query);
+                    let response = forward.forward(&query, &reply, false, 512).await.expect("response");
+                    socket.send_to(&response, from).await.expect("send");
+                });
+            }
+        };
+        let client = async {
+            assert_eq!(found(&forward, "a.example.").await, Some(2));
+            until_reported(&forward, &format!("resolver {looping} forwards queries back to cluster DNS")).await;
+            assert_eq!(found(&forward, "b.example.").await, Some(2));
+        };
+        tokio::select! {
+            () = send_back => panic!("socket lost"),
+            () = client => (),
+        }
+        assert!(queries.load(Ordering::Relaxed) <= 3, "one query and its retransmissions, not {queries:?}");
+        group.stop(Duration::from_secs(5)).await.expect("stops");
+    }
+
+    #[tokio::test]
+    async fn the_hosts_loopback_alias_yields_to_the_next_resolver() {
+        let group = Group::new("dns-test");
+        let (local, socket) = bind().await;
+        let forward = Forward::new(&[local, resolver(2).await.0], &[], &group);
+        let respond = async {
+            let mut buffer = [0; 512];
+            let (length, from) = socket.recv_from(&mut buffer).await.expect("query");
+            let mut reply = Message::from_vec(&buffer[..length]).expect("query");
+            reply.metadata.message_type = MessageType::Response;
+            let name = reply.queries[0].name().clone();
+            reply.answers.push(Record::from_rdata(name, 0, RData::A(A::new(127, 0, 1, 1))));
+            socket.send_to(&reply.to_vec().expect("bytes"), from).await.expect("send");
+        };
+        assert_eq!(tokio::join!(found(&forward, "host.example."), respond).0, Some(2));
     }
 }

@@ -18,7 +18,7 @@ pub use shared::is_of_agents;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
@@ -28,12 +28,14 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::RwLock;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, catch_async, supervise};
 use pintle_client::SharedReflector;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
+use crate::isolation::Isolation;
 use crate::permits::Permits;
+use crate::sockets::SocketErrors;
 use crate::{limits, metrics};
 use forward::Forward;
 use zone::{Answer, Zone};
@@ -58,9 +60,89 @@ struct View {
 }
 
 struct Server {
-    view: RwLock<Arc<View>>,
-    forward: Forward,
+    /// `None` for a server that forwards all names.
+    view: RwLock<Option<Arc<View>>>,
+    /// `.svc.DOMAIN.`, in lower case.
+    service_suffix: String,
+    forward: Arc<Forward>,
     queries: Permits,
+    socket_errors: SocketErrors,
+    /// See [`Handle::add_second_port`].
+    second: OnceLock<SocketAddr>,
+}
+
+/// Internal. A running DNS server.
+#[doc(hidden)]
+pub struct Handle(Arc<Server>);
+
+impl Handle {
+    /// As [`start`], at `own`, which may be IPv6.
+    pub fn start(
+        settings: &Settings,
+        own: IpAddr,
+        services: SharedReflector<Service>,
+        slices: SharedReflector<EndpointSlice>,
+        group: &Group,
+    ) -> Self {
+        Self(serve(settings, own, services, slices, group))
+    }
+
+    /// See [`start_shared`].
+    pub fn share(
+        &self,
+        slices: SharedReflector<EndpointSlice>,
+        address: SocketAddr,
+        is_in_cluster: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+        group: &Group,
+    ) {
+        let server = Arc::clone(&self.0);
+        let tasks = group.clone();
+        group.spawn_until_stopped("dns-shared", async move {
+            let listen = || server.listen(address, &is_in_cluster, &tasks);
+            shared::while_listed(&slices, address.ip(), listen).await;
+        });
+    }
+
+    /// Also listens at `address`, and forwards all queries that arrive there.
+    pub fn start_forwarder(&self, address: SocketAddr, group: &Group) -> Self {
+        let server = Arc::new(Server {
+            view: RwLock::new(None),
+            service_suffix: self.0.service_suffix.clone(),
+            forward: Arc::clone(&self.0.forward),
+            queries: Permits::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
+            socket_errors: self.0.socket_errors.clone(),
+            second: OnceLock::new(),
+        });
+        let forwarder = Self(server);
+        forwarder.listen_at(address, group);
+        forwarder
+    }
+
+    /// Also listens at `address`, to which the caller redirects queries if another program has the first port.
+    pub fn add_second_port(&self, address: SocketAddr, group: &Group) {
+        self.listen_at(*self.0.second.get_or_init(|| address), group);
+    }
+
+    fn listen_at(&self, address: SocketAddr, group: &Group) {
+        let server = Arc::clone(&self.0);
+        let tasks = group.clone();
+        group.spawn_until_stopped("dns", async move { server.listen(address, &|_| true, &tasks).await });
+    }
+
+    /// Replaces [`Settings::upstreams`].
+    pub fn set_upstreams(&self, upstreams: &[SocketAddr]) {
+        self.0.forward.set_upstreams(upstreams);
+    }
+
+    /// Describes each upstream resolver that does not work.
+    pub fn resolver_problems(&self) -> Vec<String> {
+        self.0.forward.problems()
+    }
+
+    /// The sockets that this server and its forwarder cannot open.
+    pub fn socket_errors(&self) -> SocketErrors {
+        self.0.socket_errors.clone()
+    }
 }
 
 /// Serves until the group stops. The address must be one of this machine.
@@ -84,11 +166,7 @@ pub fn start_shared(
     is_in_cluster: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
     group: &Group,
 ) {
-    let (server, tasks) = (serve(settings, own, services, slices.clone(), group), group.clone());
-    group.spawn_until_stopped("dns-shared", async move {
-        let listen = || server.listen(address, &is_in_cluster, &tasks);
-        shared::while_listed(&slices, address.ip(), listen).await;
-    });
+    Handle::start(settings, own, services, slices.clone(), group).share(slices, address, is_in_cluster, group);
 }
 
 fn serve(
@@ -100,25 +178,21 @@ fn serve(
 ) -> Arc<Server> {
     let view = View { zone: Zone::build(&settings.domain, &[], &[]), complete: false };
     let server = Arc::new(Server {
-        view: RwLock::new(Arc::new(view)),
-        forward: Forward::new(&settings.upstreams, &settings.stubs, group),
+        view: RwLock::new(Some(Arc::new(view))),
+        service_suffix: format!(".svc.{}.", settings.domain.trim_matches('.').to_ascii_lowercase()),
+        socket_errors: SocketErrors::default(),
+        second: OnceLock::new(),
+        forward: Arc::new(Forward::new(&settings.upstreams, &settings.stubs, group)),
         queries: Permits::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
     });
     let address = SocketAddr::from((own, settings.port));
-    group.spawn_until_stopped("dns-view", follow(Arc::clone(&server), settings.domain.clone(), services, slices));
+    let followed = Arc::clone(&server);
+    let domain = settings.domain.clone();
+    let start = move || follow(Arc::clone(&followed), domain.clone(), services.clone(), slices.clone());
+    group.spawn_until_stopped("dns-view", supervise("agent", "dns-view", start));
     let (listener, tasks) = (Arc::clone(&server), group.clone());
     group.spawn_until_stopped("dns", async move { listener.listen(address, &|_| true, &tasks).await });
     server
-}
-
-/// Restarts `serve` after each error, because the address may be assigned after the agent starts.
-async fn retry_forever<F: Future<Output = io::Error>>(transport: &'static str, serve: impl Fn() -> F) {
-    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-    loop {
-        let error = serve().await;
-        tracing::warn!(transport, %error, "cluster DNS is not serving, will retry");
-        clock::sleep(backoff.next_delay()).await;
-    }
 }
 
 async fn follow(
@@ -130,9 +204,14 @@ async fn follow(
     let (mut service_changes, mut slice_changes) = (services.changes(), slices.changes());
     let mut settled = pin!(async { tokio::join!(crate::settled(&services), crate::settled(&slices)) });
     let mut complete = false;
+    let mut isolation = Isolation::new("dns");
     loop {
-        let zone = Zone::build(&domain, &services.list(), &slices.list());
-        *server.view.write() = Arc::new(View { zone, complete });
+        let zone = {
+            let services = services.list();
+            let slices = slices.list();
+            isolation.build(|filter| Zone::build(&domain, &filter.admit(&services), &filter.admit(&slices)))
+        };
+        *server.view.write() = Some(Arc::new(View { zone, complete }));
         tokio::select! {
             _ = &mut settled, if !complete => {
                 complete = true;
@@ -152,9 +231,37 @@ impl Server {
     /// Serves until dropped.
     async fn listen(self: &Arc<Self>, address: SocketAddr, clients: Clients<'_>, group: &Group) {
         tokio::join!(
-            retry_forever("udp", || Arc::clone(self).serve_udp(address, clients, group)),
-            retry_forever("tcp", || Arc::clone(self).serve_tcp(address, clients, group)),
+            self.retry_forever(address, "udp", || Arc::clone(self).serve_udp(address, clients, group)),
+            self.retry_forever(address, "tcp", || Arc::clone(self).serve_tcp(address, clients, group)),
         );
+    }
+
+    /// Restarts `serve` after each error, because the address may be assigned after the agent starts.
+    async fn retry_forever<F: Future<Output = io::Error>>(
+        &self,
+        address: SocketAddr,
+        transport: &'static str,
+        serve: impl Fn() -> F,
+    ) {
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+        loop {
+            let error = serve().await;
+            if !self.socket_errors.current().contains_key(&address) {
+                tracing::warn!(%address, transport, %error, "cluster DNS cannot listen, will retry");
+            }
+            self.socket_errors.record(address, transport, &error);
+            clock::sleep(backoff.next_delay()).await;
+
+            // Taking the port while its program restarts would keep that from starting.
+            while error.kind() == io::ErrorKind::AddrInUse && self.has_substitute_for(address) {
+                clock::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+
+    fn has_substitute_for(&self, address: SocketAddr) -> bool {
+        let Some(second) = self.second.get() else { return false };
+        second.ip() == address.ip() && !self.socket_errors.current().contains_key(second)
     }
 
     async fn serve_udp(self: Arc<Self>, address: SocketAddr, clients: Clients<'_>, group: &Group) -> io::Error {
@@ -162,6 +269,8 @@ impl Server {
             Ok(socket) => Arc::new(socket),
             Err(error) => return error,
         };
+        self.socket_errors.clear(address, "udp");
+
         let mut buffer = vec![0; 4096];
         loop {
             let (count, from) = match socket.recv_from(&mut buffer).await {
@@ -191,6 +300,8 @@ impl Server {
             Ok(listener) => listener,
             Err(error) => return error,
         };
+        self.socket_errors.clear(address, "tcp");
+
         let connections = Permits::new(limits::DNS_CONNECTIONS, limits::DNS_CONNECTIONS / limits::DNS_SHARE);
         loop {
             let (stream, from) = match listener.accept().await {
@@ -230,7 +341,14 @@ impl Server {
 
     /// Returns the encoded response, or `None` if the message must be ignored.
     async fn answer(&self, bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
-        let response = self.resolve(bytes, tcp).await?;
+        let response = match catch_async(self.resolve(bytes, tcp)).await {
+            Ok(response) => response?,
+            Err(panic) => {
+                tracing::error!(%panic, "a DNS query caused a panic");
+                metrics::count_dropped_dns_query();
+                return None;
+            }
+        };
         // The response code is the low half of the header's fourth byte.
         metrics::count_dns_response(ResponseCode::from_low(response.get(3)? & 0x0f));
         Some(response)
@@ -268,7 +386,8 @@ impl Server {
             reply.metadata.response_code = ResponseCode::Refused;
             return reply.to_vec().ok();
         }
-        let view = Arc::clone(&self.view.read());
+        let view = self.view.read().clone();
+        let Some(view) = view else { return self.forward.forward(&query, &reply, tcp, max_size).await };
         match view.zone.answer(question.name(), question.query_type()) {
             Answer::NoData(_) | Answer::NoName(_) if !view.complete => {
                 reply.metadata.response_code = ResponseCode::ServFail;
@@ -276,6 +395,17 @@ impl Server {
             // The address may yet turn out to belong to the cluster.
             Answer::Elsewhere if !view.complete && question.query_type() == RecordType::PTR => {
                 reply.metadata.response_code = ResponseCode::ServFail;
+            }
+            // Clients append the host's search domains to a Service's full name before they try the name itself, and
+            // musl gives up at the first failure. Services must resolve without the host's resolvers.
+            Answer::Elsewhere if question.name().to_lowercase().to_ascii().contains(&self.service_suffix) => {
+                if !self.forward.is_down(question.name()) {
+                    let response = self.forward.forward(&query, &reply, tcp, max_size).await?;
+                    if !forward::is_failure(&response) {
+                        return Some(response);
+                    }
+                }
+                reply.metadata.response_code = ResponseCode::NXDomain;
             }
             Answer::Elsewhere => return self.forward.forward(&query, &reply, tcp, max_size).await,
             Answer::Records { answers, additionals } => {
@@ -479,5 +609,48 @@ mod tests {
         until(&server, "no.default.svc.cluster.local.", (ResponseCode::NXDomain, 0)).await;
         assert!(began.elapsed() >= limits::CONFIRM_WAIT);
         group.stop(Duration::from_secs(5)).await.expect("stops");
+    }
+
+    #[tokio::test]
+    async fn a_resolver_outage_does_not_end_the_search_for_a_service() {
+        let group = Group::new("dns-test");
+        let own = Ipv4Addr::LOCALHOST.into();
+        let server = serve(&settings(0, vec![]), own, SharedReflector::detached(), SharedReflector::detached(), &group);
+        assert_eq!(code(&server, "web.default.svc.cluster.local.corp.example.").await, (ResponseCode::NXDomain, 0));
+        assert_eq!(code(&server, "www.corp.example.").await, (ResponseCode::ServFail, 0));
+        group.stop(Duration::from_secs(5)).await.expect("stops");
+    }
+
+    #[tokio::test]
+    async fn a_service_that_causes_a_panic_leaves_the_other_names() {
+        let service = |name: &str| {
+            let metadata = json!({ "name": name, "generateName": name, "namespace": "a" });
+            let service = json!({ "metadata": metadata, "spec": { "clusterIP": "10.96.0.5" } });
+            serde_json::from_value(service).expect("service")
+        };
+        let services = SharedReflector::detached();
+        services.replace(vec![service("panic"), service("web")]);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free().expect("a port")));
+        let group = Group::new("dns-test");
+        start(&settings(address.port(), Vec::new()), services, SharedReflector::detached(), &group);
+
+        assert_eq!(ask(address, &query("web.a.svc.cluster.local.", RecordType::A)).await.answers.len(), 1);
+        assert!(pintle_client::failures::current().contains(&"Service a/panic (dns)".to_owned()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_resolver_that_restarts_gets_its_port_back() {
+        let [first, second] = [(); 2].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free().expect("a port"))));
+        let resolver = UdpSocket::bind(first).await.expect("bind");
+        let group = Group::new("dns-test");
+        let settings = settings(first.port(), Vec::new());
+        let server =
+            Handle::start(&settings, first.ip(), SharedReflector::detached(), SharedReflector::detached(), &group);
+        server.add_second_port(second, &group);
+        clock::sleep(Duration::from_secs(1)).await;
+
+        drop(resolver);
+        clock::sleep(Duration::from_secs(60)).await;
+        UdpSocket::bind(first).await.expect("the port is free");
     }
 }

@@ -103,6 +103,8 @@ impl Zone {
     }
 
     fn add_service(&mut self, service: &Service) {
+        #[cfg(test)]
+        assert_ne!(service.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
         let (Some(namespace), Some(name), Some(spec)) =
             (&service.metadata.namespace, &service.metadata.name, &service.spec)
         else {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pintle_api::ingress::settings::Settings;
 use pintle_api::ingress::{Annotations, hosts};
 use pintle_client::{Key, ingresses};
@@ -21,6 +22,8 @@ pub struct CompiledIngress {
 
 impl CompiledIngress {
     pub fn new(object: Arc<Ingress>) -> Self {
+        #[cfg(test)]
+        assert_ne!(object.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
         let key = Key::of(&object.metadata);
         Self { metrics: IngressMetrics::of(&key), annotations: ingresses::annotations(&object), key, object }
     }
@@ -46,19 +49,37 @@ impl CompiledIngress {
     }
 }
 
+/// Returns the substitute for an Ingress that causes a panic. Its paths and its access control are unknown, so all
+/// requests for its hosts are denied.
+pub fn closed(ingress: &Ingress) -> Ingress {
+    let mut spec = ingress.spec.clone().unwrap_or_default();
+    for rule in spec.rules.iter_mut().flatten() {
+        rule.http = None;
+    }
+
+    let restriction = ("nginx.ingress.kubernetes.io/server-snippet".to_owned(), "deny all;".to_owned());
+    let metadata = ObjectMeta {
+        namespace: ingress.metadata.namespace.clone(),
+        name: ingress.metadata.name.clone(),
+        annotations: Some([restriction].into()),
+        ..ObjectMeta::default()
+    };
+    Ingress { metadata, spec: Some(spec), status: None }
+}
+
 #[derive(Default)]
 pub struct Compiler(BTreeMap<Key, Arc<CompiledIngress>>);
 
 impl Compiler {
     /// Compiles those of `served` that have changed since the last call, and forgets all others.
     pub fn compile(&mut self, served: Vec<Arc<Ingress>>) -> Vec<Arc<CompiledIngress>> {
-        let previous = std::mem::take(&mut self.0);
+        let previous = &self.0;
         let compile = |object: Arc<Ingress>| {
             let known = previous.get(&Key::of(&object.metadata)).filter(|known| Arc::ptr_eq(&known.object, &object));
             known.cloned().unwrap_or_else(|| Arc::new(CompiledIngress::new(object)))
         };
         let compiled: Vec<_> = served.into_iter().map(compile).collect();
-        self.0.extend(compiled.iter().map(|one| (one.key.clone(), Arc::clone(one))));
+        self.0 = compiled.iter().map(|one| (one.key.clone(), Arc::clone(one))).collect();
         compiled
     }
 }

@@ -3,9 +3,7 @@
 //! These paths were written for another controller, and a request that slips past them may reach the same application
 //! through a broader rule. So they match at least what ingress-nginx would match.
 
-use std::borrow::Cow;
-
-use super::paths::{below, plain};
+use super::paths::below;
 
 /// Characters that make a path a regular expression or a glob. A dot alone does not.
 const PATTERN: [char; 13] = ['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
@@ -74,25 +72,6 @@ fn has_top_level_alternative(pattern: &str) -> bool {
     false
 }
 
-/// A request's path as nginx and many applications read it: fully percent-decoded, with repeated slashes merged.
-/// `None` if that changes nothing.
-pub fn decoded(path: &str) -> Option<String> {
-    if !path.contains('%') && !path.contains("//") {
-        return None;
-    }
-    let (mut bytes, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
-    while let Some((&first, after)) = rest.split_first() {
-        let digit = |at: usize| char::from(*after.get(at)?).to_digit(16);
-        let escaped = (first == b'%').then(|| u8::try_from(digit(0)? * 16 + digit(1)?).ok()).flatten();
-        let byte = escaped.unwrap_or(first);
-        rest = if escaped.is_some() { &after[2..] } else { after };
-        if byte != b'/' || bytes.last() != Some(&b'/') {
-            bytes.push(byte);
-        }
-    }
-    Some(Cow::into_owned(plain(&String::from_utf8_lossy(&bytes))))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,12 +90,5 @@ mod tests {
         ] {
             assert_eq!(literal_prefix(pattern), prefix, "{pattern}");
         }
-    }
-
-    #[test]
-    fn paths_are_decoded_and_slashes_merged() {
-        assert_eq!(decoded("/a/b"), None);
-        assert_eq!(decoded("//a%2F%2fb/%zz%4").as_deref(), Some("/a/b/%zz%4"));
-        assert_eq!(decoded("/open%2F..%2F%c3%a9").as_deref(), Some("/é"));
     }
 }

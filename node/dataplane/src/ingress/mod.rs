@@ -44,11 +44,14 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::RwLock;
 use pintle_base::clock;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, supervise};
 use pintle_client::{Key, SharedReflector, ingresses};
 use pintle_rules::gateways;
+use tokio::sync::watch;
 
 use crate::endpoints::Slices;
+use crate::isolation::Isolation;
+use crate::sockets::SocketErrors;
 use crate::{limits, settled};
 use auth::basic::UserLists;
 use backends::Backends;
@@ -67,6 +70,7 @@ pub struct Views {
     pub classes: SharedReflector<IngressClass>,
     pub services: SharedReflector<Service>,
     pub slices: SharedReflector<EndpointSlice>,
+    socket_errors: SocketErrors,
 }
 
 impl Views {
@@ -76,7 +80,13 @@ impl Views {
         services: SharedReflector<Service>,
         slices: SharedReflector<EndpointSlice>,
     ) -> Self {
-        Self { ingresses, classes, services, slices }
+        Self { ingresses, classes, services, slices, socket_errors: SocketErrors::default() }
+    }
+
+    /// Internal. Makes the proxy record where it cannot listen.
+    #[doc(hidden)]
+    pub fn reporting_to(self, socket_errors: SocketErrors) -> Self {
+        Self { socket_errors, ..self }
     }
 
     /// Returns the Ingresses of our classes, oldest first, because the older one wins a conflict. Includes Ingresses
@@ -125,7 +135,7 @@ pub fn start(
 async fn run(
     views: Views,
     secrets: Box<dyn Secrets>,
-    topology: BoxStream<'static, (String, String)>,
+    mut topology: BoxStream<'static, (String, String)>,
     addresses: Vec<SocketAddr>,
 ) {
     let shared = match (Certificates::new(), Pool::new()) {
@@ -139,11 +149,20 @@ async fn run(
         }
     };
     tokio::join!(settled(&views.ingresses), settled(&views.classes), settled(&views.services), settled(&views.slices));
+
+    let location = watch::Sender::new(topology.next().await.unwrap_or_default());
+    let follow_topology = async {
+        while let Some(changed) = topology.next().await {
+            location.send_replace(changed);
+        }
+    };
+    let listeners = addresses.into_iter().map(|address| serve::run(address, &shared, &views.socket_errors));
     tokio::join!(
-        follow(&views, topology, &shared),
-        secrets::follow(&views, &*secrets, &shared),
+        supervise("agent", "ingress-routes", || follow(&views, location.subscribe(), &shared)),
+        supervise("agent", "ingress-secrets", || secrets::follow(&views, &*secrets, &shared)),
+        follow_topology,
         shared.pool.close_idle(),
-        futures::future::join_all(addresses.into_iter().map(|address| serve::run(address, &shared)))
+        futures::future::join_all(listeners)
     );
 }
 
@@ -174,30 +193,40 @@ impl GatewayConfigs {
 }
 
 /// Rebuilds the Ingress and Gateway routing tables whenever the caches change.
-async fn follow(views: &Views, mut topology: BoxStream<'static, (String, String)>, shared: &Shared) {
+async fn follow(views: &Views, mut topology: watch::Receiver<(String, String)>, shared: &Shared) {
     let mut changes =
         (views.ingresses.changes(), views.classes.changes(), views.services.changes(), views.slices.changes());
     let (mut configs, mut compiler) = (GatewayConfigs::default(), Compiler::default());
-    let (mut node, mut zone) = topology.next().await.unwrap_or_default();
+    let mut isolation = Isolation::new("ingress");
     loop {
+        let (node, zone) = topology.borrow_and_update().clone();
         let own = views.services.in_namespace("kube-system");
-        let (served, configs) = (compiler.compile(views.served()), configs.read(&own));
-        let (mut table, mut gates) = (Table::default(), Gateways::default());
-        if !served.is_empty() || !configs.is_empty() {
-            let slices = views.slices.list();
-            let slices = Slices::of(&slices);
-            let mut backends = Backends::new(|key: &Key| views.services.get(key), &slices, (&node, &zone));
-            table = Table::build(&served, ingresses::ownership(&views.classes), &mut backends);
-            configs.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
-        }
-        table.challenges = views.services.get(&ingresses::service()).as_deref().map(Challenges::of).unwrap_or_default();
+        let served = views.served();
+        let (table, gates) = isolation.build(|filter| {
+            let own = filter.admit(&own);
+            let configs = configs.read(&own);
+            let served = compiler.compile(filter.admit_or(&served, |ingress| Some(compiled::closed(ingress))));
+
+            let (mut table, mut gates) = (Table::default(), Gateways::default());
+            if !served.is_empty() || !configs.is_empty() {
+                let slices = views.slices.list();
+                let slices = Slices::of(&slices);
+                let mut backends = Backends::new(|key: &Key| views.services.get(key), &slices, (&node, &zone));
+                table = Table::build(&served, ingresses::ownership(&views.classes), &mut backends);
+                configs.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
+            }
+            if let Some(service) = own.iter().find(|service| Key::of(&service.metadata) == ingresses::service()) {
+                table.challenges = Challenges::of(service);
+            }
+            (table, gates)
+        });
         (*shared.table.write(), *shared.gates.write()) = (Arc::new(table), Arc::new(gates));
         tokio::select! {
             () = changes.0.changed() => (),
             () = changes.1.changed() => (),
             () = changes.2.changed() => (),
             () = changes.3.changed() => (),
-            Some(changed) = topology.next() => (node, zone) = changed,
+            Ok(()) = topology.changed() => (),
         }
         clock::sleep(limits::PROXY_SETTLE).await;
     }

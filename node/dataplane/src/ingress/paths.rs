@@ -2,6 +2,10 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode_str;
+
+use crate::limits;
+
 /// Strips `prefix` from `path` if it ends at a segment boundary. `prefix` has no trailing `/`.
 pub fn below<'p>(path: &'p str, prefix: &str) -> Option<&'p str> {
     path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -13,6 +17,71 @@ pub fn plain(path: &str) -> Cow<'_, str> {
     if !path.contains('%') && !path.contains("/.") {
         return Cow::Borrowed(path);
     }
+    Cow::Owned(resolve_dots(&decode_unreserved(path)))
+}
+
+/// Returns every path that a backend may take `path` for, itself first. `None` if there are too many to check.
+///
+/// Servers differ in which steps they apply and in what order, and a pod may have one server behind another. So this
+/// applies the steps in every order, until none gives a new result.
+pub fn interpretations(path: &str) -> Option<Vec<String>> {
+    const STEPS: [fn(&str) -> String; 7] =
+        [decode_unreserved, decode, resolve_dots, merge_slashes, replace_backslashes, strip_parameters, strip_suffix];
+
+    let mut found = vec![path.to_owned()];
+    let mut next = 0;
+    while next < found.len() {
+        for step in STEPS {
+            let result = step(&found[next]);
+            if !found.contains(&result) {
+                found.push(result);
+            }
+        }
+        let bytes: usize = found.iter().map(String::len).sum();
+        if found.len() > limits::PATH_INTERPRETATIONS || bytes > limits::PATH_INTERPRETATION_BYTES {
+            return None;
+        }
+        next += 1;
+    }
+    Some(found)
+}
+
+/// Whether `path` is certain to have no other [`interpretations`].
+pub fn is_unambiguous(path: &str) -> bool {
+    !path.contains(['%', ';', '\\']) && !path.contains("//") && !path.contains("/.")
+}
+
+fn decode(path: &str) -> String {
+    percent_decode_str(path).decode_utf8_lossy().into_owned()
+}
+
+fn merge_slashes(path: &str) -> String {
+    let mut merged = String::with_capacity(path.len());
+    for character in path.chars() {
+        if character != '/' || !merged.ends_with('/') {
+            merged.push(character);
+        }
+    }
+    merged
+}
+
+/// As WHATWG URL parsers do.
+fn replace_backslashes(path: &str) -> String {
+    path.replace('\\', "/")
+}
+
+/// Removes `;name=value` from each segment, as servlet containers do.
+fn strip_parameters(path: &str) -> String {
+    let segments: Vec<&str> = path.split('/').map(|segment| segment.split(';').next().unwrap_or_default()).collect();
+    segments.join("/")
+}
+
+/// Ends a decoded path where a second URL parser or a C string would.
+fn strip_suffix(path: &str) -> String {
+    path.split(['?', '#', '\0']).next().unwrap_or_default().to_owned()
+}
+
+fn decode_unreserved(path: &str) -> String {
     let (mut text, mut rest) = (String::with_capacity(path.len()), path);
     while let Some(at) = rest.find('%') {
         text += &rest[..at];
@@ -29,7 +98,10 @@ pub fn plain(path: &str) -> Cow<'_, str> {
             }
         }
     }
-    text += rest;
+    text + rest
+}
+
+fn resolve_dots(text: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     let is_directory = ["/", "/.", "/.."].iter().any(|end| text.ends_with(end));
     for part in text.split('/').skip(1) {
@@ -42,7 +114,7 @@ pub fn plain(path: &str) -> Cow<'_, str> {
     if is_directory && parts.last().is_some_and(|last| !last.is_empty()) {
         parts.push("");
     }
-    Cow::Owned(format!("/{}", parts.join("/")))
+    format!("/{}", parts.join("/"))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use pintle_api::ingress::template::{Template, Variable};
 use super::body::{ProxyResponse, own};
 use super::head::RequestHead;
 use super::headers;
-use super::paths::plain;
+use super::paths::{interpretations, is_unambiguous, plain};
 use super::table::Route;
 
 /// All but the unreserved characters of RFC 3986.
@@ -103,10 +103,13 @@ impl Matched<'_> {
     }
 }
 
-/// Whether a path has a segment `..`, also one that is hidden by percent-encoding.
+/// Whether a path has a segment `..` in any way that a backend may read it.
 fn has_parent_segment(path: &str) -> bool {
-    let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
-    decoded.split(['/', '\\']).any(|segment| segment == "..")
+    if is_unambiguous(path) {
+        return false;
+    }
+    let Some(all) = interpretations(path) else { return true };
+    all.iter().any(|path| path.split('/').any(|segment| segment == ".."))
 }
 
 pub fn redirect(status: StatusCode, location: &str) -> ProxyResponse {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use k8s_openapi::api::networking::v1::Ingress;
 use pintle_api::ingress::SECRETS;
 use pintle_base::clock;
+use pintle_base::task::catch;
 use pintle_client::{Key, ingresses};
 
 use super::auth::basic::UserList;
@@ -83,14 +84,14 @@ async fn load(
 ) -> BTreeMap<Key, String> {
     let (mut loaded, mut lists, mut problems) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for key in &wanted.certificates {
-        match secrets.read(key, age).await.and_then(|data| certificates::read(&data)) {
+        match secrets.read(key, age).await.and_then(|data| parse(|| certificates::read(&data))?) {
             Ok(certificate) => drop(loaded.insert(key.clone(), Arc::new(certificate))),
             Err(error) => drop(problems.insert(key.clone(), error)),
         }
     }
     shared.certificates.replace(served, loaded);
     for key in &wanted.users {
-        let problem = match secrets.read(key, age).await.map(|data| UserList::read(&data)) {
+        let problem = match secrets.read(key, age).await.and_then(|data| parse(|| UserList::read(&data))) {
             Ok((list, problem)) => {
                 lists.insert(key.clone(), Arc::new(list));
                 problem
@@ -102,4 +103,9 @@ async fn load(
     shared.users.replace(lists);
     secrets.keep(wanted.certificates.union(&wanted.users).cloned().collect());
     problems
+}
+
+/// Turns a parser's panic into the problem of one Secret. The panic's text may quote the Secret.
+fn parse<T>(parser: impl FnOnce() -> T) -> Result<T, String> {
+    catch(parser).map_err(|_| "its data caused a panic; replace it, and report this bug".to_owned())
 }

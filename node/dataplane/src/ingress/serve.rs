@@ -26,6 +26,7 @@ use super::certificates::{AtPort, Certificates};
 use super::gateway::{Gateways, Port};
 use super::respond::{ClientConnection, respond};
 use crate::permits::Permits;
+use crate::sockets::SocketErrors;
 use crate::{limits, metrics, tls};
 
 /// The first byte of a TLS connection: the handshake record type.
@@ -34,7 +35,7 @@ const HANDSHAKE: u8 = 22;
 const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
 
 /// Serves until it is dropped.
-pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
+pub async fn run(address: SocketAddr, shared: &Arc<Shared>, errors: &SocketErrors) {
     let tls = match tls::acceptor(Arc::new(shared.certificates.clone()), &PROTOCOLS) {
         Ok(tls) => tls,
         Err(error) => {
@@ -42,7 +43,8 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
             return;
         }
     };
-    let listener = listen(address).await;
+    let listener = listen(address, errors).await;
+    errors.clear(address, "tcp");
     let permits = Permits::elastic(limits::INGRESS_CONNECTIONS, limits::INGRESS_CLIENT_SHARE);
     let mut connections = JoinSet::new();
     loop {
@@ -80,13 +82,14 @@ fn network_of(client: IpAddr) -> IpAddr {
 }
 
 /// Retries until the address is free, because the previous agent may still hold it.
-async fn listen(address: SocketAddr) -> TcpListener {
+async fn listen(address: SocketAddr, errors: &SocketErrors) -> TcpListener {
     let (begun, mut logged) = (clock::now(), false);
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(error) if !logged && begun.elapsed() > Duration::from_secs(5) => {
                 tracing::error!(%error, %address, "Ingresses are not served on this node, will retry; ingress-port sets another port");
+                errors.record(address, "tcp", &error);
                 logged = true;
             }
             Err(_) => (),

@@ -312,7 +312,7 @@ async fn paths_are_rewritten_within_their_target() {
     check(&proxy.get("/apis", &[]).await, 200, &["GET /apis "]);
     check(&proxy.get("/filesa?x", &[]).await, 200, &["GET /public/a?from=ingress&x "]);
     check(&proxy.get("/away/x", &[]).await, 302, &["location: https://b.example/x\n"]);
-    for target in ["/files../secret", "/files%2e%2e%2Fsecret"] {
+    for target in ["/files../secret", "/files%2e%2e%2Fsecret", "/files..;/secret", "/files%252e%252e/secret"] {
         check(&proxy.get(target, &[]).await, 400, &[]);
     }
 }
@@ -511,4 +511,33 @@ async fn the_timeout_of_an_http_route_covers_the_response_body() {
     let (silent, endless) = tokio::join!(get("GET /silent"), get("GET /endless"));
     check(&silent, 504, &[]);
     check(&endless, 200, &["!\n0\n"]);
+}
+
+#[tokio::test]
+async fn an_ingress_that_causes_a_panic_closes_only_its_hosts() {
+    let mut broken = ingress("/admin", "web", &[]);
+    broken["metadata"]["generateName"] = "panic".into();
+    let mut other_host = ingress("/", "web", &[]);
+    other_host["spec"]["rules"][0]["host"] = "b".into();
+    let proxy = Proxy::start([ingress("/", "web", &[]), broken, other_host]).await;
+
+    check(&proxy.get("/admin", &[]).await, 403, &[]);
+    check(&proxy.get("/", &["Host: b"]).await, 200, &[]);
+    assert!(pintle_client::failures::current().contains(&"Ingress ns/1 (ingress)".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_taken_port_is_reported_until_it_is_free() {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, pintle_base::ports::free().expect("a port")));
+    let program = TcpListener::bind(address).await.expect("bound");
+    let errors = SocketErrors::default();
+    let views = Views::new(cache([]), cache([]), cache([]), cache([])).reporting_to(errors.clone());
+    tokio::spawn(run(views, Box::new(Users), futures::stream::empty().boxed(), vec![address]));
+
+    clock::sleep(DEADLINE).await;
+    assert!(errors.current()[&address].contains("in use"));
+
+    drop(program);
+    clock::sleep(DEADLINE).await;
+    assert!(errors.current().is_empty());
 }

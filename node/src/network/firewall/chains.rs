@@ -37,8 +37,8 @@ fn input_matches(family: Family, options: &AgentOptions) -> Vec<String> {
     let api = options.servers.iter().filter_map(|server| server.rsplit_once(':')?.1.parse().ok());
     let ports: BTreeSet<u16> = api.chain(network.ingress_port).collect();
     matches.extend(ports.iter().map(|port| format!("{from_pods} -p tcp -m tcp --dport {port}")));
-    let dns = ipnet::IpNet::from(options.dns_address());
-    if network.dns && Family::of(dns.addr()) == family {
+    for dns in options.dns_addresses().filter(|dns| network.dns && Family::of(*dns) == family) {
+        let dns = ipnet::IpNet::from(dns);
         let port = network.dns_port;
         matches.extend(
             ["udp", "tcp"].map(|protocol| format!("-d {dns} {from_pods} -p {protocol} -m {protocol} --dport {port}")),

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use pintle_api::family::Family;
 use pintle_base::clock;
 use pintle_base::error::Chain;
+use pintle_base::task::supervise;
 use pintle_client::SharedReflector;
 use pintle_proto::cri_v1::PodSandboxState;
 use tokio::sync::{Notify, watch};
@@ -28,7 +29,7 @@ use crate::proxy::model::Protocol;
 use crate::readiness::Readiness;
 use crate::runtime::{Runtime, RuntimeError, label};
 use crate::{limits, nft};
-use rules::Mapping;
+pub(crate) use rules::Mapping;
 pub(super) use rules::TABLE;
 
 /// A ready sandbox of a pod with host ports.
@@ -82,7 +83,11 @@ impl HostPorts {
     /// their status gives their addresses.
     pub(crate) async fn run(self, options: Arc<AgentOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: Readiness) {
         pintle_dataplane::settled(&self.pods).await;
-        let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(&readiness, "host ports"));
+        supervise("agent", "host-ports", || self.follow(Arc::clone(&options), runtime.clone(), &readiness)).await;
+    }
+
+    async fn follow(&self, options: Arc<AgentOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: &Readiness) {
+        let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(readiness, "host ports"));
         let mut tables = Tables { options, loaded: Vec::new(), is_current: false, has_portmap_rules: true };
         let (mut known, mut verify_at) = (None, clock::now());
         loop {
@@ -128,14 +133,24 @@ impl HostPorts {
     }
 }
 
+/// The host ports of a pod, according to its status.
+pub(crate) fn reported_mappings(pod: &Pod) -> Vec<Mapping> {
+    if is_over(pod) {
+        return Vec::new();
+    }
+    rules::mappings(pod, &reported_addresses(pod))
+}
+
+fn reported_addresses(pod: &Pod) -> Vec<IpAddr> {
+    let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+    reported.filter_map(|ip| ip.ip.parse().ok()).collect()
+}
+
 fn reported_sandboxes(pods: &BTreeMap<String, Arc<Pod>>) -> Vec<Sandbox> {
-    let of = |(uid, pod): (&String, &Arc<Pod>)| {
-        let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
-        Sandbox {
-            id: String::new(),
-            uid: uid.clone(),
-            addresses: reported.filter_map(|ip| ip.ip.parse().ok()).collect(),
-        }
+    let of = |(uid, pod): (&String, &Arc<Pod>)| Sandbox {
+        id: String::new(),
+        uid: uid.clone(),
+        addresses: reported_addresses(pod),
     };
     pods.iter().filter(|(_, pod)| !is_over(pod)).map(of).collect()
 }
@@ -250,7 +265,8 @@ impl Tables {
                 continue;
             }
             let local = local_addresses().unwrap_or_default().into_iter().map(|(_, address)| address);
-            let local: Vec<IpAddr> = local.filter(|address| *address != self.options.dns_address()).collect();
+            let local: Vec<IpAddr> =
+                local.filter(|address| self.options.dns_addresses().all(|dns| dns != *address)).collect();
             let stale = rules::stale_flows(&connections::list(family).await, &self.loaded, wanted, &local);
             connections::forget(family, &Vec::from_iter(stale)).await;
         }

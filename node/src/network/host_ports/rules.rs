@@ -76,9 +76,9 @@ fn chains(family: Family, all: &[Mapping], options: &AgentOptions) -> Vec<(&'sta
         format!("{address}{} dport {} dnat to {}", mapping.protocol.name(), mapping.host_port, mapping.target)
     };
     // Cluster DNS has a local address, too: host port 53 must not capture it.
-    let dns = Some(options.dns_address()).filter(|dns| Family::of(*dns) == family);
+    let dns = options.dns_addresses().filter(|dns| Family::of(*dns) == family);
     let dns = dns.map(|dns| format!("{} daddr {dns} return", family.choose("ip", "ip6")));
-    let ports = dns.into_iter().chain(mappings.iter().map(translate)).collect();
+    let ports = dns.chain(mappings.iter().map(translate)).collect();
     // A pod that connects to its own host port would discard packets from its own address.
     let pods: BTreeSet<IpAddr> = mappings.iter().map(|mapping| mapping.target.ip()).collect();
     let mut masquerade: Vec<String> =

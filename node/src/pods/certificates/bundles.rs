@@ -6,23 +6,25 @@ use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use kube::Api;
 use kube::api::ListParams;
 use pintle_base::error::Chain;
+use pintle_client::json::Lenient;
 use pintle_rules::LabelQuery;
 use pintle_rules::promoted::ClusterTrustBundle;
 
 /// Returns the anchors as PEM. The errors are the kubelet's.
 pub(super) async fn read(client: &kube::Client, source: &ClusterTrustBundleProjection) -> Result<String, String> {
-    let api: Api<ClusterTrustBundle> = Api::all(client.clone());
+    let api: Api<Lenient<ClusterTrustBundle>> = Api::all(client.clone());
     let failed = |error: kube::Error| format!("while getting ClusterTrustBundle: {}", Chain(&error));
     let (bundles, if_none) = match &source.name {
         Some(name) => (
-            api.get_opt(name).await.map_err(failed)?.into_iter().collect(),
+            api.get_opt(name).await.map_err(failed)?.into_iter().map(|Lenient(bundle)| bundle).collect(),
             format!("while getting ClusterTrustBundle: clustertrustbundle.certificates.k8s.io {name:?} not found"),
         ),
         None => {
             let signer = source.signer_name.as_deref().unwrap_or_default();
             let query = LabelQuery::compile(source.label_selector.as_ref()).map_err(|error| error.to_string())?;
             let of_signer = ListParams::default().fields(&format!("spec.signerName={signer}"));
-            let mut bundles = api.list(&of_signer).await.map_err(failed)?.items;
+            let list = api.list(&of_signer).await.map_err(failed)?;
+            let mut bundles: Vec<_> = list.into_iter().map(|Lenient(bundle)| bundle).collect();
             bundles.retain(|bundle| query.matches(bundle.metadata.labels.as_ref()));
             (bundles, "combination of signerName and labelSelector matched zero ClusterTrustBundles".to_owned())
         }

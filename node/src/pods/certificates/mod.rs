@@ -7,8 +7,6 @@ mod bundles;
 mod keys;
 mod requests;
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{Pod, Volume, VolumeProjection};
 use pintle_base::clock;
 
@@ -20,7 +18,7 @@ use crate::volumes::{Payload, PodDirs, Stage};
 
 pub(super) use requests::Certificates;
 
-/// Returns the files by volume name, and the first error of a refresh.
+/// Returns the files of these sources in `volume`, and the first error of a refresh.
 ///
 /// # Errors
 /// If a file is neither available nor left from before.
@@ -28,33 +26,33 @@ pub(super) async fn files(
     context: &Context,
     pod: &Pod,
     dirs: &PodDirs,
+    volume: &Volume,
     stage: Stage,
-) -> Result<(BTreeMap<String, Payload>, Result<(), Unready>), Unready> {
-    let (mut payloads, mut refreshed) = (BTreeMap::<String, Payload>::new(), Ok(()));
+) -> Result<(Payload, Result<(), Unready>), Unready> {
+    let mut payload = Payload::default();
+    let mut refreshed = Ok(());
     let mut missing = Ok(());
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
-        for (index, source) in sources.enumerate().filter(|(_, source)| credential_paths(source).next().is_some()) {
-            let fetched = fetch(context, pod, volume, (index, source), stage).await;
-            let files = match fetched.map_err(|unready| about(volume, unready)) {
-                Ok(files) => files,
-                // The other certificates of a starting pod are requested meanwhile.
-                Err(unready @ Unready::Awaited(_)) if stage == Stage::Start => {
-                    missing = missing.and(Err(unready));
-                    continue;
-                }
-                Err(unready) if stage == Stage::Start => return Err(unready),
-                Err(unready) => {
-                    let Some(files) = written(dirs, volume, source).await else { return Err(unready) };
-                    refreshed = refreshed.and(Err(unready));
-                    files
-                }
-            };
-            let payload = payloads.entry(volume.name.clone()).or_default();
-            files.into_iter().for_each(|(path, data)| payload.add_credential(pod, volume, path, data));
-        }
+
+    let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+    for (index, source) in sources.enumerate().filter(|(_, source)| credential_paths(source).next().is_some()) {
+        let fetched = fetch(context, pod, volume, (index, source), stage).await;
+        let files = match fetched.map_err(|unready| about(volume, unready)) {
+            Ok(files) => files,
+            // The other certificates of a starting pod are requested meanwhile.
+            Err(unready @ Unready::Awaited(_)) if stage == Stage::Start => {
+                missing = missing.and(Err(unready));
+                continue;
+            }
+            Err(unready) if stage == Stage::Start => return Err(unready),
+            Err(unready) => {
+                let Some(files) = written(dirs, volume, source).await else { return Err(unready) };
+                refreshed = refreshed.and(Err(unready));
+                files
+            }
+        };
+        files.into_iter().for_each(|(path, data)| payload.add_credential(pod, volume, path, data));
     }
-    missing.map(|()| (payloads, refreshed))
+    missing.map(|()| (payload, refreshed))
 }
 
 type Files<'a> = Vec<(&'a str, Vec<u8>)>;

@@ -13,8 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_base::task::Group;
-use pintle_client::SharedReflector;
+use pintle_base::task::{self, Group};
+use pintle_client::failures::Failure;
+use pintle_client::object::reference;
+use pintle_client::{Key, SharedReflector};
 use tokio::sync::{Notify, watch};
 
 use super::admission::Allocation;
@@ -79,6 +81,8 @@ pub struct Dispatch {
     /// The runtime's [state](crate::runtime::Runtime::state) at the last relist, if no pod or worker has changed since.
     state: Option<u64>,
     silence: Silence,
+    /// Pods without a worker, because starting it panicked.
+    failures: BTreeMap<String, Failure>,
 }
 
 impl Dispatch {
@@ -96,6 +100,7 @@ impl Dispatch {
             shown: BTreeMap::new(),
             state: None,
             silence: Silence::default(),
+            failures: BTreeMap::new(),
         }
     }
 
@@ -183,6 +188,7 @@ impl Dispatch {
         let Ok(sandboxes) = self.context.runtime.sandboxes(None).await else { return };
         let claimed = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(label::POD_UID).cloned());
         let mut claimed: BTreeSet<String> = claimed.chain(self.workers.keys().cloned()).collect();
+        claimed.extend(self.bound_uids());
         for uid in self.context.dra.pods().difference(&claimed) {
             self.group.spawn_until_stopped("claims", release_claims(Arc::clone(&self.context), uid.clone()));
         }
@@ -205,10 +211,19 @@ impl Dispatch {
         }
     }
 
+    /// Returns the uids of this node's pods, also of those that do not decode.
+    fn bound_uids(&self) -> BTreeSet<String> {
+        // In this order, because a pod that is corrected moves from the first list to the second.
+        let mut uids: BTreeSet<String> = self.pods.quarantined().iter().map(|pod| pod.uid.clone()).collect();
+        uids.extend(self.pods.list().iter().filter_map(|pod| pod.metadata.uid.clone()));
+        uids
+    }
+
     fn reconcile(&mut self) {
         let pods = self.pods.list();
         let present: BTreeSet<String> = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
         self.finished.retain(|uid| present.contains(uid));
+        self.failures.retain(|uid, _| present.contains(uid));
         for (uid, running) in &self.workers {
             if !present.contains(uid) && !running.wanted.borrow().gone {
                 let pod = Arc::new(deleted(&running.wanted.borrow().pod));
@@ -235,8 +250,19 @@ impl Dispatch {
         let counts = |uid: &String| self.workers.get(uid).is_some_and(Running::counts);
         self.context.claims.lock().retain(|uid, _| counts(uid));
         for (uid, pod) in new {
-            self.begin(uid, pod, false);
+            if let Err(panic) = task::catch(|| self.begin(uid.clone(), Arc::clone(&pod), false)) {
+                self.failures.entry(uid).or_insert_with(|| Failure::panicked("agent", reference(pod.as_ref()), &panic));
+            } else {
+                self.failures.remove(&uid);
+            }
         }
+        self.publish_orphans();
+    }
+
+    fn publish_orphans(&self) {
+        let gone = self.workers.iter().filter(|(_, running)| running.wanted.borrow().gone);
+        let orphans = gone.map(|(uid, running)| (uid.clone(), Arc::clone(&running.wanted.borrow().pod))).collect();
+        *self.context.orphans.lock() = orphans;
     }
 
     fn begin(&mut self, uid: String, pod: Arc<Pod>, gone: bool) {
@@ -285,8 +311,11 @@ impl Dispatch {
         }
         let sandboxes = self.context.runtime.sandboxes(None).await?;
         let containers = self.context.runtime.containers(None).await?;
+        // A pod that the server cannot read may be known only by its name.
+        let mut unidentified = self.pods.quarantined();
+        unidentified.retain(|pod| pod.uid.is_empty());
         // The pod list may have arrived or grown since workers were started. A listed pod is not an orphan.
-        let listed: BTreeSet<String> = self.pods.list().iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+        let listed = self.bound_uids();
         let mut shown: BTreeMap<String, DefaultHasher> = BTreeMap::new();
         let mut orphans: BTreeMap<String, Pod> = BTreeMap::new();
         for sandbox in &sandboxes {
@@ -294,7 +323,10 @@ impl Dispatch {
             (&sandbox.id, sandbox.state).hash(shown.entry(uid.clone()).or_default());
             let is_unassigned = confirmed && !self.workers.contains_key(uid) && !listed.contains(uid);
             if is_unassigned && creator(sandbox) != Creator::Other {
-                orphans.entry(uid.clone()).or_insert_with(|| orphan(sandbox));
+                let pod = orphan(sandbox);
+                if unidentified.iter().all(|other| other.key != Key::of(&pod.metadata)) {
+                    orphans.entry(uid.clone()).or_insert(pod);
+                }
             }
         }
         for container in &containers {

@@ -236,6 +236,26 @@ async fn a_pod_of_the_list_is_no_orphan_while_it_has_no_worker_yet() {
     world.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_quarantined_pod_without_a_uid_is_no_orphan() {
+    let (world, mut dispatch) = World::idle(Arc::default());
+    for name in ["a", "stranger"] {
+        let mut sandbox = sandbox_of(name);
+        sandbox.labels.insert(label::POD_NAMESPACE.to_owned(), "ns".to_owned());
+        sandbox.labels.insert(label::POD_NAME.to_owned(), name.to_owned());
+        world.runtime.run_sandbox(sandbox, "").await.expect("sandbox");
+    }
+    let mut unidentified = pod("a", "1");
+    unidentified.metadata.uid = None;
+    world.pods.replace(Vec::new());
+    world.pods.on_event(|_| panic!("planted, to quarantine the pod"));
+    world.pods.apply(unidentified);
+
+    dispatch.relist().await.expect("responds");
+    assert_eq!(dispatch.workers.keys().collect::<Vec<_>>(), ["stranger"]);
+    world.stop().await;
+}
+
 #[test]
 fn a_silent_runtime_is_reported_at_first_then_once_a_minute_and_when_it_answers() {
     let (mut silence, start) = (Silence::default(), clock::now());
@@ -244,4 +264,29 @@ fn a_silent_runtime_is_reported_at_first_then_once_a_minute_and_when_it_answers(
     let lines: Vec<u64> = (1..=130).filter(|second| is_news(*second, false)).collect();
     assert_eq!(lines, [1, 61, 121]);
     assert!(is_news(131, true) && !is_news(132, true) && is_news(133, false));
+}
+
+#[tokio::test]
+async fn volume_that_fails_does_not_stop_the_refresh_of_the_others() {
+    let (world, dispatch) = World::idle(Arc::default());
+    let data = tempfile::tempdir().expect("directory");
+    let dirs = PodDirs::new(data.path(), "a").expect("plain");
+    let name = json!({ "items": [{ "path": "name", "fieldRef": { "fieldPath": "metadata.name" } }] });
+    // The stub server has no keys, and issues no tokens.
+    let volumes = json!([
+        { "name": "config", "configMap": { "name": "c", "items": [{ "key": "gone", "path": "gone" }] } },
+        { "name": "token", "projected": { "sources": [{ "serviceAccountToken": { "path": "token" } }] } },
+        { "name": "removed", "downwardAPI": name },
+        { "name": "last", "downwardAPI": name },
+    ]);
+    let mut pod = pod("a", "1");
+    pod.spec.as_mut().expect("spec").volumes = serde_json::from_value(volumes).expect("volumes");
+    for volume in ["config", "token", "last"] {
+        std::fs::create_dir_all(dirs.volume(volume)).expect("mkdir");
+    }
+
+    crate::pods::volume_setup::refresh_files(&dispatch.context, &Arc::new(pod), &dirs).await;
+    assert_eq!(std::fs::read_to_string(dirs.volume("last").join("name")).expect("refreshed"), "a");
+    assert!(!dirs.volume("removed").exists());
+    world.stop().await;
 }

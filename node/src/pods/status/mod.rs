@@ -248,7 +248,8 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         let ending = plan::is_ending(pod, facts.observed, facts.memory);
         if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.observed, container)) {
             // The last known status of a container whose record the runtime has already dropped.
-            return ContainerStatus { ready: false, started: Some(false), ..old.clone() };
+            let ready = container.role == Role::Init && old.ready;
+            return ContainerStatus { ready, started: Some(false), ..old.clone() };
         }
         let apps_began = || members::apps(pod).any(|app| facts.observed.current(&app.name).is_some());
         if container.role == Role::Init && apps_began() {

@@ -21,8 +21,8 @@ use regex::Regex;
 use super::backends::{Backend, Backends};
 use super::challenges::Challenges;
 use super::compiled::CompiledIngress;
-use super::guarded::{self, GuardedPath};
-use super::paths::{below, plain};
+use super::guarded::GuardedPath;
+use super::paths::{below, interpretations, is_unambiguous, plain};
 
 /// The destination of a request.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub enum NoRoute {
     NotFound,
     /// Its host asks for access control that pintle does not enforce.
     Closed,
-    /// Its path is that of one guarded Ingress as sent, and of another one when decoded.
+    /// Backends may read its path as that of two guarded Ingresses, or in too many ways to check.
     Ambiguous,
 }
 
@@ -115,6 +115,7 @@ struct VirtualHost {
     closed_by: Vec<Arc<CompiledIngress>>,
     /// The result for paths without a rule if a guarded Ingress names this host. They never reach a broader host.
     dead_end: Option<NoRoute>,
+    is_guarded: bool,
 }
 
 impl VirtualHost {
@@ -123,6 +124,7 @@ impl VirtualHost {
             return;
         }
         self.ingresses.push(Arc::clone(ingress));
+        self.is_guarded |= ingress.is_guarded();
         self.defaults.extend(default.cloned());
         if ingress.annotations.restrictions.as_ref().is_some_and(Restrictions::covers_hosts) {
             self.closed_by.push(Arc::clone(ingress));
@@ -170,7 +172,7 @@ pub struct Table {
     defaults: Vec<Route>,
     /// The hosts in `spec.tls`, keyed like `sites`.
     tls_hosts: BTreeSet<String>,
-    has_guards: bool,
+    has_guarded_default: bool,
     is_strict: bool,
 }
 
@@ -193,7 +195,7 @@ impl Table {
         F: Fn(&Key) -> Option<Arc<Service>>,
     {
         let Some(spec) = &ingress.object.spec else { return };
-        self.has_guards |= ingress.is_guarded();
+        self.has_guarded_default |= ingress.is_guarded() && spec.default_backend.is_some();
         let auth_backend = match ingress.settings().external_auth.as_ref().map(|auth| &auth.server) {
             Some(AuthServer::Service { namespace, name, origin }) => {
                 Some(backends.get(Key::new(namespace.as_str(), name.as_str()), origin.port.to_string()))
@@ -235,17 +237,32 @@ impl Table {
     /// Returns the route of a request. `host` is in lower case and has no port.
     pub fn find(&self, host: &str, path: &str) -> Result<&Route, NoRoute> {
         let found = self.lookup(host, &plain(path));
-        let Some(decoded) = self.has_guards.then(|| guarded::decoded(path)).flatten() else { return found };
-        // The application may read the path either way, so the guard of each reading must apply.
-        let is_guarded = |route: &Route| route.ingress.is_guarded();
-        match (found, self.lookup(host, &decoded)) {
-            (Ok(one), Ok(other)) if is_guarded(one) && is_guarded(other) => {
-                if Arc::ptr_eq(&one.ingress, &other.ingress) { found } else { Err(NoRoute::Ambiguous) }
-            }
-            (_, Ok(other)) if is_guarded(other) => Ok(other),
-            (_, Err(NoRoute::Closed)) => Err(NoRoute::Closed),
-            _ => found,
+        if is_unambiguous(path) || !self.has_guards(host) {
+            return found;
         }
+
+        // The pod gets the path as it was sent, so the guard of every interpretation must apply.
+        let others = interpretations(path).ok_or(NoRoute::Ambiguous)?;
+        let mut guarded: Option<&Route> = None;
+        for result in std::iter::once(found).chain(others.iter().map(|other| self.lookup(host, other))) {
+            match result {
+                Ok(route) if route.ingress.is_guarded() => {
+                    let first = guarded.get_or_insert(route);
+                    if !Arc::ptr_eq(&first.ingress, &route.ingress) {
+                        return Err(NoRoute::Ambiguous);
+                    }
+                }
+                Err(NoRoute::Closed) => return result,
+                _ => (),
+            }
+        }
+        guarded.map_or(found, Ok)
+    }
+
+    /// Whether some path of `host` may lead to a guarded Ingress.
+    fn has_guards(&self, host: &str) -> bool {
+        let names = [Some(host), wildcard(host), Some("")].into_iter().flatten();
+        self.has_guarded_default || names.filter_map(|name| self.sites.get(name)).any(|site| site.is_guarded)
     }
 
     fn lookup(&self, host: &str, path: &str) -> Result<&Route, NoRoute> {

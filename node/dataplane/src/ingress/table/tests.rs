@@ -182,6 +182,36 @@ fn other_spellings_of_a_guarded_path_reach_its_guard() {
 }
 
 #[test]
+fn a_guard_applies_however_the_backend_normalises_the_path() {
+    let table = table(&[
+        ingress(rules("a", &[path("Prefix", "/", "s0")])),
+        ingress(rules("open", &[path("Prefix", "/", "s0")])),
+        annotated(&[OFFICE], rules("a", &[path("Prefix", "/admin", "s1")])),
+    ]);
+    for path in [
+        "//admin/%252e%252e/../x", // decoded once
+        "/%2561dmin",              // decoded twice
+        "/admin/../x",             // dots not resolved
+        "/x/../admin/%2e%2e/y",    // dots resolved before decoding
+        "/x/..//admin//../y",      // dots resolved before merging slashes
+        "/admin;a=b/x",
+        "/x/..;/admin",
+        "/x\\..\\admin",
+        "/admin%3Fx",
+        "/admin%00",
+    ] {
+        assert_eq!(answers(&table, "a", path), Some(1), "{path}");
+    }
+    for path in ["/a%20b;c=d", "/img/https%253A%252F%252Fb.example%252Fadmin%253Fx", "/.well-known//x", "/%zz%ff%4"] {
+        assert_eq!(answers(&table, "a", path), Some(0), "{path}");
+    }
+
+    let nested = format!("/%{}61dmin", "25".repeat(500));
+    assert_eq!(table.find("a", &nested).err(), Some(NoRoute::Ambiguous));
+    assert_eq!(answers(&table, "open", &nested), Some(0));
+}
+
+#[test]
 fn patterns_ignore_case_and_are_anchored_at_the_start() {
     let pattern = |text: &str, service: &str| path("ImplementationSpecific", text, service);
     let paths = [pattern("/v[0-9]+/", "s1"), pattern("/plain", "s2"), pattern("/(?!lookahead)", "s3")];

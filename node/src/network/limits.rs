@@ -1,0 +1,14 @@
+//! The bounds of the tasks that follow the host's network settings, with their reasons (I11).
+
+use std::time::Duration;
+
+/// How often the host's resolvers and MTU are read. DHCP clients and VPNs change them without notice.
+pub(crate) const HOST_POLL: Duration = Duration::from_secs(2);
+/// How often the Event of a lasting network problem is repeated, because Events expire and can be lost.
+pub(crate) const WARNING_REPEAT: Duration = Duration::from_secs(300);
+/// Objects that get an Event from one node about its ports, so that they do not fill the queue of Events.
+pub(crate) const PORT_WARNINGS: usize = 64;
+/// Timeout for asking systemd about the ports of ssh. Changes of Services wait for it.
+pub(crate) const SYSTEMD_QUERY: Duration = Duration::from_secs(5);
+/// Entries in a Node's annotation of ports in use, which every agent watches.
+pub(crate) const PORTS_IN_USE: usize = 256;

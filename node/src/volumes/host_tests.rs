@@ -1,0 +1,215 @@
+//! Tests that volumes leave the machine's mounts and other pods' files alone. Each has its own mount namespace.
+
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+
+use nix::mount::{MntFlags, umount2};
+use nix::sched::CloneFlags;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::tree;
+
+/// A directory on a shared mount, as under systemd.
+struct Host(tempfile::TempDir);
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        umount2(self.0.path(), MntFlags::MNT_DETACH).unwrap_or_default();
+    }
+}
+
+fn on_host(test: impl FnOnce(&Host) + Send + 'static) {
+    let thread = std::thread::spawn(|| {
+        if let Err(error) = nix::sched::unshare(CloneFlags::CLONE_NEWNS) {
+            return pintle_base::testing::skip(format_args!("a mount namespace is refused: {error}"));
+        }
+        let propagate = |path: &Path, flags| mount(None::<&str>, path, None::<&str>, flags, None::<&str>);
+        propagate(Path::new("/"), MsFlags::MS_PRIVATE | MsFlags::MS_REC).expect("private");
+
+        let host = Host(tempfile::tempdir().expect("directory"));
+        host.disk("");
+        propagate(host.0.path(), MsFlags::MS_SHARED).expect("shared");
+        test(&host);
+    });
+    thread.join().expect("the test passes");
+}
+
+impl Host {
+    fn directory(&self, name: &str) -> PathBuf {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(&path).expect("mkdir");
+        path
+    }
+
+    /// Mounts a new file system, and returns a file on it.
+    fn disk(&self, name: &str) -> PathBuf {
+        let path = self.directory(name);
+        mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mount");
+        tree::tests::nest(&path, 0);
+        path.join("file")
+    }
+
+    /// Makes a bind mount that is a peer of its source, as earlier releases did for volumes.
+    fn bind(&self, source: &str, target: &str) {
+        let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
+        mount(Some(&self.directory(source)), &self.directory(target), None::<&str>, flags, None::<&str>).expect("bind");
+    }
+
+    fn pod(&self, uid: &str) -> PodDirs {
+        PodDirs::new(&self.directory("data"), uid).expect("a plain uid")
+    }
+
+    /// Mounts `srv` as a PersistentVolume of this kind. Returns the warning, if any.
+    fn claim(&self, uid: &str, kind: &str, pod: &Pod) -> Option<String> {
+        let volume = json!({ "metadata": { "name": "pv" }, "spec": { kind: { "path": self.directory("srv") } } });
+        mounted::mount_claimed(&self.pod(uid), pod, "v", &serde_json::from_value(volume).expect("PV")).expect("mounted")
+    }
+
+    fn container_mount(&self, uid: &str, pod: &Pod) -> ReadyMount {
+        let container = &pod.spec.as_ref().expect("spec").containers[0];
+        mounts(&self.pod(uid), pod, container, &Vec::new(), &ByRuntime::default()).expect("mounts").remove(0)
+    }
+}
+
+fn pod(read_only: bool, fs_group: Option<u32>, mut mount: Value) -> Pod {
+    mount["name"] = json!("v");
+    mount["mountPath"] = json!("/v");
+    let spec = json!({
+        "containers": [{ "name": "c", "volumeMounts": [mount] }],
+        "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data", "readOnly": read_only } }],
+        "securityContext": { "fsGroup": fs_group },
+    });
+    serde_json::from_value(json!({ "spec": spec })).expect("pod")
+}
+
+#[test]
+fn disks_below_a_volume_survive_container_restarts_and_the_pod() {
+    for propagation in ["None", "Bidirectional"] {
+        on_host(move |host| {
+            let pod = pod(false, None, json!({ "subPath": "sub", "mountPropagation": propagation }));
+            let early = host.disk("srv/early");
+            host.claim("a", "hostPath", &pod);
+            let sub_path = host.container_mount("a", &pod).host_path;
+            let late = host.disk("srv/sub/late");
+            assert!(host.pod("a").volume("v").join("early/file").exists() && sub_path.join("late/file").exists());
+
+            host.disk("data/pods/a/subpaths/c/0/by-pod");
+            assert_eq!(host.directory("srv/sub/by-pod").join("file").exists(), propagation == "Bidirectional");
+
+            host.container_mount("a", &pod);
+            host.pod("a").remove().expect("removed");
+            assert!(early.exists() && late.exists() && !host.pod("a").root().exists());
+        });
+    }
+}
+
+#[test]
+fn peer_mounts_of_an_earlier_release_are_removed_without_their_originals() {
+    for is_data_dir_bound in [false, true] {
+        on_host(move |host| {
+            if is_data_dir_bound {
+                host.bind("large-disk/agent", "data");
+            }
+            let files = ["srv/disk", "srv/disk/nested", "data/pods/other/volumes/token"].map(|name| host.disk(name));
+            host.bind("srv", "data/pods/a/volumes/v");
+            host.bind("", "data/pods/b/volumes/whole-machine");
+
+            for uid in ["a", "b"] {
+                host.pod(uid).remove().expect("removed");
+                assert!(files.iter().all(|file| file.exists()) && !host.pod(uid).root().exists(), "{uid}");
+            }
+        });
+    }
+}
+
+#[test]
+fn disk_mounted_over_the_source_of_a_volume_stays() {
+    on_host(|host| {
+        host.claim("new", "hostPath", &pod(false, None, json!({})));
+        host.bind("srv", "data/pods/old/volumes/v");
+        let file = host.disk("srv");
+
+        host.pod("new").remove().expect("removed");
+        let error = host.pod("old").remove().expect_err("a peer cannot be unmounted alone");
+        assert!(error.to_string().contains("would also unmount") && file.exists(), "{error}");
+    });
+}
+
+#[test]
+fn uninstalling_keeps_the_administrators_disks() {
+    on_host(|host| {
+        let kept = ["data", "data/pods", "data/logs", "data/local-volumes", "data/local-volumes/pvc-1/nested"];
+        let kept = kept.map(|name| host.disk(name));
+        let own = ["data/pods/a/volumes/token", "data/plugins/kubernetes.io/csi/d/1/globalmount"];
+        let own = own.map(|name| host.disk(name));
+        host.bind("data/local-volumes/pvc-1", "data/pods/a/volumes/v");
+
+        unmount_all(&host.directory("data")).expect("unmounted");
+        assert_eq!(kept.map(|file| file.exists()), [true; 5]);
+        assert_eq!(own.map(|file| file.exists()), [false; 2]);
+        assert!(!is_mounted(&host.pod("a").volume("v")).expect("mount table"));
+    });
+}
+
+#[test]
+fn removal_and_cloning_enter_no_mount() {
+    on_host(|host| {
+        tree::tests::nest(&host.directory("srv"), 0);
+        let own = host.directory("tree/own");
+        host.bind("srv", "tree/bound");
+
+        let error = copy::tree(&host.directory("tree"), &host.0.path().join("copy"), &|| true).expect_err("a mount");
+        assert!(error.to_string().contains("mount point"), "{error}");
+        for name in ["tree/bound", "tree"] {
+            let error = tree::remove(&host.directory(name)).expect_err("a mount");
+            assert!(error.to_string().contains("tree/bound is still mounted"), "{error}");
+        }
+        assert!(host.directory("srv").join("file").exists() && !own.exists());
+    });
+}
+
+#[test]
+fn sub_path_whose_name_is_not_utf8_blocks_no_removal() {
+    on_host(|host| {
+        let name = std::ffi::OsStr::from_bytes(b"\xff");
+        let volume = host.directory("data/pods/a/volumes/v");
+        fs::create_dir(volume.join(name)).expect("mkdir");
+        std::os::unix::fs::symlink(name, volume.join("sub")).expect("symlink");
+        host.container_mount("a", &pod(false, None, json!({ "subPath": "sub" })));
+
+        host.pod("a").remove().expect("removed");
+        assert!(!volume.exists());
+    });
+}
+
+#[test]
+fn fs_group_applies_only_at_the_first_writable_mount() {
+    on_host(|host| {
+        let file = tree::tests::nest(&host.directory("srv"), 3000);
+        let group = || file.metadata().expect("stat").gid();
+        let on_other_disk = host.disk("srv/disk");
+
+        host.claim("reader", "local", &pod(true, Some(5), json!({})));
+        assert_eq!(group(), 0);
+        host.pod("reader").remove_volumes().expect("terminated");
+
+        assert_eq!(host.claim("database", "local", &pod(false, Some(6), json!({}))), None);
+        let warning = host.claim("backup", "local", &pod(false, Some(7), json!({}))).expect("a warning");
+        assert!(warning.contains("fsGroup is 7, but the volume pv has GID 6"), "{warning}");
+        assert_eq!(group(), 6);
+        assert_eq!(on_other_disk.metadata().expect("stat").gid(), 0);
+    });
+}
+
+#[test]
+fn only_writable_local_claims_are_relabelled() {
+    on_host(|host| {
+        for (kind, read_only, want) in [("local", false, true), ("local", true, false), ("hostPath", false, false)] {
+            let uid = format!("{kind}-{read_only}");
+            let pod = pod(read_only, None, json!({}));
+            host.claim(&uid, kind, &pod);
+            assert_eq!(host.container_mount(&uid, &pod).relabel, want, "{uid}");
+        }
+    });
+}
