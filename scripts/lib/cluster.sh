@@ -4,6 +4,8 @@
 
 . scripts/lib/paths.sh
 PINTLE=${PINTLE:-$PWD/target/release/pintle}
+# No traffic of a script's cluster may leave the machine. A released binary lacks --isolated, and is always isolated.
+export PINTLE_CLUSTER_ISOLATED=true
 
 # Sets CLUSTER to a unique name and PINTLE_HOME to an empty directory. Both are removed when the script exits.
 prepare_cluster() { # NAME_PREFIX

@@ -19,6 +19,9 @@ PINTLE = os.environ.get("PINTLE") or str(ROOT / "target/release/pintle")
 SETUP_KUBECTL = str(TOOLS / "sid/usr/bin/kubectl")
 KUBECTL = shutil.which("kubectl") or SETUP_KUBECTL
 
+# No traffic of a script's cluster may leave the machine. A released binary lacks --isolated, and is always isolated.
+os.environ["PINTLE_CLUSTER_ISOLATED"] = "true"
+
 
 def log(text: str, stream: TextIO = sys.stderr) -> None:
     """Prints a progress message, prefixed with the name of the script."""

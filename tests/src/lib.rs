@@ -113,7 +113,7 @@ fn shorten(text: &str) -> String {
     text.chars().take(2000).collect()
 }
 
-/// A local cluster of real processes.
+/// A local cluster of real processes. It is isolated: its nodes and pods reach nothing beyond this machine.
 pub struct Cluster {
     name: String,
     home: TempDir,
@@ -149,6 +149,8 @@ impl Cluster {
             .arg(program)
             .env("PINTLE_HOME", self.home.path())
             .env("KUBECONFIG", self.kubeconfig())
+            // Unlike the flag, the variable also suits a released binary, whose clusters are always isolated.
+            .env("PINTLE_CLUSTER_ISOLATED", "true")
             .env("HOME", self.home.path())
             .stdin(Stdio::null());
         command

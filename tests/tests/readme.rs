@@ -50,10 +50,12 @@ fn readme_is_true() {
         .args(["--kill-after=5", "400", "bash", "-c", &script])
         .current_dir(&clone)
         .env("CARGO_TARGET_DIR", clone.join("target"))
+        .env("PINTLE_CLUSTER_ISOLATED", "true")
         .env("PINTLE_HOME", home.path())
         .env("KUBECONFIG", home.path().join("kubeconfig")));
     assert_eq!(output.code, 0, "{}\n{}", output.stdout, output.stderr);
     assert!(output.stdout.contains("leader"), "the status is shown: {}", output.stdout);
+    assert!(!home.path().join("default/egress").exists(), "the cluster is isolated");
     let bin = clone.join("target/bin").display().to_string();
     assert!(output.stdout.contains(&format!("export PATH=\"{bin}:$PATH\"")), "make up prints it: {}", output.stdout);
     assert!(output.stdout.ends_with(&format!("{bin}/pintle\n")), "README's line sets the path: {}", output.stdout);

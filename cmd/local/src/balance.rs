@@ -21,6 +21,7 @@ use anyhow::{Context, Result};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::https::Https;
+use pintle_node::API_READY_PATH;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -217,13 +218,13 @@ async fn probe(backend: Weak<Backend>, credentials: Credentials) {
 /// A refused certificate has expired, or its CA was rotated; the probe is then repeated with a new one.
 async fn is_ready(server: SocketAddr, https: &mut Option<Https>, credentials: &Credentials) -> bool {
     if let Some(https) = https {
-        match https.get(server, "/readyz").await {
+        match https.get(server, API_READY_PATH).await {
             Ok((401, _)) => (),
             response => return matches!(response, Ok((200, _))),
         }
     }
     match credentials() {
-        Ok(new) => matches!(https.insert(new).get(server, "/readyz").await, Ok((200, _))),
+        Ok(new) => matches!(https.insert(new).get(server, API_READY_PATH).await, Ok((200, _))),
         Err(error) => {
             tracing::warn!(error = format!("{error:#}"), "no certificate for probing the servers");
             false

@@ -8,7 +8,9 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use pintle_common::kubeconfig_file;
 use pintle_common::progress::{Output, Progress};
+use pintle_node::tree;
 
+use super::egress;
 use super::firewall;
 use super::network;
 use super::nodes;
@@ -17,7 +19,7 @@ use super::state::Layout;
 use super::up::BALANCER;
 
 /// The time for a server to transfer leadership and for an agent to shut down, before they are killed.
-const GRACE: Duration = Duration::from_secs(10);
+pub(crate) const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub struct DownArgs {
@@ -54,14 +56,13 @@ pub async fn run(args: DownArgs) -> Result<()> {
     let detail = match network::conflict(&layout, &state)? {
         Some(conflict) => format!("left as it is: {conflict}"),
         None => {
+            egress::remove(&state)?;
             firewall::close(&state)?;
             network::remove(&state)?;
-            "bridge and namespaces removed".to_owned()
+            "bridge, namespaces and firewall rules removed".to_owned()
         }
     };
-    if layout.run.exists() {
-        fs::remove_dir_all(&layout.run).with_context(|| format!("remove {}", layout.run.display()))?;
-    }
+    tree::remove(&layout.run).with_context(|| format!("remove {}", layout.run.display()))?;
     // The home's run directory is removed with its last cluster.
     if let Some(Err(error)) = layout.run.parent().map(fs::remove_dir) {
         tracing::debug!(%error, "run directory of the home stays");
@@ -79,7 +80,7 @@ pub async fn run(args: DownArgs) -> Result<()> {
         }
         // An agent that was run there by hand leaves its data directory mounted if it is killed.
         nodes::unmount_below(&layout.root)?;
-        fs::remove_dir_all(&layout.root).with_context(|| format!("remove {}", layout.root.display()))?;
+        tree::remove(&layout.root).with_context(|| format!("remove {}", layout.root.display()))?;
         network::release(&layout, &state)?;
     }
     Ok(())

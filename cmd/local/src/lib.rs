@@ -6,6 +6,7 @@
 mod balance;
 pub mod control;
 mod down;
+mod egress;
 mod env;
 mod firewall;
 mod network;
@@ -92,13 +93,15 @@ async fn dispatch(command: ClusterCommand, templates: Templates) -> Result<()> {
 async fn balance(name: &str) -> Result<()> {
     let layout = Layout::of(name)?;
     let state = layout.existing()?;
+    let group = Group::new("balancer");
+    pintle_common::signals::stop_on_signal(&group)?;
+    egress::start(&layout, &state, &group);
+
     let pki = layout.pki();
     let credentials = Arc::new(move || administrator(&Authority::load(&pki)?));
     let servers = move || {
         let state = layout.existing()?;
         Ok(state.api_servers().map(|server| (server.api, process::Process::of(&layout, &server.name))).collect())
     };
-    let group = Group::new("balancer");
-    pintle_common::signals::stop_on_signal(&group)?;
     balance::run(state.balancer, servers, credentials, &group).await
 }

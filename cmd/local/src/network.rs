@@ -22,7 +22,7 @@ use super::state::{ClusterState, Layout, NetworkState, clusters};
 
 /// File system of mounted namespaces.
 const NSFS: FsType = FsType(0x6e73_6673);
-const NAMESPACES: &str = "/run/netns";
+pub(crate) const NAMESPACES: &str = "/run/netns";
 const INTERFACES: &str = "/sys/class/net";
 
 /// The sysctls of each node. Pods are routed between nodes, and bridged pods must pass through the Service rules.

@@ -150,10 +150,7 @@ pub(crate) async fn power_off(layout: &Layout, agent: &AgentState) -> Result<()>
     }
     stop(layout, agent, KILL_TIMEOUT).await?;
     let run = layout.run.join(&agent.name);
-    if run.exists() {
-        fs::remove_dir_all(&run).with_context(|| format!("remove {}", run.display()))?;
-    }
-    Ok(())
+    pintle_node::tree::remove(&run).with_context(|| format!("remove {}", run.display()))
 }
 
 /// The leftovers of killed containers: their cgroups, and the inodes of their network namespaces.
@@ -261,36 +258,9 @@ fn remove_groups(groups: &BTreeSet<PathBuf>) {
     }
 }
 
-/// Unmounts everything below `directory`, the deepest first.
+/// Unmounts everything below `directory`, without affecting the host's mounts that were bound there.
 pub fn unmount_below(directory: &Path) -> Result<()> {
     // The mount table has resolved paths, and the home may be behind a symbolic link.
     let Ok(directory) = directory.canonicalize() else { return Ok(()) };
-    let table = fs::read_to_string("/proc/self/mounts").context("read the mount table")?;
-    for point in mounts_below(&table, &directory) {
-        umount2(&point, MntFlags::MNT_DETACH).with_context(|| format!("unmount {}", point.display()))?;
-    }
-    Ok(())
-}
-
-fn mounts_below(table: &str, directory: &Path) -> Vec<PathBuf> {
-    let mut points: Vec<PathBuf> = table
-        .lines()
-        .filter_map(|line| line.split_whitespace().nth(1))
-        .map(|point| PathBuf::from(point.replace("\\040", " ")))
-        .filter(|point| point.starts_with(directory))
-        .collect();
-    points.sort_by_key(|point| std::cmp::Reverse(point.components().count()));
-    points
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mounts_are_found_deepest_first_and_only_below() {
-        let table = "a /run/x/w1 tmpfs rw\nb /run/x/w1/a\\040b/c tmpfs rw\nc /run/x/w11 tmpfs rw\nd /run/x/w1/a\\040b tmpfs rw\n";
-        let found = mounts_below(table, Path::new("/run/x/w1"));
-        assert_eq!(found, ["/run/x/w1/a b/c", "/run/x/w1/a b", "/run/x/w1"].map(PathBuf::from));
-    }
+    pintle_node::volumes::unmount_below(&directory).with_context(|| format!("unmount below {}", directory.display()))
 }

@@ -15,13 +15,15 @@ use pintle_common::config::Runtime;
 use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
 use pintle_common::progress::{Output, Progress};
+use pintle_node::API_READY_PATH;
 use pintle_why::Refusal;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use super::egress::Egress;
 use super::process::Process;
 use super::state::{ClusterState, DEFAULT, Layout, ServerState};
 use super::templates::Templates;
-use super::{control, up};
+use super::{control, firewall, up};
 
 const POLL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,6 +74,7 @@ pub async fn add(args: AddArgs, templates: Templates) -> Result<()> {
         layout.save(&state)?;
     }
     let server = state.servers.iter().find(|known| known.name == server.name).unwrap_or(&server).clone();
+    firewall::update(&state, Egress::load(&layout))?;
     up::start_server(&layout, &state, &server, &std::env::current_exe().context("find this binary")?, templates)?;
     let votes = clock::timeout(Duration::from_secs(args.wait), wait_for_vote(&layout, &state, &https, &server));
     let timeout = || format!("{} does not vote yet; see {}", server.name, layout.log(&server.name).display());
@@ -166,7 +169,7 @@ async fn wait_for_vote(
         }
         if let Ok(status) = call::<ClusterStatus>(https, state, "GET", "", None).await
             && status.members.iter().any(|status| status.member.id == server.id && status.voter)
-            && (server.witness || matches!(https.get(server.api, "/readyz").await, Ok((200, _))))
+            && (server.witness || matches!(https.get(server.api, API_READY_PATH).await, Ok((200, _))))
         {
             return Ok(status);
         }
@@ -183,7 +186,7 @@ async fn call<T: DeserializeOwned>(
     body: Option<Vec<u8>>,
 ) -> Result<T> {
     for server in state.api_servers() {
-        if let Ok(Ok((200, _))) = clock::timeout(Duration::from_secs(3), https.get(server.api, "/readyz")).await {
+        if let Ok(Ok((200, _))) = clock::timeout(Duration::from_secs(3), https.get(server.api, API_READY_PATH)).await {
             let path = format!("{}{path}", admin_api::ROOT);
             let response = clock::timeout(REQUEST_TIMEOUT, https.send(server.api, method, &path, body)).await;
             return match response.with_context(|| format!("{} does not respond", server.name))?? {

@@ -21,6 +21,8 @@ use pintle_common::pki::{Authority, Leaf, Subject};
 use pintle_common::progress::{Output, Progress};
 use serde_json::Value;
 
+use super::down::GRACE;
+use super::egress::{self, Egress};
 use super::firewall;
 use super::network;
 use super::nodes;
@@ -68,6 +70,10 @@ pub struct UpArgs {
     /// Give the pods, Services and nodes of a new cluster only IPv6 addresses
     #[arg(long, conflicts_with = "dual_stack")]
     pub ipv6_only: bool,
+    /// Let nodes and pods reach nothing beyond this machine; the cluster stays so until --isolated=false
+    #[arg(long, env = "PINTLE_CLUSTER_ISOLATED", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    isolated: Option<bool>,
     /// Local port of the API, or a free one if it is taken; 0 picks free ports for all servers
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
@@ -82,12 +88,18 @@ pub struct UpArgs {
     pub output: Output,
 }
 
+impl UpArgs {
+    fn egress(&self) -> Option<Egress> {
+        self.isolated.map(|isolated| if isolated { Egress::Isolated } else { Egress::Open })
+    }
+}
+
 pub async fn run(args: UpArgs, templates: Templates) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let progress = Progress::new(args.output);
     progress.note(&format!(
         "pintle {} (kubernetes v1.37, etcd api 3.5)     data {}",
-        env!("CARGO_PKG_VERSION"),
+        pintle_base::build::version(),
         layout.root.display()
     ));
     let limit = Duration::from_secs(args.wait);
@@ -118,7 +130,9 @@ impl Up {
     fn prepare(&self, args: &UpArgs) -> Result<ClusterState> {
         let step = self.progress.begin("preflight");
         let root = geteuid().is_root();
-        let mut state = match self.layout.load()? {
+        let recorded = self.layout.load()?;
+        let is_new = recorded.is_none();
+        let mut state = match recorded {
             Some(state) => state,
             None => {
                 let runtime = args.runtime.unwrap_or(if root { Runtime::Cri } else { Runtime::Simulated });
@@ -144,6 +158,9 @@ impl Up {
         self.progress.done(step, &detail);
         if let Some(conflict) = conflict {
             self.move_to_free_network(&mut state, &conflict)?;
+        }
+        if is_new {
+            args.egress().unwrap_or(Egress::Open).save(&self.layout)?;
         }
         self.layout.save(&state)?;
         Ok(state)
@@ -244,15 +261,39 @@ impl Up {
     async fn bring_up(&self, mut state: ClusterState, args: &UpArgs) -> Result<()> {
         let (authority, admin) = self.certificates(&state)?;
         let https = Https::new(&authority, &admin)?;
-        network::create(&state)?;
-        for warning in firewall::open(&state)? {
-            eprintln!("warning: {warning}");
-        }
+        self.network(&state, args.egress()).await?;
         self.servers(&state, &https).await?;
         self.api(&state, &https).await?;
         self.nodes(&state, &authority, &https).await?;
         self.access(&mut state, &authority, &admin, args)?;
         self.summary(&state);
+        Ok(())
+    }
+
+    async fn network(&self, state: &ClusterState, requested: Option<Egress>) -> Result<()> {
+        let Some(network) = &state.network else { return Ok(()) };
+        let step = self.progress.begin("network");
+
+        let recorded = Egress::load(&self.layout);
+        let egress = requested.unwrap_or(recorded);
+        if egress != recorded {
+            // The balancer maintains the setting with which it was started. A later step starts it again.
+            Process::of(&self.layout, BALANCER).stop(GRACE).await?;
+            egress.save(&self.layout)?;
+        }
+
+        network::create(state)?;
+        let mut warnings = egress::configure(state, egress)?;
+        warnings.extend(firewall::open(state, egress)?);
+
+        let reach = match egress {
+            Egress::Open => "reaches what this machine reaches",
+            Egress::Isolated => "isolated, so no registry is reachable; --isolated=false opens it",
+        };
+        self.progress.done(step, &format!("bridge {}, {reach}", network.bridge));
+        for warning in warnings {
+            eprintln!("warning: {warning}");
+        }
         Ok(())
     }
 

@@ -106,6 +106,8 @@ impl WholeCluster {
     fn command(&self, binary: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new("flock");
         command.arg("--close").arg(&self.home).arg("env").arg(format!("PINTLE_HOME={}", self.home.display()));
+        // Unlike the flag, the variable also suits a released binary, whose clusters are always isolated.
+        command.arg("PINTLE_CLUSTER_ISOLATED=true");
         command.arg(binary).arg("cluster").args(arguments).args(["--name", NAME]);
         command
     }
