@@ -10,12 +10,15 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_proto::etcdserverpb::HashKvResponse;
+use tonic::{Code, Status};
 
 use crate::history::{Event, Keys, Outcome, Request, Response};
 use crate::load;
 use crate::mix::{Mix, after};
 use crate::port::{Port, Watch};
 use crate::recorder::Recorder;
+use crate::wire::Client;
 
 /// Timeout for recovery after faults.
 pub const WHOLE: Duration = Duration::from_secs(60);
@@ -151,8 +154,7 @@ impl<P: Port> Session<P> {
     pub(crate) async fn record_hashes(&self, revision: i64) -> Vec<String> {
         let deadline = clock::now() + WHOLE;
         let responses = loop {
-            // Members hash with a low priority, which takes long on a busy machine.
-            let responses = join_all(self.clients.iter().map(|client| client.store().hash_kv(revision, WHOLE))).await;
+            let responses = join_all(self.clients.iter().map(|client| request_hash(client.store(), revision))).await;
             let compacted: BTreeSet<i64> = responses.iter().flatten().map(|it| it.compact_revision).collect();
             if compacted.len() <= 1 {
                 break responses;
@@ -170,5 +172,47 @@ impl<P: Port> Session<P> {
             }
         }
         failures
+    }
+}
+
+/// Requests a member's hash until it is available, for up to [`WHOLE`]. The client drops its connection when a ping
+/// takes a second, which on a busy machine says nothing about the member's data.
+async fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse> {
+    let deadline = clock::now() + WHOLE;
+    loop {
+        // Members hash with a low priority, which takes long on a busy machine.
+        let error = match client.hash_kv(revision, WHOLE).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+
+        let is_unavailable = error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable);
+        if !is_unavailable || clock::now() >= deadline {
+            return Err(error);
+        }
+        clock::sleep(RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use hyper_util::rt::TokioIo;
+    use tokio::io::DuplexStream;
+    use tonic::transport::Endpoint;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hash_request_fails_only_after_the_recovery_timeout() {
+        let refuse = tower::service_fn(|_| async {
+            Err::<TokioIo<DuplexStream>, _>(io::Error::from(io::ErrorKind::ConnectionRefused))
+        });
+        let client = Client::over(Endpoint::from_static("http://member.invalid").connect_with_connector_lazy(refuse));
+        let began = clock::now();
+
+        assert!(request_hash(&client, 1).await.is_err());
+        assert_eq!(began.elapsed().as_secs(), WHOLE.as_secs());
     }
 }
