@@ -247,7 +247,7 @@ impl Reader {
             let message = status["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
             return Err(exit::with(if code == 400 { Exit::Usage } else { Exit::Failure }, plain(message.trim_end())));
         }
-        let mut response: serde_json::Value = serde_json::from_slice(&body).context("decode the server's response")?;
+        let mut response = pintle_api::codec::parse_untrusted(&body).context("decode the server's response")?;
         if response["data"]["resultType"] != "streams" {
             return Err(exit::with(Exit::Usage, "the query gives numbers, not lines; Grafana shows those".to_owned()));
         }
@@ -289,7 +289,7 @@ impl Reader {
 /// Formats an event's log line as a sentence.
 fn event(labels: &Labels, line: &str) -> Option<String> {
     labels.get("job").filter(|job| *job == "events")?;
-    let event: serde_json::Value = serde_json::from_str(line).ok()?;
+    let event = pintle_api::codec::parse_untrusted(line.as_bytes()).ok()?;
     let field = |name: &str| event[name].as_str().map(plain);
     Some(format!(
         "{} {} {}/{}: {}",
@@ -304,7 +304,7 @@ fn event(labels: &Labels, line: &str) -> Option<String> {
 /// Formats a line of the object history as a sentence.
 fn change(labels: &Labels, line: &str) -> Option<String> {
     labels.get("job").filter(|job| *job == "changes")?;
-    let change: serde_json::Value = serde_json::from_str(line).ok()?;
+    let change = pintle_api::codec::parse_untrusted(line.as_bytes()).ok()?;
     let [user, verb, name] = ["/user", "/verb", "/name"].map(|field| plain(text(&change, field)));
     let place = labels.get("namespace").map(|namespace| format!(" in {namespace}")).unwrap_or_default();
     Some(format!("{user} {verb}d {}/{name}{place}", labels.get("resource")?))

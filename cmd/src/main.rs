@@ -58,7 +58,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[unsafe(export_name = "malloc_conf")]
 pub static ALLOCATOR_SETTINGS: &[u8; 23] = b"background_thread:true\0";
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Differs between any two builds with different sources; see `build.rs`.
+const VERSION: &str = env!("PINTLE_VERSION");
 
 /// The number of task polls between two checks for I/O events.
 const EVENT_INTERVAL: u32 = 8;
@@ -75,7 +76,7 @@ const SHARED_QUEUE_INTERVAL: u32 = 2;
 #[derive(Parser)]
 #[command(
     name = "pintle",
-    version,
+    version = VERSION,
     verbatim_doc_comment,
     after_help = "Every command takes --log-level and --log-format for its own messages. Exit codes: pintle help-exit-codes",
     max_term_width = 120
@@ -206,6 +207,8 @@ enum BackupCommand {
 }
 
 fn main() -> ExitCode {
+    pintle_base::build::set_version(VERSION);
+
     let args: Vec<OsString> = std::env::args_os().collect();
     let name = args.first().and_then(|program| Path::new(program).file_name()).unwrap_or_default();
     let result = match name.to_str() {
@@ -450,8 +453,12 @@ async fn dispatch(command: Command) -> Result<()> {
 }
 
 fn version(output: output::Format) -> Result<()> {
-    let versions =
-        serde_json::json!({"version": VERSION, "kubernetes": pintle_api::KUBERNETES_VERSION, "etcdApi": "3.5"});
+    let versions = serde_json::json!({
+        "version": VERSION,
+        "kubernetes": pintle_api::KUBERNETES_VERSION,
+        "etcdApi": "3.5",
+        "commit": pintle_base::build::commit(),
+    });
     match output {
         // On one line, as releases have printed it.
         output::Format::Json => println!("{versions}"),

@@ -101,10 +101,11 @@ pub fn refused(error: raft::StartError) -> anyhow::Error {
 /// Builds the error for corrupt data: the failed operation, the cause and how to recover.
 fn damaged(error: anyhow::Error, tried: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: empty its data \
-         directory and start it while the other servers run, or without them run `pintle restore`. A member \
-         of a store without Kubernetes: have the others remove it, empty its data directory and add it again. Without \
-         other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else is damaged"
+        "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: while the other \
+         servers run, move its data directory away (it may hold backups) and start it; without them, run `pintle \
+         restore`. A member of a store without Kubernetes: have the others remove it, move its data directory away and \
+         add it again. Without other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else \
+         is damaged"
     )
 }
 

@@ -47,7 +47,7 @@ def start_and_upgrade(cluster: Cluster, previous: str) -> str:
         wait_until_healthy(cluster)
     wanted = json.loads(output(PINTLE, "version", "-o", "json"))["kubernetes"]
     for node in state["agents"]:
-        version = f"{wanted}+pintle" + output(PINTLE, "version").split()[1]
+        version = f"{wanted}+pintle" + output(PINTLE, "version").split()[1].replace("+", "-")
         kubectl("wait", f"node/{node['name']}", f"--for=jsonpath={{.status.nodeInfo.kubeletVersion}}={version}", "--timeout=120s")
     if containers() != before:
         sys.exit(f"the upgrade replaced containers: {sorted(before ^ containers())}")

@@ -162,6 +162,8 @@ fn a_cluster_is_installed_used_and_uninstalled() {
     assert_eq!(first.run(state).ok(), before);
     first.refuses("pintle install --name other", 4, "--name is other, but /etc/pintle/server.yaml has one");
 
+    a_servers_address_is_opened_only_by_its_label(&first);
+
     let join = printed.lines().map(str::trim).find(|line| line.starts_with("pintle install --join")).expect("printed");
     let second = first.neighbour("two");
     second.simulate_containers("192.168.77.2", "192.168.77.1");
@@ -286,4 +288,17 @@ fn manifests_are_applied(server: &Machine) {
     let events = "kubectl -n kube-system get events --field-selector reason=ManifestFailed";
     eventually("an Event", || server.run(events).stdout.contains("c.yaml: not readable (the document"));
     assert!(!server.run(&format!("{events}; cat /run/pintle-server.log")).ok().contains("hunter2"));
+}
+
+/// The machine kept its `agent.yaml`, as one that is upgraded does.
+fn a_servers_address_is_opened_only_by_its_label(machine: &Machine) {
+    let status = "kubectl get service web -o 'jsonpath={.status..ip} {.status..port}'";
+    let advice = "kubectl label node one pintle.io/shared-address=true";
+    machine.run("kubectl create service loadbalancer web --tcp=22,80,6443").ok();
+    eventually("the advice", || machine.run("kubectl describe service web").stdout.contains(advice));
+    assert_eq!(machine.run(status).ok().trim(), "");
+
+    machine.run(advice).ok();
+    machine.run("kubectl annotate node one pintle.io/http-namespaces=default").ok();
+    eventually("the server's address", || machine.run(status).stdout == "192.168.77.1 80");
 }

@@ -228,7 +228,7 @@ fn what_a_worker_needs_is_named_when_it_is_missing() {
     }
     let home = tempfile::tempdir().expect("home");
     let up = ran(Command::new(pintle())
-        .args(["cluster", "up", "--name", "bare", "--no-kubeconfig", "--runtime", "cri"])
+        .args(["cluster", "up", "--isolated", "--name", "bare", "--no-kubeconfig", "--runtime", "cri"])
         .env("PATH", bin.path())
         .env("PINTLE_HOME", home.path()));
     assert_eq!(up.code, 2, "{up:?}");

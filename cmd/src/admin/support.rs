@@ -120,7 +120,7 @@ async fn document(access: &Access, path: &str) -> Result<String> {
     let (code, body) = access.get_within(path.to_owned(), REQUEST_TIMEOUT).await.map_err(super::refused)?;
     // A failing readiness check is what the reader wants to see.
     ensure!(code.is_success() || path.starts_with("/readyz"), "HTTP {code}");
-    let Ok(mut value) = serde_json::from_slice::<Value>(&body) else {
+    let Ok(mut value) = pintle_api::codec::parse_untrusted(&body) else {
         return Ok(String::from_utf8_lossy(&body).into());
     };
     let is_pods = value["kind"] == "PodList";

@@ -182,6 +182,17 @@ fn settings(config: &AgentConfig) -> Result<AgentSettings> {
         Some(limit @ 1..=4_194_304) => Some(limit.unsigned_abs()),
         Some(limit) => bail!("pod-pids-limit is {limit}; write a number from 1 to 4194304, or -1 for no limit"),
     };
+    // IPv6 needs 1280 bytes, also inside the tunnel.
+    let smallest_mtu = if Family::V6.part(&config.cluster_cidr).is_some() { 1350 } else { 576 };
+    settings.pod_mtu = match config.pod_mtu {
+        Some(_) if config.pod_network == PodNetwork::Other => {
+            bail!("pod-mtu has no effect with pod-network: other; set the MTU in that network plugin")
+        }
+        Some(mtu) if !(smallest_mtu..=65_535).contains(&mtu) => {
+            bail!("pod-mtu is {mtu}; write a number from {smallest_mtu} to 65535, or leave it out")
+        }
+        mtu => mtu,
+    };
     registries::fill(config, &mut settings)?;
     Ok(settings)
 }
@@ -365,6 +376,9 @@ pub struct AgentConfig {
     /// When pod traffic between two nodes goes through a tunnel.
     /// `auto` (the default) only across routers, or `always`.
     pub tunnel: Tunnel,
+    /// The MTU of new pods. Unset: that of the interface with `node-ip` or of the default route, whichever is smaller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_mtu: Option<u32>,
     /// The port on which this agent serves Ingresses; 0 disables it.
     /// Default: 10244.
     pub ingress_port: u16,
@@ -439,6 +453,7 @@ impl Default for AgentConfig {
             network_policies: true,
             pod_network: PodNetwork::Pintle,
             tunnel: Tunnel::Auto,
+            pod_mtu: None,
             ingress_port: INGRESS_PORT,
             static_pod_path: None,
             kubelet_port: 0,
@@ -607,5 +622,14 @@ mod tests {
         assert!(load(&["--token-file", token, "--token", "x"]).is_err(), "one of them is meant");
         std::fs::remove_file(token).expect("remove");
         assert_eq!(load(&["--config", config]).expect("a node that has joined starts").token, "");
+    }
+
+    #[test]
+    fn an_unusable_pod_mtu_is_refused() {
+        let with =
+            |mtu, pod_network| settings(&AgentConfig { pod_mtu: Some(mtu), pod_network, ..AgentConfig::default() });
+        assert_eq!(with(1400, PodNetwork::Pintle).expect("valid").pod_mtu, Some(1400));
+        assert!(with(0, PodNetwork::Pintle).is_err() && with(70_000, PodNetwork::Pintle).is_err());
+        assert!(with(1400, PodNetwork::Other).is_err());
     }
 }

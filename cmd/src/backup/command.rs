@@ -133,7 +133,7 @@ fn print_list(list: &BackupList, output: Format) -> Result<()> {
 async fn verify(location: &str, reading: &SourceArgs) -> Result<()> {
     let (source, secret) = (reading.source(location)?, reading.secret(&ServerConfig::default().pki_dir)?);
     let (scratch, progress) = (Scratch::temporary()?, Progress::new(Output::Text));
-    let (name, path) = source.fetch(Timestamp::MAX, &scratch, &progress).await?;
+    let (name, path) = source.fetch(Timestamp::MAX, reading, &scratch, &progress).await?;
     let (step, snapshot) = (progress.begin("contents"), scratch.join("snapshot"));
     let manifest = progress.during(&step, source::unpack(&name, path, secret, snapshot.clone())).await?;
     let scanned = blocking(move || {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use pintle_backup::changes::{self, Change};
-use pintle_backup::name::{BackupName, CHANGES_DIR, SegmentName};
+use pintle_backup::name::{BackupName, CHANGES_DIR, Kind, SegmentName};
 use pintle_backup::{Secret, Target, archive};
 use pintle_common::exit::{self, Exit};
 
@@ -26,7 +26,7 @@ pub(crate) async fn backups(target: &Target) -> Result<Vec<(BackupName, u64)>> {
 }
 
 /// The change segments of one cluster, with their sizes.
-pub(super) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
+pub(crate) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
     let entries = target.list(CHANGES_DIR).await.with_context(|| format!("list {target}"))?;
     let parsed = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.size)));
     Ok(parsed.filter(|(name, _)| name.origin.cluster == cluster).collect())
@@ -38,25 +38,35 @@ pub(crate) async fn highest_revision(target: &Target) -> Result<i64> {
     Ok(entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)).map(|name| name.last).max().unwrap_or(0))
 }
 
+/// The newest backup of each cluster in `target`.
+pub(super) async fn newest_of_each_cluster(target: &Target) -> Result<Vec<BackupName>> {
+    let mut newest = BTreeMap::new();
+    for (name, _) in backups(target).await? {
+        // 0 is for the backup before an upgrade from a version that had no id.
+        if name.origin.cluster != 0 {
+            newest.insert(name.origin.cluster, name);
+        }
+    }
+    Ok(newest.into_values().collect())
+}
+
 /// The newest backup that was complete at `time`. Without `cluster`, the target must hold the backups of only one.
 pub(crate) async fn choose(target: &Target, time: Timestamp, cluster: Option<u32>) -> Result<BackupName> {
     let mut all: Vec<BackupName> = backups(target).await?.into_iter().map(|(name, _)| name).collect();
     all.retain(|name| cluster.is_none_or(|cluster| name.origin.cluster == cluster));
-    // 0 is for the backup before an upgrade from a version that had no id.
-    let known = all.iter().filter(|name| name.origin.cluster != 0);
-    let newest: BTreeMap<u32, String> = known.map(|name| (name.origin.cluster, name.to_string())).collect();
-    if newest.len() > 1 {
-        let names: Vec<String> = newest.into_values().collect();
-        let text = format!("{target} holds backups of several clusters; name a file. The newest: {}", names.join(", "));
-        return Err(exit::with(Exit::Conflict, text));
-    }
-    all.iter().rev().find(|name| name.time <= time).cloned().ok_or_else(|| {
-        let text = match all.first() {
-            Some(oldest) => format!("the oldest backup in {target} is from {}; choose a later time", oldest.time),
-            None => format!("{target} holds no backup"),
-        };
-        exit::with(Exit::NotFound, text)
-    })
+
+    // No recorded changes continue a backup without a cluster id, so it is the last resort. Within one second,
+    // the backup before an upgrade is the older one.
+    let complete = all.iter().filter(|name| name.time <= time);
+    complete.max_by_key(|name| (name.origin.cluster != 0, name.time, name.kind != Kind::Upgrade)).cloned().ok_or_else(
+        || {
+            let text = match all.first() {
+                Some(oldest) => format!("the oldest backup in {target} is from {}; choose a later time", oldest.time),
+                None => format!("{target} holds no backup"),
+            };
+            exit::with(Exit::NotFound, text)
+        },
+    )
 }
 
 /// The changes between a backup and a point in time.

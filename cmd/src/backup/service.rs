@@ -237,9 +237,27 @@ impl Backups {
         // A backup dated in the future was taken with a wrong clock, and must not hold up the schedule.
         let scheduled = own.iter().filter(|name| name.kind == Kind::Scheduled);
         match scheduled.map(|name| now.duration_since(name.time).unsigned_abs()).min() {
-            Some(age) if age < self.plan.interval => Ok(self.plan.interval - age),
+            Some(age) if age < self.plan.interval && !self.was_upgraded_since_backup(now).await? => {
+                Ok(self.plan.interval - age)
+            }
             _ => self.save_scheduled().await.map(|_| self.plan.interval),
         }
+    }
+
+    /// Whether no scheduled backup follows the last upgrade. One is then due, because [`before_upgrade`] runs before the
+    /// Raft log is replayed, and so lacks the latest writes after a crash.
+    async fn was_upgraded_since_backup(&self, now: Timestamp) -> Result<bool> {
+        let origin = self.origin();
+        let mut own = history::backups(&self.plan.local()).await?;
+        // The cluster's id may be among those writes.
+        own.retain(|(name, _)| {
+            name.origin.server == origin.server && [0, origin.cluster].contains(&name.origin.cluster)
+        });
+        // Names are rounded up to a second. A much later one was given with a wrong clock.
+        own.retain(|(name, _)| name.time.duration_since(now) < jiff::SignedDuration::from_mins(1));
+
+        let newest = |kind| own.iter().filter(|(name, _)| name.kind == kind).map(|(name, _)| name.time).max();
+        Ok(newest(Kind::Upgrade) > newest(Kind::Scheduled))
     }
 
     pub(super) async fn own_backups(&self, target: &Target) -> Result<Vec<BackupName>> {

@@ -1,10 +1,13 @@
 //! The flags that locate backups, and their secret, without a running cluster.
 
+use std::fs::File;
+use std::io::{BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use pintle_backup::{Secret, Target};
+use pintle_backup::name::BackupName;
+use pintle_backup::{Secret, Target, archive};
 use pintle_base::text;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
@@ -74,18 +77,23 @@ impl SourceArgs {
 
     /// The secret that was given, else that of the keys in `pki_dir`.
     pub(crate) fn secret(&self, pki_dir: &Path) -> Result<Secret> {
-        let usage = |text: String| exit::with(Exit::Usage, text);
+        if let Some(secret) = self.given_secret()? {
+            return Ok(secret);
+        }
+        if pki_dir.join("ca.crt").exists() {
+            return Authority::load(pki_dir)?.backup_secret();
+        }
+        let text = "backups are encrypted; pass the output of `pintle backup secret` with --secret-file";
+        Err(exit::with(Exit::Usage, text.to_owned()))
+    }
+
+    fn given_secret(&self) -> Result<Option<Secret>> {
         let given = match &self.secret_file {
             Some(path) => Some(text::read(path).with_context(|| format!("read {}", path.display()))?),
             None => std::env::var(SECRET_VARIABLE).ok().filter(|text| !text.is_empty()),
         };
-        match given {
-            Some(text) => text.parse().map_err(|error| usage(format!("{error}"))),
-            None if pki_dir.join("ca.crt").exists() => Authority::load(pki_dir)?.backup_secret(),
-            None => {
-                Err(usage("backups are encrypted; pass the output of `pintle backup secret` with --secret-file".into()))
-            }
-        }
+        let Some(given) = given else { return Ok(None) };
+        given.parse::<Secret>().map(Some).map_err(|error| exit::with(Exit::Usage, format!("{error}")))
     }
 }
 
@@ -94,20 +102,88 @@ impl Source {
     pub(crate) async fn fetch(
         &self,
         time: Timestamp,
+        reading: &SourceArgs,
         scratch: &Scratch,
         progress: &Progress,
     ) -> Result<(String, PathBuf)> {
         let name = match &self.file {
             Some(name) => name.clone(),
-            None => history::choose(&self.target, time, None).await?.to_string(),
+            None => {
+                let newest = history::newest_of_each_cluster(&self.target).await?;
+                let mut cluster = None;
+                if newest.len() > 1 {
+                    cluster = Some(self.cluster_of(reading, &newest, scratch, progress).await?);
+                }
+                history::choose(&self.target, time, cluster).await?.to_string()
+            }
         };
-        let step = progress.begin("source");
-        let report = |bytes| progress.waiting(&step, &megabytes(bytes));
-        let path = self.target.fetch(&name, &scratch.join("download"), &report).await;
-        let path = path.with_context(|| format!("fetch {name} from {}", self.target))?;
-        progress.done(step, &name);
+
+        let path = self.download("source", &name, scratch, progress).await?;
         Ok((name, path))
     }
+
+    /// The one cluster whose backup in `newest` opens with the given secret.
+    async fn cluster_of(
+        &self,
+        reading: &SourceArgs,
+        newest: &[BackupName],
+        scratch: &Scratch,
+        progress: &Progress,
+    ) -> Result<u32> {
+        // Not this machine's own secret: after a reinstallation, that is the one of the new, empty cluster.
+        let Some(secret) = reading.given_secret()? else {
+            return Err(self.ambiguous("select one with --secret-file, or name a file", newest));
+        };
+
+        let mut candidates = Vec::new();
+        for name in newest {
+            let path = self.download("candidate", &name.to_string(), scratch, progress).await?;
+            let secret = secret.clone();
+            if blocking(move || Ok(has_other_secret(&path, &secret))).await? {
+                progress.note(&format!("skipping the cluster of {name}: it has another backup secret"));
+            } else {
+                candidates.push(name.clone());
+            }
+        }
+
+        match &candidates[..] {
+            [only] => Ok(only.origin.cluster),
+            [] => Err(self.ambiguous("the secret fits none, so pass another with --secret-file", newest)),
+            _ => Err(self.ambiguous("the secret does not tell them apart, so name a file", &candidates)),
+        }
+    }
+
+    fn ambiguous(&self, advice: &str, newest: &[BackupName]) -> anyhow::Error {
+        let names: Vec<String> = newest.iter().map(ToString::to_string).collect();
+        let text = format!(
+            "{} holds backups of several clusters; {advice}. A named file is restored with the changes since only if \
+             you add `--to latest`. The newest: {}",
+            self.target,
+            names.join(", ")
+        );
+        exit::with(Exit::Conflict, text)
+    }
+
+    async fn download(
+        &self,
+        step: &'static str,
+        name: &str,
+        scratch: &Scratch,
+        progress: &Progress,
+    ) -> Result<PathBuf> {
+        let step = progress.begin(step);
+        let report = |bytes| progress.waiting(&step, &megabytes(bytes));
+        let path = self.target.fetch(name, &scratch.join("download"), &report).await;
+        let path = path.with_context(|| format!("fetch {name} from {}", self.target))?;
+        progress.done(step, name);
+        Ok(path)
+    }
+}
+
+/// Whether the backup was encrypted with another secret. An unreadable or truncated file does not prove that.
+fn has_other_secret(path: &Path, secret: &Secret) -> bool {
+    let Ok(file) = File::open(path) else { return false };
+    archive::Reader::new(BufReader::new(file), secret).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Decrypts the backup at `path`, which is called `name`, and writes its snapshot to `snapshot`.

@@ -5,6 +5,7 @@
 //! existing file is never replaced, and every step can be repeated. Running the command again therefore changes
 //! nothing, or finishes an interrupted installation.
 
+mod address_change;
 pub(crate) mod check;
 mod client;
 mod cluster_networks;

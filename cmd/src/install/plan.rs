@@ -2,14 +2,15 @@
 //! Changes nothing.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
+use pintle_client::balancers::SHARED_ADDRESS;
 use pintle_common::exit::{self, Exit};
 use pintle_common::yaml;
 use serde_json::{Value, json};
 
-use super::{AGENT_CONFIG, Installation, MANIFESTS, SERVER_CONFIG, config_path};
+use super::{AGENT_CONFIG, Installation, MANIFESTS, SERVER_CONFIG, address_change, config_path};
 use crate::agent::AgentConfig;
 use crate::init::{self, SERVICE_DIRECTORY};
 use crate::join::{self, NewServerArgs};
@@ -91,7 +92,9 @@ impl MachineArgs {
                 // An `agent.yaml` may be prepared before the first installation; it then names this server.
                 if installed.agent.as_ref().is_some_and(|agent| !agent.servers.contains(api)) {
                     return Err(conflict(
-                        "this machine is a node of another server's cluster; run `pintle uninstall --delete-data` first",
+                        "this machine is a node of another server's cluster; to make it a server there, pass --join and \
+                         a token from `pintle token create --server`. For a new cluster, run `pintle uninstall`, and \
+                         move agent.yaml and the agent's data directory away: that holds the local volumes",
                     ));
                 }
                 Some(server)
@@ -195,6 +198,8 @@ impl MachineArgs {
         };
         let standard = AgentConfig::default();
         let mut file = json!({"name": name, "node-ip": addresses, "servers": servers});
+        // Not a default of the agent, so that an upgrade opens no port.
+        file["node-labels"] = json!({SHARED_ADDRESS: "true"});
         let of_server = |setting: fn(&ServerConfig) -> &String| server.map(setting);
         let service_cidr = of_server(|server| &server.service_cidr).or(self.service_cidr.as_ref());
         let shared = [
@@ -257,7 +262,7 @@ impl MachineArgs {
             ("--server", founders.map(listed), listed(members.collect())),
         ];
         let shared = self.shared_flags(&config.cluster_cidr, &config.service_cidr, &config.cluster_domain);
-        refuse_contradiction(config_path(SERVER_CONFIG), own.into_iter().chain(shared))?;
+        refuse_contradiction(SERVER_CONFIG, own.into_iter().chain(shared))?;
         Ok(config)
     }
 
@@ -269,7 +274,7 @@ impl MachineArgs {
             ("--join", unknown_server, config.servers.join(" ")),
         ];
         let shared = self.shared_flags(&config.cluster_cidr, &config.service_cidr, &config.cluster_domain);
-        refuse_contradiction(config_path(AGENT_CONFIG), own.into_iter().chain(shared))?;
+        refuse_contradiction(AGENT_CONFIG, own.into_iter().chain(shared))?;
         Ok(config)
     }
 
@@ -285,17 +290,25 @@ impl MachineArgs {
 /// A flag, its value if it was given, and the value in the existing file.
 type Comparison = (&'static str, Option<String>, String);
 
-fn refuse_contradiction(file: PathBuf, mut flags: impl Iterator<Item = Comparison>) -> Result<()> {
-    match flags
-        .find_map(|(flag, given, configured)| Some((flag, given.filter(|given| *given != configured)?, configured)))
-    {
-        Some((flag, given, configured)) => Err(conflict(&format!(
-            "{flag} is {given}, but {} has {configured}; leave the flag out, or start over with `pintle uninstall \
-             --delete-data`",
-            file.display()
-        ))),
-        None => Ok(()),
+fn refuse_contradiction(file: &str, flags: impl Iterator<Item = Comparison>) -> Result<()> {
+    for (flag, given, configured) in flags {
+        let Some(given) = given.filter(|given| *given != configured) else { continue };
+
+        let alternative = match flag {
+            "--address" if configured.is_empty() => "set node-ip there, and restart pintle-agent".to_owned(),
+            "--address" => address_change::steps(file == SERVER_CONFIG, &configured, &given),
+            "--name" => "join another machine under that name: a name cannot change".to_owned(),
+            "--server" => "add and remove servers as in docs/operate/members.md".to_owned(),
+            "--join" => "list that server of the same cluster there, and restart pintle-agent".to_owned(),
+            "--api-address" => "set api-address on all servers, as in docs/operate/api-address.md".to_owned(),
+            _ => "change the setting for the whole cluster, as in docs/operate/members.md".to_owned(),
+        };
+        return Err(conflict(&format!(
+            "{flag} is {given}, but {} has {configured}; leave the flag out, or {alternative}",
+            config_path(file).display()
+        )));
     }
+    Ok(())
 }
 
 pub(super) fn server_address(config: &ServerConfig) -> Result<IpAddr> {
@@ -355,6 +368,7 @@ mod tests {
         assert_eq!((server.name.as_str(), agent.name.as_str()), ("alpha", "alpha"));
         assert_eq!(server.members[0].api, "192.168.1.5:6443");
         assert_eq!(agent.servers, ["192.168.1.5:6443"]);
+        assert_eq!(agent.node_labels[SHARED_ADDRESS], "true");
         assert!(after("--role server").agent.is_none());
     }
 
@@ -399,6 +413,29 @@ mod tests {
         assert!(plan("", after("--join 10.0.0.1")).expect("a plan").server.is_none());
         assert!(refused("--role both", after("--join 10.0.0.1")).contains("is a node of another"));
         assert!(plan("--role both", after("--join 192.168.1.5")).expect("its own server").server.is_some());
+    }
+
+    #[test]
+    fn no_conflict_advises_deleting_data() {
+        for line in ["--address 10.0.0.9", "--name beta", "--cluster-domain other", "--api-address 10.0.0.9"] {
+            let message = refused(line, after(""));
+            assert!(!message.contains("uninstall"), "{message}");
+        }
+        for line in ["--role both", "--join 10.0.0.2", "--address 10.0.0.9"] {
+            let message = refused(line, after("--join 10.0.0.1"));
+            assert!(!message.contains("--delete-data"), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_changed_address_is_reported_with_the_steps_that_keep_the_data() {
+        let message = refused("--address 10.0.0.9", after(""));
+        assert!(message.contains("replace 192.168.1.5 with 10.0.0.9 in /etc/pintle/server.yaml"), "{message}");
+
+        let problem = |line, own: [u8; 4]| address_change::problem(&after(line), &[own.into()]);
+        assert_eq!(problem("", [192, 168, 1, 5]), None);
+        assert!(problem("", [10, 0, 0, 9]).is_some_and(|text| text.contains("pintle renew")));
+        assert!(problem("--join 10.0.0.1", [10, 0, 0, 9]).is_some_and(|text| !text.contains("server.yaml")));
     }
 
     #[test]

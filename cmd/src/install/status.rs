@@ -12,9 +12,9 @@ use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
 use pintle_node::join::Identity;
 
-use super::Installation;
 use super::client::{Client, NodeReady};
 use super::systemd::{self, Unit};
+use super::{Installation, address_change};
 use crate::admin::report;
 use crate::agent::AgentConfig;
 use crate::server::ServerConfig;
@@ -40,6 +40,15 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
         (None, None) => return Err(exit::with(Exit::NotFound, "nothing is installed; run: pintle install".to_owned())),
     };
     println!("{summary}");
+    // Only as the cause of other problems: behind NAT, a working machine does not have its address either.
+    if !problems.is_empty()
+        && let Ok(interfaces) = crate::networks::interfaces()
+    {
+        let own: Vec<_> = interfaces.iter().map(|(_, network)| network.addr()).collect();
+        if let Some(problem) = address_change::problem(installed, &own) {
+            problems.insert(0, problem);
+        }
+    }
     if let Some(details) = details {
         report::print_details(&details);
         problems.extend(report::problems(&details));
@@ -71,10 +80,9 @@ async fn cluster(
     let (mut reachable, mut leader) = (Vec::new(), None);
     for (member, response) in members.iter().zip(futures::future::join_all(requests).await) {
         let Ok(Ok(status)) = response else {
-            problems.push(format!(
-                "server {} does not respond at {}: run `pintle status` there",
-                member.name, member.client
-            ));
+            let next =
+                if member.name == config.name { "journalctl -u pintle-server" } else { "run `pintle status` there" };
+            problems.push(format!("server {} does not respond at {}: {next}", member.name, member.client));
             continue;
         };
         reachable.push(member.api.clone());

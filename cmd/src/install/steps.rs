@@ -375,7 +375,8 @@ fn join_error(error: JoinError, options: &AgentOptions) -> anyhow::Error {
         }
         JoinError::ForeignCluster { .. } | JoinError::OtherNode { .. } => {
             let text = format!(
-                "{} belongs to another node or cluster; `pintle uninstall --delete-data` deletes it",
+                "{} belongs to another node or cluster; check the name and the token. To join as a new node, run \
+                 `pintle uninstall` and move that directory away: it holds the local volumes",
                 options.data_dir.display()
             );
             (Exit::Conflict, text)

@@ -83,7 +83,8 @@ fn delete_data(installed: &Installation) -> Result<Vec<PathBuf>> {
     // Fails if a server that was started by hand still uses the directory.
     let _claim = server.data_dir.exists().then(|| member::claim(&server.data_dir)).transpose()?;
     let defaults = [agent.data_dir, server.data_dir, server.pki_dir];
-    let mounts = fs::read_to_string("/proc/self/mountinfo").context("list mounts")?;
+    let mounts = fs::read("/proc/self/mountinfo").context("list mounts")?;
+    let mounts = String::from_utf8_lossy(&mounts);
     for directory in defaults.iter().filter_map(|directory| directory.canonicalize().ok()) {
         if let Some(mount) = mount_below(&mounts, &directory) {
             bail!(
@@ -117,11 +118,7 @@ fn delete_directory(directory: &Path) -> io::Result<()> {
         entries => entries?,
     };
     for entry in entries {
-        let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => fs::remove_dir_all(entry.path())?,
-            false => fs::remove_file(entry.path())?,
-        }
+        pintle_node::tree::remove(&entry?.path())?;
     }
     ignoring(fs::remove_dir(directory), &[ErrorKind::ResourceBusy, ErrorKind::NotADirectory])
 }

@@ -51,7 +51,8 @@ impl Restore<'_> {
         };
         // A named file is restored as it is; in a directory or bucket, the latest state is meant.
         let time = self.args.to.or(source.file.is_none().then_some(Timestamp::MAX));
-        let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), self.scratch, self.progress).await?;
+        let (name, path) =
+            source.fetch(time.unwrap_or(Timestamp::MAX), &self.args.reading, self.scratch, self.progress).await?;
         if !file::is_backup(&path)? {
             self.refuse_time("a plain snapshot")?;
             return Ok(Loaded { snapshot: path, bundle: None, raft_cluster_id: None, target: None });
@@ -64,10 +65,12 @@ impl Restore<'_> {
         let Some(mut bundle) = manifest.bundle.take() else {
             return Err(usage("this is the backup of a standalone store; use `pintle backup export`"));
         };
+        let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
         if let Some(time) = time {
-            let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
             backup.roll_forward(&snapshot, time, self.scratch, self.progress).await?;
             self.take_latest_keys(&backup, &mut bundle).await?;
+        } else {
+            backup.warn_of_later_changes(self.progress).await;
         }
         let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(bundle));
         Ok(Loaded { snapshot, bundle, raft_cluster_id, target: Some(source.target) })
@@ -80,7 +83,7 @@ impl Restore<'_> {
         let mut rotations = all.filter(|name| name.kind == Kind::Rotation && name.origin.cluster == manifest.cluster);
         let Some(latest) = rotations.rfind(|name| name.time >= manifest.taken) else { return Ok(()) };
         let source = Source { target: target.clone(), file: Some(latest.to_string()) };
-        let (name, path) = source.fetch(Timestamp::MAX, self.scratch, self.progress).await?;
+        let (name, path) = source.fetch(Timestamp::MAX, &self.args.reading, self.scratch, self.progress).await?;
         let secret = secret.clone();
         let latest = blocking(move || file::manifest(&path, &secret)).await.context(format!("read {name}"))?.bundle;
         if let Some(latest) = latest.filter(|latest| latest.keys.keyring.serial > bundle.keys.keyring.serial) {

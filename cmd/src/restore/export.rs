@@ -37,13 +37,14 @@ pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) ->
     // Beside the file, so that it appears by a rename.
     let scratch = Scratch::new(file.with_file_name(format!(".pintle-export-{}", pintle_base::rng::uuid())))?;
     let (time, progress) = (to.or(source.file.is_none().then_some(Timestamp::MAX)), Progress::new(Output::Text));
-    let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), &scratch, &progress).await?;
+    let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), &reading, &scratch, &progress).await?;
     let (step, snapshot) = (progress.begin("backup"), scratch.join("snapshot"));
     let manifest = progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
     progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
-    if let Some(time) = time {
-        let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
-        backup.roll_forward(&snapshot, time, &scratch, &progress).await?;
+    let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
+    match time {
+        Some(time) => backup.roll_forward(&snapshot, time, &scratch, &progress).await?,
+        None => backup.warn_of_later_changes(&progress).await,
     }
     let publish = || {
         fs::set_permissions(&snapshot, Permissions::from_mode(0o600))?;

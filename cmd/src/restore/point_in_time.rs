@@ -22,6 +22,19 @@ pub(super) struct Backup<'a> {
 }
 
 impl Backup<'_> {
+    /// For a backup that is restored as it is: says what that leaves out.
+    pub async fn warn_of_later_changes(self, progress: &Progress) {
+        let omitted = match history::segments(self.target, self.manifest.cluster).await {
+            Ok(segments) => match segments.iter().map(|(name, _)| name.time).max() {
+                Some(newest) if newest > self.manifest.taken => format!("the changes recorded up to {newest:.0}"),
+                _ => return,
+            },
+            // The right to read one file is enough for this restore.
+            Err(error) => format!("any recorded changes ({error:#})"),
+        };
+        progress.note(&format!("warning: this leaves out {omitted}; to include them, repeat it with `--to latest`"));
+    }
+
     /// Replaces `snapshot` with the state at `time`.
     pub async fn roll_forward(
         self,

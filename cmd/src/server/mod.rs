@@ -349,6 +349,8 @@ fn start_controllers(
     let controllers = Clients::of_component("kube-controller-manager", manager);
     let scheduler = Clients::of_component("kube-scheduler", api.local(component("system:kube-scheduler")));
     let reflectors = Reflectors::for_controllers(informers.unfenced(), group);
+    let recorder = Recorder::start(controllers.unfenced(), "pintle", &config.name, group);
+    group.spawn_until_stopped("failure-events", pintle_client::failures::record_events(recorder));
     let options = pintle_controllers::Options {
         server: config.name.clone(),
         authority: keys::signer(&identity.authority()),

@@ -93,7 +93,7 @@ pub fn read(program: &str, args: &[String]) -> Result<Etcd> {
         return Ok(Etcd::Print(flags::help(program)));
     }
     if given.switch("version")? {
-        let (pintle, etcd) = (env!("CARGO_PKG_VERSION"), pintle_store::etcd::VERSION);
+        let (pintle, etcd) = (crate::VERSION, pintle_store::etcd::VERSION);
         return Ok(Etcd::Print(format!("{VERSION_LINE}{etcd}\npintle Version: {pintle}\n")));
     }
     let config = Box::new(config::Config::from_flags(&given)?);

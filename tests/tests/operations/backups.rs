@@ -65,6 +65,32 @@ fn a_backup_restores_on_one_server_and_the_others_join_it() {
 }
 
 #[test]
+fn the_secret_selects_the_cluster_in_a_shared_directory() {
+    let servers = Servers::new();
+    for name in ['a', 'b'] {
+        servers.init(&name.to_string(), "");
+        servers.start(&name.to_string());
+        servers.write(&format!("{name}.secret"), &servers.at(name, "backup secret").ok());
+        servers.create(name, "early");
+        until_recorded(&servers, name);
+        servers.at(name, &format!("backup save {name}.backup")).ok();
+        servers.create(name, &format!("late-{name}"));
+        until_recorded(&servers, name);
+        servers.stop(&name.to_string());
+        servers.shell(&format!("mkdir -p shared; cp -r {name}/data/backups/. {name}.backup shared/")).ok();
+    }
+
+    refused(servers.run("restore shared --directory a"), 4, "select one with --secret-file");
+    servers.write("other-secret", &servers.run("backup secret --new").ok());
+    refused(servers.run("restore shared --directory a --secret-file other-secret"), 4, "the secret fits none");
+    contains(&servers.run("restore shared/a.backup --directory a").stderr, "repeat it with `--to latest`");
+
+    servers.run("restore shared --directory a --secret-file a.secret").ok();
+    servers.start("a");
+    assert_eq!(servers.config_maps('a'), "early late-a");
+}
+
+#[test]
 fn a_cluster_goes_back_to_any_moment() {
     let servers = Servers::found("a", "");
     servers.create('a', "deleted");

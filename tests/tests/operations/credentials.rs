@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use pintle_tests::{Ran, pintle};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 
-use crate::servers::{Servers, contains, refused};
+use crate::servers::{Servers, contains, now, refused};
 
 /// `pintle store LINE` at the client port of `name`, with the certificate in `kubeconfig`.
 pub fn store(servers: &Servers, name: char, kubeconfig: &str, line: &str) -> Ran {
@@ -55,6 +55,49 @@ fn users_get_their_role_and_lose_everything_when_revoked() {
     servers.at('a', "support-bundle support.tar.gz").ok();
     let all = servers.shell("tar -xzOf support.tar.gz").ok();
     assert!(all.contains("caExpires") && all.contains("apiserver_request_total") && !all.contains("PRIVATE KEY"));
+}
+
+/// Binds the user ann to a new ClusterRole, and waits until she may do what `probe` names.
+fn grant(servers: &Servers, role: &str, rules: &str, probe: &str) {
+    let head = "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole";
+    servers.apply('a', &format!("{head}\nmetadata: {{name: {role}}}\nrules: [{rules}]\n"));
+    servers.kubectl('a', &format!("create clusterrolebinding {role} --clusterrole {role} --user ann")).ok();
+    servers.until("the role takes effect", || servers.kubectl_as("ann", &format!("auth can-i {probe}")).code == 0);
+}
+
+#[test]
+fn rules_for_all_urls_and_all_reads_yield_no_keys_and_no_other_identity() {
+    let servers = Servers::found("a", "");
+    servers.kubectl('a', "create namespace shop").ok();
+    servers.write("ann", &servers.at('a', "user add ann --role admin --namespace shop").ok());
+    let broad = "{nonResourceURLs: ['*'], verbs: ['*']}, {apiGroups: ['*'], resources: ['*'], verbs: [get, list]}";
+    grant(&servers, "broad", broad, "list nodes");
+
+    servers.write("body", &format!(r#"{{"proof": "", "time": "{}"}}"#, now()));
+    let call = |verb: &str, route: &str| servers.kubectl_as("ann", &format!("{verb} --raw /pintle/v1/cluster{route}"));
+    call("get", "").ok();
+    contains(&call("create -f body", "/members").fails(), "not a token for servers");
+    for (verb, routes) in [
+        ("create -f body", "/tokens /backups /backup-secret /restores /rotations /certificate /upgrade"),
+        ("replace --validate=false -f body", "/settings /renewal"),
+        ("get", "/backups/any /users"),
+        ("delete", "/members/a /users/bob"),
+    ] {
+        for route in routes.split(' ') {
+            contains(&call(verb, route).fails(), "cannot administer");
+        }
+    }
+
+    let add = |name: &str| servers.run(&format!("user add {name} --role view --namespace shop --kubeconfig ann"));
+    let only_bob = "{apiGroups: [''], resources: [users], resourceNames: [bob], verbs: [impersonate]}";
+    grant(&servers, "only-bob", only_bob, "impersonate users/bob");
+    add("bob").ok();
+    refused(add("boss"), 2, "cannot impersonate");
+    assert!(!servers.at('a', "user list").ok().contains("boss"));
+
+    servers.write("ann", &servers.at('a', "user add ann --role cluster-admin").ok());
+    servers.until("cluster-admin gets the keys", || call("create -f body", "/members").code == 0);
+    call("create -f body", "/backup-secret").ok();
 }
 
 /// A certificate of the cluster's CA that expired a year ago, and its key.

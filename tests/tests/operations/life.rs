@@ -1,6 +1,6 @@
 //! A cluster's life: an upgrade, changes of all servers, and all key rotations, while containers run and clients write.
 //!
-//! `PINTLE_PREVIOUS` is the binary of release `db24b0b`. Without it, the cluster is founded by this version.
+//! `PINTLE_PREVIOUS` is the binary of an earlier release. Without it, the cluster is founded by this version.
 
 use std::path::{Path, PathBuf};
 
@@ -84,8 +84,18 @@ impl Life {
             names.chars().for_each(|name| self.restart(name));
             self.site.restart_agent();
         };
+        let has_current_format = servers.read("a/data/server.json").contains(r#""format":2"#);
         roll(&current, "abc");
-        contains(&servers.at('a', "backup list").ok(), "-upgrade-");
+        for name in "abc".chars() {
+            contains(&servers.at(name, "backup list").ok(), "-upgrade-");
+        }
+        if has_current_format {
+            // There is nothing to confirm, so a rollback stays possible.
+            roll(previous, "abc");
+            roll(&current, "abc");
+            return;
+        }
+
         contains(&servers.at('a', "status").stdout, "can still be undone");
         refused(servers.at('a', "rotate encryption-key"), 4, "pintle upgrade confirm");
         roll(previous, "abc");

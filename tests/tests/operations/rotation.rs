@@ -28,7 +28,7 @@ fn a_rotated_ca_ends_old_certificates_and_keeps_nodes_joins_and_backups() {
     servers.kill("c");
     refused(servers.at('a', "rotate ca"), 4, "server c is down");
     servers.start("c");
-    refused(servers.run("rotate ca --kubeconfig ann"), 2, "cannot post");
+    refused(servers.run("rotate ca --kubeconfig ann"), 2, "cannot administer");
     contains(&servers.run("rotate ca --keep-old --kubeconfig laptop").ok(), "To retire the old one");
     assert!(!is_refused(&servers, "ann"));
     contains(&servers.at('b', "status").ok(), "Finish it: pintle rotate ca");

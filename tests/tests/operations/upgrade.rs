@@ -1,12 +1,18 @@
-//! A server of release `db24b0b` is upgraded. [`crate::life`] also goes back, with that release's binary.
+//! Servers of earlier releases are upgraded. [`crate::life`] also goes back, with a release's binary.
 //!
 //! `tests/data/server-db24b0b.tar.gz` holds the keys and the data directory of such a server, with one ConfigMap.
+//! `tests/data/record-server` wrote the sample of `98433dc5`, and describes it.
 
 use crate::servers::{Servers, contains, refused};
 
-fn upgraded(settings: &str) -> Servers {
+fn sample(release: &str) -> Servers {
     let servers = Servers::new();
-    servers.shell(&format!("tar -xzf {}/tests/data/server-db24b0b.tar.gz", pintle_tests::root().display())).ok();
+    servers.shell(&format!("tar -xzf {}/tests/data/server-{release}.tar.gz", pintle_tests::root().display())).ok();
+    servers
+}
+
+fn upgraded(settings: &str) -> Servers {
+    let servers = sample("db24b0b");
     servers.init("a", settings);
     servers.start("a");
     assert_eq!(servers.config_maps('a'), "old");
@@ -50,4 +56,103 @@ fn an_upgrade_is_confirmed_when_the_stated_time_has_passed() {
     let servers = upgraded("confirm-upgrade-after: 2s");
     servers.until("the release is locked out", || !release_may_open(&servers, 'a'));
     servers.at('a', "user revoke ann").ok();
+}
+
+fn assert_sample_objects(servers: &Servers) {
+    assert_eq!(servers.config_maps('a'), "after-backup before-backup");
+    assert_eq!(servers.kubectl('a', "get secret password -o jsonpath={.data.value}").ok(), "c2FtcGxl");
+    assert_eq!(servers.kubectl('a', "get deployment web -o jsonpath={.spec.replicas}").ok(), "2");
+    servers.until("the custom resource is served", || {
+        servers.kubectl('a', "get widget one -o jsonpath={.spec.size}").stdout == "3"
+    });
+}
+
+fn stamp_another_build(servers: &Servers) {
+    servers.shell(r#"sed -i -E 's/("version":"[0-9.]+)[+][^"]+/\1+20260101000000.0123abcd/' a/data/server.json"#).ok();
+}
+
+fn upgrade_backups(servers: &Servers) -> usize {
+    servers.shell("ls a/data/backups").ok().matches("-upgrade-").count()
+}
+
+#[test]
+fn data_of_98433dc5_opens_and_each_new_build_takes_a_backup() {
+    let servers = sample("98433dc5");
+    servers.init("a", "records: {age: 36500d}");
+    servers.start("a");
+    assert_sample_objects(&servers);
+    assert_eq!(upgrade_backups(&servers), 1);
+
+    let time: i64 = servers.read("time").trim().parse().expect("seconds");
+    let metrics = format!("get --raw /pintle/v1/prometheus/api/v1/query?query=up&time={time}");
+    servers
+        .until("the old metrics are served", || servers.kubectl('a', &metrics).stdout.contains(r#""__name__":"up""#));
+    let moment = |seconds| k8s_openapi::jiff::Timestamp::from_second(seconds).expect("a time");
+    let history = format!("logs --changes --since {} --until {}", moment(time - 600), moment(time));
+    servers.until("the old logs are served", || servers.at('a', &history).stdout.contains("before-backup"));
+
+    servers.stop("a");
+    servers.shell("rm a/data/backups/*-upgrade-*").ok();
+    servers.start("a");
+    assert_eq!(upgrade_backups(&servers), 0, "a restart is no upgrade");
+
+    servers.stop("a");
+    stamp_another_build(&servers);
+    servers.start("a");
+    assert_eq!(upgrade_backups(&servers), 1, "another commit of the same release is an upgrade");
+}
+
+#[test]
+fn a_backup_of_98433dc5_restores_with_its_changes() {
+    let servers = sample("98433dc5");
+    servers.shell("mv a/data/backups backups; rm -r a/data").ok();
+    servers.init("a", "");
+    servers.run("restore backups --directory a --secret-file secret").ok();
+    servers.start("a");
+    assert_sample_objects(&servers);
+}
+
+#[test]
+fn binary_member_list_and_node_show_the_commit() {
+    let servers = Servers::found("a", "");
+    let build: serde_json::Value = serde_json::from_str(&servers.run("version -o json").ok()).expect("JSON");
+    let version = build["version"].as_str().expect("a version");
+    let commit = build["commit"].as_str().expect("a commit");
+    contains(version, commit);
+    assert_eq!(servers.run("--version").ok().trim(), format!("pintle {version}"));
+    contains(&servers.kubectl('a', "get --raw /version").ok(), commit);
+    servers.until("the member list shows the build", || servers.at('a', "member list").stdout.contains(version));
+
+    servers.add_node('w', 'a');
+    let kubelet_version = servers.kubectl('a', "get node w -o jsonpath={.status.nodeInfo.kubeletVersion}").ok();
+    contains(&kubelet_version, commit);
+    assert_eq!(kubelet_version.matches('+').count(), 1, "{kubelet_version} is not a semantic version");
+    servers.until("the agent's session names the build", || {
+        servers.read("a.log").lines().any(|line| line.contains("node session begins") && line.contains(version))
+    });
+}
+
+#[test]
+fn an_upgrade_after_a_crash_backs_up_the_last_writes() {
+    // Without recorded changes, only a backup can have the write.
+    let servers = Servers::found("a", "backup: {history: 0}");
+    let scheduled = || servers.shell("ls a/data/backups/*-scheduled-*.backup").stdout.lines().count();
+    servers.until("the first backup is taken", || scheduled() == 1);
+    servers.create('a', "last");
+    servers.kill("a");
+    // Names have a resolution of one second.
+    servers
+        .shell(
+            r#"cd a/data/backups; for old in *.backup; do mv $old $(date -ud -1hour +%Y%m%dT%H%M%SZ)-${old#*-}; done"#,
+        )
+        .ok();
+
+    stamp_another_build(&servers);
+    servers.start("a");
+    servers.until("a backup follows the replay of the log", || scheduled() == 2);
+    servers.stop("a");
+
+    servers.run("restore --to latest --directory a").ok();
+    servers.start("a");
+    assert_eq!(servers.config_maps('a'), "last");
 }

@@ -20,6 +20,8 @@ const VXLAN_PORT: u16 = 4789;
 pub(super) struct Ports {
     /// TCP addresses, each with the service that listens there.
     listeners: Vec<(Unit, SocketAddr)>,
+    /// Where clients reach Ingresses without an address pool.
+    ingress: Vec<SocketAddr>,
     /// The port of cluster DNS.
     dns: Option<u16>,
     /// The ports that other machines connect to, such as `6443/tcp`.
@@ -37,6 +39,11 @@ pub(super) fn ports_of(server: Option<&ServerConfig>, node: Option<&AgentOptions
     if let Some(node) = node {
         let own = [node.network.ingress_port, node.kubelet_port].into_iter().flatten();
         ports.listeners.extend(own.map(|port| (Unit::Agent, SocketAddr::new(node.node_ip, port))));
+        if let Some(port) = node.network.ingress_port {
+            ports.ingress.extend([80, 443].map(|port| SocketAddr::new(node.node_ip, port)));
+            // A firewall sees the connections to 80 and 443 after DNAT.
+            ports.public.push(format!("{port}/tcp"));
+        }
         ports.dns = node.network.dns.then_some(node.network.dns_port);
         ports.public.extend((node.network.own && node.network.routes).then(|| format!("{VXLAN_PORT}/udp")));
     }
@@ -70,7 +77,10 @@ fn rate_address(configured: &[IpAddr], interfaces: &[(String, IpNet)], cluster: 
     }
     if let Some(address) = configured.iter().find(|address| !interfaces.iter().any(|(_, own)| own.addr() == **address))
     {
-        return Outcome::Failure(format!("{address} is not an address of this machine; `ip address` lists them"));
+        return Outcome::Failure(format!(
+            "{address} is not an address of this machine; `ip address` lists them. If an installed machine has a new \
+             address, `pintle status` says how to move to it"
+        ));
     }
     Outcome::Ok(configured.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", "))
 }
@@ -78,22 +88,33 @@ fn rate_address(configured: &[IpAddr], interfaces: &[(String, IpNet)], cluster: 
 pub(super) fn ports(ports: &Ports) -> Outcome {
     let running: Vec<Unit> = Unit::ALL.into_iter().filter(|unit| unit.is_running()).collect();
     for (_, address) in ports.listeners.iter().filter(|(unit, _)| !running.contains(unit)) {
-        if TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+        if is_in_use(address) {
             let port = address.port();
             return Outcome::Failure(format!(
                 "port {port} is in use; stop the program that `ss -ltnp sport = :{port}` shows"
             ));
         }
     }
-    // Cluster DNS has an address of its own, so only a resolver that listens on all addresses is in its way.
+    if let Some(address) = ports.ingress.iter().find(|address| is_in_use(address)) {
+        let port = address.port();
+        return Outcome::Warning(format!(
+            "port {port} is in use, and Ingresses need it on this machine's address; stop the program that \
+             `ss -ltnp sport = :{port}` shows, or set load-balancer-pool"
+        ));
+    }
+    // Cluster DNS works beside such a resolver, but takes the port of its own address whenever that is free.
     let sockets = std::fs::read_to_string("/proc/net/udp").unwrap_or_default();
     if let Some(port) = ports.dns.filter(|port| listens_on_all_addresses(&sockets, *port)) {
-        return Outcome::Failure(format!(
-            "UDP port {port} is in use on all addresses, and cluster DNS needs it; bind the program that \
-             `ss -lunp sport = :{port}` shows to its own addresses"
+        return Outcome::Warning(format!(
+            "UDP port {port} is in use on all addresses, by a program that cannot start after the agent; bind what \
+             `ss -lunp sport = :{port}` shows to its own addresses (dnsmasq: bind-interfaces and listen-address)"
         ));
     }
     Outcome::Ok("no other program uses them".to_owned())
+}
+
+fn is_in_use(address: &SocketAddr) -> bool {
+    TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
 /// `table` is the text of `/proc/net/udp`.
@@ -130,7 +151,7 @@ fn rate_firewall(name: &str, closed: &[&str], commands: Vec<String>) -> Outcome 
     match closed.is_empty() {
         true => Outcome::Ok(format!("{name} is active and allows pintle's ports")),
         false => Outcome::Warning(format!(
-            "{name} has no rule for {}, which other machines of the cluster need; run: {}",
+            "{name} has no rule for {}, which other machines of the cluster or clients of Ingresses need; run: {}",
             closed.join(" and "),
             commands.join(" && ")
         )),
@@ -170,5 +191,12 @@ mod tests {
                       2380/tcp  ALLOW  10.0.0.0/24\n4789/udp  DENY  Anywhere\n";
         let ports = ["6443/tcp", "2380/tcp", "4789/udp"].map(str::to_owned);
         assert_eq!(closed_in_ufw(status, &ports), ["4789/udp"]);
+    }
+
+    #[test]
+    fn a_web_server_on_the_ingress_port_is_a_warning() {
+        let web = TcpListener::bind("127.0.0.1:0").expect("bind");
+        let outcome = ports(&Ports { ingress: vec![web.local_addr().expect("address")], ..Ports::default() });
+        assert!(matches!(outcome, Outcome::Warning(text) if text.contains("Ingresses need it")));
     }
 }

@@ -1,8 +1,9 @@
 //! The routes of the administration API, on the API's port. [`pintle_common::wire`] lists them.
 //!
-//! Invariant: a request is authorized by RBAC as one for a non-resource URL, which by default only `cluster-admin` may
-//! use. The exceptions are a join, which a server's token authorizes, and the CA certificates, which are public.
+//! Invariant: every request passes [`access`], which by default only `cluster-admin` does. The exceptions are
+//! a join, which a server's token authorizes, and the CA certificates, which are public.
 
+mod access;
 mod backups;
 mod kubeadm;
 mod members;
@@ -25,7 +26,7 @@ use pintle_api::status::{Reason, Status};
 use pintle_apiserver::endpoints::mounts::{Access, Mount};
 use pintle_apiserver::protocol::negotiate;
 use pintle_apiserver::types::{Request, Response};
-use pintle_apiserver::{ApiServer, UserInfo};
+use pintle_apiserver::{ApiServer, RequestInfo, UserInfo};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::admin_api::{self, JobOutcome};
@@ -69,18 +70,26 @@ impl Routes {
     async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
         let user: UserInfo = head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous);
-        let path = head.uri.path().strip_prefix(admin_api::ROOT).unwrap_or_default().trim_end_matches('/');
-        let (collection, name) = path.rfind('/').filter(|at| *at > 0).map_or((path, "/"), |at| path.split_at(at));
-        let name = percent_encoding::percent_decode_str(&name[1..]).decode_utf8_lossy();
-        let name = Some(&*name).filter(|name| !name.is_empty());
-        let is_allowed = self.api.allows_method(&user, &head.method, head.uri.path());
-        match (head.method.as_str(), collection, name) {
-            ("POST", admin_api::MEMBERS, None) => json(self.join(&user, is_allowed, decode(body).await?).await?),
-            ("GET", admin_api::CA, None) => json(&self.parts.identity.authority().certificate),
-            (method, ..) if !is_allowed => {
-                let (verb, path) = (method.to_lowercase(), head.uri.path());
-                Err(forbidden(format!("User {:?} cannot {verb} path {path:?}", user.name)))
+
+        // Authorization and routing both use the path as the API server has decoded it.
+        let info: &RequestInfo = head.extensions.get().ok_or_else(Status::no_such_path)?;
+        let path = info.path.strip_prefix(admin_api::ROOT).ok_or_else(Status::no_such_path)?;
+        let (collection, name) = match path.rsplit_once('/') {
+            Some((collection, name)) if !collection.is_empty() => (collection, Some(name)),
+            _ => (path, None),
+        };
+
+        let route = (head.method.as_str(), collection, name);
+        let authorized = self.authorize(&user, info, collection, name);
+        match route {
+            ("GET", admin_api::CA, None) => return json(&self.parts.identity.authority().certificate),
+            ("POST", admin_api::MEMBERS, None) => {
+                return json(self.join(&user, authorized.is_ok(), decode(body).await?).await?);
             }
+            _ => authorized?,
+        }
+
+        match route {
             ("GET", "", None) => json(self.status().await),
             ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.remove_member(name).await?),
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),

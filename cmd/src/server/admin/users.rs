@@ -25,10 +25,13 @@ const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 const MAX_RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 86_400);
 
 impl Routes {
-    /// The bindings are created as `caller`, so that nobody hands out more than they have.
+    /// Nobody hands out more than they have: the bindings are created as `caller`, who must also be allowed to
+    /// impersonate the user, because the certificate carries every present and future permission of that name.
     pub(super) async fn add_user(&self, caller: &UserInfo, user: NewUser) -> Result<Credentials, Status> {
         let NewUser { name, role, namespaces, lifetime } = user;
         check_name(&name)?;
+        self.require(caller, "impersonate", "", "users", &name)?;
+
         let lifetime = Some(Duration::from_secs(lifetime.seconds)).filter(|it| !it.is_zero() && *it <= MAX_LIFETIME);
         let lifetime = lifetime.ok_or_else(|| Status::bad_request("--ttl must be from 1s to 10y"))?;
         let role_path = format!("{RBAC}/clusterroles/{}", segment(&role));

@@ -16,6 +16,7 @@ use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
 use pintle_apiserver::storage::keys;
+use pintle_apiserver::storage::watch_cache::Object;
 use pintle_apiserver::types::Response;
 use pintle_backup::Target;
 use pintle_common::admin_api::{Action, NamespaceRestore, RestoreReport, RestoredObject};
@@ -39,15 +40,16 @@ impl Routes {
         let routes = Arc::clone(&self);
         Ok(self.job(async move {
             let _only = routes.restoring.lock().await;
-            let objects = routes.old_objects(&request.namespace, request.time).await?;
+            let (objects, unreadable) = routes.old_objects(&request.namespace, request.time).await?;
             let mut restore = Restore::new(&routes, user, request.dry_run);
             restore.run(&objects).await?;
+            restore.report.objects.extend(unreadable);
             Ok(restore.report)
         }))
     }
 
-    /// The objects of the namespace at `time`, in the order of their creation.
-    async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<Vec<Old>> {
+    /// The objects of the namespace at `time`, in the order of their creation, and a report of undecodable ones.
+    async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<(Vec<Old>, Vec<RestoredObject>)> {
         let plan = &self.parts.backups.plan;
         ensure!(!plan.history.is_zero(), "this server records no changes (backup: history is 0)");
         self.parts.backups.wait_until_recorded(time).await?;
@@ -57,16 +59,25 @@ impl Routes {
             stored = self.stored_values(&remote, namespace, time).await;
         }
         let mut objects = Vec::new();
+        let mut unreadable = Vec::new();
         for (key, value) in stored? {
             let Some((_, resource)) = keys::resource(&key) else { continue };
+            let Some((slot, local)) = keys::split(&key) else { continue };
             let value = self.parts.encryption.decrypt(&key, &value).await?;
-            let object = serde_json::from_slice(&value).with_context(|| format!("decode {}", key.escape_ascii()))?;
-            objects.push(Old { resource: resource.to_owned(), object });
+            match Object::decode(slot, local, 0, &value) {
+                Ok(object) => objects.push(Old { resource: resource.to_owned(), object: object.managed_tree() }),
+                Err(error) if local == namespace => return Err(error).context("decode the Namespace"),
+                Err(_) => unreadable.push(RestoredObject {
+                    object: key.escape_ascii().to_string(),
+                    action: Action::Failed,
+                    detail: "its stored value cannot be decoded; try an earlier time".into(),
+                }),
+            }
         }
         objects.retain(|old| !old.is_derived());
         plan::sort(&mut objects);
         match objects.first().filter(|first| first.is("v1", "namespaces")).map(Old::skip_reason) {
-            Some(None) => Ok(objects),
+            Some(None) => Ok((objects, unreadable)),
             Some(Some(_)) => {
                 bail!("namespace {namespace} was already being deleted at {time:.0}; choose an earlier time")
             }
