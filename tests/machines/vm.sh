@@ -42,21 +42,22 @@ on() {
         -o ControlMaster=auto -o ControlPersist=3600 -o ControlPath="$work/ssh$1" root@127.0.0.1 "${@:2}"
 }
 
-# Forwards ssh from port 220N and the API from port 644N of loopback.
+# Forwards ssh from port 220N and the API from port 644N of loopback. With LAN_TAP, that device is the Ethernet segment.
 boot() {
     local number=$1
     # Emulation is too slow for systemd's default timeouts.
     local options="systemd.hostname=m$number mitigations=off nowatchdog systemd.ssh_auto=no systemd.service_watchdogs=no"
     options+=" systemd.default_timeout_start_sec=900 systemd.default_device_timeout_sec=900"
     local forwards="hostfwd=tcp:127.0.0.1:220$number-10.0.2.15:22,hostfwd=tcp:127.0.0.1:644$number-10.0.2.15:6443"
+    local lan="socket,id=lan,udp=127.0.0.1:770$((3 - number)),localaddr=127.0.0.1:770$number"
+    [ -z "${LAN_TAP:-}" ] || lan="tap,id=lan,ifname=$LAN_TAP,script=no,downscript=no"
     [ -e "$work/disk$number" ] || cp --sparse=always "$image/disk" "$work/disk$number"
     qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu "${CPU:-Nehalem}" -m 2048 -display none -no-reboot \
         -kernel "$image/kernel" -initrd "$image/initrd" -append "root=/dev/vda ro console=ttyS0 quiet $options" \
         -drive "file=$work/disk$number,format=raw,if=virtio" -drive "file=$work/share.img,format=raw,if=virtio,readonly=on" \
         -device virtio-rng-pci -serial "file:$work/console$number" \
         -netdev "user,id=ssh,restrict=on,$forwards" -device virtio-net-pci,netdev=ssh,mac=52:54:00:00:00:15 \
-        -netdev "socket,id=lan,udp=127.0.0.1:770$((3 - number)),localaddr=127.0.0.1:770$number" \
-        -device "virtio-net-pci,netdev=lan,mac=52:54:00:00:77:0$number" < /dev/null &
+        -netdev "$lan" -device "virtio-net-pci,netdev=lan,mac=52:54:00:00:77:0$number" < /dev/null &
     qemu_pid[$number]=$!
     eventually 1200 on "$number" test -e /share/pintle.deb
 }
