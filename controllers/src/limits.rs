@@ -26,6 +26,8 @@ pub(crate) const EVENT_REFRESH: Duration = Duration::from_secs(20 * 60);
 
 /// Pods one reconcile creates or deletes at most, as upstream: a huge replica set must not starve the others.
 pub const POD_BURST: usize = 500;
+/// Size of a StatefulSet's spec times the pods that one reconcile creates at most. It always creates one.
+pub(crate) const POD_BURST_BYTES: usize = 1 << 20;
 
 /// Size of the first batch of pod creations (slow start). Each successful batch doubles it, so that one rejection does
 /// not become 500.
@@ -39,6 +41,9 @@ pub const REVISION_HISTORY: usize = 2000;
 
 /// Addresses in one Endpoints object, as upstream: larger ones are cut and marked.
 pub const ENDPOINTS_ADDRESSES: usize = 1000;
+/// Addresses times ports of an Endpoints object whose subsets are merged for mirroring, which takes memory for each
+/// pair. Larger ones are mirrored as they are written.
+pub(crate) const REPACKED_PAIRS: usize = 100_000;
 
 /// Endpoints in one EndpointSlice, as upstream: a change of one endpoint sends at most this many again.
 pub const SLICE_ENDPOINTS: usize = 100;

@@ -1,6 +1,6 @@
 //! Converts Endpoints into the contents of EndpointSlices. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints};
@@ -58,10 +58,35 @@ pub struct Copied {
 
 pub fn copy(endpoints: &Endpoints) -> Copied {
     let mut copy = Copied::default();
-    for (addresses, ports) in repacked(endpoints.subsets.as_deref().unwrap_or_default()) {
+    let subsets = endpoints.subsets.as_deref().unwrap_or_default();
+    let groups = if subsets.iter().map(pairs).sum::<usize>() <= limits::REPACKED_PAIRS {
+        repacked(subsets)
+    } else {
+        subsets.iter().map(as_written).collect()
+    };
+
+    for (addresses, ports) in groups {
         copy.add(&addresses, &ports);
     }
     copy
+}
+
+/// Addresses with their readiness, the ready ones first, and their common ports.
+type Group<'a> = (Vec<(&'a EndpointAddress, bool)>, Vec<Port>);
+
+fn addresses(subset: &EndpointSubset) -> impl Iterator<Item = (&EndpointAddress, bool)> {
+    let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+    let waiting = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+    ready.chain(waiting)
+}
+
+fn pairs(subset: &EndpointSubset) -> usize {
+    addresses(subset).count() * subset.ports.as_ref().map_or(0, Vec::len)
+}
+
+fn as_written(subset: &EndpointSubset) -> Group<'_> {
+    let ports: BTreeSet<Port> = subset.ports.iter().flatten().map(ported).collect();
+    (addresses(subset).collect(), ports.into_iter().collect())
 }
 
 /// The identity of an address: its IP and the uid of its target.
@@ -71,7 +96,7 @@ type States<'a> = BTreeMap<Identity<'a>, bool>;
 
 /// Groups addresses by their ports, as upstream's `RepackSubsets`. Users may spread them over several subsets, one per
 /// port.
-fn repacked(subsets: &[EndpointSubset]) -> Vec<(Vec<(&EndpointAddress, bool)>, Vec<Port>)> {
+fn repacked(subsets: &[EndpointSubset]) -> Vec<Group<'_>> {
     let mut known: BTreeMap<Identity<'_>, &EndpointAddress> = BTreeMap::new();
     let mut by_port: BTreeMap<Option<Port>, States<'_>> = BTreeMap::new();
     for subset in subsets {
@@ -79,9 +104,7 @@ fn repacked(subsets: &[EndpointSubset]) -> Vec<(Vec<(&EndpointAddress, bool)>, V
         if ports.is_empty() {
             ports.push(None); // addresses without ports are addresses, too
         }
-        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let waiting = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
-        for (address, ready) in ready.chain(waiting) {
+        for (address, ready) in addresses(subset) {
             let uid = address.target_ref.as_ref().and_then(|target| target.uid.as_deref()).unwrap_or_default();
             let identity = (address.ip.as_str(), uid);
             known.entry(identity).or_insert(address);
@@ -115,6 +138,7 @@ fn ported(port: &EndpointPort) -> Port {
 
 impl Copied {
     fn add(&mut self, addresses: &[(&EndpointAddress, bool)], ports: &[Port]) {
+        let mut by_family: BTreeMap<&str, Vec<Endpoint>> = BTreeMap::new();
         let mut added = 0;
         for (address, ready) in addresses {
             if added == limits::ENDPOINTS_ADDRESSES {
@@ -126,10 +150,14 @@ impl Copied {
             };
             let ip = ip.to_canonical();
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
-            self.groups.entry((family, ports.to_vec())).or_default().push(endpoint(address, ip, *ready));
+            by_family.entry(family).or_default().push(endpoint(address, ip, *ready));
             added += 1;
         }
         self.skipped += addresses.len() - added;
+
+        for (family, endpoints) in by_family {
+            self.groups.entry((family, ports.to_vec())).or_default().extend(endpoints);
+        }
     }
 }
 
@@ -246,5 +274,22 @@ mod tests {
         for field in ["hostname", "nodeName", "targetRef"] {
             assert_eq!(slice["endpoints"][0][field], address[field], "{field}");
         }
+    }
+
+    #[test]
+    fn subsets_with_too_many_pairs_are_not_merged() {
+        let port_counts = |count: usize| {
+            let addresses: Vec<Value> = (0..1000).map(|n| json!({"ip": format!("fd00::{n}")})).collect();
+            let subset = |first: usize| {
+                let ports: Vec<Value> = (first..first + count).map(|port| json!({"port": port})).collect();
+                json!({"addresses": addresses, "ports": ports})
+            };
+            let copied = copy(&endpoints(json!({}), json!([subset(1), subset(30_000)])));
+            assert!(copied.groups.values().all(|endpoints| endpoints.len() == 1000));
+            copied.groups.keys().map(|(_, ports)| ports.len()).collect::<Vec<_>>()
+        };
+
+        assert_eq!(port_counts(2), [4]);
+        assert_eq!(port_counts(20_000), [20_000, 20_000]);
     }
 }

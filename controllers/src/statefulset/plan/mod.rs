@@ -80,6 +80,8 @@ struct Draft<'a> {
     replicas: BTreeMap<i64, &'a Arc<Pod>>,
     condemned: BTreeMap<i64, &'a Arc<Pod>>,
     steps: Vec<Step>,
+    /// The steps that hold a new pod, a repaired pod or new PVCs.
+    copies: usize,
     /// Pods of the current revision that are deleted for the new template.
     replaced: i32,
 }
@@ -92,18 +94,21 @@ impl<'a> Draft<'a> {
         let placed = input.pods.iter().filter_map(|pod| Some((identity::ordinal(name, pod)?, pod)));
         let (replicas, condemned) = placed.partition(|(ordinal, _)| ordinals.contains(ordinal));
         let ordered = input.spec.pod_management_policy.as_deref() != Some("Parallel");
-        Self { input, ordered, ordinals, replicas, condemned, steps: Vec::new(), replaced: 0 }
+        Self { input, ordered, ordinals, replicas, condemned, steps: Vec::new(), copies: 0, replaced: 0 }
     }
 
     /// Creates missing pods, replaces finished ones, and repairs the others. Returns false if the later steps must
     /// wait.
     fn keep_replicas(&mut self) -> bool {
-        let mut made = 0;
+        let burst = self.burst();
         for ordinal in self.ordinals.clone() {
+            if self.copies == burst {
+                return false;
+            }
+
             let Some(pod) = self.replicas.get(&ordinal).copied() else {
-                let created = self.create(ordinal);
-                made += usize::from(created);
-                if self.ordered || made == limits::POD_BURST {
+                self.create(ordinal);
+                if self.ordered {
                     return false;
                 }
                 continue;
@@ -122,21 +127,29 @@ impl<'a> Draft<'a> {
                 return false;
             }
         }
-        true
+        self.copies < burst
     }
 
-    /// Plans the creation of a pod. Returns false if a stale PVC must be deleted first.
-    fn create(&mut self, ordinal: i64) -> bool {
+    /// How many steps may hold a copy of the templates. A plan is built whole before its first write, so no quota
+    /// limits it.
+    fn burst(&self) -> usize {
+        let size_of_spec = serde_json::to_vec(self.input.spec).map_or(0, |json| json.len());
+        let size_of_current = serde_json::to_vec(self.input.current.template).map_or(0, |json| json.len());
+        let size = size_of_spec.max(size_of_current).max(1);
+        (limits::POD_BURST_BYTES / size).clamp(1, limits::POD_BURST)
+    }
+
+    /// Plans the creation of a pod, unless a stale PVC must be deleted first.
+    fn create(&mut self, ordinal: i64) {
         let version = self.version_of(ordinal);
         let input = self.input;
         let pod = identity::new_pod(input.set, input.spec, version.template, version.name, ordinal);
         let holder = Holder { set: input.set, spec: input.spec, pod: &pod, ordinal, condemned: false };
         if holder.is_stale(input.claims) {
-            return false;
+            return;
         }
         let claims = holder.writes(true, input.claims);
-        self.steps.push(Step { claims, pod: Arc::new(pod), act: Act::Create });
-        true
+        self.push(claims, &Arc::new(pod), Act::Create);
     }
 
     /// The revision of a new pod: below the partition the set stays as it was.
@@ -248,6 +261,10 @@ impl<'a> Draft<'a> {
     }
 
     fn push(&mut self, claims: Vec<claims::Write>, pod: &Arc<Pod>, act: Act) {
+        let creates_claims = claims.iter().any(|write| matches!(write, claims::Write::Create(_)));
+        if creates_claims || matches!(act, Act::Create | Act::Update) {
+            self.copies += 1;
+        }
         if act != Act::Keep || !claims.is_empty() {
             self.steps.push(Step { claims, pod: Arc::clone(pod), act });
         }

@@ -164,6 +164,14 @@ fn a_parallel_set_does_not_wait() {
 }
 
 #[test]
+fn a_large_spec_creates_fewer_pods_per_reconcile() {
+    let templates: Vec<Value> = (0..3000).map(|n| json!({"metadata": {"name": format!("data-{n}")}})).collect();
+    let spec = json!({"podManagementPolicy": "Parallel", "replicas": 500, "volumeClaimTemplates": templates});
+    let steps = World::new(spec).plan().steps.len();
+    assert!((1..10).contains(&steps), "{steps}");
+}
+
+#[test]
 fn ordinals_begin_where_the_set_says() {
     let mut world = World::new(json!({"replicas": 2, "ordinals": {"start": 5}}));
     assert_eq!(world.settle(), "+web-5:v1 +web-6:v1");
