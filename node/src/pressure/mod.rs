@@ -6,6 +6,7 @@
 //! Invariants: of the pods in the API, one is evicted at a time, and the next only after its resources are free, or a
 //! timeout; critical pods are never evicted.
 
+mod disks;
 mod images;
 mod plan;
 mod space;
@@ -31,6 +32,7 @@ use crate::runtime::{RuntimeError, label};
 use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;
 use crate::{limits, metrics};
+use disks::{Counted, Devices};
 use images::Images;
 use plan::Candidate;
 
@@ -99,6 +101,8 @@ struct EvictionManager {
     evicted: BTreeMap<String, Instant>,
     /// When the current shortage began.
     short_since: Option<Instant>,
+    /// The files that the current shortage concerns.
+    counted: Counted,
     /// The layers that were given up during the current shortage, by pod uid.
     removed_layers: BTreeMap<String, RemovedLayers>,
 }
@@ -132,6 +136,7 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         crossed: BTreeMap::new(),
         evicted: BTreeMap::new(),
         short_since: None,
+        counted: Counted::ALL,
         removed_layers: BTreeMap::new(),
     };
     manager.pods.ready().await;
@@ -189,6 +194,7 @@ impl EvictionManager {
             short = remaining;
         }
         if short.signal.resource() == Resource::Disk {
+            self.counted = self.files_on_short_disks();
             if self.evicted.keys().any(|uid| self.context.terminated.is_releasing(uid)) {
                 return Ok(());
             }
@@ -219,6 +225,13 @@ impl EvictionManager {
         true
     }
 
+    fn files_on_short_disks(&mut self) -> Counted {
+        let observations = self.read();
+        let signals: Vec<Signal> = self.shortages(&observations).iter().map(|short| short.signal).collect();
+        let devices = Devices::read(self.image_fs.as_deref(), &self.context.data_dir, &self.context.facts.log_dir);
+        devices.affected_by(&signals)
+    }
+
     /// Removes what no running pod needs, until the shortage is over. Returns the shortage that remains.
     async fn free_disk(&mut self, signal: Signal) -> Result<Option<Shortage>, RuntimeError> {
         self.wait_for_terminated_pods().await;
@@ -232,7 +245,7 @@ impl EvictionManager {
             }
         }
 
-        if self.settings.images.0 < 100 && self.shortage_of(signal).is_some() {
+        if self.counted.layers && self.settings.images.0 < 100 && self.shortage_of(signal).is_some() {
             let pods = self.pods.list();
             let pods: Vec<&Pod> = pods.iter().map(|pod| &**pod).collect();
             let freed = self.images.collect(&*self.context.runtime, &pods, u64::MAX).await?;
@@ -241,7 +254,7 @@ impl EvictionManager {
             }
         }
 
-        if self.shortage_of(signal).is_some() {
+        if self.counted.logs && self.shortage_of(signal).is_some() {
             let uids = self.context.terminated.request(Release::Logs);
             if !uids.is_empty() {
                 tracing::warn!(pods = uids.len(), "the disk is full: removing the logs of terminated pods");
@@ -274,6 +287,9 @@ impl EvictionManager {
     fn shortage_of(&mut self, signal: Signal) -> Option<Shortage> {
         let observations = self.read();
         let short = self.shortages(&observations).into_iter().find(|short| short.signal == signal)?;
+        if !self.counted.layers {
+            return Some(short);
+        }
 
         let counts_inodes = matches!(signal, Signal::Inodes | Signal::ImageInodes);
         let pending =
@@ -365,7 +381,7 @@ impl EvictionManager {
         }
 
         let mut uids = Vec::new();
-        for candidate in self.candidates(&limited, Resource::Disk).await? {
+        for candidate in self.candidates(&limited, Resource::Disk, Counted::ALL).await? {
             if let Some(why) = plan::excess(&candidate) {
                 let layers = self.layers().await.unwrap_or_default();
                 self.expect_deletion(candidate.pod.metadata.uid.as_deref().unwrap_or_default(), &layers);
@@ -379,10 +395,11 @@ impl EvictionManager {
     async fn reclaim(&mut self, short: Shortage) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
         let there: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| self.is_evictable(pod)).collect();
-        let mut candidates = self.candidates(&there, short.signal.resource()).await?;
+        let mut candidates = self.candidates(&there, short.signal.resource(), self.counted).await?;
 
         // A container that fills the disk often exits because of that.
-        let layers = if short.signal.resource() == Resource::Disk { self.layers().await? } else { Layers::default() };
+        let counts_layers = short.signal.resource() == Resource::Disk && self.counted.layers;
+        let layers = if counts_layers { self.layers().await? } else { Layers::default() };
         for candidate in &mut candidates {
             let uid = candidate.pod.metadata.uid.as_deref().unwrap_or_default();
             candidate.written = layers.bytes.get(uid).cloned().unwrap_or_default();
@@ -450,7 +467,12 @@ impl EvictionManager {
     }
 
     /// Returns `pods` with their usage.
-    async fn candidates<'p>(&self, pods: &[&'p Pod], resource: Resource) -> Result<Vec<Candidate<'p>>, RuntimeError> {
+    async fn candidates<'p>(
+        &self,
+        pods: &[&'p Pod],
+        resource: Resource,
+        counted: Counted,
+    ) -> Result<Vec<Candidate<'p>>, RuntimeError> {
         let containers = self.context.usage.containers().await?;
         let mut candidates = Vec::new();
         for pod in pods {
@@ -460,7 +482,9 @@ impl EvictionManager {
             let space = match (resource, PodDirs::new(&self.context.data_dir, uid)) {
                 (Resource::Disk, Some(dirs)) => {
                     let (pod, logs) = ((*pod).clone(), config::log_directory(&self.context.facts, pod));
-                    tokio::task::spawn_blocking(move || space::of(&pod, &dirs, &logs)).await.unwrap_or_default()
+                    tokio::task::spawn_blocking(move || space::of(&pod, &dirs, &logs, counted))
+                        .await
+                        .unwrap_or_default()
                 }
                 _ => space::Space::default(),
             };

@@ -8,6 +8,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{Mode, OFlags, Stat, fstat, open};
 
+use super::disks::Counted;
 use crate::tree;
 use crate::volumes::PodDirs;
 
@@ -31,10 +32,10 @@ impl Space {
 }
 
 /// Measures the pod's `emptyDir` volumes and logs. Blocks.
-pub fn of(pod: &Pod, dirs: &PodDirs, logs: &Path) -> Space {
+pub(super) fn of(pod: &Pod, dirs: &PodDirs, logs: &Path, counted: Counted) -> Space {
     let mut inodes = 0;
-    let mut taken = |root: &Path| {
-        let usage = measure(root);
+    let mut taken = |root: &Path, is_counted: bool| {
+        let usage = if is_counted { measure(root) } else { TreeUsage::default() };
         inodes += usage.inodes;
         usage.bytes
     };
@@ -43,10 +44,11 @@ pub fn of(pod: &Pod, dirs: &PodDirs, logs: &Path) -> Space {
     let on_disk = volumes.filter(|volume| {
         volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
     });
-    let volumes = on_disk.map(|volume| (volume.name.clone(), taken(&dirs.volume(&volume.name)))).collect();
+    let volumes =
+        on_disk.map(|volume| (volume.name.clone(), taken(&dirs.volume(&volume.name), counted.volumes))).collect();
     let names = crate::pod_spec::members::all(pod).map(|container| container.name.clone());
-    let logs = names.map(|name| (name.clone(), taken(&logs.join(name)))).collect();
-    let files = taken(&dirs.hosts()) + taken(&dirs.termination_files());
+    let logs = names.map(|name| (name.clone(), taken(&logs.join(name), counted.logs))).collect();
+    let files = taken(&dirs.hosts(), counted.volumes) + taken(&dirs.termination_files(), counted.volumes);
     Space { volumes, logs, files, inodes }
 }
 
@@ -119,7 +121,7 @@ mod tests {
         fs::write(dirs.hosts(), vec![1; 2 << 20]).expect("write");
 
         let pod = serde_json::json!({ "spec": { "containers": [], "volumes": [{ "name": "v", "emptyDir": {} }] } });
-        let space = of(&serde_json::from_value(pod).expect("pod"), &dirs, dir.path());
+        let space = of(&serde_json::from_value(pod).expect("pod"), &dirs, dir.path(), Counted::ALL);
         assert!(space.sum() >= 4 << 20, "{space:?}");
         assert_eq!(space.inodes, 203);
     }

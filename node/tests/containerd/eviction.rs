@@ -110,6 +110,36 @@ fn a_force_deleted_pod_that_fills_the_disk_evicts_no_other() {
     });
 }
 
+#[test]
+fn files_on_another_disk_do_not_count_for_eviction() {
+    if let Some(missing) = world::missing() {
+        pintle_base::testing::skip(missing);
+        return;
+    }
+    world::run(super::DEADLINE, |mut world| async move {
+        use_small_disk(&mut world);
+        world = world.with_a_new_agent().await;
+
+        let mut logger = writer("logger", "sleep 1000");
+        logger["spec"]["priority"] = json!(-1);
+        logger["spec"]["containers"][0]["resources"] = json!({ "requests": { "ephemeral-storage": "1Mi" } });
+        world.apply(logger);
+        world.apply(writer("filler", "sleep 1000"));
+        for name in ["logger", "filler"] {
+            world.until(name, |status| status["phase"] == "Running").await;
+        }
+        let rotated_log = world.options.log_dir.join("ns_logger_uid-logger/main/ballast");
+        std::fs::write(rotated_log, vec![1; 20 << 20]).expect("write");
+        world.printed("filler", "main", "busybox dd if=/dev/zero of=/scratch/file bs=1M").await;
+
+        world.eviction.thresholds = half_of_the_disk();
+        world = world.with_a_new_agent().await;
+        world.until("filler", |status| status["reason"] == "Evicted").await;
+        assert_eq!(world.status("logger")["phase"], "Running");
+        world.stop().await;
+    });
+}
+
 /// Gives the next agent a data directory of 16 MiB, and returns it.
 fn use_small_disk(world: &mut World) -> PathBuf {
     let disk = world.options.data_dir.join("small");
