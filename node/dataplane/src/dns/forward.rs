@@ -57,6 +57,8 @@ struct FlightKey {
 
 struct Resolver {
     address: SocketAddr,
+    /// The domain that it is asked about: a stub domain, or the root.
+    domain: Name,
     state: Mutex<State>,
 }
 
@@ -88,7 +90,10 @@ impl Forward {
             "{}.",
             domain.trim_matches('.')
         )) {
-            Ok(name) if name.num_labels() > 0 => Some((name, servers.iter().map(resolver).collect())),
+            Ok(name) if name.num_labels() > 0 => {
+                let resolvers = servers.iter().map(|address| Resolver::for_domain(*address, name.clone())).collect();
+                Some((name, resolvers))
+            }
             _ => {
                 tracing::warn!(domain, "ignoring a stub domain that is not a valid DNS name");
                 None
@@ -360,17 +365,23 @@ fn question(name: Name, kind: RecordType) -> Message {
 
 impl Resolver {
     fn new(address: SocketAddr) -> Arc<Self> {
-        Arc::new(Self { address, state: Mutex::default() })
+        Self::for_domain(address, Name::root())
+    }
+
+    fn for_domain(address: SocketAddr, domain: Name) -> Arc<Self> {
+        Arc::new(Self { address, domain, state: Mutex::default() })
     }
 
     fn health(&self) -> Health {
         self.state.lock().health
     }
 
-    /// Asks for a random name, which no cache has, and updates the health.
+    /// Asks for a random name, which no cache has, and updates the health. The name is within the resolver's domain,
+    /// because a stub domain's resolver may rightly forward all others to cluster DNS.
     async fn probe(&self, timeout: Duration) -> Health {
         let name = format!("{}.{}.", rng::below(1 << 60), rng::below(1 << 60));
-        let name = Name::from_ascii(name).unwrap_or_else(|_| Name::root());
+        let name = Name::from_ascii(name).and_then(|name| name.append_domain(&self.domain));
+        let name = name.unwrap_or_else(|_| self.domain.clone());
         self.state.lock().probe = Some(name.clone());
         let query = question(name, PROBE_TYPE);
         let has_responded = self.exchange(&query, &query.to_vec().unwrap_or_default(), false, timeout).await.is_ok();
@@ -635,5 +646,19 @@ mod tests {
             socket.send_to(&reply.to_vec().expect("bytes"), from).await.expect("send");
         };
         assert_eq!(tokio::join!(found(&forward, "host.example."), respond).0, Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_stub_domains_resolver_is_probed_within_its_domain() {
+        let group = Group::new("dns-test");
+        let (stub, socket) = bind().await;
+        let forward = Forward::new(&[], &[("consul".to_owned(), vec![stub])], &group);
+        forward.mark_suspect(&forward.all_resolvers()[0]);
+
+        let mut buffer = [0; 512];
+        let length = socket.recv(&mut buffer).await.expect("a probe");
+        let name = Message::from_vec(&buffer[..length]).expect("query").queries[0].name().to_ascii();
+        assert!(name.ends_with(".consul."), "{name}");
+        group.stop(Duration::from_secs(5)).await.expect("stops");
     }
 }
