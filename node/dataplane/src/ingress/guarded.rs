@@ -3,7 +3,7 @@
 //! These paths were written for another controller, and a request that slips past them may reach the same application
 //! through a broader rule. So they match at least what ingress-nginx would match.
 
-use super::paths::below;
+use super::paths::{below, decode};
 
 /// Characters that make a path a regular expression or a glob. A dot alone does not.
 const PATTERN: [char; 13] = ['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
@@ -32,6 +32,16 @@ impl GuardedPath {
     /// A regular expression that is only a literal prefix. `None` if it has operators.
     pub fn literal(pattern: &str) -> Option<Self> {
         (!pattern.contains(PATTERN)).then(|| Self::Prefix(pattern.to_ascii_lowercase()))
+    }
+
+    /// The path as a backend reads it, if it is written with percent-encoding.
+    pub fn decoded(&self) -> Option<Self> {
+        let decoded = |path: &str| path.contains('%').then(|| decode(path).to_ascii_lowercase());
+        match self {
+            Self::Exact(path) => decoded(path).map(Self::Exact),
+            Self::Segments(path) => decoded(path).map(Self::Segments),
+            Self::Prefix(path) => decoded(path).map(Self::Prefix),
+        }
     }
 
     pub fn matches(&self, path: &str) -> bool {

@@ -1,8 +1,9 @@
 //! Normalises and compares request paths. No I/O.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 
 use crate::limits;
 
@@ -51,7 +52,26 @@ pub fn is_unambiguous(path: &str) -> bool {
     !path.contains(['%', ';', '\\']) && !path.contains("//") && !path.contains("/.")
 }
 
-fn decode(path: &str) -> String {
+/// The bytes that `pattern` spells with percent-encoding, except the separator of segments.
+pub fn encoded_bytes(pattern: &str) -> BTreeSet<u8> {
+    let codes = pattern.split('%').skip(1).filter_map(|rest| u8::from_str_radix(rest.get(..2)?, 16).ok());
+    codes.filter(|code| *code != b'/').collect()
+}
+
+/// Percent-encodes `bytes` in `path`, and all that are not ASCII.
+pub fn encode(path: &str, bytes: &BTreeSet<u8>) -> String {
+    let mut encoded = String::with_capacity(path.len());
+    for byte in path.bytes() {
+        if bytes.contains(&byte) || !byte.is_ascii() {
+            encoded.push_str(percent_encode_byte(byte));
+        } else {
+            encoded.push(char::from(byte));
+        }
+    }
+    encoded
+}
+
+pub fn decode(path: &str) -> String {
     percent_decode_str(path).decode_utf8_lossy().into_owned()
 }
 

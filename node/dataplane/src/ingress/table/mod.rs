@@ -22,7 +22,7 @@ use super::backends::{Backend, Backends};
 use super::challenges::Challenges;
 use super::compiled::CompiledIngress;
 use super::guarded::GuardedPath;
-use super::paths::{below, interpretations, is_unambiguous, plain};
+use super::paths::{below, encode, encoded_bytes, interpretations, is_unambiguous, plain};
 
 /// The destination of a request.
 #[derive(Clone, Debug)]
@@ -60,6 +60,21 @@ enum PathMatch {
     /// At least what ingress-nginx would match. Its patterns without operators are such prefixes too.
     Broad(GuardedPath),
     Pattern(Regex),
+    /// Matches a request after encoding these bytes in it, as the pattern does.
+    EncodedPattern(Regex, BTreeSet<u8>),
+}
+
+impl PathMatch {
+    /// Matches the decoded spelling of a path that is written with percent-encoding.
+    fn decoded(&self, written: &str) -> Option<Self> {
+        match self {
+            Self::Broad(broad) => broad.decoded().map(Self::Broad),
+            Self::Pattern(regex) if written.contains('%') => {
+                Some(Self::EncodedPattern(regex.clone(), encoded_bytes(written)))
+            }
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -68,6 +83,8 @@ struct Rule {
     path: String,
     is_exact: bool,
     matches: PathMatch,
+    /// A guard on `/a%2Cb` also covers `/a,b`.
+    matches_decoded: Option<PathMatch>,
     route: Route,
 }
 
@@ -84,16 +101,18 @@ impl Rule {
             _ => PathMatch::Segments,
         };
         let path = if is_exact { &route.path } else { route.path.trim_end_matches('/') }.to_owned();
-        Some(Self { path, is_exact, matches, route })
+        let matches_decoded = if ingress.is_guarded() { matches.decoded(&route.path) } else { None };
+        Some(Self { path, is_exact, matches, matches_decoded, route })
     }
 
     fn holds(&self, path: &str) -> bool {
-        match &self.matches {
+        std::iter::once(&self.matches).chain(&self.matches_decoded).any(|matches| match matches {
             PathMatch::Exact => self.path == path,
             PathMatch::Segments => below(path, &self.path).is_some(),
             PathMatch::Broad(broad) => broad.matches(path),
             PathMatch::Pattern(regex) => regex.is_match(path),
-        }
+            PathMatch::EncodedPattern(regex, bytes) => regex.is_match(&encode(path, bytes)),
+        })
     }
 
     /// Longest first, then exact before prefix.

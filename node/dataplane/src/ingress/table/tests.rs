@@ -182,6 +182,23 @@ fn other_spellings_of_a_guarded_path_reach_its_guard() {
 }
 
 #[test]
+fn a_guarded_path_with_percent_encoding_covers_its_decoded_spelling() {
+    let pattern = path("ImplementationSpecific", "/m%C3%BC%2C[0-9]+", "s2");
+    let table = table(&[
+        ingress(rules("a", &[path("Prefix", "/", "s0")])),
+        annotated(&[OFFICE], rules("a", &[path("Prefix", "/caf%C3%A9", "s1"), path("Exact", "/a%2Cb,c", "s1")])),
+        annotated(&[OFFICE, ("use-regex", "true")], rules("a", &[pattern])),
+    ]);
+    for path in ["/caf%C3%A9/x", "/café/x", "/caf%c3%a9", "/a,b,c", "/a,b%2Cc"] {
+        assert_eq!(answers(&table, "a", path), Some(1), "{path}");
+    }
+    for path in ["/m%C3%BC%2C1", "/mü,1", "/m%C3%BC,1"] {
+        assert_eq!(answers(&table, "a", path), Some(2), "{path}");
+    }
+    assert_eq!(answers(&table, "a", "/mü,x"), Some(0));
+}
+
+#[test]
 fn a_guard_applies_however_the_backend_normalises_the_path() {
     let table = table(&[
         ingress(rules("a", &[path("Prefix", "/", "s0")])),
