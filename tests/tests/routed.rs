@@ -92,4 +92,30 @@ fn pods_reach_each_other_behind_a_router() {
         let curl = ["curl", "-sfg", "--noproxy", "*", "--max-time", "5", "-o", "/dev/null", &url];
         cluster.until(&url, 30, || (cluster.on_node("w2", &curl).code == 0).then_some(()));
     }
+
+    println!("step: a pod's packets for a port that no Service has do not leave its node");
+    let count = format!(
+        "add table ip watch; add chain ip watch out {{ type filter hook postrouting priority 200; }}; \
+         add rule ip watch out ip daddr {} tcp dport 81 counter drop",
+        cluster_ips[0]
+    );
+    cluster.on_node("w2", &["nft", &count]).ok();
+    let connect = format!("timeout 2 wget -qO- http://{}:81/ || echo failed", cluster_ips[0]);
+    assert_eq!(cluster.kubectl(&["exec", "client", "--", "sh", "-c", &connect]).ok().trim(), "failed");
+    let counted = cluster.on_node("w2", &["nft", "list", "table", "ip", "watch"]).ok();
+    assert!(counted.contains("packets 0 "), "{counted}");
+
+    println!("step: a node reaches the API's ClusterIP, although its route to Services has another source address");
+    let api = cluster.fields("service/kubernetes", ".spec.clusterIP").remove(0);
+    let other_network = "192.0.2.9";
+    let drop_other = format!(
+        "add table ip lan; add chain ip lan out {{ type filter hook postrouting priority 200; }}; \
+         add rule ip lan out ip saddr {other_network} drop"
+    );
+    cluster.on_node("w2", &["nft", &drop_other]).ok();
+    cluster.on_node("w2", &["ip", "address", "add", other_network, "dev", "lo"]).ok();
+    cluster.on_node("w2", &["ip", "route", "add", &api, "via", &address(2), "src", other_network]).ok();
+    let url = format!("https://{api}/livez");
+    let curl = ["curl", "-sk", "--noproxy", "*", "--max-time", "5", &url];
+    cluster.until(&url, 30, || (cluster.on_node("w2", &curl).code == 0).then_some(()));
 }

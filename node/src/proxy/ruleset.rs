@@ -257,7 +257,16 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
     }
     for hook in ["input", "forward", "output"] {
         let name = format!("filter-{hook}");
-        chain(&name, &format!("{{ type filter hook {hook} priority filter ; }}"), &rules(&["jump refuse-empty"]));
+        let mut filter = rules(&["jump refuse-empty"]);
+        if hook == "forward" && !settings.pod_cidr.is_empty() && !settings.service_cidr.is_empty() {
+            // No Service has this address and port, so the packet would leave by the default route. It is not
+            // rejected, because a retransmission may find the rules of a new Service.
+            filter.push(format!(
+                "ct state new {ip} saddr {} {ip} daddr {} drop",
+                settings.pod_cidr, settings.service_cidr
+            ));
+        }
+        chain(&name, &format!("{{ type filter hook {hook} priority filter ; }}"), &filter);
     }
     let mut leave = vec![
         format!("meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} masquerade"),
@@ -275,6 +284,14 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
             "ct status dnat {ip} daddr {} {ip} daddr != {} fib saddr type local masquerade",
             settings.cluster_cidr, settings.pod_cidr
         ));
+        if !settings.service_cidr.is_empty() {
+            // The same holds for endpoints on other machines' own addresses, and for clients outside the cluster.
+            leave.push(format!(
+                "ct status dnat ct original {ip} daddr {} {ip} saddr != {} {ip} daddr != {} fib daddr type != local \
+                 masquerade",
+                settings.service_cidr, settings.cluster_cidr, settings.pod_cidr
+            ));
+        }
         leave.push(format!(
             "ct status dnat oifname {} {ip} saddr != {} masquerade",
             tunnel::INTERFACE,

@@ -52,7 +52,9 @@ impl Settings {
 
     /// Whether a model renders to the same rules with these settings as with `other`.
     pub fn write_alike(&self, other: &Self) -> bool {
-        self.cluster_cidr == other.cluster_cidr && self.pod_cidr == other.pod_cidr
+        self.cluster_cidr == other.cluster_cidr
+            && self.pod_cidr == other.pod_cidr
+            && self.service_cidr == other.service_cidr
     }
 }
 
