@@ -2,9 +2,10 @@
 //! says why.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, can_run_containers, root};
+use pintle_tests::{Cluster, can_run_containers, ran, root};
 use serde_json::{Value, json};
 
 #[test]
@@ -19,6 +20,7 @@ fn data_stays_with_its_claim() {
     a_pod_brings_its_own_claim(&cluster);
     what_cannot_be_had_says_why(&cluster);
     an_image_volume_follows_its_pull_policy(&cluster);
+    a_stopped_cluster_keeps_the_administrators_disk(&cluster);
 }
 
 fn step(name: &str) {
@@ -208,4 +210,15 @@ fn an_image_volume_follows_its_pull_policy(cluster: &Cluster) {
     });
     assert!(waiting["message"].to_string().contains("absent:1"), "{waiting}");
     cluster.kubectl(&["delete", "pod", "never", "--timeout=30s"]).ok();
+}
+
+fn a_stopped_cluster_keeps_the_administrators_disk(cluster: &Cluster) {
+    step("a disk below local-volumes stays mounted while the cluster is stopped");
+    let disk = cluster.path("w1/data/local-volumes/disk");
+    std::fs::create_dir_all(&disk).expect("mkdir");
+    ran(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&disk)).ok();
+    std::fs::write(disk.join("file"), "data").expect("write");
+
+    cluster.pintle(&["cluster", "down", "--keep"]).ok();
+    assert!(disk.join("file").exists());
 }

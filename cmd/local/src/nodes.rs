@@ -136,9 +136,12 @@ pub async fn stop(layout: &Layout, agent: &AgentState, grace: Duration) -> Resul
     let socket = containerd_socket(layout, &agent.name);
     let ended = end_containers(&socket).await?;
     remove_namespaces(&ended.networks)?;
-    for directory in [layout.run.join(&agent.name), layout.member(&agent.name)] {
-        unmount_below(&directory)?;
-    }
+
+    unmount_below(&layout.run.join(&agent.name))?;
+    unmount_below(&containerd_layout(layout, &agent.name).root)?;
+    let data = layout.member(&agent.name).join("data");
+    pintle_node::volumes::unmount_all(&data).with_context(|| format!("unmount the volumes in {}", data.display()))?;
+
     remove_groups(&ended.groups);
     Ok(())
 }

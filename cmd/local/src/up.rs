@@ -142,8 +142,10 @@ impl Up {
         let lacks_dual_stack = args.dual_stack && !state.cluster_cidr.contains(',');
         if lacks_dual_stack || (args.ipv6_only && state.cluster_cidr != PODS_V6) {
             let flag = if lacks_dual_stack { "--dual-stack" } else { "--ipv6-only" };
-            let text =
-                format!("cluster {} was made without {flag}; remove it first, or choose another --name", state.name);
+            let text = format!(
+                "cluster {} was made without {flag}; leave the flag out, or make a second cluster with another --name",
+                state.name
+            );
             return Err(exit::with(Exit::Usage, text));
         }
         let real = state.agents.iter().any(|agent| agent.runtime == Runtime::Cri);

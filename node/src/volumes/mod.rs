@@ -44,9 +44,8 @@ pub(crate) use dirs::has_selinux_labels;
 pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};
 pub use payload::{Payload, PayloadError};
 pub use shared::{share, unshare};
-pub(crate) use unmount::unmount_all;
 #[doc(hidden)]
-pub use unmount::unmount_below;
+pub use unmount::{unmount_all, unmount_below};
 
 #[doc(hidden)]
 pub use crate::compat::volumes::*;

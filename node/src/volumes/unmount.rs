@@ -25,9 +25,12 @@ fn set_propagation(target: &Path, kind: MsFlags) -> nix::Result<()> {
     mount(None::<&str>, target, None::<&str>, kind | MsFlags::MS_REC, None::<&str>)
 }
 
-/// Unmounts what an agent and its CSI drivers have mounted, and deletes nothing. The administrator's disks stay: those
-/// at `data_dir`, at its subdirectories, and below `local-volumes`.
-pub(crate) fn unmount_all(data_dir: &Path) -> io::Result<()> {
+/// Internal. Unmounts what an agent and its CSI drivers have mounted, and deletes nothing. The administrator's disks
+/// stay: those at `data_dir`, at its subdirectories, and below `local-volumes`.
+///
+/// # Errors
+/// If something stays mounted.
+pub fn unmount_all(data_dir: &Path) -> io::Result<()> {
     let data_dir = match fs::canonicalize(data_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
