@@ -41,6 +41,13 @@ pub(crate) async fn evict(
     if !given.is_empty() && given != name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
+    let given_namespace = text(&call.body, "/metadata/namespace");
+    if !given_namespace.is_empty() && given_namespace != namespace {
+        return Err(Status::bad_request(
+            "the namespace of the provided object does not match the namespace sent on the request",
+        ));
+    }
+
     let delete_options = delete_options(&call)?;
     let kind = PODS.kind().ok_or_else(Status::no_such_path)?;
     for attempt in 1..=TRIES {

@@ -91,3 +91,17 @@ fn a_pod_that_is_not_ready_costs_nothing() {
     allow(namespace, "web", 0);
     assert_eq!(evict_all(namespace, &["a", "b"]), [201, 429]);
 }
+
+#[test]
+fn an_eviction_for_another_namespace_or_path_is_refused() {
+    run("evict-elsewhere", "a");
+    let pod = "/api/v1/namespaces/evict-elsewhere/pods/a";
+    let eviction = |namespace: &str| {
+        let metadata = json!({"name": "a", "namespace": namespace});
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}).to_string()
+    };
+
+    assert_eq!(ask(&format!("POST {pod}/eviction"), &eviction("other")).code, 400);
+    assert_eq!(ask(&format!("POST {pod}/eviction/more"), &eviction("evict-elsewhere")).code, 404);
+    assert_eq!(ask(&format!("GET {pod}"), "").json()["metadata"]["deletionTimestamp"], Value::Null);
+}

@@ -117,6 +117,10 @@ async fn custom(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath)
 /// Checks the namespace and name in the path against the kind's scope.
 fn resource_path(call: &Call, kind: &Arc<Kind>) -> Result<ResourcePath, Status> {
     let info = &call.info;
+    if !info.parts.is_empty() && info.subresource != "proxy" {
+        return Err(Status::no_such_path());
+    }
+
     // `/namespaces/x` is an object of a cluster-scoped kind, not something inside a namespace.
     let namespace =
         if kind.resource() == "namespaces" && kind.group().is_empty() { "" } else { info.namespace.as_str() };
