@@ -114,10 +114,12 @@ impl Term {
             let condition = json!({"type": DISRUPTION_TARGET, "status": "True", "reason": PREEMPTED, "message": message,
                 "lastTransitionTime": time_now()});
             let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-            absent_is_fine(stored.patch_status(&Patch::Strategic(&patch)).await.map(drop))?;
+            let marked = stored.patch_status(&Patch::Strategic(&patch)).await.map(drop);
+            absent_is_fine(marked, &stored, victim).await?;
             let same = Preconditions { uid: Some(victim.uid.clone()), ..Preconditions::default() };
             let params = DeleteParams { preconditions: Some(same), ..DeleteParams::default() };
-            absent_is_fine(stored.delete(&params).await.map(drop))?;
+            let deleted = stored.delete(&params).await.map(drop);
+            absent_is_fine(deleted, &stored, victim).await?;
         }
         let message = format!("Preempted by pod {} on node {node}", pod.uid);
         self.recorder(pod).normal(reference(&*victim.pod), "Preempted", message);
@@ -133,10 +135,20 @@ impl Term {
     }
 }
 
-/// Treats a victim that is gone, or was replaced by a pod of the same name, as evicted.
-fn absent_is_fine(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
-    match result {
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 422) => Ok(()),
-        result => result,
+/// Treats a victim that is gone, or was replaced by a pod of the same name, as evicted. Only a read proves that,
+/// because admission can deny a write with the same status codes.
+async fn absent_is_fine(
+    result: Result<(), kube::Error>,
+    stored: &Object<'_>,
+    victim: &PodInfo,
+) -> Result<(), kube::Error> {
+    if !matches!(&result, Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 422)) {
+        return result;
     }
+
+    let is_gone = match stored.get::<Pod>().await {
+        Ok(pod) => pod.metadata.uid.as_ref() != Some(&victim.uid),
+        Err(error) => matches!(error, kube::Error::Api(status) if status.code == 404),
+    };
+    if is_gone { Ok(()) } else { result }
 }

@@ -28,7 +28,8 @@ struct World {
     leadership: watch::Sender<Leadership>,
     group: task::Group,
     refuse: Arc<Mutex<u32>>,
-    refuse_deletes: Arc<Mutex<u32>>,
+    /// The status code of the next deletion, if it is not 0.
+    refuse_deletes: Arc<Mutex<u16>>,
 }
 
 impl World {
@@ -43,7 +44,7 @@ impl World {
 
     fn of(sources: Sources, change: impl FnOnce(&mut Profile)) -> Self {
         let (sent, requests) = mpsc::channel(100);
-        let (refuse, refuse_deletes) = (Arc::new(Mutex::new(0u32)), Arc::new(Mutex::new(0u32)));
+        let (refuse, refuse_deletes) = (Arc::new(Mutex::new(0u32)), Arc::new(Mutex::new(0u16)));
         let (refusals, deletes) = (Arc::clone(&refuse), Arc::clone(&refuse_deletes));
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let (sent, refusals, deletes) = (sent.clone(), Arc::clone(&refusals), Arc::clone(&deletes));
@@ -53,17 +54,23 @@ impl World {
                     *left = left.saturating_sub(1);
                     *left > 0
                 };
-                let refused = refused
-                    || (request.method() == http::Method::DELETE && std::mem::replace(&mut *deletes.lock(), 0) > 0);
+                let name = request.uri().path().rsplit('/').next().unwrap_or_default();
+                let (code, body) = match *request.method() {
+                    _ if refused => (500, json!({"code": 500, "reason": "x", "message": "m"})),
+                    http::Method::DELETE if *deletes.lock() != 0 => {
+                        let code = std::mem::take(&mut *deletes.lock());
+                        (code, json!({"code": code, "reason": "x", "message": "m"}))
+                    }
+                    http::Method::GET => (200, json!({"metadata": {"uid": name}})),
+                    _ => (201, json!({})),
+                };
                 if let Some(line) = describe(request).await {
                     if line.contains("condition tardy") {
                         clock::sleep(Duration::from_secs(if line.contains("0/1") { 2 } else { 1 })).await;
                     }
                     sent.send(line).await?;
                 }
-                let (code, body) =
-                    if refused { (500, r#"{"code":500,"reason":"x","message":"m"}"#) } else { (201, "{}") };
-                let response = http::Response::builder().status(code).body(body.to_owned());
+                let response = http::Response::builder().status(code).body(body.to_string());
                 Ok::<_, tower::BoxError>(response?)
             }
         });
@@ -327,11 +334,20 @@ async fn room_is_made_for_an_important_pod_which_is_told_where_and_bound_when_th
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_whose_victim_could_not_be_told_is_not_nominated_and_tried_again() {
+    check_preemption_is_retried_after(500).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_victim_that_admission_protects_is_not_taken_for_gone() {
+    check_preemption_is_retried_after(422).await;
+}
+
+async fn check_preemption_is_retried_after(code: u16) {
     let mut world = World::start();
     world.lead(true, 3);
     world.node("n1", "2");
     world.pod_of("low", "2", Some("n1"), 0);
-    *world.refuse_deletes.lock() = 1;
+    *world.refuse_deletes.lock() = code;
     world.pod_of("high", "2", None, 10);
     let mut lines: Vec<String> = Vec::new();
     while lines.iter().filter(|line| line.starts_with("delete low")).count() < 2 {
