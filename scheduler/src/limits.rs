@@ -77,3 +77,7 @@ pub const GANG_WRITES: usize = 64;
 
 /// How long a pod counts as failing after it has caused a panic. It is retried sooner, which renews the report.
 pub(crate) const PANIC_REPORTED: Duration = Duration::from_secs(60);
+
+/// Most label values under which an affinity term is indexed, each with a copy of it. A term with more is matched
+/// against every pod instead.
+pub(crate) const INDEXED_TERM_VALUES: usize = 8;

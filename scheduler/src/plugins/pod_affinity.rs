@@ -111,12 +111,20 @@ struct DomainCounts(Vec<(String, Arc<Topology>, Arc<Vec<i64>>)>);
 impl DomainCounts {
     /// Adds `weight` for each pod in `counts` to its domain of `key`. Returns how many pods are in a domain.
     fn add(&mut self, key: &str, snapshot: &Snapshot, counts: &Counts, weight: i64) -> i64 {
-        let at = self.0.iter().position(|(known, ..)| known == key).unwrap_or_else(|| {
-            let topology = snapshot.topology(key);
-            let numbers = Arc::new(vec![0; topology.domains]);
-            self.0.push((key.to_owned(), topology, numbers));
-            self.0.len() - 1
-        });
+        let at = match self.0.iter().position(|(known, ..)| known == key) {
+            Some(at) => at,
+            None => {
+                let topology = snapshot.topology(key);
+                // A pod can name any number of keys. Only those that nodes have may lengthen the search.
+                if topology.domains == 0 {
+                    return 0;
+                }
+                let numbers = Arc::new(vec![0; topology.domains]);
+                self.0.push((key.to_owned(), topology, numbers));
+                self.0.len() - 1
+            }
+        };
+
         let (_, topology, numbers) = &mut self.0[at];
         let (numbers, mut inside) = (Arc::make_mut(numbers), 0);
         for (node, count) in counts {

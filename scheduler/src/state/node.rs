@@ -86,6 +86,17 @@ impl NodeInfo {
     pub(crate) fn take(&mut self, pod: &Arc<PodInfo>) {
         let Some(at) = self.pods.iter().rposition(|other| Arc::ptr_eq(other, pod)) else { return };
         self.pods.swap_remove(at);
+
+        // A sum that overflowed has lost the amounts of the other pods.
+        if self.requested.is_saturated() || self.estimated.0 == i64::MAX || self.estimated.1 == i64::MAX {
+            self.requested = Resources::default();
+            self.estimated = (0, 0);
+            for other in std::mem::take(&mut self.pods) {
+                self.add(other);
+            }
+            return;
+        }
+
         self.requested.subtract(&pod.requests);
         self.estimated.0 = self.estimated.0.saturating_sub(pod.estimate.0);
         self.estimated.1 = self.estimated.1.saturating_sub(pod.estimate.1);
@@ -98,5 +109,27 @@ impl NodeInfo {
                 .pods
                 .iter()
                 .any(|pod| pod.ports.iter().any(|taken| ports.iter().any(|port| port.conflicts_with(taken))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_exact_again_after_a_huge_pod_has_left() {
+        let mut node = NodeInfo::default();
+        for (uid, memory) in [("small", "1000"), ("huge", "7Ei"), ("huge-too", "7Ei")] {
+            let containers = json!([{"name": "c", "resources": {"requests": {"memory": memory}}}]);
+            let pod = json!({"metadata": {"uid": uid}, "spec": {"containers": containers}});
+            node.add(Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))));
+        }
+
+        node.remove("huge");
+        node.remove("huge-too");
+        assert_eq!(node.requested.memory, 1000);
+        assert_eq!(node.estimated.1, 1000);
     }
 }

@@ -61,6 +61,12 @@ impl Resources {
         self.change(other, i64::saturating_sub);
     }
 
+    /// Whether [`add`](Self::add) may have overflowed.
+    pub(crate) fn is_saturated(&self) -> bool {
+        let fixed = [self.milli_cpu, self.memory, self.ephemeral_storage];
+        fixed.iter().chain(self.others.values()).any(|amount| *amount == i64::MAX)
+    }
+
     /// Raises each amount to at least that of `other`.
     pub fn raise(&mut self, other: &Self) {
         self.change(other, i64::max);

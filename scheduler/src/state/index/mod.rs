@@ -13,6 +13,7 @@ use std::sync::Arc;
 use pintle_client::{Key, LabelQuery};
 
 use super::{AffinityTerm, Map, NodeId, PodInfo, Set};
+use crate::limits;
 
 /// Pods on each node; nodes without any are left out.
 pub type Counts = Map<NodeId, i32>;
@@ -160,7 +161,8 @@ impl PodIndex {
 
     fn count_terms(&mut self, pod: &PodInfo, node: NodeId, by: i32) {
         for (term_kind, term) in TermKind::of(pod) {
-            let demanded = term.selector.demands().next().map(|(key, values)| self.labels(key, values));
+            let demanded = term.selector.demands().find(|(_, values)| values.len() <= limits::INDEXED_TERM_VALUES);
+            let demanded = demanded.map(|(key, values)| self.labels(key, values));
             let labels = demanded.map_or(vec![None], |labels| labels.into_iter().map(Some).collect());
             let term_kind = (term_kind, term.clone());
             for label in labels {

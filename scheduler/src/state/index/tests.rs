@@ -92,3 +92,18 @@ fn the_index_says_what_a_look_at_every_pod_finds() {
     let index = &snapshot.pods;
     assert!(index.namespaces.is_empty() && index.terms.is_empty() && index.claims.is_empty());
 }
+
+#[test]
+fn a_term_with_many_values_is_stored_once() {
+    let values: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
+    let selector = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": values}]});
+    let terms = json!([{"topologyKey": "zone", "labelSelector": selector}]);
+    let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+    let pod = json!({"metadata": {"labels": {"app": "999"}}, "spec": {"containers": [], "affinity": affinity}});
+    let pod = PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")));
+
+    let mut index = PodIndex::default();
+    index.count_terms(&pod, NodeId::default(), 1);
+    assert_eq!(index.terms.len(), 1);
+    assert_eq!(index.terms_matching(&pod).count(), 1);
+}
