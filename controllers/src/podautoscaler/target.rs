@@ -7,11 +7,12 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use kube::error::DiscoveryError;
 
 use crate::limits;
-use crate::runtime::{is_conflict, message};
+use crate::runtime::{is_conflict, message, path_segment};
 
 /// An object and its scale, as last read.
 pub struct Target {
     objects: Api<DynamicObject>,
+    /// Escaped for a URL.
     name: String,
     scale: Scale,
 }
@@ -28,8 +29,9 @@ impl Target {
     ) -> Result<Self, String> {
         let resource = resource_of(client, reference).await?;
         let objects: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &resource);
-        let scale = objects.get_scale(&reference.name).await.map_err(|error| message(&error))?;
-        Ok(Self { objects, name: reference.name.clone(), scale })
+        let name = path_segment(&reference.name);
+        let scale = objects.get_scale(&name).await.map_err(|error| message(&error))?;
+        Ok(Self { objects, name, scale })
     }
 
     /// The desired replicas (`spec.replicas`).

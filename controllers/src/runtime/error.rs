@@ -46,7 +46,7 @@ pub fn is_conflict(error: &kube::Error) -> bool {
 }
 
 /// True if a patch named the UID of an object that has since been replaced by another of the same name.
-fn is_recreated(error: &kube::Error) -> bool {
+pub(super) fn is_recreated(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     let mut causes = status.details.iter().flat_map(|details| &details.causes);
     status.code == 422 && causes.any(|cause| cause.field == "metadata.uid")

@@ -15,7 +15,7 @@ use pintle_client::object::{controller_of, controller_reference};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::error::{ReconcileError, api, is_not_found};
+use super::error::{ReconcileError, api, is_not_found, is_recreated};
 use crate::runtime::Lead;
 
 /// The objects of an owner's namespace, sorted by their relation to it.
@@ -129,8 +129,7 @@ async fn patched<K: Resource + Clone + Debug + DeserializeOwned>(
     match objects.patch(name, &PatchParams::default(), patch).await {
         Ok(patched) => Ok(Some(patched)),
         Err(error) if is_not_found(&error) => Ok(None),
-        // The uid in the patch is not the object's: another object has the name now.
-        Err(kube::Error::Api(status)) if status.code == 422 => Ok(None),
+        Err(error) if is_recreated(&error) => Ok(None),
         Err(error) => Err(api(format!("{verb} {name}"))(error)),
     }
 }

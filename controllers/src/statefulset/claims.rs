@@ -16,6 +16,7 @@ pub(super) type Lookup<'a> = &'a (dyn Fn(&str) -> Option<Arc<PersistentVolumeCla
 /// An action on a PVC that precedes the action on its pod.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Write {
+    /// It still lacks the labels of [`with_selector_labels`].
     Create(Box<PersistentVolumeClaim>),
     /// Its owners changed.
     Update(Box<PersistentVolumeClaim>),
@@ -29,6 +30,14 @@ pub(super) enum Write {
 pub(super) fn name(template: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i64) -> String {
     let part = |name: &Option<String>| name.clone().unwrap_or_default();
     format!("{}-{}-{ordinal}", part(&template.metadata.name), part(&set.metadata.name))
+}
+
+/// Completes a new PVC just before it is written. In the plan, each of a pod's PVCs would hold a copy of the selector.
+pub(super) fn with_selector_labels(claim: &PersistentVolumeClaim, set: &StatefulSet) -> PersistentVolumeClaim {
+    let selected = set.spec.as_ref().and_then(|spec| spec.selector.match_labels.clone()).unwrap_or_default();
+    let mut claim = claim.clone();
+    claim.metadata.labels.get_or_insert_default().extend(selected);
+    claim
 }
 
 /// A pod with its set and ordinal.
@@ -87,8 +96,6 @@ impl Holder<'_> {
         let mut claim = PersistentVolumeClaim { status: None, ..template.clone() };
         claim.metadata.name = Some(name);
         claim.metadata.namespace.clone_from(&self.set.metadata.namespace);
-        let selected = self.spec.selector.match_labels.clone().unwrap_or_default();
-        claim.metadata.labels.get_or_insert_default().extend(selected);
         claim.metadata.owner_references = Some(self.owners(&[], false)).filter(|owners| !owners.is_empty());
         claim
     }
@@ -247,6 +254,9 @@ mod tests {
         let spec = set.spec.as_ref().expect("spec");
         let holder = Holder { set: &set, spec, pod: &Pod::default(), ordinal: 4, condemned: false };
         let Some(Write::Create(claim)) = holder.writes(true, &|_| None).pop() else { panic!("nothing is made") };
+        assert_eq!(claim.metadata.labels, Some([("disk".to_owned(), "fast".to_owned())].into()));
+
+        let claim = with_selector_labels(&claim, &set);
         let want = json!({"name": "data-web-4", "namespace": "ns", "labels": {"app": "web", "disk": "fast"}});
         assert_eq!(serde_json::to_value(&claim.metadata).expect("json"), want);
         assert_eq!(claim.status, None);

@@ -92,7 +92,7 @@ impl StatefulSets {
         match write {
             claims::Write::Create(claim) => {
                 let (name, about) = (of(claim), set.metadata.name.as_deref().unwrap_or_default());
-                match stored.create(&PostParams::default(), claim).await {
+                match stored.create(&PostParams::default(), &claims::with_selector_labels(claim, set)).await {
                     Ok(_) => {
                         let message = format!("Create Claim {name} Pod {pod} in StatefulSet {about} success");
                         self.pods.recorder.normal(reference(set), "SuccessfulCreate", message);
