@@ -19,6 +19,10 @@ pub const MAX_PODS: usize = 110;
 pub const CONTAINERS_PER_POD: usize = 256;
 /// Statuses waiting to be sent. One per pod (latest wins), so this only bounds a flood of pods.
 pub const STATUS_WAITING: usize = 4096;
+/// A pod status that admission denied is sent again at the pod's first sync after this time.
+pub(crate) const STATUS_DENIED_RETRY: Duration = Duration::from_secs(10);
+/// How long such a denial is remembered. It is longer than any pause between two syncs.
+pub(crate) const STATUS_DENIED_KEPT: Duration = Duration::from_secs(3600);
 /// Concurrent status patches: enough to hide latency, few enough not to flood a server after an outage.
 pub const STATUS_IN_FLIGHT: usize = 8;
 /// Sandboxes and containers being created at once. runc is CPU-bound; more in parallel only delays all.

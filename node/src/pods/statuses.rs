@@ -12,7 +12,7 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use pintle_base::backoff::Backoff;
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use serde_json::{Value, json};
@@ -40,6 +40,8 @@ impl PodId {
 struct Waiting {
     statuses: Mutex<BTreeMap<PodId, PodStatus>>,
     changed: Notify,
+    /// When and why the last status of a pod was denied.
+    denied: Mutex<BTreeMap<PodId, (Instant, String)>>,
 }
 
 /// The handle of the status manager. Cheap to clone.
@@ -54,6 +56,8 @@ enum Sent {
     Done,
     /// The status is dropped, for example because the pod is gone or another has its name.
     Pointless,
+    /// Admission or validation refused it, with this message. Retrying at once would delay the other pods.
+    Denied(String),
     Again(PodId, Box<PodStatus>),
 }
 
@@ -72,6 +76,23 @@ impl Statuses {
         }
         drop(waiting);
         self.waiting.changed.notify_one();
+    }
+
+    /// If the pod's last status was denied and should be posted again by now, returns the reason.
+    pub(super) fn take_denial(&self, pod: &PodId) -> Option<String> {
+        let mut denied = self.waiting.denied.lock();
+        let (at, _) = denied.get(pod)?;
+        if at.elapsed() < limits::STATUS_DENIED_RETRY {
+            return None;
+        }
+        denied.remove(pod).map(|(_, message)| message)
+    }
+
+    fn record_denial(&self, pod: PodId, message: String) {
+        let mut denied = self.waiting.denied.lock();
+        // A worker that has ended never takes its entry.
+        denied.retain(|_, (at, _)| at.elapsed() < limits::STATUS_DENIED_KEPT);
+        denied.insert(pod, (clock::now(), message));
     }
 
     async fn run(self) {
@@ -94,7 +115,11 @@ impl Statuses {
                 Some((pod, sent)) = sending.next(), if !sending.is_empty() => {
                     busy.remove(&pod);
                     match sent {
-                        Sent::Done | Sent::Pointless => backoff.reset(),
+                        Sent::Done | Sent::Pointless => {
+                            self.waiting.denied.lock().remove(&pod);
+                            backoff.reset();
+                        }
+                        Sent::Denied(message) => self.record_denial(pod, message),
                         Sent::Again(pod, status) => {
                             self.waiting.statuses.lock().entry(pod).or_insert(*status);
                             clock::sleep(backoff.next_delay()).await;
@@ -180,9 +205,11 @@ async fn send(client: &kube::Client, pod: PodId, status: PodStatus) -> Sent {
     let api: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     match api.patch_status(&pod.name, &PatchParams::default(), &Patch::Strategic(body)).await {
         Ok(_) => Sent::Done,
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 422 | 403) => {
+        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 409 | 422) => {
             tracing::debug!(pod = %pod.name, namespace = %pod.namespace, code = status.code, message = %status.message, "status refused");
-            Sent::Pointless
+            let mut causes = status.details.iter().flat_map(|details| &details.causes);
+            let is_gone = status.code == 404 || causes.any(|cause| cause.field == "metadata.uid");
+            if is_gone { Sent::Pointless } else { Sent::Denied(status.message.clone()) }
         }
         Err(error) => {
             tracing::debug!(pod = %pod.name, namespace = %pod.namespace, error = %Chain(&error), "status not sent, will retry");
@@ -236,5 +263,26 @@ mod tests {
         let patched = pintle_api::patch::strategic(stored, &body, schema).expect("a valid patch");
         assert_eq!(patched["status"]["conditions"], json!([gate, eviction, condition("Ready", "True")]));
         assert_eq!(patched["status"]["podIPs"], stale["podIPs"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_denied_status_is_due_again_unless_the_pod_is_gone() {
+        let service = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
+            let code = if request.uri().path().contains("/denied/") { 422 } else { 404 };
+            let status = json!({"code": code, "reason": "Invalid", "message": "by a policy"}).to_string();
+            http::Response::builder().status(code).body(kube::client::Body::from(status.into_bytes()))
+        });
+        let group = Group::new("test");
+        let statuses = Statuses::start(kube::Client::new(service, "ns"), &group);
+        let pod = |name: &str| PodId { namespace: "ns".into(), name: name.into(), uid: name.into() };
+        statuses.post(pod("denied"), PodStatus::default());
+        statuses.post(pod("gone"), PodStatus::default());
+
+        clock::sleep(Duration::from_secs(1)).await;
+        assert_eq!(statuses.take_denial(&pod("denied")), None);
+        clock::sleep(limits::STATUS_DENIED_RETRY).await;
+        assert_eq!(statuses.take_denial(&pod("denied")).as_deref(), Some("by a policy"));
+        assert_eq!(statuses.take_denial(&pod("gone")), None);
+        group.stop(Duration::from_secs(5)).await.expect("stops");
     }
 }

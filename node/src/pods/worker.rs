@@ -419,7 +419,14 @@ impl Worker {
             metrics::pod_started(arrived.elapsed());
         }
         let known = self.wanted.borrow().pod.status.as_ref() == Some(&status);
-        if self.reported.as_ref() != Some(&status) && !(self.reported.is_none() && known) {
+        let is_new = self.reported.as_ref() != Some(&status) && !(self.reported.is_none() && known);
+
+        let denial = self.context.statuses.take_denial(&self.id);
+        if let Some(message) = &denial {
+            let text = format!("The pod's status was not stored, will retry: {message}");
+            self.context.recorder.warning(reference(pod), "FailedStatusUpdate", text);
+        }
+        if is_new || denial.is_some() {
             self.context.statuses.post(self.id.clone(), status.clone());
         }
         self.reported = Some(status.clone());

@@ -136,9 +136,9 @@ impl Dispatch {
                     self.weigh();
                     for uid in self.context.evictions.waiting() {
                         match self.workers.get(&uid) {
-                            Some(running) => running.wake.notify_one(),
-                            // The pod is already gone.
-                            None => drop(self.context.evictions.take(&uid)),
+                            Some(running) if !self.context.terminated.contains(&uid) => running.wake.notify_one(),
+                            // The pod has already terminated, or is gone.
+                            _ => drop(self.context.evictions.take(&uid)),
                         }
                     }
                 }
