@@ -13,7 +13,7 @@ use pintle_client::Key;
 use pintle_client::object::reference;
 use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
-use tokio::sync::{AcquireError, SemaphorePermit};
+use tokio::sync::{AcquireError, OwnedMutexGuard, SemaphorePermit};
 
 use super::admission::{self, Allocation, Host};
 use super::config::{self, Parts};
@@ -130,6 +130,7 @@ pub struct Prepared<'a> {
     config: api::ContainerConfig,
     sandbox_config: api::PodSandboxConfig,
     _turn: Result<SemaphorePermit<'a>, AcquireError>,
+    _sub_paths: Option<OwnedMutexGuard<()>>,
 }
 
 /// Prepares a container's image, files and configuration for the current sandbox in `observed`.
@@ -175,8 +176,12 @@ pub async fn prepare<'a>(
     given.target = target_of(pod, container, observed).map_err(config_error)?;
     let environment = environment(context, pod, container, dirs, &loaded, sandbox).map_err(config_error)?;
     let termination = dirs.termination(&container.name, attempt);
+    let mut sub_paths = None;
     let mounts = if context.runtime.is_real() {
         let by_runtime = by_runtime(context, pod, container, dirs, &loaded, &handler).await?;
+        if container.volume_mounts.iter().flatten().any(volume_setup::has_sub_path) {
+            sub_paths = Some(dirs.lock_sub_paths().await);
+        }
         let mounts = volumes::mounts(dirs, pod, container, &environment, &by_runtime)
             .map_err(|error| config_error(Chain(&error).to_string()))?;
         files(context, pod, container, dirs, sandbox, mounts, &termination).map_err(config_error)?
@@ -210,7 +215,7 @@ pub async fn prepare<'a>(
         let linux = config.linux.get_or_insert_default().resources.get_or_insert_default();
         context.cgroups.complete(&cgroup, &resources::container_limits(pod, container), linux);
     }
-    Ok(Some(Prepared { sandbox, config, sandbox_config, _turn: context.starts.acquire().await }))
+    Ok(Some(Prepared { sandbox, config, sandbox_config, _turn: context.starts.acquire().await, _sub_paths: sub_paths }))
 }
 
 /// Allocates the devices that the container requests.
@@ -327,7 +332,7 @@ pub async fn launch(
     container: &Member<'_>,
     prepared: Prepared<'_>,
 ) -> Result<String, WaitingReason> {
-    let Prepared { sandbox, config, sandbox_config, _turn } = prepared;
+    let Prepared { sandbox, config, sandbox_config, _turn, _sub_paths } = prepared;
     let log = Path::new(&sandbox_config.log_directory).join(&config.log_path);
     let id = context.runtime.create_container(&sandbox.id, config, sandbox_config).await.map_err(|error| {
         context.recorder.warning(about(pod, container), "Failed", format!("Error: {}", Chain(&error)));

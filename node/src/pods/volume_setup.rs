@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Container, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::catch_async;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::csi_volumes::{self, Unready};
 use super::references::Loaded;
 use super::{Context, certificates, start};
-use crate::pod_spec::is_over;
+use crate::pod_spec::{is_over, members};
 use crate::volumes::payload::{Known, payload_with};
 use crate::volumes::{self, PodDirs, Stage, VolumeError};
 use crate::{limits, metrics};
@@ -113,6 +113,16 @@ fn volumes_of(pod: &Pod) -> &[Volume] {
     pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
 }
 
+pub(super) fn has_sub_path(mount: &VolumeMount) -> bool {
+    [&mount.sub_path, &mount.sub_path_expr].into_iter().flatten().any(|path| !path.is_empty())
+}
+
+fn is_used_with_sub_path(pod: &Pod, volume: &Volume) -> bool {
+    members::all(pod).any(|container| {
+        container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name && has_sub_path(mount))
+    })
+}
+
 fn may_be_csi(pod: &Pod, volume: &Volume) -> bool {
     volume.csi.is_some() || claim_of(pod, volume).is_some()
 }
@@ -159,6 +169,7 @@ impl Setup<'_> {
             let known = Known { sources: &loaded, around: &start::around(context, None, pod), tokens: &tokens };
             payload_with(pod, volume, &known, credentials).map_err(|error| self.failed(error))?
         };
+        let _sub_paths = if is_used_with_sub_path(pod, volume) { Some(dirs.lock_sub_paths().await) } else { None };
         let written = self.blocking(move |dirs, pod, volume| {
             let _lock = dirs.lock();
             // The pod may have terminated since the refresh began.

@@ -24,6 +24,7 @@ pub struct PodDirs {
     root: PathBuf,
     paths: KubeletPaths,
     lock: Arc<Mutex<()>>,
+    sub_paths: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl PodDirs {
@@ -35,6 +36,7 @@ impl PodDirs {
             root: data_dir.join("pods").join(uid),
             paths: KubeletPaths::new(data_dir),
             lock: Arc::default(),
+            sub_paths: Arc::default(),
         })
     }
 
@@ -98,6 +100,12 @@ impl PodDirs {
     /// Serializes the writing and the removal of volumes, among the clones of this value. Blocks.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ()> {
         self.lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Serializes the start of a container that has a `subPath` with the refresh of such volumes, among the clones of
+    /// this value. A refresh deletes the old files, and the runtime cannot mount a deleted one.
+    pub(crate) async fn lock_sub_paths(&self) -> tokio::sync::OwnedMutexGuard<()> {
+        Arc::clone(&self.sub_paths).lock_owned().await
     }
 
     /// Records that a PVC or CSI volume may get the pod's SELinux label. The pod's spec does not show that.

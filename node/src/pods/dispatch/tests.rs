@@ -290,3 +290,34 @@ async fn volume_that_fails_does_not_stop_the_refresh_of_the_others() {
     assert!(!dirs.volume("removed").exists());
     world.stop().await;
 }
+
+#[tokio::test]
+async fn volume_with_a_sub_path_is_not_refreshed_while_a_container_starts() {
+    let (world, dispatch) = World::idle(Arc::default());
+    let data = tempfile::tempdir().expect("directory");
+    let dirs = PodDirs::new(data.path(), "a").expect("plain");
+    let name = json!({ "items": [{ "path": "name", "fieldRef": { "fieldPath": "metadata.name" } }] });
+    let volumes = json!([{ "name": "bound", "downwardAPI": name }, { "name": "other", "downwardAPI": name }]);
+    let mounts = json!([{ "name": "bound", "mountPath": "/name", "subPath": "name" }]);
+    let mut pod = pod("a", "1");
+    let spec = pod.spec.as_mut().expect("spec");
+    spec.volumes = serde_json::from_value(volumes).expect("volumes");
+    spec.containers[0].volume_mounts = serde_json::from_value(mounts).expect("mounts");
+    let pod = Arc::new(pod);
+    for volume in ["bound", "other"] {
+        std::fs::create_dir_all(dirs.volume(volume)).expect("mkdir");
+    }
+
+    let starting = dirs.lock_sub_paths().await;
+    let start = async {
+        while !dirs.volume("other").join("name").exists() {
+            clock::sleep(Duration::from_millis(5)).await;
+        }
+        assert!(!dirs.volume("bound").join("name").exists());
+        drop(starting);
+    };
+    let both = async { tokio::join!(crate::pods::volume_setup::refresh_files(&dispatch.context, &pod, &dirs), start) };
+    clock::timeout(Duration::from_secs(60), both).await.expect("in time");
+    assert!(dirs.volume("bound").join("name").exists());
+    world.stop().await;
+}
