@@ -45,6 +45,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::RwLock;
 use pintle_base::clock;
 use pintle_base::task::{Group, supervise};
+use pintle_client::json::Lenient;
 use pintle_client::{Key, SharedReflector, ingresses};
 use pintle_rules::gateways;
 use tokio::sync::watch;
@@ -92,7 +93,18 @@ impl Views {
     /// Returns the Ingresses of our classes, oldest first, because the older one wins a conflict. Includes Ingresses
     /// with access restrictions, because their paths must be denied.
     fn served(&self) -> Vec<Arc<Ingress>> {
+        // In this order, because an Ingress enters the cache before it leaves the quarantine.
+        let quarantined = self.ingresses.quarantined();
         let mut served = self.ingresses.list();
+
+        // An invalid field, such as a time, must not hide the access control that came with it.
+        for undecodable in quarantined.iter().filter(|ingress| !ingress.object["spec"].is_null()) {
+            if let Ok(Lenient(ingress)) = serde_json::from_str::<Lenient<Ingress>>(&undecodable.object.to_string()) {
+                served.retain(|cached| Key::of(&cached.metadata) != undecodable.key);
+                served.push(Arc::new(ingress));
+            }
+        }
+
         served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
         served.sort_by_key(|ingress| ingress.metadata.creation_timestamp.as_ref().map(|time| time.0));
         served

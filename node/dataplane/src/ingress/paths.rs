@@ -26,8 +26,16 @@ pub fn plain(path: &str) -> Cow<'_, str> {
 /// Servers differ in which steps they apply and in what order, and a pod may have one server behind another. So this
 /// applies the steps in every order, until none gives a new result.
 pub fn interpretations(path: &str) -> Option<Vec<String>> {
-    const STEPS: [fn(&str) -> String; 7] =
-        [decode_unreserved, decode, resolve_dots, merge_slashes, replace_backslashes, strip_parameters, strip_suffix];
+    const STEPS: [fn(&str) -> String; 8] = [
+        decode_unreserved,
+        decode,
+        resolve_dots,
+        merge_slashes,
+        replace_backslashes,
+        strip_authority,
+        strip_parameters,
+        strip_suffix,
+    ];
 
     let mut found = vec![path.to_owned()];
     let mut next = 0;
@@ -88,6 +96,15 @@ fn merge_slashes(path: &str) -> String {
 /// As WHATWG URL parsers do.
 fn replace_backslashes(path: &str) -> String {
     path.replace('\\', "/")
+}
+
+/// Reads `//host/path` as a relative URL, as `new URL(request.url, base)` does in Node.js.
+fn strip_authority(path: &str) -> String {
+    if !path.starts_with("//") {
+        return path.to_owned();
+    }
+    let (_, rest) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
+    format!("/{rest}")
 }
 
 /// Removes `;name=value` from each segment, as servlet containers do.

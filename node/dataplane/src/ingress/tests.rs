@@ -541,3 +541,39 @@ async fn a_taken_port_is_reported_until_it_is_free() {
     clock::sleep(DEADLINE).await;
     assert!(errors.current().is_empty());
 }
+
+#[tokio::test]
+async fn an_ingress_with_an_invalid_time_is_still_served() {
+    let metadata = json!({"name": "i", "namespace": "a", "resourceVersion": "1", "managedFields": [{"time": "never"}]});
+    let ingress = json!({"metadata": metadata, "spec": {"ingressClassName": "ours"}});
+    let end = json!({"resourceVersion": "1", "annotations": {"k8s.io/initial-events-end": "true"}});
+    let added = json!({"type": "ADDED", "object": ingress});
+    let bookmark = json!({"type": "BOOKMARK", "object": {"metadata": end}});
+    let api = tower::service_fn(move |request: Request<kube::client::Body>| {
+        let body = if request.uri().to_string().contains("watch=") {
+            format!("{added}\n{bookmark}\n")
+        } else {
+            json!({"metadata": {"resourceVersion": "1"}, "items": [ingress]}).to_string()
+        };
+        async move {
+            clock::sleep(Duration::from_millis(20)).await;
+            Ok::<_, Infallible>(Response::new(kube::client::Body::from(body.into_bytes())))
+        }
+    });
+
+    let group = Group::new("test");
+    let views = Views::new(
+        SharedReflector::detached(),
+        SharedReflector::detached(),
+        SharedReflector::detached(),
+        SharedReflector::detached(),
+    );
+    let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": pintle_api::ingress::CONTROLLER}});
+    views.classes.apply(serde_json::from_value(class).expect("a class"));
+    views.ingresses.follow(kube::Client::new(api, "a"), Default::default(), &group);
+    clock::timeout(DEADLINE, views.ingresses.ready()).await.expect("listed");
+
+    assert!(views.ingresses.list().is_empty());
+    assert_eq!(views.served().len(), 1);
+    group.stop(DEADLINE).await.expect("stops");
+}

@@ -214,6 +214,8 @@ fn a_guard_applies_however_the_backend_normalises_the_path() {
         "/admin;a=b/x",
         "/x/..;/admin",
         "/x\\..\\admin",
+        "//host/admin/x",
+        "/\\host/admin",
         "/admin%3Fx",
         "/admin%00",
     ] {
