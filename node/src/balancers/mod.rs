@@ -186,7 +186,9 @@ fn closed(family: Family, held: &BTreeSet<IpAddr>) -> String {
     text += &format!("add element {table} held {{ {} }}\n", held.join(", "));
     // Runs after the service proxy has rejected traffic to Services without endpoints.
     text += &format!("add chain {table} input {{ type filter hook input priority filter + 10 ; }}\n");
-    text + &format!("add rule {table} input {ip} daddr @held meta l4proto != {icmp} drop\n")
+    // The machine's own connections to such an address may have it as their source too, so replies must pass.
+    let unsolicited = "ct state { new, invalid, untracked }";
+    text + &format!("add rule {table} input {ip} daddr @held meta l4proto != {icmp} {unsolicited} drop\n")
 }
 
 /// Whether the table of [`closed`] is still there. Without it, every port of the machine is open at the addresses.
@@ -249,6 +251,24 @@ mod tests {
                 () = task => panic!("the task ended"),
                 () = story => (),
             }
+        });
+    }
+
+    #[test]
+    fn a_held_address_accepts_replies_but_no_connections() {
+        alone(|| async {
+            let held = IpAddr::from([198, 51, 100, 1]);
+            sh("ip link set lo up; ip address add 198.51.100.1/32 dev lo").await;
+            sh(&format!("echo '{}' | nft -f -", closed(Family::V4, &BTreeSet::from([held])))).await;
+            let open = tokio::net::TcpListener::bind("0.0.0.0:80").await.expect("bind");
+
+            let client = tokio::net::TcpSocket::new_v4().expect("socket");
+            client.bind((held, 0).into()).expect("bind");
+            client.connect(([127, 0, 0, 1], 80).into()).await.expect("the reply arrives");
+
+            let to_held = tokio::net::TcpStream::connect((held, 80));
+            assert!(tokio::time::timeout(std::time::Duration::from_millis(200), to_held).await.is_err());
+            drop(open);
         });
     }
 

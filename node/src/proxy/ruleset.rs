@@ -269,6 +269,8 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
         chain(&name, &format!("{{ type filter hook {hook} priority filter ; }}"), &filter);
     }
     let mut leave = vec![
+        // Within the machine, replies need no help, and the source would become cluster DNS's address.
+        format!("oifname lo meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} return"),
         format!("meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} masquerade"),
         format!("ct status dnat {ip} saddr . {ip} daddr @{HAIRPINS} masquerade"),
     ];
@@ -285,12 +287,14 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
             settings.cluster_cidr, settings.pod_cidr
         ));
         if !settings.service_cidr.is_empty() {
-            // The same holds for endpoints on other machines' own addresses, and for clients outside the cluster.
-            leave.push(format!(
-                "ct status dnat ct original {ip} daddr {} {ip} saddr != {} {ip} daddr != {} fib daddr type != local \
-                 masquerade",
-                settings.service_cidr, settings.cluster_cidr, settings.pod_cidr
-            ));
+            // The same holds for endpoints on other machines' own addresses, and for clients outside the cluster. Those
+            // count only if the endpoint is in the cluster CIDR: another CNI plugin's pods may not be in it either.
+            let remote = format!(
+                "ct status dnat ct original {ip} daddr {} {ip} daddr != {}",
+                settings.service_cidr, settings.pod_cidr
+            );
+            leave.push(format!("{remote} fib saddr type local fib daddr type != local masquerade"));
+            leave.push(format!("{remote} {ip} daddr {0} {ip} saddr != {0} masquerade", settings.cluster_cidr));
         }
         leave.push(format!(
             "ct status dnat oifname {} {ip} saddr != {} masquerade",
