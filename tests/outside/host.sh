@@ -153,7 +153,7 @@ eventually '' inside pintle0-w1 curl -ksS --max-time 5 https://10.199.0.1:6445/l
 step "a running cluster is isolated, on a host that forwards everything"
 up --name c --isolated
 iptables -P FORWARD ACCEPT
-sysctl -qw net.ipv4.conf.pintle0.forwarding=1
+sysctl -qw net.ipv4.conf.pintle00.forwarding=1
 is_blocked pintle0-w1 "$router" 192.0.2.1
 iptables -P FORWARD DROP
 down --name c

@@ -92,15 +92,35 @@ fn a_lost_bridge_is_reported_and_its_range_stays_on_the_machine() {
     }
     let routes = shell("ip route").ok();
     let cluster = Cluster::up("bridge", &["--port", "0", "--servers", "1", "--agents", "1"]);
-    shell("ip link del pintle0").ok();
+    shell("ip link del pintle00").ok();
     let status = cluster.pintle(&["cluster", "status"]);
-    assert!(status.code == UNHEALTHY && status.stderr.contains("the bridge pintle0"), "{status:?}");
+    assert!(status.code == UNHEALTHY && status.stderr.contains("the bridge pintle00"), "{status:?}");
     shell("ip route get 10.199.1.1").ok();
     shell("ip route get 10.199.0.1").fails();
     cluster.bring_up(&[]);
     cluster.until("it is healthy", 60, || (cluster.pintle(&["cluster", "status"]).code == 0).then_some(()));
     cluster.pintle(&["cluster", "down"]).ok();
     assert_eq!(shell("ip route").ok(), routes);
+}
+
+#[test]
+fn the_pod_bridge_of_an_installed_agent_is_left_alone() {
+    if !enter_private_host() {
+        return;
+    }
+    let cluster = Cluster::up("beside", &["--port", "0", "--servers", "1", "--agents", "1"]);
+    assert_ne!(cluster.state()["network"]["bridge"], "pintle0");
+    cluster.pintle(&["cluster", "down", "--keep"]).ok();
+
+    // As 0.1.0 recorded it.
+    let state = std::fs::read_to_string(cluster.path("cluster.json")).expect("read");
+    std::fs::write(cluster.path("cluster.json"), state.replace("pintle00", "pintle0")).expect("write");
+    shell("ip link add pintle0 up type bridge; ip address add 10.244.0.1/24 dev pintle0").ok();
+
+    cluster.bring_up(&[]);
+    assert_ne!(cluster.state()["network"]["bridge"], "pintle0");
+    cluster.pintle(&["cluster", "down"]).ok();
+    assert!(shell("ip address show pintle0").ok().contains("10.244.0.1/24"));
 }
 
 #[test]
@@ -117,7 +137,7 @@ fn a_kept_cluster_whose_network_was_taken_leaves_it_alone_and_gets_another() {
 
     assert!(kept.pintle(&["cluster", "start"]).fails().contains("belongs to the cluster in"));
     kept.pintle(&["cluster", "down", "--keep"]).ok();
-    shell("ip link show pintle0; ip -n pintle0-w1 link show eth0").ok();
+    shell("ip link show pintle00; ip -n pintle0-w1 link show eth0").ok();
 
     kept.bring_up(&[]);
     assert_eq!(kept.state()["network"]["bridge"], "pintle1");

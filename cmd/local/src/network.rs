@@ -40,7 +40,7 @@ pub fn choose(layout: &Layout, dual_stack: bool, ipv6_only: bool) -> Result<Netw
     for octet in (0..=254u8).filter(|octet| !is_used(&addresses, *octet) && !recorded.contains(octet)) {
         if reservations.take(octet, &layout.state_file())?.is_none() {
             return Ok(NetworkState {
-                bridge: format!("pintle{octet}"),
+                bridge: bridge_name(octet),
                 octet,
                 dual_stack: dual_stack || ipv6_only,
                 ipv6_only,
@@ -48,6 +48,11 @@ pub fn choose(layout: &Layout, dual_stack: bool, ipv6_only: bool) -> Result<Netw
         }
     }
     bail!("all networks 10.199.0.0/24 to 10.199.254.0/24 are in use; remove one: pintle cluster down --name NAME")
+}
+
+/// `pintle0` is the pod bridge of an agent that is installed on this machine.
+fn bridge_name(octet: u8) -> String {
+    if octet == 0 { "pintle00".to_owned() } else { format!("pintle{octet}") }
 }
 
 /// Returns the networks of this home's clusters, whose state files may predate reservations.
@@ -65,6 +70,9 @@ fn is_used(addresses: &str, octet: u8) -> bool {
 /// cluster has reserved it meanwhile, returns a sentence that says so.
 pub fn reserve(layout: &Layout, state: &ClusterState) -> Result<Option<String>> {
     let Some(network) = &state.network else { return Ok(None) };
+    if let Some(conflict) = bridge_conflict(network)? {
+        return Ok(Some(conflict));
+    }
     let other = Reservations::of_machine().take(network.octet, &layout.state_file())?;
     Ok(other.map(|record| taken_by(network, &record)))
 }
@@ -72,8 +80,22 @@ pub fn reserve(layout: &Layout, state: &ClusterState) -> Result<Option<String>> 
 /// Like [`reserve`], but changes nothing.
 pub fn conflict(layout: &Layout, state: &ClusterState) -> Result<Option<String>> {
     let Some(network) = &state.network else { return Ok(None) };
+    if let Some(conflict) = bridge_conflict(network)? {
+        return Ok(Some(conflict));
+    }
     let other = Reservations::of_machine().other_holder(network.octet, &layout.state_file())?;
     Ok(other.map(|record| taken_by(network, &record)))
+}
+
+/// Says so if the bridge has an IPv4 address, but not the cluster's. A cluster of 0.1.0 may have the name of an
+/// installed agent's pod bridge.
+fn bridge_conflict(network: &NetworkState) -> Result<Option<String>> {
+    let interfaces = getifaddrs().context("list the network interfaces")?;
+    let of_bridge = interfaces.filter(|interface| interface.interface_name == network.bridge);
+    let addresses: Vec<_> = of_bridge.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip())).collect();
+
+    let is_foreign = !addresses.is_empty() && !addresses.contains(&network.gateway());
+    Ok(is_foreign.then(|| format!("the bridge {} belongs to another program", network.bridge)))
 }
 
 fn taken_by(network: &NetworkState, record: &Path) -> String {
