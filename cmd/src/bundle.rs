@@ -125,8 +125,8 @@ impl Bundle {
             return Ok(());
         }
         let text = format!(
-            "{} holds the keys of another cluster; if that one is no longer needed, move away this directory and \
-             server.yaml, then run this command again",
+            "{} holds the keys of another cluster; if that one is no longer needed, move away this directory, \
+             server.yaml and admin.kubeconfig, then run this command again",
             pki_dir.display()
         );
         Err(exit::with(Exit::Conflict, text))
