@@ -52,6 +52,11 @@ pub(super) fn is_recreated(error: &kube::Error) -> bool {
     status.code == 422 && causes.any(|cause| cause.field == "metadata.uid")
 }
 
+/// True for the status codes with which admission and validation usually refuse a write.
+pub(super) fn is_denied(error: &kube::Error) -> bool {
+    matches!(code(error), Some(400 | 403 | 422))
+}
+
 /// True if the server definitely rejected the request. After any other error it may have taken effect.
 pub(crate) fn is_refused(error: &kube::Error) -> bool {
     code(error).is_some_and(|code| (400..500).contains(&code) && code != 408)

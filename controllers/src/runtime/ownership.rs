@@ -15,7 +15,7 @@ use pintle_client::object::{controller_of, controller_reference};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::error::{ReconcileError, api, is_not_found, is_recreated};
+use super::error::{ReconcileError, api, is_denied, is_not_found, is_recreated, message};
 use crate::runtime::Lead;
 
 /// The objects of an owner's namespace, sorted by their relation to it.
@@ -100,8 +100,14 @@ where
         if !finalizers.is_empty() {
             patch["metadata"]["$deleteFromPrimitiveList/finalizers"] = json!(finalizers);
         }
-        let released = patched(&objects, &object, &Patch::Strategic(patch), "release").await;
-        first_error = first_error.or(released.err());
+        match patched(&objects, &object, &Patch::Strategic(patch), "release").await {
+            Ok(_) => (),
+            // The object no longer counts, so a policy that keeps its reference must not stop the owner.
+            Err(ReconcileError::Api { source, .. }) if is_denied(&source) => {
+                tracing::warn!(name = object.meta().name, reason = message(&source), "release was denied");
+            }
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
     }
     first_error.map_or(Ok(owned), Err)
 }
@@ -173,5 +179,24 @@ mod tests {
         };
         assert_eq!(run(false, pods()), "mine|orphan|stray");
         assert_eq!(run(true, pods()), "mine||");
+    }
+
+    #[tokio::test]
+    async fn a_denied_adoption_is_an_error_and_a_denied_release_is_not() {
+        use crate::runtime::fake_api::{FakeApi, failure};
+
+        let metadata = json!({"metadata": {"namespace": "ns", "name": "owner", "uid": "me"}});
+        let owner: k8s_openapi::api::apps::v1::ReplicaSet = serde_json::from_value(metadata.clone()).expect("a set");
+        let api =
+            FakeApi::new(
+                move |request, _| {
+                    if request.starts_with("GET ") { (200, metadata.clone()) } else { failure(422, "Invalid") }
+                },
+            );
+
+        let stray = Claim { owned: Vec::new(), adopt: Vec::new(), release: vec![pod("stray", "db", Some("me"))] };
+        assert!(settle(&owner, stray, &api.lead).await.is_ok());
+        let orphan = Claim { owned: Vec::new(), adopt: vec![pod("orphan", "web", None)], release: Vec::new() };
+        assert!(settle(&owner, orphan, &api.lead).await.is_err());
     }
 }
