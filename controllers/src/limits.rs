@@ -44,6 +44,10 @@ pub const ENDPOINTS_ADDRESSES: usize = 1000;
 /// Addresses times ports of an Endpoints object whose subsets are merged for mirroring, which takes memory for each
 /// pair. Larger ones are mirrored as they are written.
 pub(crate) const REPACKED_PAIRS: usize = 100_000;
+/// Different sets of ports that are mirrored from one Endpoints object, each into an EndpointSlice of its own.
+pub(crate) const MIRRORED_GROUPS: usize = 1000;
+/// Their number times the size of the labels and annotations, which each slice repeats.
+pub(crate) const MIRRORED_METADATA_BYTES: usize = 16 << 20;
 
 /// Endpoints in one EndpointSlice, as upstream: a change of one endpoint sends at most this many again.
 pub const SLICE_ENDPOINTS: usize = 100;

@@ -69,9 +69,19 @@ impl Controller for Mirrors {
             let delete = old.into_iter().filter_map(|slice| slice.metadata.name).collect();
             return self.slices.execute(key, Plan { delete, ..Plan::default() }, lead).await;
         };
-        let copy = plan::copy(&endpoints);
-        let plan = endpointslice::plan::plan(&plan::parent(&endpoints), copy.groups, &old);
+        let parent = plan::parent(&endpoints);
+        let mut copy = plan::copy(&endpoints);
+        let removed = plan::truncate(&mut copy.groups, &parent);
+
+        let plan = endpointslice::plan::plan(&parent, copy.groups, &old);
         if plan != Plan::default() {
+            if removed > 0 {
+                let message = format!(
+                    "{removed} sets of ports were not mirrored to EndpointSlices; use fewer, or smaller labels and \
+                     annotations"
+                );
+                self.recorder.warning(reference(&*endpoints), "TooManySubsetsToMirror", message);
+            }
             self.report_skipped(&endpoints, copy.invalid, copy.skipped);
         }
         self.slices.execute(key, plan, lead).await

@@ -71,6 +71,22 @@ pub fn copy(endpoints: &Endpoints) -> Copied {
     copy
 }
 
+/// Removes the groups whose slices would hold too many copies of the parent's metadata. Returns how many.
+pub(super) fn truncate(groups: &mut Groups, parent: &Parent) -> usize {
+    /// About what a map entry takes beside its text.
+    const ENTRY_BYTES: usize = 100;
+
+    let entries = parent.labels.iter().chain(parent.annotations.iter().flatten());
+    let bytes: usize = entries.map(|(key, value)| key.len() + value.len() + ENTRY_BYTES).sum();
+    let most = (limits::MIRRORED_METADATA_BYTES / bytes.max(1)).clamp(1, limits::MIRRORED_GROUPS);
+
+    let removed = groups.len().saturating_sub(most);
+    for _ in 0..removed {
+        groups.pop_last();
+    }
+    removed
+}
+
 /// Addresses with their readiness, the ready ones first, and their common ports.
 type Group<'a> = (Vec<(&'a EndpointAddress, bool)>, Vec<Port>);
 
@@ -291,5 +307,18 @@ mod tests {
 
         assert_eq!(port_counts(2), [4]);
         assert_eq!(port_counts(20_000), [20_000, 20_000]);
+    }
+
+    #[test]
+    fn large_metadata_is_copied_into_few_slices() {
+        let subset = |port: usize| json!({"addresses": [{"ip": format!("fd00::{port}")}], "ports": [{"port": port}]});
+        let subsets: Vec<Value> = (1..=500).map(subset).collect();
+        let removed = |annotation: String| {
+            let endpoints = endpoints(json!({"annotations": {"note": annotation}}), json!(subsets));
+            truncate(&mut copy(&endpoints).groups, &parent(&endpoints))
+        };
+
+        assert_eq!(removed("short".to_owned()), 0);
+        assert!((400..500).contains(&removed("x".repeat(250_000))));
     }
 }
