@@ -253,6 +253,11 @@ impl Graph {
         }
     }
 
+    /// The dependents of `uid` that are not terminating.
+    pub(super) fn live_dependents(&self, uid: &str) -> Vec<String> {
+        self.dependents_of(uid).filter(|(_, node)| !node.deleting).map(|(uid, _)| uid.to_owned()).collect()
+    }
+
     fn dependents_of(&self, uid: &str) -> impl Iterator<Item = (&str, &Node)> {
         let list = self.dependents.get(uid).into_iter().flatten();
         list.filter_map(|uid| self.nodes.get(uid).map(|node| (uid.as_str(), node)))

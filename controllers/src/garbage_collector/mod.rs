@@ -401,6 +401,15 @@ impl Collector {
     async fn finish(&self, uid: &str, finalizer: &str) -> Result<(), ReconcileError> {
         if finalizer == graph::ORPHAN {
             self.graph.lock().record_orphaning(uid);
+        } else {
+            // Dependents that do not block are deleted too. Without the finalizer, the owner would keep them for as
+            // long as another one holds it.
+            let dependents = self.graph.lock().live_dependents(uid);
+            for dependent in dependents {
+                if let Err(error) = Box::pin(self.settle(&dependent)).await {
+                    tracing::warn!(error = %Chain(&error), dependent, "a dependent stays until its owner is gone");
+                }
+            }
         }
 
         let change = |object: &Metadata| {

@@ -235,3 +235,15 @@ async fn lowercase_owner_kind_is_resolved() {
 
     assert_eq!(world.collect("data").await, DELETED);
 }
+
+#[tokio::test]
+async fn foreground_deletion_also_deletes_dependents_that_do_not_block() {
+    let mut world = World::new(|_| (200, json!({"metadata": {"name": "w", "uid": "w"}})));
+    let mut dependent = owned_by_widget("w");
+    dependent["ownerReferences"][0]["blockOwnerDeletion"] = json!(false);
+    world.apply(SECRETS, "data", dependent);
+    world.apply(WIDGETS, "w", terminating(graph::FOREGROUND));
+
+    let writes = world.collect("w").await;
+    assert_eq!(writes, [DELETED[0], "PATCH /apis/example.com/v1/namespaces/ns/widgets/w"]);
+}
