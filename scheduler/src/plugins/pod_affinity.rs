@@ -182,15 +182,23 @@ impl PreFilter for InterPodAffinity {
                 .all(|term| term.selector.matches(Some(&kind.labels)) && covers(term, namespace, namespaces))
         };
         found.attracts_itself = pod.affinity.iter().all(|term| concerns(term, pod, namespaces));
-        let keys: BTreeSet<&str> = pod.affinity.iter().map(|term| term.topology_key.as_str()).collect();
-        for key in keys {
-            found.attract.add(key, snapshot, &Counts::default(), 0);
-            concerned(&pod.affinity[0], snapshot, |other, counts| {
+
+        // The terms are matched once, not once for each key: a pod can have thousands of both.
+        let mut attracting = Counts::default();
+        if let Some(first) = pod.affinity.first() {
+            concerned(first, snapshot, |other, counts| {
                 if attracts(other) {
-                    found.attracting += found.attract.add(key, snapshot, counts, 1);
+                    for (node, count) in counts {
+                        *attracting.entry(*node).or_default() += count;
+                    }
                 }
             });
         }
+        let keys: BTreeSet<&str> = pod.affinity.iter().map(|term| term.topology_key.as_str()).collect();
+        for key in keys {
+            found.attracting += found.attract.add(key, snapshot, &attracting, 1);
+        }
+
         for term in &pod.anti_affinity {
             concerned(term, snapshot, |_, counts| _ = found.avoid.add(&term.topology_key, snapshot, counts, 1));
         }
