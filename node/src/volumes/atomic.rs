@@ -113,7 +113,8 @@ fn link_names(target: &Path, payload: &Payload) -> io::Result<()> {
         let child = child?;
         let name = child.file_name();
         let name = name.to_string_lossy();
-        if !name.starts_with("..") && !names.contains(name.as_ref()) {
+        // Anything but a link is a mount point, or was made for a `subPath`.
+        if !name.starts_with("..") && !names.contains(name.as_ref()) && child.file_type()?.is_symlink() {
             fs::remove_file(child.path())?;
         }
     }
@@ -172,5 +173,16 @@ mod tests {
             assert!(write(dir.path(), &payload(&[(path, "x")]), None).is_err(), "{path:?}");
         }
         assert_eq!(fs::read_dir(dir.path()).expect("list").count(), 0);
+    }
+
+    #[test]
+    fn an_update_keeps_mount_points() {
+        let dir = tempfile::tempdir().expect("directory");
+        write(dir.path(), &payload(&[("a", "1"), ("b", "2")]), None).expect("first");
+        fs::create_dir(dir.path().join("nested")).expect("mkdir");
+
+        write(dir.path(), &payload(&[("a", "1")]), None).expect("second");
+        assert!(dir.path().join("nested").is_dir());
+        assert!(fs::symlink_metadata(dir.path().join("b")).is_err());
     }
 }

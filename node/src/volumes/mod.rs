@@ -18,6 +18,7 @@ pub mod local;
 mod memory;
 mod mount_table;
 pub mod mounted;
+mod nested;
 pub mod ownership;
 pub mod payload;
 mod shared;
@@ -252,6 +253,7 @@ pub fn mounts(
 ) -> Result<Vec<ReadyMount>, VolumeError> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     let mut mounts = Vec::new();
+    let mut projected = Vec::new();
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let unknown = || VolumeError::Unknown { container: container.name.clone(), volume: mount.name.clone() };
         let volume = volumes.iter().find(|volume| volume.name == mount.name).ok_or_else(unknown)?;
@@ -276,6 +278,9 @@ pub fn mounts(
             });
             continue;
         }
+        if is_projected(volume) && sub_path.is_none() {
+            projected.push((mounts.len(), &volume.name));
+        }
         let host_path =
             match sub_path {
                 None => source,
@@ -296,6 +301,10 @@ pub fn mounts(
             relabel: may_relabel(dirs, volume),
             ..ReadyMount::default()
         });
+    }
+
+    for (index, volume) in projected {
+        nested::create_mount_points(&mounts[index], &mounts).map_err(failed(volume, "create a mount point"))?;
     }
     Ok(mounts)
 }

@@ -55,6 +55,12 @@ fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
     match openat2(&root, path, how(OFlag::O_PATH)) {
         Ok(found) => return Ok(found),
         Err(Errno::ENOENT) => (),
+        // The kernel refuses every absolute link. The second open is as strict, so a link that changes gains nothing.
+        Err(Errno::EXDEV) => {
+            let resolved = fs::canonicalize(volume.join(path)).map_err(|_| Errno::EXDEV)?;
+            let inside = resolved.strip_prefix(fs::canonicalize(volume)?).map_err(|_| Errno::EXDEV)?;
+            return Ok(openat2(&root, &Path::new(".").join(inside), how(OFlag::O_PATH))?);
+        }
         Err(error) => return Err(error.into()),
     }
     // As in the kubelet: whoever may write to the volume may write to its subPath, and setgid keeps the fsGroup.
@@ -93,10 +99,11 @@ mod tests {
         std::os::unix::fs::symlink("..", volume.join("up")).expect("link");
         std::os::unix::fs::symlink("/etc", volume.join("etc")).expect("link");
         std::os::unix::fs::symlink("sub", volume.join("fine")).expect("link");
+        std::os::unix::fs::symlink(volume.join("sub"), volume.join("absolute")).expect("link");
         for path in ["up/secret", "etc/passwd", "../secret", "/etc", "up"] {
             assert!(open_inside(&volume, Path::new(path)).is_err(), "{path}");
         }
-        for path in ["sub", "fine", "new/er", "./sub"] {
+        for path in ["sub", "fine", "absolute", "new/er", "./sub"] {
             assert!(open_inside(&volume, Path::new(path)).is_ok(), "{path}");
         }
         assert!(volume.join("new/er").is_dir());

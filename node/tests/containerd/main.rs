@@ -135,7 +135,7 @@ async fn pods_run_with_all_they_ask_for(world: &World) {
                 "resources": { "limits": { "memory": "64Mi", "cpu": "500m" } },
                 "volumeMounts": [
                     { "name": "www", "mountPath": "/www", "subPath": "." }, { "name": "token", "mountPath": "/token" },
-                    { "name": "memory", "mountPath": "/memory" },
+                    { "name": "memory", "mountPath": "/memory" }, { "name": "conf", "mountPath": "/token/nested" },
                 ],
             }],
             "volumes": [
