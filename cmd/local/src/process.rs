@@ -4,6 +4,7 @@
 //! reused pid is never mistaken for ours.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -129,6 +130,13 @@ impl Process {
             clock::sleep(POLL).await;
         }
         true
+    }
+
+    /// Whether it runs, but not from the file `binary`, as after a new build.
+    pub(crate) fn runs_another_binary(&self, binary: &Path) -> bool {
+        let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let running = self.pid().and_then(|pid| identity(Path::new(&format!("/proc/{pid}/exe"))));
+        running.is_some() && running != identity(binary)
     }
 
     /// Whether the process is stopped by a signal or a debugger.

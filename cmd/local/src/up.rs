@@ -105,6 +105,14 @@ pub async fn run(args: UpArgs, templates: Templates) -> Result<()> {
     let limit = Duration::from_secs(args.wait);
     let up = Up { layout, progress, templates, binary: std::env::current_exe().context("find this binary")? };
     let state = up.prepare(&args)?;
+    if state.servers.iter().any(|server| Process::of(&up.layout, &server.name).runs_another_binary(&up.binary)) {
+        up.progress.note(&format!(
+            "warning: the cluster keeps running another binary; to restart it with this one and keep its data: {} && {}",
+            state.command("cluster down --keep"),
+            state.command("cluster up")
+        ));
+    }
+
     match clock::timeout(limit, up.bring_up(state, &args)).await {
         Ok(result) => result,
         Err(_) => Err(exit::with(
