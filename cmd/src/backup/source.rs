@@ -132,7 +132,9 @@ impl Source {
     ) -> Result<u32> {
         // Not this machine's own secret: after a reinstallation, that is the one of the new, empty cluster.
         let Some(secret) = reading.given_secret()? else {
-            return Err(self.ambiguous("select one with --secret-file, or name a file", newest));
+            return Err(
+                self.ambiguous("name a file, or select one with --secret-file if you have saved its secret", newest)
+            );
         };
 
         let mut candidates = Vec::new();

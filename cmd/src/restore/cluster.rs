@@ -70,7 +70,7 @@ impl Restore<'_> {
             backup.roll_forward(&snapshot, time, self.scratch, self.progress).await?;
             self.take_latest_keys(&backup, &mut bundle).await?;
         } else {
-            backup.warn_of_later_changes(self.progress).await;
+            backup.warn_of_later_changes(&snapshot, self.progress).await;
         }
         let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(bundle));
         Ok(Loaded { snapshot, bundle, raft_cluster_id, target: Some(source.target) })

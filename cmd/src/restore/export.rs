@@ -44,7 +44,7 @@ pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) ->
     let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
     match time {
         Some(time) => backup.roll_forward(&snapshot, time, &scratch, &progress).await?,
-        None => backup.warn_of_later_changes(&progress).await,
+        None => backup.warn_of_later_changes(&snapshot, &progress).await,
     }
     let publish = || {
         fs::set_permissions(&snapshot, Permissions::from_mode(0o600))?;

@@ -23,7 +23,16 @@ pub(super) struct Backup<'a> {
 
 impl Backup<'_> {
     /// For a backup that is restored as it is: says what that leaves out.
-    pub async fn warn_of_later_changes(self, progress: &Progress) {
+    pub async fn warn_of_later_changes(self, snapshot: &Path, progress: &Progress) {
+        // A cluster gets its id with its first writes, so others need no scan.
+        if self.manifest.cluster == 0 {
+            let file = snapshot.to_owned();
+            let revision = blocking(move || Ok(pintle_store::snapshot::scan(&file, &mut |_, _| ())?)).await;
+            if revision.is_ok_and(|revision| revision <= 1) {
+                progress.note("warning: this backup has no keys; choose a later one from `pintle backup list`");
+            }
+        }
+
         let omitted = match history::segments(self.target, self.manifest.cluster).await {
             Ok(segments) => match segments.iter().map(|(name, _)| name.time).max() {
                 Some(newest) if newest > self.manifest.taken => format!("the changes recorded up to {newest:.0}"),
