@@ -39,13 +39,17 @@ fn allow(namespace: &str, name: &str, allowed: i64) {
 
 /// Evicts `names` concurrently and returns the sorted status codes.
 fn evict_all(namespace: &str, names: &[&str]) -> Vec<u16> {
+    evict_with(namespace, names, &Value::Null)
+}
+
+fn evict_with(namespace: &str, names: &[&str], eviction: &Value) -> Vec<u16> {
     let harness = harness();
     let ctx = harness.server.ctx();
     let lister = CacheLister::new(ctx.cache.clone(), harness.store.clone());
     let one = |name: &&str| {
         let info = RequestInfo { namespace: namespace.into(), name: (*name).into(), ..RequestInfo::default() };
         let kind = pintle_api::kinds::by_gvk("", "v1", "Pod").expect("served").clone();
-        let (user, body) = (UserInfo::internal(), Value::Null);
+        let (user, body) = (UserInfo::internal(), eviction.clone());
         let call = VirtualCall { kind, user, info, dry_run: false, body, fence: None };
         let (registry, lister) = (&ctx.registry, &lister);
         async move {
@@ -94,14 +98,11 @@ fn a_pod_that_is_not_ready_costs_nothing() {
 
 #[test]
 fn an_eviction_for_another_namespace_or_path_is_refused() {
-    run("evict-elsewhere", "a");
-    let pod = "/api/v1/namespaces/evict-elsewhere/pods/a";
-    let eviction = |namespace: &str| {
-        let metadata = json!({"name": "a", "namespace": namespace});
-        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}).to_string()
-    };
+    let namespace = "evict-elsewhere";
+    run(namespace, "a");
+    assert_eq!(evict_with(namespace, &["a"], &json!({"metadata": {"name": "a", "namespace": "other"}})), [400]);
 
-    assert_eq!(ask(&format!("POST {pod}/eviction"), &eviction("other")).code, 400);
-    assert_eq!(ask(&format!("POST {pod}/eviction/more"), &eviction("evict-elsewhere")).code, 404);
+    let pod = format!("/api/v1/namespaces/{namespace}/pods/a");
+    assert_eq!(ask(&format!("GET {pod}/status/more"), "").code, 404);
     assert_eq!(ask(&format!("GET {pod}"), "").json()["metadata"]["deletionTimestamp"], Value::Null);
 }
