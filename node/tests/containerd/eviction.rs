@@ -120,10 +120,7 @@ fn files_on_another_disk_do_not_count_for_eviction() {
         use_small_disk(&mut world);
         world = world.with_a_new_agent().await;
 
-        let mut logger = writer("logger", "sleep 1000");
-        logger["spec"]["priority"] = json!(-1);
-        logger["spec"]["containers"][0]["resources"] = json!({ "requests": { "ephemeral-storage": "1Mi" } });
-        world.apply(logger);
+        world.apply(writer("logger", "sleep 1000"));
         world.apply(writer("filler", "sleep 1000"));
         for name in ["logger", "filler"] {
             world.until(name, |status| status["phase"] == "Running").await;
