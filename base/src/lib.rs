@@ -21,6 +21,8 @@ pub mod liveness;
 pub mod planted;
 pub mod ports;
 pub mod priority;
+#[doc(hidden)]
+pub mod process;
 pub mod rng;
 pub mod sample;
 pub mod task;

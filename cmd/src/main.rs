@@ -39,7 +39,6 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::mem::ManuallyDrop;
 use std::path::Path;
-use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -206,9 +205,17 @@ enum BackupCommand {
     Export(restore::export::ExportArgs),
 }
 
-fn main() -> ExitCode {
-    pintle_base::build::set_version(VERSION);
+type ExitCode = u8;
+const SUCCESS: ExitCode = 0;
+const FAILURE: ExitCode = 1;
 
+fn main() {
+    pintle_base::build::set_version(VERSION);
+    pintle_base::process::exit(run_program().into());
+}
+
+/// Runs `pintle`, or `etcd` or `etcdctl` if the binary is invoked by that name.
+fn run_program() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let name = args.first().and_then(|program| Path::new(program).file_name()).unwrap_or_default();
     let result = match name.to_str() {
@@ -225,13 +232,13 @@ fn main() -> ExitCode {
 
 fn exit_code(result: Result<()>) -> ExitCode {
     match result {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => SUCCESS,
         Err(error) => {
             // Keep stderr locked until the process exits, so that threads that are still running cannot log after the
             // final error.
             let mut stderr = ManuallyDrop::new(std::io::stderr().lock());
             let _ = writeln!(stderr, "pintle: {error:#}"); // there is nowhere else to report this
-            ExitCode::from(u8::try_from(exit::code(&error)).unwrap_or(1))
+            u8::try_from(exit::code(&error)).unwrap_or(FAILURE)
         }
     }
 }
@@ -274,12 +281,12 @@ fn refuse(error: &clap::Error, program: &str) -> ExitCode {
     match pintle_etcdctl::refused(error, program) {
         Some(failure) => {
             eprintln!("Error: {}\nRun '{program} --help' for usage.", failure.text);
-            ExitCode::from(failure.code)
+            failure.code
         }
         None => {
             signals::restore_sigpipe();
             print!("{}", error.render());
-            ExitCode::SUCCESS
+            SUCCESS
         }
     }
 }
@@ -306,7 +313,7 @@ fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option
     // SIGPIPE stays ignored: a member that closes its connection must not kill this process.
     if let Err(error) = prepare(log_level.as_deref().unwrap_or("warn"), telemetry::Format::Text, &[]) {
         eprintln!("Error: {error:#}");
-        return ExitCode::FAILURE;
+        return FAILURE;
     }
     let mut outcome = Ok(());
     let ran = block_on(async {
@@ -314,14 +321,14 @@ fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option
         Ok(())
     });
     let failure = match (ran, outcome) {
-        (Ok(()), Ok(())) => return ExitCode::SUCCESS,
+        (Ok(()), Ok(())) => return SUCCESS,
         (Ok(()), Err(failure)) => failure,
         (Err(error), _) => pintle_etcdctl::Failure::error(format!("{error:#}")),
     };
     if !failure.text.is_empty() {
         eprintln!("Error: {}", failure.text);
     }
-    ExitCode::from(failure.code)
+    failure.code
 }
 
 fn run(cli: Cli) -> Result<()> {

@@ -134,3 +134,17 @@ fn a_standalone_store_is_restored_to_a_moment_between_its_backups() {
     restored.start_all();
     assert_eq!(restored.etcdctl(&["get", "", "--prefix"]).ok(), "kept\n1\n");
 }
+
+#[test]
+fn exit_runs_no_library_destructors_while_threads_may_use_rocksdb() {
+    let mut store = Store::new(1);
+    // With this, the dynamic loader logs each library's constructors and destructors.
+    store.start_with_env(0, &[], &[("LD_DEBUG", "files")]);
+    store.until_all_ready();
+
+    store.signal(0, Signal::SIGTERM);
+    assert_eq!(store.ended(0), Some(0));
+    let log = store.log(0);
+    assert!(log.contains("calling init:") && log.contains("server stopped"), "{log}");
+    assert!(!log.contains("calling fini:"), "{log}");
+}

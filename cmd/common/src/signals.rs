@@ -47,7 +47,7 @@ pub fn stop_after(group: &Group, prepare: impl Future<Output = ()> + Send + 'sta
                 None => signal().await,
             };
         }
-        std::process::exit(code);
+        pintle_base::process::exit(code);
     });
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
-use std::{process, thread};
+use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt};
@@ -36,7 +36,7 @@ pub fn run_child() -> io::Result<()> {
     }
     let settings: Settings = protocol::decode(&protocol::read_frame(&mut io::stdin())?)?;
     thread::Builder::new().name("lifeline".to_owned()).spawn(|| {
-        process::exit(i32::from(io::copy(&mut io::stdin(), &mut io::sink()).is_err()));
+        pintle_base::process::exit(i32::from(io::copy(&mut io::stdin(), &mut io::sink()).is_err()));
     })?;
 
     let directory = Path::new(&settings.directory);

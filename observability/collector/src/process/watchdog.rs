@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Thread};
-use std::{fs, io, process};
+use std::{fs, io};
 
 use crate::databases::Databases;
 use crate::limits;
@@ -56,7 +56,7 @@ impl Drop for RunningCall {
 fn enforce(databases: &Databases, bytes: u64, limit: u64) {
     if bytes > limit {
         tracing::error!(bytes, limit, "metrics and logs exceed their memory limit; raise `records: memory-limit`");
-        process::exit(1);
+        pintle_base::process::exit(1);
     }
     databases.is_short_of_memory.store(bytes > limit / 100 * limits::CANCEL_AT_PERCENT, Ordering::Relaxed);
 }
