@@ -61,8 +61,10 @@ pub enum TelemetryError {
 /// [`TelemetryError`] if `filter` cannot be parsed, or a file not be opened.
 pub fn init(filter: &str, format: Format, outputs: &[Output]) -> Result<(), TelemetryError> {
     // A plain level applies to pintle's own logs. openraft warns several times a second about things like a peer that
-    // is down, which pintle logs once. `raft_inner` reports every call that a clean shutdown interrupts.
-    const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off";
+    // is down, which pintle logs once. The modules that are off report each request or heartbeat that a
+    // shutdown interrupts. If Raft stops because it has failed, pintle logs the cause.
+    const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,\
+                         openraft::core::heartbeat::worker=off";
     let filter = if filter.contains(['=', ',']) { filter.to_owned() } else { format!("{filter},{QUIET}") };
     let directives = EnvFilter::try_new(&filter)
         .map_err(|error| TelemetryError::Filter { filter: filter.clone(), reason: error.to_string() })?;

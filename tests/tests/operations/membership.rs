@@ -42,7 +42,9 @@ fn one_server_grows_to_three_and_a_dead_one_is_replaced() {
     // A joined server that loses its disk needs no new token.
     let wiped = if leader == 'd' { 'c' } else { 'd' };
     servers.stop(&wiped.to_string());
-    assert!(!servers.read(&format!("{wiped}.log")).contains("RaftCore"), "a clean stop logs no error");
+    let log = servers.read(&format!("{wiped}.log"));
+    let errors: Vec<&str> = log.lines().filter(|line| line.contains("RaftCore")).collect();
+    assert!(errors.is_empty(), "a clean stop logs no error: {errors:#?}");
     servers.shell(&format!("rm -r {wiped}/data")).ok();
     servers.start(&wiped.to_string());
     assert_eq!(servers.config_maps(wiped), "first second third");
