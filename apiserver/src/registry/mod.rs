@@ -41,7 +41,7 @@ use crate::limits;
 use crate::storage::keys;
 use crate::storage::transaction::{Storage, status_of};
 use crate::storage::watch_cache::{self, Cache, Interest, Object, Slot};
-use crate::types::{Admit, Decision, Operation, RequestInfo, Review, UserInfo};
+use crate::types::{Admit, Decision, Operation, RequestInfo, Review, UserInfo, check_namespace};
 
 pub use crate::types::{DeleteOptions, Propagation};
 use crd::{CrdCache, ServedCrds};
@@ -286,10 +286,8 @@ fn review<'a>(
 fn check_identity(object: &Value, namespace: &str, name: &str) -> Result<(), Status> {
     let meta = Meta::of(object);
     // The namespace of a cluster-scoped object is cleared instead.
-    if !namespace.is_empty() && !meta.namespace().is_empty() && meta.namespace() != namespace {
-        return Err(Status::bad_request(
-            "the namespace of the provided object does not match the namespace sent on the request",
-        ));
+    if !namespace.is_empty() {
+        check_namespace(meta.namespace(), namespace)?;
     }
     if !name.is_empty() && meta.name() != name {
         return Err(Status::bad_request(format!(

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::registry::{Registry, WriteOptions};
 use crate::storage::lister::{Lister, NODES, PODS, items, name_of, namespace_of, text, uid_of};
 use crate::subresources::conditions::set_condition;
-use crate::types::VirtualCall;
+use crate::types::{VirtualCall, check_namespace};
 
 const RESOURCE: &str = "pods/binding";
 /// The subresource that the registry is given. It lets everything but the object's identity change.
@@ -58,16 +58,11 @@ fn check(binding: &Value, name: &str, namespace: &str) -> Result<(), Status> {
     if !errors.is_empty() {
         return Err(Status::invalid("", "Binding", name, &errors));
     }
-    let (given, space) = (name_of(binding), namespace_of(binding));
+    let given = name_of(binding);
     if name.is_empty() || (!given.is_empty() && given != name) {
         return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
-    if !space.is_empty() && space != namespace {
-        return Err(Status::bad_request(
-            "the namespace of the provided object does not match the namespace sent on the request",
-        ));
-    }
-    Ok(())
+    check_namespace(namespace_of(binding), namespace)
 }
 
 /// Returns the pod bound to its node. Rejects a pod that is already bound, is terminating, or fails the preconditions.

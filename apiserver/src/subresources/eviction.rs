@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::registry::{DeleteOptions, Propagation, Registry, WriteOptions};
 use crate::storage::lister::{DISRUPTION_BUDGETS, Lister, PODS, items, name_of, text, uid_of};
 use crate::subresources::conditions::set_condition;
-use crate::types::VirtualCall;
+use crate::types::{VirtualCall, check_namespace};
 
 /// Maximum size of a PDB's `disruptedPods`. Upstream's value.
 const DISRUPTED_MAX: usize = 2000;
@@ -41,12 +41,7 @@ pub(crate) async fn evict(
     if !given.is_empty() && given != name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    let given_namespace = text(&call.body, "/metadata/namespace");
-    if !given_namespace.is_empty() && given_namespace != namespace {
-        return Err(Status::bad_request(
-            "the namespace of the provided object does not match the namespace sent on the request",
-        ));
-    }
+    check_namespace(text(&call.body, "/metadata/namespace"), namespace)?;
 
     let delete_options = delete_options(&call)?;
     let kind = PODS.kind().ok_or_else(Status::no_such_path)?;

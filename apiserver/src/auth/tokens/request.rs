@@ -128,12 +128,7 @@ fn check_names(request: &Value, namespace: &str, name: &str) -> Result<(), Statu
             "the service account name in the URL ({name}) does not match the token request ({given_name})"
         )));
     }
-    if !given_namespace.is_empty() && given_namespace != namespace {
-        return Err(Status::bad_request(
-            "the namespace of the provided object does not match the namespace sent on the request",
-        ));
-    }
-    Ok(())
+    crate::types::check_namespace(given_namespace, namespace)
 }
 
 /// Kinds a token can be bound to.
