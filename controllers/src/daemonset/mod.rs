@@ -21,7 +21,7 @@ use pintle_rules::selector::InvalidOperator;
 
 use crate::history::{self, RevisionSource};
 use crate::limits;
-use crate::runtime::ownership::{claim, settle};
+use crate::runtime::ownership::{claim, settle_recording};
 use crate::runtime::{
     Context, Controller, Failure, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, offer, pause, pods,
 };
@@ -65,7 +65,7 @@ impl DaemonSets {
         let meta = &set.metadata;
         let uid = meta.uid.as_deref().unwrap_or_default();
         let all = self.revisions_by_owner.owned_and_orphaned(uid, meta.namespace.as_deref().unwrap_or_default());
-        let mut revisions = settle(set, claim(meta, &selector, all), lead).await?;
+        let mut revisions = settle_recording(set, claim(meta, &selector, all), &[], &self.pods.recorder, lead).await?;
         history::sort(&mut revisions);
         Ok(revisions)
     }

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::Pod;
 use pintle_client::object::{controller_of, reference};
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, Recorder, SharedReflector};
 
-use crate::runtime::ownership::{claim, settle};
+use crate::runtime::ownership::{claim, settle_recording};
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, pods};
 
 /// The controller of deployments.
@@ -126,7 +126,8 @@ impl Controller for Deployments {
         }
         let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
         let candidates = self.sets_by_owner.owned_and_orphaned(uid, &key.namespace);
-        let sets = settle(&*deployment, claim(&deployment.metadata, &selector, candidates), lead).await?;
+        let claimed = claim(&deployment.metadata, &selector, candidates);
+        let sets = settle_recording(&*deployment, claimed, &[], &self.recorder, lead).await?;
         // Only the Recreate strategy needs this, and it scans all pods of the sets.
         let busy = if is_recreated(&deployment) { self.busy(&sets) } else { HashSet::new() };
         let plan = plan::plan(&plan::Input { deployment: &deployment, sets, busy, now: now_in_seconds() });

@@ -21,7 +21,7 @@ use pintle_client::{Index, Key, LabelQuery, ObjectEvent, Recorder, SharedReflect
 use pintle_rules::selector::InvalidOperator;
 
 use super::error::{ReconcileError, api, is_not_found, is_refused, is_terminating, message};
-use super::ownership::{claim, settle_held};
+use super::ownership::{claim, settle_recording};
 use super::{Context, Expectations, Intake, Lead, pods};
 use crate::limits;
 
@@ -136,7 +136,7 @@ impl<O: PodOwner> OwnedPods<O> {
         if meta.deletion_timestamp.is_none() {
             claim.release.extend(strangers);
         }
-        settle_held(owner, claim, O::FINALIZERS, lead).await
+        settle_recording(owner, claim, O::FINALIZERS, &self.recorder, lead).await
     }
 
     /// Creates pods in slow-start batches, which double as long as none fails: an exhausted quota costs one rejection,

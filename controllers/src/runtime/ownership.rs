@@ -10,8 +10,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource};
-use pintle_client::LabelQuery;
-use pintle_client::object::{controller_of, controller_reference};
+use pintle_client::object::{controller_of, controller_reference, reference};
+use pintle_client::{LabelQuery, Recorder};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -73,6 +73,21 @@ where
     O: Owner,
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
 {
+    settle_recording(owner, claim, finalizers, &Recorder::discarding(), lead).await
+}
+
+/// Like [`settle_held`], and records an Event on `owner` if a release is denied.
+pub(crate) async fn settle_recording<O, K>(
+    owner: &O,
+    claim: Claim<K>,
+    finalizers: &[&str],
+    recorder: &Recorder,
+    lead: &Lead,
+) -> Result<Vec<Arc<K>>, ReconcileError>
+where
+    O: Owner,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+{
     let Claim { mut owned, adopt, release } = claim;
     let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
     let objects: Api<K> = Api::namespaced(lead.client.clone(), namespace);
@@ -104,7 +119,11 @@ where
             Ok(_) => (),
             // The object no longer counts, so a policy that keeps its reference must not stop the owner.
             Err(ReconcileError::Api { source, .. }) if is_denied(&source) => {
-                tracing::warn!(name = object.meta().name, reason = message(&source), "release was denied");
+                let name = object.meta().name.as_deref().unwrap_or_default();
+                let reason = message(&source);
+                tracing::warn!(name, reason, "release was denied");
+                let text = format!("Error removing the owner reference of {} {name}: {reason}", K::kind(&()));
+                recorder.warning(reference(owner), "FailedRelease", text);
             }
             Err(error) => first_error = first_error.or(Some(error)),
         }
@@ -143,6 +162,8 @@ async fn patched<K: Resource + Clone + Debug + DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::fake_api::{FakeApi, failure};
+    use k8s_openapi::api::apps::v1::ReplicaSet;
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::Value;
 
@@ -181,22 +202,36 @@ mod tests {
         assert_eq!(run(true, pods()), "mine||");
     }
 
+    /// An owner, and a server that has it and denies every write.
+    fn denying_server() -> (ReplicaSet, FakeApi) {
+        let owner = json!({"metadata": {"namespace": "ns", "name": "owner", "uid": "me"}});
+        let parsed = serde_json::from_value(owner.clone()).expect("a ReplicaSet");
+        let api = FakeApi::new(move |request, _| {
+            if request.starts_with("GET ") {
+                return (200, owner.clone());
+            }
+            failure(422, "Invalid")
+        });
+        (parsed, api)
+    }
+
     #[tokio::test]
-    async fn a_denied_adoption_is_an_error_and_a_denied_release_is_not() {
-        use crate::runtime::fake_api::{FakeApi, failure};
-
-        let metadata = json!({"metadata": {"namespace": "ns", "name": "owner", "uid": "me"}});
-        let owner: k8s_openapi::api::apps::v1::ReplicaSet = serde_json::from_value(metadata.clone()).expect("a set");
-        let api =
-            FakeApi::new(
-                move |request, _| {
-                    if request.starts_with("GET ") { (200, metadata.clone()) } else { failure(422, "Invalid") }
-                },
-            );
-
-        let stray = Claim { owned: Vec::new(), adopt: Vec::new(), release: vec![pod("stray", "db", Some("me"))] };
-        assert!(settle(&owner, stray, &api.lead).await.is_ok());
+    async fn denied_adoption_is_an_error() {
+        let (owner, api) = denying_server();
         let orphan = Claim { owned: Vec::new(), adopt: vec![pod("orphan", "web", None)], release: Vec::new() };
         assert!(settle(&owner, orphan, &api.lead).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn denied_release_records_an_event_and_is_no_error() {
+        let (owner, api) = denying_server();
+        let group = pintle_base::task::Group::new("test");
+        let recorder = Recorder::start(api.lead.client.clone(), "test", "s1", &group);
+
+        let stray = Claim { owned: Vec::new(), adopt: Vec::new(), release: vec![pod("stray", "db", Some("me"))] };
+        settle_recording(&owner, stray, &[], &recorder, &api.lead).await.expect("the owner goes on");
+        pintle_base::clock::sleep(std::time::Duration::from_secs(5)).await;
+        let writes = api.take_writes();
+        assert!(writes.iter().any(|write| write.ends_with("/namespaces/ns/events")), "{writes:?}");
     }
 }
