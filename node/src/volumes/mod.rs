@@ -91,7 +91,7 @@ pub enum VolumeError {
     Recursive { volume: String, why: &'static str },
     #[error("container {container} mounts volume {volume}, which the pod does not have")]
     Unknown { container: String, volume: String },
-    #[error("container {container}: subPath {path:?} is not inside the volume")]
+    #[error("container {container}: subPath {path:?} is not inside the volume, or cannot be created there")]
     SubPath {
         container: String,
         path: String,

@@ -86,7 +86,12 @@ pub(crate) fn mount_claimed(
     if !uses::is_bidirectional(pod, name) {
         unmount::stop_propagation_to_source(&target).map_err(failed(name, "set mount propagation"))?;
     }
-    apply_options(name, &target, options)?;
+    let mut options = options.to_vec();
+    if is_local && !is_managed {
+        // Otherwise a missing subPath would be created in it. The kubelet, too, leaves a hostPath volume writable.
+        options.push("ro".to_owned());
+    }
+    apply_options(name, &target, &options)?;
     Ok(warning)
 }
 
@@ -266,5 +271,27 @@ mod tests {
         mounted.expect("mounted");
         assert!(is_there);
         assert_eq!(noexec, [Ok(true), Ok(false)]);
+    }
+
+    #[test]
+    fn missing_sub_path_is_not_created_in_a_read_only_local_volume() {
+        let data = tempfile::tempdir().expect("directory");
+        let dirs = PodDirs::new(data.path(), "u1").expect("plain");
+        let disk = data.path().join("disk");
+        fs::create_dir(&disk).expect("mkdir");
+        if let Err(error) = mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), None::<&str>) {
+            return pintle_base::testing::skip(format_args!("mounting is refused: {error}"));
+        }
+        let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "c", "readOnly": true}}]);
+        let pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).expect("a pod");
+
+        let mounted = claimed(&dirs, &pod, "data", &volume(json!({"local": {"path": disk}})));
+        let bound = super::super::subpath::bind(&dirs.volume("data"), "new", &data.path().join("target"), false);
+        let is_created = disk.join("new").exists();
+        unmount::unmount_below(data.path()).expect("unmounted");
+
+        mounted.expect("mounted");
+        assert_eq!(bound.expect_err("refused").kind(), io::ErrorKind::ReadOnlyFilesystem);
+        assert!(!is_created);
     }
 }

@@ -18,10 +18,14 @@ pub(super) fn create_mount_points(outer: &ReadyMount, mounts: &[ReadyMount]) -> 
         }
 
         let point = outer.host_path.join(relative);
-        // Each update replaces the volume's own directories, which would silently detach a mount in them.
-        let is_in_payload = relative.iter().next().is_some_and(|name| outer.host_path.join(name).is_symlink());
-        if is_in_payload || point.exists() {
+        if point.exists() {
             continue;
+        }
+        // Each update replaces the volume's own directories, which would silently detach a mount in them.
+        if relative.iter().next().is_some_and(|name| outer.host_path.join(name).is_symlink()) {
+            let path = &mount.container_path;
+            let text = format!("{path} is in a directory of the volume's own files; choose another mountPath");
+            return Err(io::Error::other(text));
         }
         if mount.host_path.is_file() {
             fs::create_dir_all(point.parent().unwrap_or(&outer.host_path))?;
@@ -72,5 +76,21 @@ mod tests {
         assert_eq!(fs::read_to_string(volume.join("key")).expect("read"), "kept");
         assert_eq!(fs::read_dir(&volume).expect("list").count(), 3);
         assert!(!host.path().join("escaped").exists());
+    }
+
+    #[test]
+    fn mount_point_among_projected_files_is_refused_by_name() {
+        let volume = tempfile::tempdir().expect("directory");
+        fs::create_dir_all(volume.path().join("..data/conf")).expect("mkdir");
+        std::os::unix::fs::symlink("..data/conf", volume.path().join("conf")).expect("link");
+        let mount = |path: &str| ReadyMount {
+            container_path: path.to_owned(),
+            host_path: volume.path().to_owned(),
+            ..ReadyMount::default()
+        };
+        let mounts = [mount("/app"), mount("/app/conf/more")];
+
+        let error = create_mount_points(&mounts[0], &mounts).expect_err("refused");
+        assert!(error.to_string().starts_with("/app/conf/more is in a directory"), "{error}");
     }
 }
