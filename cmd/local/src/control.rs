@@ -28,7 +28,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 const SLOW_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `cluster start` waits for a server to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-const GONE_TIMEOUT: Duration = Duration::from_secs(5);
+const GONE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a member gets to drain its requests after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -107,7 +107,8 @@ pub async fn run(args: UpArgs, templates: Templates) -> Result<()> {
     let state = up.prepare(&args)?;
     if state.servers.iter().any(|server| Process::of(&up.layout, &server.name).runs_another_binary(&up.binary)) {
         up.progress.note(&format!(
-            "warning: the cluster keeps running another binary; to restart it with this one and keep its data: {} && {}",
+            "warning: the cluster keeps running another binary; to restart it with this one and keep its data: \
+             {} && {}",
             state.command("cluster down --keep"),
             state.command("cluster up")
         ));
