@@ -321,3 +321,22 @@ fn real_containers_need_root() {
     fails(up, USAGE, "real containers need root");
     assert!(!cluster.path("").exists(), "nothing is left behind");
 }
+
+#[test]
+fn up_warns_if_the_cluster_runs_another_binary() {
+    let arguments = [&ARGUMENTS[..], &["--servers", "1", "--agents", "0"]].concat();
+    let cluster = Cluster::up("rebuilt", &arguments);
+    let up_with = |binary: &std::path::Path| {
+        let mut command = cluster.command(binary);
+        let up = pintle_tests::ran(command.args(["cluster", "up", "--name", cluster.name()]).args(&arguments));
+        assert_eq!(up.code, 0, "{up:?}");
+        up.stderr
+    };
+    assert!(!up_with(&pintle_tests::pintle()).contains("another binary"));
+
+    let rebuilt = cluster.kubeconfig().with_file_name("pintle");
+    // A copy by this process could be held open by another test's fork, and then not be executed.
+    pintle_tests::ran(std::process::Command::new("cp").arg(pintle_tests::pintle()).arg(&rebuilt)).ok();
+    let messages = up_with(&rebuilt);
+    assert!(messages.contains("keeps running another binary") && messages.contains("down --keep"), "{messages}");
+}

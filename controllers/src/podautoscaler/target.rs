@@ -93,3 +93,31 @@ pub async fn resource_of(
     };
     found.map(|(resource, _)| resource).ok_or_else(|| format!("no matches for kind {kind:?} in group {group:?}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::runtime::fake_api::FakeApi;
+
+    #[tokio::test]
+    async fn target_name_stays_one_path_segment() {
+        let api = FakeApi::new(|request, _| {
+            if request != "GET /apis/apps/v1" {
+                return (200, json!({"metadata": {}, "spec": {"replicas": 1}}));
+            }
+            let resource = json!({"name": "deployments", "singularName": "", "kind": "Deployment", "namespaced": true, "verbs": []});
+            (200, json!({"groupVersion": "apps/v1", "resources": [resource]}))
+        });
+        let reference = CrossVersionObjectReference {
+            api_version: Some("apps/v1".to_owned()),
+            kind: "Deployment".to_owned(),
+            name: "web?dryRun#".to_owned(),
+        };
+
+        let mut target = Target::find(&api.lead.client, "ns", &reference).await.expect("found");
+        target.resize(2).await.expect("resized");
+        assert_eq!(api.take_writes(), ["PUT /apis/apps/v1/namespaces/ns/deployments/web%3FdryRun%23/scale"]);
+    }
+}

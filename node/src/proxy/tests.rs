@@ -432,3 +432,26 @@ fn cluster_dns_works_beside_a_resolver_on_all_addresses() {
         world.stop().await;
     });
 }
+
+#[test]
+fn node_port_with_a_local_endpoint_keeps_the_source_of_the_nodes_own_traffic() {
+    alone(|| async {
+        // Masquerading would choose cluster DNS's address on `lo`.
+        sh("ip link set lo up; ip address add 10.96.0.10/32 dev lo").await;
+        sh("ip link add eth0 type veth peer name other; ip address add 192.0.2.1/24 dev eth0").await;
+        sh("ip link set eth0 up; ip link set other up").await;
+        let endpoint = tokio::net::UdpSocket::bind("192.0.2.1:53").await.expect("bind");
+        let world = World::new();
+        world.services.replace(vec![service(60)]);
+        world.slices.replace(vec![slice(&["192.0.2.1"])]);
+        world.start();
+        until_listed("served", |text| text.contains("30053")).await;
+
+        let client = tokio::net::UdpSocket::bind("192.0.2.1:0").await.expect("bind");
+        client.send_to(b"request", "192.0.2.1:30053").await.expect("send");
+        let (_, source) =
+            clock::timeout(DEADLINE, endpoint.recv_from(&mut [0; 16])).await.expect("in time").expect("read");
+        assert_eq!(source, client.local_addr().expect("address"));
+        world.stop().await;
+    });
+}

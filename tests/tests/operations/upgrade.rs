@@ -156,3 +156,18 @@ fn an_upgrade_after_a_crash_backs_up_the_last_writes() {
     servers.start("a");
     assert_eq!(servers.config_maps('a'), "last");
 }
+
+#[test]
+fn restore_warns_of_an_upgrade_backup_without_keys() {
+    let servers = Servers::found("a", "");
+    servers.kill("a");
+    // As after a power cut before the state's first flush: only the Raft log has the writes.
+    servers.shell("rm -r a/data/state").ok();
+    stamp_another_build(&servers);
+    servers.start("a");
+    servers.stop("a");
+
+    let backup = servers.shell("ls a/data/backups/*-upgrade-*.backup").ok();
+    let restored = servers.run(&format!("restore {} --directory a", backup.trim()));
+    contains(&restored.stderr, "warning: this backup has no keys");
+}

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use crate::devices::Devices;
 use crate::pods::config::{DnsSettings, NodeFacts};
 use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
+use crate::pressure::Eviction;
 use crate::runtime::{Runtime, SimulatedRuntime};
 
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -59,9 +61,19 @@ impl World {
 
     /// Like `new`, but the test runs the dispatcher itself.
     fn idle(runtime: Arc<SimulatedRuntime>) -> (Self, Dispatch) {
+        Self::idle_with(runtime, client)
+    }
+
+    /// Like `idle`, with another server.
+    fn idle_with(
+        runtime: Arc<SimulatedRuntime>,
+        server: impl FnOnce(mpsc::UnboundedSender<Deletion>) -> kube::Client,
+    ) -> (Self, Dispatch) {
         runtime.set_pod_cidr("10.244.1.0/24");
         let (sender, deletions) = mpsc::unbounded_channel();
-        let (client, group, pods) = (client(sender), Group::new("agent"), SharedReflector::detached());
+        let client = server(sender);
+        let group = Group::new("agent");
+        let pods = SharedReflector::detached();
         let services = SharedReflector::detached();
         services.replace(Vec::new());
         let setup = NodeSetup {
@@ -319,5 +331,58 @@ async fn volume_with_a_sub_path_is_not_refreshed_while_a_container_starts() {
     let both = async { tokio::join!(crate::pods::volume_setup::refresh_files(&dispatch.context, &pod, &dirs), start) };
     clock::timeout(Duration::from_secs(60), both).await.expect("in time");
     assert!(dirs.volume("bound").join("name").exists());
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn denied_status_gets_an_event_and_is_sent_again() {
+    let is_denying = Arc::new(AtomicBool::new(true));
+    let (accepted, mut bodies) = mpsc::unbounded_channel::<String>();
+    let policy = Arc::clone(&is_denying);
+    let server = tower::service_fn(move |request: Request<kube::client::Body>| {
+        let is_denied = request.uri().path().ends_with("/status") && policy.load(Ordering::Relaxed);
+        let accepted = accepted.clone();
+        async move {
+            if is_denied {
+                let status = json!({ "kind": "Status", "status": "Failure", "code": 422, "reason": "Invalid",
+                    "message": "denied by policy" });
+                return Response::builder().status(422).body(Full::new(Bytes::from(status.to_string())));
+            }
+            let body = request.into_body().collect_bytes().await.expect("body");
+            let _ = accepted.send(String::from_utf8_lossy(&body).into_owned());
+            Ok(Response::new(Full::new(Bytes::from_static(b"{\"metadata\":{}}"))))
+        }
+    });
+    let (world, dispatch) = World::idle_with(Arc::default(), |_| kube::Client::new(server, "default"));
+    world.group.spawn_until_stopped("pods", dispatch.run());
+    let mut until_accepted = async |text: &str| {
+        let wait = async { while !bodies.recv().await.expect("the server runs").contains(text) {} };
+        clock::timeout(limits::STATUS_DENIED_KEPT, wait).await.unwrap_or_else(|_| panic!("no request has {text}"));
+    };
+
+    world.pods.replace(vec![pod("a", "1")]);
+    until_accepted("will retry: denied by policy").await;
+    // From here on the status does not change, so only a retry can store it.
+    clock::sleep(DEADLINE).await;
+    is_denying.store(false, Ordering::Relaxed);
+    until_accepted(r#""phase":"Running""#).await;
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn eviction_of_a_terminated_pod_is_dropped() {
+    let (world, dispatch) = World::idle(Arc::default());
+    let context = Arc::clone(&dispatch.context);
+    world.group.spawn_until_stopped("pods", dispatch.run());
+    let eviction = || Eviction { reason: "Evicted", message: String::new(), grace: 0 };
+    world.pods.replace(vec![pod("a", "1")]);
+    world.until_running("a").await;
+    context.evictions.request("a", eviction());
+    clock::sleep(DEADLINE).await;
+    assert!(world.running("a").await.is_empty());
+
+    context.evictions.request("a", eviction());
+    clock::sleep(limits::RELIST * 3).await;
+    assert!(context.evictions.take("a").is_none());
     world.stop().await;
 }

@@ -85,3 +85,22 @@ fn each_field_of_a_spread_constraint_changes_where_a_pod_fits() {
     assert!(joins(only_a(), json!({})));
     assert!(!joins(only_a(), json!({"nodeAffinityPolicy": "Ignore"})));
 }
+
+#[test]
+fn required_affinity_with_thousands_of_topology_keys_needs_a_match_in_each() {
+    let keys: Vec<String> = (0..3000).map(|number| format!("key-{number}")).collect();
+    let node = |last: &str| {
+        let mut labels: Value = keys.iter().map(|key| (key.as_str(), "same")).collect();
+        labels[&keys[keys.len() - 1]] = json!(last);
+        json!({"metadata": {"labels": labels}})
+    };
+    let selector = json!({"matchLabels": {"app": "db"}});
+    let terms: Value = keys.iter().map(|key| json!({"topologyKey": key, "labelSelector": selector})).collect();
+    let affinity = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+
+    for with_db in ["a", "b"] {
+        let mut cluster = Cluster::new();
+        cluster.node("a", node("a")).node("b", node("b")).on(with_db, json!({"metadata": {"labels": {"app": "db"}}}));
+        assert_eq!(cluster.place(json!({"spec": {"affinity": affinity}})), with_db);
+    }
+}
