@@ -1,14 +1,13 @@
 # pintle's task runner. `make` lists the targets.
 #
-# All targets use Cargo's release profile, so that dependencies are compiled once. For check, test and fuzz,
-# scripts/quick.toml overrides it for the workspace's own crates: less optimisation, debug assertions and overflow
-# checks. scripts/env.sh chooses the RocksDB library. Build output goes outside the clone unless CARGO_TARGET_DIR says
-# otherwise; `target` is a link to it.
+# up, check and the tests use Cargo's dev profile, and share their build with plain cargo. build, packages and
+# benchmarks use the release profile. scripts/env.sh chooses the RocksDB library.
 
-export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/pintle/target
+export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export PINTLE_TOOLS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/pintle/tools
 CARGO := scripts/cargo
 PINTLE := target/release/pintle
+UP_BUILD := $(if $(RELEASE),release,debug)
 BENCH_SCRIPTS := tools/bench/scripts
 PACKAGED := PINTLE=$(CURDIR)/target/unpacked/pintle JEPSEN=$(CURDIR)/target/unpacked/pintle-jepsen
 DEB = $(shell scripts/package --deb-path)
@@ -17,12 +16,17 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
-.PHONY: help setup link build up down check test test-all parts page pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
+.PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
 	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
-help: ## Show this list
-	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+FIRST_TARGETS := up down test check test-all build package setup reference timings
+DESCRIBED := sed -n 's/^\([a-z0-9-]*\):.*\#\# \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
+
+help: # Lists the targets
+	@for target in $(FIRST_TARGETS); do $(DESCRIBED) | grep "^  make $$target "; done
+	@printf '\nOther suites, benchmarks and tools:\n'
+	@$(DESCRIBED) | grep -v $(foreach target,$(FIRST_TARGETS),-e '^  make $(target) ')
 
 setup: ## Install what building, running, testing and linting need, with apt or dnf
 	@scripts/setup
@@ -30,12 +34,15 @@ setup: ## Install what building, running, testing and linting need, with apt or 
 setup-%: # One group of scripts/setup
 	@scripts/setup $*
 
-link: # Links `target` in the clone to the build directory
-	@[ "$$CARGO_TARGET_DIR" = "$(CURDIR)/target" ] || [ -L target ] || [ ! -e target ] || \
-		{ echo "build: target is a directory, created by cargo without make; remove it, so that it can become a link to $$CARGO_TARGET_DIR" >&2; exit 1; }
-	@mkdir -p "$$CARGO_TARGET_DIR" && { [ "$$CARGO_TARGET_DIR" = "$(CURDIR)/target" ] || ln -sfn "$$CARGO_TARGET_DIR" target; }
+link: # Scripts look for the binaries in `target`, so with another CARGO_TARGET_DIR that is a link
+	@if [ "$$(realpath -m "$$CARGO_TARGET_DIR")" = "$$(realpath -m target)" ]; then mkdir -p "$$(realpath -m target)"; \
+	elif [ -L target ] || [ ! -e target ]; then mkdir -p "$$CARGO_TARGET_DIR" && ln -sfn "$$CARGO_TARGET_DIR" target; \
+	else echo "build: CARGO_TARGET_DIR is not the directory target; unset it, or remove target" >&2; exit 1; fi
 
-build: setup-build link ## Build target/release/pintle and pintle-jepsen
+build-dev: setup-build link # The binaries that the tests use too
+	@scripts/build --locked --workspace --bins
+
+build: setup-build link ## Build target/release/pintle and pintle-jepsen, fully optimised
 	@scripts/build --release --locked -p pintle -p pintle-jepsen
 
 package: setup-build ## Build a Debian package and a tar archive in dist/, with RocksDB compiled in
@@ -44,31 +51,37 @@ package: setup-build ## Build a Debian package and a tar archive in dist/, with 
 unpacked: package link # The packaged binaries in target/unpacked, for measurements
 	@mkdir -p target/unpacked && tar -xzf $$(scripts/package --archive-path) -C target/unpacked --strip-components=2 usr/bin
 
-up: setup-run build ## Start three servers and two nodes, and point kubectl at them
-	$(PINTLE) cluster up
-	@scripts/link-tools
+up: setup-run $(if $(RELEASE),build,build-dev) ## Start three servers and two nodes, and point kubectl at them (RELEASE=1 optimises fully)
+ifeq ($(RELEASE),)
+	@echo "up: this is the quick build, which is less optimised; for measurements, use make up RELEASE=1"
+endif
+	target/$(UP_BUILD)/pintle cluster up
+	@scripts/link-tools $(UP_BUILD)
 
 down: ## Stop that cluster and remove it
-	$(PINTLE) cluster down
+	$(firstword $(wildcard target/bin/pintle target/debug/pintle) $(PINTLE)) cluster down
 
 check: setup-build setup-check link ## Check formatting, lints, types and licences (ADVISORIES=1 adds security advisories; needs the internet)
 	@scripts/skips clear check
 	$(CARGO) fmt --all --check
 	@scripts/part "lint scripts and dependencies" scripts/lint
 	@scripts/part "dashboard: types, built files" scripts/page check
-	@scripts/part "compile and lint" scripts/compile > /dev/null
+	@scripts/part "lint Rust" $(CARGO) clippy --locked --workspace --all-targets --keep-going -- -D warnings
 	@scripts/skips list check
 
-test: setup-build setup-run setup-test link ## Run the tests, except the long ones; list what was skipped
+test: setup-build setup-run setup-test link ## Run the tests, except the long ones (TEST_ONLY=store/unit runs one suite)
 	@scripts/test || { scripts/skips list test; exit 1; }
 ifeq ($(TEST_ONLY),)
-	@scripts/part "examples in doc comments" scripts/compile --doc
+	@scripts/part "examples in doc comments" scripts/doc-test
 endif
 	@scripts/skips list test
 
-test-all: ## Run the tests including those of tests/long.txt, and each fuzz target briefly
+test-all: ## Run the long tests too, with rates, fuzzing and planted bugs; continues an unfinished run
 	@TEST_ALL=1 $(MAKE) --no-print-directory test
+ifeq ($(TEST_ONLY),)
 	@FUZZ_SECONDS=6 scripts/part "fuzz" scripts/fuzz
+	@rm -f "$$CARGO_TARGET_DIR/test-all.json"
+endif
 
 outside: setup-run setup-outside build ## Run a site from a real registry on a local cluster, under ufw, while leaders are killed; needs root
 	tests/outside/run --long
@@ -88,24 +101,26 @@ previous: # Fails before an hour of building, not after it
 rust-api: setup-build ## Fail if a public Rust item of a release is gone or has another type
 	scripts/rust-api check
 
-reference: setup-build link ## Write the references of commands, configuration and limits, after a change to one of them
-	@scripts/compile > /dev/null
-	scripts/gen-reference.py target/test/release/pintle
+reference: build-dev ## Write the references of commands, configuration and limits, after a change to one of them
+	scripts/gen-reference.py target/debug/pintle
 
-page: ## Rebuild the dashboard, after a change in observability/dashboard/page
+page: dashboard
+dashboard: ## Rebuild the dashboard, after a change in observability/dashboard/page
 	@scripts/page build
 
-pictures: setup-run setup-test build ## Take the manual's screenshots of the dashboard; needs root
+pictures: screenshots
+screenshots: setup-run setup-test build ## Take the manual's screenshots of the dashboard; needs root
 	$(BENCH_SCRIPTS)/bench-page pictures
 
-parts: ## Show how long each step of the last `make check test` took
+parts: timings
+timings: ## Show how long each step of the last `make check test` took
 	@scripts/part
 
 fuzz: setup-build ## Fuzz every decoder and the state machine (FUZZ_SECONDS=600 per target)
 	FUZZ_SECONDS=$${FUZZ_SECONDS:-60} scripts/fuzz
 
 differential: setup-tools build ## Compare the store with etcd on a million random operations; `make test` does 50,000
-	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test differential -- --nocapture --test-threads=1
+	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test blackbox -- differential:: --nocapture --test-threads=1
 
 differential-api: setup-tools setup-api build ## Compare the API with a real kube-apiserver, which is built the first time (CORPUS=/folder adds manifests); needs root and Go
 	scripts/build-kubernetes kube-apiserver > /dev/null
@@ -141,8 +156,8 @@ tenants: setup-run build ## Two users abuse three servers of 1 GiB for ten minut
 	tests/tenants/run
 
 operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
-	previous=$(PREVIOUS_BINARY) && PINTLE_PREVIOUS="$$previous" PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
-	$(CARGO) test --release --locked --workspace --test controllers -- --ignored
+	previous=$(PREVIOUS_BINARY) && PINTLE_PREVIOUS="$$previous" PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test blackbox -- operations:: --skip jepsen_operations:: --nocapture --test-threads=1
+	$(CARGO) test --release --locked --workspace --test blackbox -- controllers:: --ignored
 
 jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)
 	ETCD=$(ETCD) scripts/jepsen

@@ -34,8 +34,8 @@ fn main() {
     }
     println!("cargo::rustc-env=PINTLE_VERSION={}+{}", env!("CARGO_PKG_VERSION"), build_metadata(root));
 
-    // Without a library directory, RocksDB is compiled into the binary.
-    if let (Some(directory), None) = (variable("ROCKSDB_LIB_DIR"), variable("ROCKSDB_STATIC")) {
+    let is_compiled_in = variable("ROCKSDB_STATIC").is_some() || variable("ROCKSDB_COMPILE").as_deref() == Some("1");
+    if !is_compiled_in && let Some(directory) = variable("ROCKSDB_LIB_DIR") {
         println!("cargo::rustc-link-arg=-Wl,-rpath,{directory}");
     }
 }

@@ -3,9 +3,13 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    println!("cargo::rerun-if-env-changed=ROCKSDB_STATIC");
-    if let (Ok(directory), Err(_)) = (std::env::var("ROCKSDB_LIB_DIR"), std::env::var("ROCKSDB_STATIC")) {
+    let is_compiled_in = variable("ROCKSDB_STATIC").is_some() || variable("ROCKSDB_COMPILE").as_deref() == Some("1");
+    if !is_compiled_in && let Some(directory) = variable("ROCKSDB_LIB_DIR") {
         println!("cargo::rustc-link-arg=-Wl,-rpath,{directory}");
     }
+}
+
+fn variable(name: &str) -> Option<String> {
+    println!("cargo::rerun-if-env-changed={name}");
+    std::env::var(name).ok()
 }

@@ -4,7 +4,7 @@
 
 # shellcheck source=scripts/lib/paths.sh
 . "$(dirname "${BASH_SOURCE[0]}")/lib/paths.sh"
-CARGO_TARGET_DIR=$(realpath -ms "${CARGO_TARGET_DIR:-$cache/target}")
+CARGO_TARGET_DIR=$(realpath -ms "${CARGO_TARGET_DIR:-$(dirname "${BASH_SOURCE[0]}")/../target}")
 export CARGO_TARGET_DIR
 
 # The version of RocksDB that Cargo.lock requires.

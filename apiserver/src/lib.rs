@@ -2,7 +2,7 @@
 //!
 //! # Layers
 //!
-//! A module imports only those below it. `tests/tests/layers.rs` enforces this, and an order within some folders.
+//! A module imports only those below it. `tests/tests/layers/mod.rs` enforces this, and an order within some folders.
 //!
 //! | module | content |
 //! |---|---|

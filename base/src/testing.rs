@@ -25,3 +25,21 @@ pub fn skip(reason: impl Display) {
         written.expect("record a skipped test in PINTLE_SKIP_LOG");
     }
 }
+
+/// Internal. Whether this run of the tests also asserts rates and latencies, as `make test-all` does.
+#[doc(hidden)]
+pub fn asserts_speed() -> bool {
+    std::env::var_os("PINTLE_TEST_SPEED").is_some_and(|value| value == "1")
+}
+
+/// Internal. `assert!` for a condition that a slow or busy machine can break; it is checked only if
+/// [`asserts_speed`]. The test needs other assertions, which always hold.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! assert_speed {
+    ($($assertion:tt)*) => {
+        if $crate::testing::asserts_speed() {
+            assert!($($assertion)*);
+        }
+    };
+}

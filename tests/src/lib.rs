@@ -3,6 +3,7 @@
 //! This library is their support code. [`Cluster`] is a local cluster of the built `pintle` with its own home,
 //! kubeconfig and name. It is removed, with all its processes, when the test ends or panics.
 
+mod build;
 pub mod driver;
 pub mod etcd;
 pub mod gateways;
@@ -22,11 +23,12 @@ use tempfile::TempDir;
 /// The timeout of a command; one that exceeds it is killed and fails the test.
 const COMMAND_SECONDS: u64 = 90;
 
-/// The binary under test: the one that `PINTLE_BINARY` names, as `scripts/test` sets it, else that of `make build`.
+/// The binary under test: the one that `PINTLE_BINARY` names, as `scripts/test` sets it. Otherwise cargo builds it.
 pub fn pintle() -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from);
-    let path = std::env::var_os("PINTLE_BINARY").map_or_else(|| target.join("release/pintle"), PathBuf::from);
-    assert!(path.exists(), "{} is not built; run `make build` first", path.display());
+    let Some(path) = std::env::var_os("PINTLE_BINARY").map(PathBuf::from) else {
+        return build::pintle().to_owned();
+    };
+    assert!(path.exists(), "PINTLE_BINARY names {}, which does not exist", path.display());
     path
 }
 

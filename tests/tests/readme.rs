@@ -42,7 +42,7 @@ fn readme_is_true() {
     let clone = built_clone(home.path());
     let run = commands.iter().filter(|line| !NOT_HERE.iter().any(|target| line.starts_with(target)));
     // A test neither compiles nor installs packages.
-    let run = run.map(|line| line.replacen("make up", "make -o build -o setup-run up", 1));
+    let run = run.map(|line| line.replacen("make up", "make -o build-dev -o setup-run up", 1));
     let script: Vec<String> =
         run.map(|line| format!("echo \"+ {}\"\n{line}", line.replace(['"', '$', '`'], "'"))).collect();
     let script = format!("set -euo pipefail\n{}\ncommand -v pintle\n", script.join("\n"));
@@ -61,14 +61,14 @@ fn readme_is_true() {
     assert!(output.stdout.ends_with(&format!("{bin}/pintle\n")), "README's line sets the path: {}", output.stdout);
 }
 
-/// A directory that looks like a clone after `make build`, with the binary under test as the result of that build.
+/// A directory that looks like a clone after the build of `make up`, with the binary under test as the result of that build.
 fn built_clone(home: &Path) -> PathBuf {
     let clone = home.canonicalize().expect("resolve the home").join("clone");
-    std::fs::create_dir_all(clone.join("target/release")).expect("create the clone");
+    std::fs::create_dir_all(clone.join("target/debug")).expect("create the clone");
     for name in ["Cargo.lock", "Makefile", "examples", "scripts"] {
         symlink(root().join(name), clone.join(name)).expect("link a source");
     }
-    symlink(pintle(), clone.join("target/release/pintle")).expect("link the binary");
+    symlink(pintle(), clone.join("target/debug/pintle")).expect("link the binary");
     clone
 }
 

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use pintle_tests::{Ran, home, ran, root};
-use serde_json::Value;
 use tempfile::TempDir;
 
 /// A copy of the scripts, with a cache directory of its own.
@@ -39,7 +38,9 @@ impl Checkout {
         for name in inherited.into_iter().chain(["ROCKSDB_COMPILE", "PINTLE_BINARY", "PINTLE_TOOLS", "TEST_ONLY"]) {
             command.env_remove(name);
         }
-        for name in ["TEST_NAME", "TEST_ALL", "CARGO_INCREMENTAL", "PINTLE_COMMIT", "SOURCE_DATE_EPOCH"] {
+        for name in
+            ["TEST_NAME", "TEST_ALL", "PINTLE_TEST_SPEED", "CARGO_INCREMENTAL", "PINTLE_COMMIT", "SOURCE_DATE_EPOCH"]
+        {
             command.env_remove(name);
         }
         ran(command.env("XDG_CACHE_HOME", self.path("cache")))
@@ -132,8 +133,8 @@ fn tests_leave_the_built_binary_alone_and_report_their_skips() {
     assert!(checkout.run("scripts/skips list test").fails().contains("make test has not run"));
 
     let tested = checkout.run("scripts/test").ok();
-    assert!(tested.contains("cmd/tiny (2 skipped): test result: ok. 2 passed"), "{tested}");
-    assert_eq!(checkout.run("cache/pintle/target/release/pintle").ok(), "false", "still the build for users");
+    assert!(tested.contains("cmd/tiny (2 skipped): 2 passed"), "{tested}");
+    assert_eq!(checkout.run("target/release/pintle").ok(), "false", "still the build for users");
     assert_eq!(
         checkout.run("scripts/skips list test").ok(),
         "2 skipped, wholly or in part:\n  cmd/tiny is_ignored: ignored, too slow\n  \
@@ -146,7 +147,7 @@ fn tests_leave_the_built_binary_alone_and_report_their_skips() {
     checkout.write("expected", "cmd/tiny is_ignored\ncmd/tiny lacks_something # why\n");
     checkout.run("scripts/skips expect expected test").ok();
 
-    checkout.run("TEST_ONLY=cmd/unit scripts/test").ok();
+    checkout.run("TEST_ONLY=cmd/tiny TEST_NAME=runs scripts/test").ok();
     assert_eq!(checkout.run("scripts/skips list test").ok(), "0 skipped\n", "skips of the run before are forgotten");
 }
 
@@ -158,8 +159,8 @@ fn long_tests_run_only_on_request() {
     checkout.write("tests/long.txt", "# A comment.\n\ncmd/unit\nstore/unit slow\n");
 
     let short = checkout.run("scripts/test").ok();
-    assert!(short.contains("store/unit: test result: ok. 1 passed"), "{short}");
-    assert!(short.contains("left to make test-all: cmd/unit, store/unit slow"), "{short}");
+    assert!(short.contains("store/unit: 1 passed"), "{short}");
+    assert!(short.contains("left to make test-all: rates, latencies, and the 2 entries"), "{short}");
 
     for request in ["TEST_ALL=1", "TEST_ONLY=unit"] {
         let long = checkout.run(&format!("{request} scripts/test"));
@@ -168,21 +169,72 @@ fn long_tests_run_only_on_request() {
 }
 
 #[test]
-fn one_test_compiles_only_its_crate_and_only_the_full_build_rejects_warnings() {
+fn one_test_compiles_only_its_crate_and_tolerates_warnings() {
     let checkout = Checkout::new();
     checkout.tiny_workspace("this does not compile");
     checkout.write("store/src/lib.rs", "fn unused() {} #[test] fn passes() {} #[test] fn fails() { panic!() }");
 
     let tested = checkout.run("TEST_ONLY=store/unit TEST_NAME=passes scripts/test").ok();
     assert!(tested.contains("1 passed"), "{tested}");
-    checkout.run("ls -d cache/pintle/target/release/incremental/pintle_store-*").ok();
+    checkout.run("ls -d target/debug/incremental/pintle_store-*").ok();
     assert!(checkout.run("TEST_ONLY=store/unit TEST_NAME=typo scripts/test").fails().contains("no test has typo"));
     assert!(checkout.run("TEST_ONLY=typo scripts/test").fails().contains("there are: cmd/unit store/unit"));
+}
 
-    checkout.write("cmd/src/main.rs", TINY_MAIN);
+#[test]
+fn warnings_fail_the_lint_of_make_check_also_when_nothing_is_compiled() {
+    let makefile = fs::read_to_string(root().join("Makefile")).expect("read the Makefile");
+    let arguments = makefile.lines().find_map(|line| line.split_once("$(CARGO) clippy")).expect("the command").1;
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+    checkout.write("store/src/lib.rs", "#[cfg(test)] fn unused() {}");
+
     for run in ["compiled", "cached"] {
-        assert!(checkout.run("scripts/compile").fails().contains("warnings are errors"), "{run}");
+        assert!(checkout.run(&format!("scripts/cargo clippy {arguments}")).fails().contains("never used"), "{run}");
     }
+}
+
+#[test]
+fn each_module_of_the_black_box_binary_is_a_suite() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+    checkout.write("cmd/tests/blackbox/main.rs", "mod other_tiny;\nmod tiny;\n");
+    checkout.write("cmd/tests/blackbox/other_tiny.rs", "#[test] fn fails() { panic!() }");
+    checkout.write("cmd/tests/blackbox/tiny.rs", TINY_TESTS);
+
+    let tested = checkout.run("scripts/test");
+    assert!(tested.stdout.contains("cmd/tiny (2 skipped): 2 passed"), "{tested:?}");
+    assert!(tested.code == 1 && tested.stdout.contains("failed: cmd/other_tiny;"), "{tested:?}");
+    assert!(checkout.run("scripts/skips list test").ok().contains("cmd/tiny lacks_something: needs"));
+}
+
+#[test]
+fn test_all_asserts_speed_and_resumes_with_the_suites_that_have_not_passed() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+    checkout.write("cmd/tests/tiny.rs", TINY_TESTS);
+    checkout.write("store/src/lib.rs", r#"#[test] fn slow() { std::env::var("PINTLE_TEST_SPEED").unwrap_err(); }"#);
+    checkout.run("scripts/test").ok();
+    assert_eq!(checkout.run("TEST_ALL=1 scripts/test").code, 1);
+
+    checkout.write("store/src/lib.rs", "#[test] fn quick() {}");
+    let resumed = checkout.run("TEST_ALL=1 scripts/test").ok();
+    assert!(resumed.contains("cmd/tiny: passed in the last") && resumed.contains("store/unit: 1 passed"), "{resumed}");
+    assert!(checkout.run("scripts/skips list test").ok().starts_with("2 skipped"));
+
+    checkout.write("cmd/tests/tiny.rs", "#[test] fn fails() { panic!() }");
+    assert_eq!(checkout.run("TEST_ALL=1 scripts/test").code, 1, "an edited suite runs again");
+}
+
+#[test]
+fn make_builds_after_plain_cargo() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+    checkout.write("Makefile", &fs::read_to_string(root().join("Makefile")).expect("read the Makefile"));
+
+    checkout.run("cargo build").ok();
+    let made = checkout.run("make -o setup-build build-dev");
+    assert!(made.code == 0 && !made.stderr.contains("Compiling"), "{made:?}");
 }
 
 #[test]
@@ -211,15 +263,9 @@ fn the_version_follows_commits_and_edits() {
 
 #[test]
 fn every_crate_is_tested_with_assertions_and_overflow_checks() {
-    let settings = fs::read_to_string(root().join("scripts/quick.toml")).expect("read quick.toml");
-    let arguments = ["metadata", "--format-version=1", "--no-deps", "--offline"];
-    let metadata = ran(Command::new(env!("CARGO")).args(arguments).current_dir(root())).ok();
-    let metadata: Value = serde_json::from_str(&metadata).expect("JSON");
-    let names = metadata["packages"].as_array().expect("packages").iter().filter_map(|found| found["name"].as_str());
-    let names: Vec<&str> = names.filter(|name| name.starts_with("pintle")).collect();
-    assert!(names.contains(&"pintle-raft"), "{names:?}");
-    for name in names {
-        let line = settings.lines().find(|line| line.starts_with(&format!("{name} = "))).unwrap_or_default();
-        assert!(line.contains("debug-assertions = true, overflow-checks = true"), "{name} in scripts/quick.toml");
+    // The dev profile has both, and `"*"` stands for the dependencies only.
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("read Cargo.toml");
+    for line in manifest.lines().filter(|line| line.contains("debug-assertions") || line.contains("overflow-checks")) {
+        assert!(line.starts_with("\"*\" = "), "{line}");
     }
 }

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use pintle_tests::KillOnDrop;
 use tempfile::TempDir;
 
-use crate::rows::{How, Row, row};
+use crate::etcdctl::rows::{How, Row, row};
 
 pub const DEADLINE: Duration = Duration::from_secs(30);
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use pintle_base::testing::skip;
 use pintle_tests::{Ran, pintle, tool};
 
-use crate::servers::{Servers, is_long_run, refused};
+use crate::operations::servers::{Servers, is_long_run, refused};
 
 /// The process `n`: a bridge with the client's addresses, and a namespace for each server.
 ///

@@ -3,7 +3,7 @@
 
 use pintle_base::testing::skip;
 
-use crate::servers::{Servers, contains, now, refused};
+use crate::operations::servers::{Servers, contains, now, refused};
 
 pub const LEDGER: &str = "
 apiVersion: apps/v1
@@ -172,7 +172,7 @@ fn a_bad_backup_or_secret_changes_nothing() {
 fn the_last_survivor_goes_on_and_a_plain_snapshot_restores() {
     let servers = Servers::found("abc", "");
     servers.create('c', "in-the-snapshot");
-    crate::credentials::store(&servers, 'c', "c/admin.kubeconfig", "snapshot save plain.db").ok();
+    crate::operations::credentials::store(&servers, 'c', "c/admin.kubeconfig", "snapshot save plain.db").ok();
     servers.create('c', "in-the-log");
     servers.kill("abc");
     servers.shell("rm -r a/data b/data").ok();

@@ -19,7 +19,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, SignatureScheme};
 use tokio::runtime::Runtime;
 
-use crate::servers::Servers;
+use crate::operations::servers::Servers;
 
 const WRITERS: u32 = 5;
 const WRITES_PER_SECOND: u32 = 50;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use pintle_tests::{Ran, pintle};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 
-use crate::servers::{Servers, contains, now, refused};
+use crate::operations::servers::{Servers, contains, now, refused};
 
 /// `pintle store LINE` at the client port of `name`, with the certificate in `kubeconfig`.
 pub fn store(servers: &Servers, name: char, kubeconfig: &str, line: &str) -> Ran {

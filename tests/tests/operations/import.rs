@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use pintle_tests::{free_ports, root, tool, tools};
 use serde_json::Value;
 
-use crate::servers::{Servers, address, contains, refused};
+use crate::operations::servers::{Servers, address, contains, refused};
 
 /// As kubeadm writes them: RSA keys in PKCS #1.
 const KEYS: &str = "mkdir -p old/pki; cd old/pki; for key in ca sa apiserver admin; do openssl genrsa -traditional -out $key.key 2048; done
@@ -87,7 +87,10 @@ fn record(servers: &Servers) {
     servers.spawn_with('m', &tools().join("upstream/kube-controller-manager"), line);
     servers.until("the controllers run", || run("get serviceaccount default").code == 0);
 
-    servers.write("objects.yaml", &format!("{OBJECTS}---{}---{}", crate::backups::LEDGER, crate::backups::SHOP));
+    servers.write(
+        "objects.yaml",
+        &format!("{OBJECTS}---{}---{}", crate::operations::backups::LEDGER, crate::operations::backups::SHOP),
+    );
     servers.until("the objects exist", || {
         run(&format!("apply -f objects.yaml -f {}", root().join("examples/web.yaml").display())).code == 0
     });

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use pintle_base::rng;
 use pintle_tests::{KillOnDrop, pintle};
 
-use crate::servers::{Servers, now};
+use crate::operations::servers::{Servers, now};
 
 /// Kills in one round of [`operations_are_finished_by_running_them_again`].
 const KILLS_PER_ROUND: usize = 12;

@@ -8,10 +8,10 @@ use pintle_base::clock::Instant;
 use pintle_base::testing::skip;
 use pintle_tests::{can_run_containers, pintle};
 
-use crate::address::longest_pause;
-use crate::clients::Clients;
-use crate::servers::{Servers, contains, refused};
-use crate::site::Site;
+use crate::operations::address::longest_pause;
+use crate::operations::clients::Clients;
+use crate::operations::servers::{Servers, contains, refused};
+use crate::operations::site::Site;
 
 const CREDENTIALS: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 

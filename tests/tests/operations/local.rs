@@ -11,7 +11,7 @@ use pintle_client::SharedReflector;
 use pintle_client::reflector::Selection;
 use pintle_tests::{Cluster, can_run_containers, pintle, ran};
 
-use crate::backups::LEDGER;
+use crate::operations::backups::LEDGER;
 
 const CLIENTS: u32 = 5;
 const WRITES_PER_SECOND: u32 = 50;

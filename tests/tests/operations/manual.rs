@@ -2,7 +2,7 @@
 
 use pintle_tests::{pintle, root};
 
-use crate::servers::{Servers, address, now};
+use crate::operations::servers::{Servers, address, now};
 
 /// In an order in which no page undoes what a later one needs.
 const PAGES: [&str; 7] = ["backup", "restore", "users", "rotation", "upgrading", "keys", "members"];

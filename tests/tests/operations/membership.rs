@@ -1,6 +1,6 @@
 //! Servers join, leave and move while the cluster runs.
 
-use crate::servers::{Servers, address, contains, refused};
+use crate::operations::servers::{Servers, address, contains, refused};
 
 const ENCRYPTED: &str = "security: {encryption-provider-config: HOME/encryption.yaml}";
 

@@ -1,8 +1,8 @@
 //! `pintle rotate`: what stops working with the old key, what continues, and what a later join or restore gets.
 
-use crate::backups::until_recorded;
-use crate::credentials::store;
-use crate::servers::{Servers, address, contains, now, refused};
+use crate::operations::backups::until_recorded;
+use crate::operations::credentials::store;
+use crate::operations::servers::{Servers, address, contains, now, refused};
 
 const TOKEN_SECRET: &str = "{apiVersion: v1, kind: Secret, type: kubernetes.io/service-account-token, \
     metadata: {name: robot, annotations: {kubernetes.io/service-account.name: default}}}";

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use pintle_base::testing::skip;
 use pintle_tests::{can_run_containers, free_ports, pintle, ran, tools};
 
-use crate::clients::Clients;
-use crate::servers::{Servers, contains, refused};
-use crate::site::Site;
+use crate::operations::clients::Clients;
+use crate::operations::servers::{Servers, contains, refused};
+use crate::operations::site::Site;
 
 const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=pintle\nAWS_SECRET_ACCESS_KEY=hunter2\n";
 const IDENTITIES: &str = r#"{"identities": [{"name": "pintle", "actions": ["Admin", "Read", "Write", "List"],

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use pintle_tests::Cluster;
 
-use crate::backups::LEDGER;
-use crate::servers::Servers;
+use crate::operations::backups::LEDGER;
+use crate::operations::servers::Servers;
 
 /// The agent, among the processes of [`Servers`].
 const AGENT: char = 'w';

@@ -1,9 +1,9 @@
-//! Servers of earlier releases are upgraded. [`crate::life`] also goes back, with a release's binary.
+//! Servers of earlier releases are upgraded. [`crate::operations::life`] also goes back, with a release's binary.
 //!
 //! `tests/data/server-db24b0b.tar.gz` holds the keys and the data directory of such a server, with one ConfigMap.
 //! `tests/data/record-server` wrote the sample of `98433dc5`, and describes it.
 
-use crate::servers::{Servers, contains, refused};
+use crate::operations::servers::{Servers, contains, refused};
 
 fn sample(release: &str) -> Servers {
     let servers = Servers::new();

@@ -10,8 +10,8 @@ use pintle_proto::etcdserverpb::{
 };
 
 use super::{Generator, ROOT, Step};
-use crate::step::Call;
-use crate::world::World;
+use crate::differential::step::Call;
+use crate::differential::world::World;
 
 impl Generator {
     /// Root half of the time, so that enough is allowed; also users that do not exist.

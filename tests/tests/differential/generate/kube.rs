@@ -8,8 +8,8 @@ use pintle_proto::etcdserverpb::{
 
 use super::watch::WAITING;
 use super::{Generator, Step};
-use crate::step::Call;
-use crate::world::World;
+use crate::differential::step::Call;
+use crate::differential::world::World;
 
 const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 const COMPACTED: &str = "compact_rev_key";

@@ -5,8 +5,8 @@ use pintle_proto::etcdserverpb::{
 };
 
 use super::{Generator, Step};
-use crate::step::{Call, chosen_lease};
-use crate::world::World;
+use crate::differential::step::{Call, chosen_lease};
+use crate::differential::world::World;
 
 /// A lease that does not end by itself while a run lasts, in seconds.
 const LONG: i64 = 100_000;

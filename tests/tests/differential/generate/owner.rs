@@ -5,8 +5,8 @@ use pintle_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, Proc
 use pintle_proto::v3lockpb::{LockRequest, UnlockRequest};
 
 use super::{Generator, Step};
-use crate::step::Call;
-use crate::world::{Owned, World};
+use crate::differential::step::Call;
+use crate::differential::world::{Owned, World};
 
 impl Generator {
     pub(super) fn owner(&mut self, world: &World) -> Step {

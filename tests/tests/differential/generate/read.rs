@@ -6,9 +6,9 @@ use pintle_proto::etcdserverpb::{
 };
 
 use super::{Generator, Step};
-use crate::step::Call;
-use crate::system::OWN;
-use crate::world::World;
+use crate::differential::step::Call;
+use crate::differential::system::OWN;
+use crate::differential::world::World;
 
 impl Generator {
     pub(super) fn range(&mut self, world: &World) -> RangeRequest {

@@ -4,8 +4,8 @@ use pintle_proto::etcdserverpb::compare::TargetUnion;
 use pintle_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest, request_op};
 
 use super::Generator;
-use crate::twice;
-use crate::world::World;
+use crate::differential::twice;
+use crate::differential::world::World;
 
 const DEPTH: u64 = 3;
 

@@ -3,9 +3,9 @@
 use pintle_proto::etcdserverpb::WatchCreateRequest;
 
 use super::{Generator, Step};
-use crate::permitted::Reference;
-use crate::system::STREAMS;
-use crate::world::World;
+use crate::differential::permitted::Reference;
+use crate::differential::system::STREAMS;
+use crate::differential::world::World;
 
 /// The stream for watches that start at a future revision.
 pub(super) const WAITING: usize = STREAMS - 1;

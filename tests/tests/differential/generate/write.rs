@@ -6,9 +6,9 @@ use pintle_proto::etcdserverpb::{
 };
 
 use super::{Generator, Step};
-use crate::step::Call;
-use crate::system::STREAMS;
-use crate::world::World;
+use crate::differential::step::Call;
+use crate::differential::system::STREAMS;
+use crate::differential::world::World;
 
 /// Keys and bytes of each value of a change that does not fit one message of a watch together with what was there
 /// before.

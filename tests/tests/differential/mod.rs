@@ -158,7 +158,7 @@ fn report(
     format!(
         "seed {seed}, step {at}: pintle and {} differ, at revision {} compacted at {}\nbefore:\n  {}\nstep: {}\n\
          pintle: {}\n{}: {}\nagain: {}PINTLE_DIFF_SEED={seed} PINTLE_DIFF_OPS={} scripts/cargo test --release --locked \
-         --workspace --test differential -- --nocapture {}\n{}",
+         --workspace --test blackbox -- --nocapture {}\n{}",
         programs.theirs.name,
         pair.world.revision,
         pair.world.compacted,

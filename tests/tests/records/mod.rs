@@ -4,7 +4,6 @@
 //! Each request may reach a different server, and each server collects independently. So data that one server has
 //! returned must still be waited for on the next.
 
-#[path = "records/applications.rs"]
 mod applications;
 
 use std::io::{BufRead, BufReader, Read, Write};

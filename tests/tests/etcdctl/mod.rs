@@ -207,7 +207,7 @@ fn files_are_looked_at_as_by_etcdutl() {
 }
 
 /// More than a page of a database.
-const LARGE: &str = concat!("LARGE", include_str!("main.rs"));
+const LARGE: &str = concat!("LARGE", include_str!("mod.rs"));
 
 #[test]
 fn pintle_store_has_the_same_commands() {

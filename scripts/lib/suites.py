@@ -1,0 +1,106 @@
+"""The workspace's test suites, and how to compile them.
+
+A suite is what scripts/test runs in one process: a test binary ("store/unit", "raft/cluster"), or one module of the
+black-box binary ("tests/slice").
+"""
+
+import json
+import re
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parent.parent.parent
+# Cargo resolves the features of dependencies for the selected packages, and compiles a dependency again for another set.
+# This package enables them all. It has no library, so selecting it beside `--lib` adds nothing to compile.
+FEATURE_ANCHOR = "pintle"
+# The test target whose tests start `pintle` and `pintle-jepsen`. Cargo does not know of that dependency.
+BLACK_BOX = "blackbox"
+
+
+class CompileError(Exception):
+    """Cargo has failed, and has printed why."""
+
+
+@dataclass(frozen=True)
+class Suite:
+    name: str
+    package: str
+    directory: Path
+    kind: str
+    target: str
+    # The start of the names of its tests, if the binary has other suites too.
+    prefix: str = ""
+
+    @property
+    def binary(self) -> tuple[Path, str, str]:
+        return self.directory, self.kind, self.target
+
+
+def suites_of_target(package: dict[str, Any], target: dict[str, Any]) -> list[Suite]:
+    directory = Path(package["manifest_path"]).parent
+    kind = target["kind"][0]
+    if target["name"] == BLACK_BOX:
+        modules = re.findall(r"^mod (\w+);$", Path(target["src_path"]).read_text(), re.MULTILINE)
+        return [
+            Suite(f"{directory.name}/{module}", package["name"], directory, kind, BLACK_BOX, f"{module}::")
+            for module in modules
+        ]
+
+    suffix = target["name"] if kind == "test" else "unit"
+    return [Suite(f"{directory.name}/{suffix}", package["name"], directory, kind, target["name"])]
+
+
+def all_suites() -> list[Suite]:
+    metadata = subprocess.check_output(["cargo", "metadata", "--format-version=1", "--no-deps"], cwd=ROOT)
+    suites = []
+    for package in json.loads(metadata)["packages"]:
+        default_features = set(package["features"].get("default", []))
+        for target in package["targets"]:
+            if target["test"] and default_features.issuperset(target.get("required-features", [])):
+                suites += suites_of_target(package, target)
+    return suites
+
+
+def cargo_commands(suites: list[Suite]) -> list[list[str]]:
+    """The commands that compile only these. `--lib` applies to every selected package, so it needs its own."""
+    commands = []
+    test = ["scripts/cargo", "test", "--no-run"]
+
+    libraries = {f"--package={suite.package}" for suite in suites if suite.kind == "lib"}
+    if libraries:
+        commands.append([*test, "--lib", f"--package={FEATURE_ANCHOR}", *sorted(libraries)])
+
+    programs = {f"--bin={suite.target}" for suite in suites if suite.kind == "bin"}
+    if programs:
+        commands.append([*test, "--workspace", *sorted(programs)])
+
+    integration = sorted({f"--test={suite.target}" for suite in suites if suite.kind == "test"})
+    if any(suite.target == BLACK_BOX for suite in suites):
+        commands.append(["scripts/build", "--workspace", "--bins", *integration])
+    elif integration:
+        packages = {f"--package={suite.package}" for suite in suites if suite.kind == "test"}
+        commands.append(["scripts/build", f"--package={FEATURE_ANCHOR}", *sorted(packages), *integration])
+    return commands
+
+
+def compile_suites(suites: list[Suite], whole_workspace: bool) -> dict[Suite, Path]:
+    """Returns the test binary of each suite."""
+    commands = cargo_commands(suites)
+    if whole_workspace:
+        commands = [["scripts/build", "--workspace", "--bins", "--tests", "--keep-going"]]
+
+    binaries = {}
+    for command in commands:
+        options = ["--locked", "--message-format=json-render-diagnostics"]
+        cargo = subprocess.run([*command, *options], cwd=ROOT, stdout=subprocess.PIPE, check=False)
+        if cargo.returncode != 0:
+            raise CompileError
+
+        for message in map(json.loads, cargo.stdout.splitlines()):
+            if message.get("executable") and message["profile"]["test"]:
+                target = message["target"]
+                directory = Path(message["manifest_path"]).parent
+                binaries[directory, target["kind"][0], target["name"]] = Path(message["executable"])
+    return {suite: binaries[suite.binary] for suite in suites}
