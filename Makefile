@@ -73,6 +73,7 @@ test: setup-build setup-run setup-test link ## Run the tests, except the long on
 	@scripts/test || { scripts/skips list test; exit 1; }
 ifeq ($(TEST_ONLY),)
 	@scripts/part "examples in doc comments" scripts/doc-test
+	@scripts/part "public Rust API" scripts/rust-api check
 endif
 	@scripts/skips list test
 
@@ -98,7 +99,7 @@ release-check: previous rust-api setup-run setup-test setup-upgrade setup-machin
 previous: # Fails before an hour of building, not after it
 	@[ -f "$(PREVIOUS)" ] || { echo "release-check: name the package or binary of the last release: make release-check PREVIOUS=FILE" >&2; exit 2; }
 
-rust-api: setup-build ## Fail if a public Rust item of a release is gone or has another type
+rust-api: setup-build ## Fail if a public Rust item is gone, has another type, or is new; part of make test
 	scripts/rust-api check
 
 reference: build-dev ## Write the references of commands, configuration and limits, after a change to one of them

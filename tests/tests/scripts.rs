@@ -227,6 +227,27 @@ fn test_all_asserts_speed_and_resumes_with_the_suites_that_have_not_passed() {
 }
 
 #[test]
+fn rust_api_check_fails_on_removals_and_on_additions_that_are_not_hidden() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+    checkout.write("tests/released/rust-api.txt", "");
+    let check = |source: &str| {
+        checkout.write("store/src/lib.rs", source);
+        checkout.run("scripts/rust-api check")
+    };
+    checkout.write("store/src/lib.rs", "pub struct Old; #[doc(hidden)] pub fn internal() {}");
+    checkout.run("scripts/rust-api record").ok();
+
+    let hidden =
+        "pub struct Old; impl Old { #[doc(hidden)] pub fn new() {} } #[doc(hidden)] pub mod a { pub fn b() {} }";
+    check(hidden).ok();
+    let added = check("pub struct Old; impl Old { pub fn new() {} }");
+    assert!(added.code == 1 && added.stdout.contains("pintle_store::Old::new\n"), "{added:?}");
+    let removed = check("");
+    assert!(removed.code == 1 && removed.stdout.contains("now:      gone"), "{removed:?}");
+}
+
+#[test]
 fn make_builds_after_plain_cargo() {
     let checkout = Checkout::new();
     checkout.tiny_workspace(TINY_MAIN);
