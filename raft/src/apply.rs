@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_entry_after_a_gap_is_fatal_and_not_applied() {
+    async fn entry_after_gap_is_fatal_and_not_applied() {
         for (term, index, text) in [
             (1, 2, "entry 1.2 cannot be applied after 1.0"),
             (1, 0, "entry 1.0 cannot be applied after 1.0"),
@@ -633,7 +633,7 @@ mod tests {
 
     /// The read index comes from `begun`. If it lagged, a read could miss a write that another client has seen.
     #[test]
-    fn who_sees_what_an_entry_changed_finds_that_its_applying_has_begun() {
+    fn begun_index_advances_before_entry_effects_are_visible() {
         let watched = Watched::default();
         let mut prepared = prepared(|_| Box::new(watched.clone()));
         assert!(watched.applying.set(Arc::clone(&prepared.worker.applying)).is_ok());
@@ -644,7 +644,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_thread_ends_although_somebody_still_holds_the_machine() {
+    async fn apply_thread_stops_while_machine_handle_is_held() {
         let Prepared { machine, worker, tasks, _dir, .. } = prepared(|dir| Box::new(Ledger::open(&dir.join("state"))));
         let thread = ApplyThread::start(worker, tasks).expect("start");
         thread.flush_and_stop().await.expect("flush");
@@ -653,7 +653,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_machine_that_hangs_is_abandoned() {
+    async fn hung_state_machine_is_abandoned() {
         let (gate, closed) = std::sync::mpsc::channel();
         let Prepared { worker, tasks, .. } = prepared(|_| Box::new(Stuck(closed)));
         let thread = ApplyThread::start(worker, tasks).expect("start");

@@ -105,7 +105,7 @@ mod tests {
     use futures::FutureExt;
 
     #[tokio::test]
-    async fn who_waits_for_several_is_woken_by_the_last_of_them() {
+    async fn waiter_for_several_items_is_woken_by_last_one() {
         let (sender, receiver) = channel();
         let mut several = Box::pin(receiver.until(3));
         assert!((&mut several).now_or_never().is_none());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_accepted_or_kept_once_nobody_takes_it() {
+    fn closed_queue_rejects_and_drops_items() {
         let (sender, receiver) = channel();
         let item = Arc::new(());
         sender.send(Arc::clone(&item)).expect("open");

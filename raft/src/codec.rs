@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_entry_reads_back_as_written() {
+    fn every_entry_kind_round_trips() {
         for payload in [
             EntryPayload::Blank,
             EntryPayload::Normal(Batch(Bytes::from_static(b"commands"))),
@@ -168,13 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn a_record_under_another_key_is_refused() {
+    fn record_under_wrong_key_is_rejected() {
         let record = encode_entry(b"k", &entry(EntryPayload::Blank)).expect("encode");
         assert_eq!(decode_entry(b"l", &record), Err(RecordError::Checksum));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_found() {
+    fn bit_flips_and_truncations_are_detected() {
         let record = encode_entry(b"k", &entry(EntryPayload::Normal(Batch(Bytes::from_static(b"x"))))).expect("encode");
         for bit in 0..record.len() * 8 {
             let mut broken = record.clone();

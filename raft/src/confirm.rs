@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_is_one_of_every_set() {
+    fn joint_quorum_needs_majority_of_every_voter_set() {
         let tally = |sets: &[&[u64]], agreed: &[u64]| Tally {
             sets: sets.iter().map(|set| set.iter().copied().collect()).collect(),
             agreed: agreed.iter().copied().collect(),

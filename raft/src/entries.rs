@@ -285,14 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn every_batch_gets_the_replies_of_its_own_commands() {
+    fn each_batch_gets_replies_of_its_own_commands() {
         let replies = Ok(vec![reply("a"), reply("b"), reply("c")]);
         let divided = divide(replies, [1, 0, 2].into_iter());
         assert_eq!(divided, [Ok(vec![reply("a")]), Ok(vec![]), Ok(vec![reply("b"), reply("c")])]);
     }
 
     #[test]
-    fn a_refusal_and_an_answer_that_makes_no_sense_are_reported_to_all() {
+    fn rejection_and_wrong_reply_count_are_reported_to_all_batches() {
         let overloaded = divide(Err(Refused::NotLeader(Some(2))), [1, 1].into_iter());
         assert_eq!(overloaded, [Err(Refused::NotLeader(Some(2))), Err(Refused::NotLeader(Some(2)))]);
         let unknown = Err(Refused::Unknown("1 replies to 2 commands".to_owned()));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_answer_counts_and_a_responder_that_is_dropped_is_one() {
+    fn first_outcome_wins_and_dropped_responder_settles_entry() {
         let (sender, mut first) = oneshot::channel();
         let slot = Arc::new(Mutex::new(None));
         let tell = Arc::clone(&slot);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_entry_that_is_not_applied_in_time_is_given_up_while_others_are_waited_for() {
+    async fn unapplied_entry_times_out_while_later_entries_stay_in_flight() {
         let (sender, late) = oneshot::channel();
         let (gone, _) = oneshot::channel();
         let (settled, entry) = (entry_of(vec![(1, ReplyTo::Task(gone))]), entry_of(vec![(1, ReplyTo::Task(sender))]));
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_entry_takes_whole_batches_up_to_its_bounds_and_none_that_nobody_waits_for() {
+    async fn entry_takes_whole_batches_up_to_limits_and_skips_cancelled_ones() {
         let (parts, _listening): (Vec<_>, Vec<_>) =
             [1, limits::BATCH_COMMANDS - 2, 2, 3].map(batch).into_iter().unzip();
         let mut waiting: VecDeque<_> = parts.into();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reservation_is_filled_when_the_entry_is_made_and_comes_first_in_every_second_one() {
+    async fn reservation_is_filled_at_entry_creation_and_goes_first_in_alternate_entries() {
         let (leading, mut queue, _) = crate::leading::channels();
         let mut own_first = true;
         let mut waiting = VecDeque::new();

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_the_others_must_answer() {
+    fn majority_of_other_voters_must_respond() {
         check(&[1], &[], Coverage::All);
         check(&[1, 2], &[], Coverage::TooFew);
         check(&[1, 2], &[2], Coverage::All);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_meets_every_quorum_that_this_member_may_have_been_part_of() {
+    fn majority_of_others_intersects_every_quorum_with_this_member() {
         for voters in 1..=9_usize {
             let (quorum, others) = (voters / 2 + 1, voters - 1);
             let needed = if others == 0 { 0 } else { others / 2 + 1 };
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_vote_counts_and_that_of_a_joining_member_does_not() {
+    fn newest_vote_counts_except_from_joining_member() {
         let mut round = Round::default();
         round.note(2, response(7, false));
         round.note(3, response(9, true));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_membership_decides_whose_answers_are_needed_and_both_halves_of_a_change_count() {
+    fn newest_membership_decides_quorum_including_both_joint_configs() {
         let given = BTreeSet::from([1, 2]);
         let mut round = Round::default();
         let with = |membership| pb::ProbeResponse { membership: Some(membership), ..response(1, false) };
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_cannot_be_are_ignored() {
+    fn invalid_probe_responses_are_ignored() {
         let mut round = Round::default();
         let odd = pb::Membership { configs: vec![pb::Voters { ids: vec![9] }], ..pb::Membership::default() };
         round.note(2, pb::ProbeResponse { membership: Some(odd), ..response(u64::MAX, false) });

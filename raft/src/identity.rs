@@ -129,7 +129,7 @@ mod tests {
     const ONE: Identity = Identity { cluster_id: 10, group_id: 1, node_id: 1, joining: true };
 
     #[test]
-    fn a_directory_is_claimed_once_and_recognised_again() {
+    fn directory_is_claimed_once_and_recognised_on_restart() {
         let dir = tempfile::tempdir().expect("temporary directory");
         assert_eq!(claim(dir.path(), ONE).expect("claim"), ONE);
         assert_eq!(claim(dir.path(), ONE).expect("a crash before the log was made"), ONE);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgraded_directory_is_read_here_and_refused_by_format_1() {
+    fn upgraded_directory_is_readable_but_rejected_by_format_1() {
         let dir = tempfile::tempdir().expect("temporary directory");
         write(dir.path(), ONE).expect("write");
         for _ in 0..2 {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_admitted_member_without_its_log_or_mark_does_not_found_again() {
+    fn admitted_member_without_log_or_mark_does_not_bootstrap_again() {
         for left in [None, Some(crate::log::DIR), Some(crate::mark::FILE)] {
             let dir = tempfile::tempdir().expect("temporary directory");
             write(dir.path(), Identity { joining: false, ..ONE }).expect("write");
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_of_others_are_refused() {
+    fn foreign_directories_are_rejected() {
         let dir = tempfile::tempdir().expect("temporary directory");
         claim(dir.path(), ONE).expect("claim");
         let error = claim(dir.path(), Identity { cluster_id: 11, ..ONE }).expect_err("other cluster");
@@ -176,14 +176,14 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_identity_is_refused() {
+    fn log_without_identity_is_rejected() {
         let dir = tempfile::tempdir().expect("temporary directory");
         fs::create_dir(dir.path().join(crate::log::DIR)).expect("create");
         assert!(matches!(claim(dir.path(), ONE), Err(IdentityError::Missing { .. })));
     }
 
     #[test]
-    fn a_damaged_identity_is_refused() {
+    fn corrupt_identity_is_rejected() {
         let dir = tempfile::tempdir().expect("temporary directory");
         claim(dir.path(), ONE).expect("claim");
         let path = dir.path().join(FILE);

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn halving_the_heartbeat_rate_does_not_double_the_waits_of_a_failover() {
+    fn halving_heartbeat_rate_does_not_double_failover_waits() {
         let waits = |heartbeat, lease| {
             let liveness = Liveness::new(Duration::from_millis(heartbeat), Duration::from_millis(lease));
             (liveness.silence.as_millis(), liveness.turn().as_millis())
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_candidate_at_a_time_has_the_promise_to_follow_a_leader() {
+    async fn succession_is_promised_to_one_candidate_at_a_time() {
         let liveness = Liveness::new(Duration::from_millis(100), Duration::from_secs(1));
         let [old, new] = [1, 2].map(|term| Vote::new_committed(term, 1));
         assert!(liveness.agree(old, 2) && liveness.agree(old, 2) && !liveness.agree(old, 3));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_that_speaks_again_has_not_ended() {
+    async fn leader_message_clears_leader_ended_state() {
         let liveness = Liveness::new(Duration::from_millis(100), Duration::from_secs(1));
         let leader = Vote::new_committed(1, 1);
         liveness.record_leader_message();

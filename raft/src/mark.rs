@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_mark_is_found_again() {
+    fn reopen_finds_newest_mark() {
         let dir = tempfile::tempdir().expect("temporary directory");
         assert!(!MarkFile::exists(dir.path()));
         let mut file = MarkFile::open(dir.path()).expect("open");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_could_not_be_made_whole_is_not_there() {
+    fn failed_creation_leaves_no_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
         // The leftover of a crash during creation, and something that makes the creation fail.
         let unfinished = dir.path().join(format!("{FILE}.new"));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_leaves_the_previous_mark() {
+    fn torn_write_keeps_previous_mark() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let mut file = MarkFile::open(dir.path()).expect("open");
         file.set(mark(1, 1)).expect("set");

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_on_alone_without_the_log_that_was_there() {
+    fn force_alone_rejects_lost_log_or_mark() {
         for lost in [&[log::DIR, mark::FILE][..], &[log::DIR], &[mark::FILE]] {
             let dir = tempfile::tempdir().expect("temporary directory");
             let at = LogId { term: 1, index: 7 };
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_on_alone_on_a_log_that_its_snapshot_overrules() {
+    fn force_alone_rejects_snapshot_ahead_of_log() {
         for (term, index) in [(1, 8), (2, 9), (2, 7)] {
             let refused = interrupted(LogId { term, index });
             assert!(matches!(refused, Err(OfflineError::SnapshotAhead { .. })), "{term}.{index}: {refused:?}");

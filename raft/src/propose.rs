@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_split_into_messages_and_only_what_fits_none_is_left_out() {
+    fn replies_are_split_into_messages_and_only_oversized_ones_are_omitted() {
         let most = limits::REPLY_BYTES;
         check(&[1, 2, 0], &[&[Some(1), Some(2), Some(0)]]);
         check(&[most, 1, most - 1, 1], &[&[Some(most)], &[Some(1), Some(most - 1)], &[Some(1)]]);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_that_are_not_there_are_ignored() {
+    fn out_of_range_omitted_positions_are_ignored() {
         let message = pb::Replies { replies: vec![bytes(1)], omitted: vec![7, u32::MAX] };
         assert_eq!(from_message(message), [Ok(bytes(1))]);
     }

@@ -178,7 +178,7 @@ mod tests {
     use futures::future::join_all;
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_takes_whoever_is_there_and_waits_a_moment_for_as_many_as_before() {
+    async fn read_round_batches_waiters_and_lingers_for_previous_batch_size() {
         let (reads, rounds) = channel();
         let stop = CancellationToken::new();
         let take = async |wanted: usize, arriving: usize| {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_rounds_reads_are_refused_and_there_is_room_for_so_many() {
+    async fn reads_are_rejected_when_rounds_stop_or_queue_is_full() {
         let (reads, rounds) = channel();
         let mut waiting: Vec<_> = (0..limits::READS_WAITING).map(|_| Box::pin(reads.read_index())).collect();
         assert!(waiting.iter_mut().all(|read| read.now_or_never().is_none()));

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_removed_whom_the_others_need() {
+    fn removal_that_would_break_quorum_is_rejected() {
         let unhealthy = "of the 2 voters there would be, 1 are alive, 2 must be";
         for (voters, alive, id, want) in [
             (&[1, 2, 3][..], &[1, 2, 3][..], 2, ""),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_votes_when_it_has_nearly_everything_and_lives_and_so_do_enough_others() {
+    fn promotion_needs_live_caught_up_learner_and_live_quorum() {
         let still = "member 4 has still to catch up: ";
         for (alive, lacks, want) in [
             (&[1, 2, 3, 4][..], Some(0), String::new()),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lives_and_lacks_least_leads_next() {
+    fn successor_is_most_up_to_date_live_voter() {
         for (voters, alive, want) in [
             (&[1, 2, 3][..], &[1, 2, 3][..], Some(3)),
             (&[1, 2, 3], &[1, 2], Some(2)),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_leads_next_only_if_no_other_voter_is_alive() {
+    fn witness_is_successor_only_if_no_other_voter_is_alive() {
         for (alive, want) in [(&[1, 2, 3][..], 2), (&[1, 3], 3)] {
             let view = View { serving: BTreeSet::from([1, 2]), ..view(&[1, 2, 3], alive, &[(2, 5), (3, 0)]) };
             assert_eq!(view.successor(1), Some(want), "{alive:?}");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_short_log_nothing_may_be_missing() {
+    fn promotion_allows_no_lag_in_short_log() {
         let mut short = view(&[1], &[1, 2], &[(2, 1)]);
         (short.next, short.matched) = (9, BTreeMap::from([(2, 8)]));
         check(&short.check_promotion(2), "member 2 has still to catch up: it lacks 1 entries");

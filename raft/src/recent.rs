@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_cut_behind_the_snapshot_by_number_or_by_size_and_not_under_who_catches_up() {
+    fn log_is_purged_behind_snapshot_by_count_or_size_but_spares_lagging_follower() {
         check(990_000, 0, 4096, &[], Some(985_904));
         check(990_000, 980_000, 4096, &[], Some(985_904));
         check(990_000, 989_000, 4096, &[], Some(988_999));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_is_kept_and_at_most_an_eighth_and_an_entry_more() {
+    fn retention_exceeds_target_by_at_most_an_eighth_and_one_entry() {
         for (size, kept) in [(1, 800), (100, 800), (799, 800), (5000, 800), (7, 64 << 10)] {
             let mut recent = Recent::new(kept);
             for index in 0..20_000 {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_log_is_kept_whole() {
+    fn short_log_is_fully_retained() {
         let mut recent = Recent::new(800);
         (0..7).for_each(|index| recent.count(index, 100));
         assert_eq!(recent.first(), 0);

@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_removed_before_everything_is_proven() {
+    fn open_deletes_nothing_before_verification() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let (sweeper, waiting) = Sweeper::detached();
         let snapshots = Snapshots::with(dir.path(), sweeper.clone()).expect("open");
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_replaces_a_snapshot_does_not_remove_the_old_one() {
+    fn replaced_snapshot_is_deleted_by_sweeper_after_last_use() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let (sweeper, waiting) = Sweeper::detached();
         let snapshots = Snapshots::with(dir.path(), sweeper).expect("open");
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_snapshot_does_not_stand_in_the_way_of_one_with_its_name() {
+    fn unreadable_snapshot_does_not_block_new_one_with_same_name() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let broken = dir.path().join(DIR).join("0000000000000007-1");
         fs::create_dir_all(&broken).expect("create");

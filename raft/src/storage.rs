@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_together_is_accepted() {
+    fn consistent_log_snapshot_and_state_are_accepted() {
         assert_eq!(verdict("-", "-", "-", &[]), "fits");
         assert_eq!(verdict("-", "-", "1.1", &["1.0", "1.1", "2.2"]), "fits");
         assert_eq!(verdict("1.3", "2.5", "2.6", &["1.4", "2.5", "2.6", "3.7"]), "fits");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_that_do_not_reach_each_other_are_refused() {
+    fn gaps_between_log_snapshot_and_state_are_rejected() {
         for (found, want) in [
             (
                 verdict("1.5", "1.4", "1.4", &[]),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_different_histories_are_refused() {
+    fn log_snapshot_and_state_of_different_histories_are_rejected() {
         for (found, want) in [
             (
                 verdict("3.5", "2.6", "3.7", &["3.6", "3.7"]),

@@ -57,6 +57,6 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, Guard> for Builder {
 }
 
 #[tokio::test]
-async fn the_storage_passes_the_suite_of_openraft() {
+async fn storage_passes_openraft_suite() {
     Suite::<TypeConfig, LogStore, Machine, Builder, Guard>::test_all(Builder).await.expect("suite");
 }

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_follower_ticks_only_while_heartbeats_are_missing() {
+    async fn follower_ticks_only_while_heartbeats_are_missing() {
         let (accepted, began, switches) = (Notify::new(), clock::now(), RefCell::new(Vec::new()));
         let set_ticker = |is_on| switches.borrow_mut().push((began.elapsed().as_millis(), is_on));
         let leader = async {

@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_fit_are_one_batch_in_the_order_they_came() {
+    fn commands_that_fit_form_one_batch_in_arrival_order() {
         let waiting = [(Lane::Flow(1), 3, 10), (Lane::Urgent, 1, 10), (Lane::Flow(2), 1, limits::BATCH_BYTES - 40)];
         assert_eq!(batches(&waiting), [[(Lane::Flow(1), 3), (Lane::Urgent, 1), (Lane::Flow(2), 1)]]);
         assert_eq!(batches(&[(Lane::Flow(1), 1, limits::BATCH_BYTES + 1)]), [[(Lane::Flow(1), 1)]]);
     }
 
     #[test]
-    fn a_flood_delays_itself_and_no_urgent_command() {
+    fn flooding_flow_delays_itself_but_no_urgent_command() {
         let flood = limits::BATCH_BYTES / 16;
         let made = batches(&[(Lane::Flow(1), 100, flood), (Lane::Flow(2), 3, 100), (Lane::Urgent, 2, 10)]);
         assert_eq!(made[0][0], (Lane::Urgent, 2));
@@ -209,13 +209,13 @@ mod tests {
     }
 
     #[test]
-    fn urgent_commands_leave_half_of_a_batch_to_the_others() {
+    fn urgent_commands_leave_half_of_batch_to_others() {
         let made = batches(&[(Lane::Urgent, 3 * limits::BATCH_COMMANDS, 10), (Lane::Flow(2), 5, 10)]);
         assert_eq!(made[0], [(Lane::Urgent, limits::BATCH_COMMANDS - 5), (Lane::Flow(2), 5)]);
     }
 
     #[test]
-    fn too_many_commands_are_refused_and_urgent_ones_have_room_of_their_own() {
+    fn full_queue_rejects_commands_and_urgent_ones_have_own_limit() {
         let load = Arc::new(Load::default());
         let one = |lane| Weight::new(&load, 1, lane);
         let held: Vec<_> = (0..limits::PROPOSALS_WAITING).map(|_| one(Lane::Flow(1)).expect("room")).collect();

@@ -235,20 +235,20 @@ mod tests {
     }
 
     #[test]
-    fn membership_bytes_read_back_as_written() {
+    fn membership_round_trips() {
         let membership = membership();
         assert_eq!(decode_membership(&encode_membership(&membership)).expect("decode"), membership);
         assert_eq!(decode_membership(&Bytes::new()).expect("decode"), StoredMembership::default());
     }
 
     #[test]
-    fn a_voter_without_address_is_refused() {
+    fn voter_without_address_is_rejected() {
         let broken = pb::Membership { configs: vec![pb::Voters { ids: vec![7] }], ..pb::Membership::default() };
         assert!(matches!(from_membership(broken), Err(WireError::Membership(_))));
     }
 
     #[test]
-    fn entries_with_a_gap_are_refused() {
+    fn entries_with_gap_are_rejected() {
         let entry = |index| Entry { log_id: RaftLogId::new_term_index(1, index), payload: EntryPayload::Blank };
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_keeps_its_commands_in_order() {
+    fn batch_preserves_command_order() {
         let commands: Vec<Bytes> = ["a", "", "c"].into_iter().map(Bytes::from).collect();
         assert_eq!(decode_batch(&encode_batch(commands.clone())).expect("decode"), commands);
     }

@@ -11,7 +11,7 @@ use pintle_raft::{ChangeError, Fatal, ProposeError, Role, limits};
 use support::{Authority, Cluster, DEADLINE, eventually, peer};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_member_takes_proposals_and_serves_linearizable_reads() {
+async fn every_member_accepts_proposals_and_serves_linearizable_reads() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
     for (n, member) in cluster.members.iter().enumerate() {
@@ -24,7 +24,7 @@ async fn every_member_takes_proposals_and_serves_linearizable_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_member_works_alone_and_remembers() {
+async fn single_member_commits_and_survives_restart() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.members[0].propose("a").await, "1");
     cluster.members[0].kill().await;
@@ -35,7 +35,7 @@ async fn a_single_member_works_alone_and_remembers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proposals_go_on_without_the_leader_and_it_catches_up() {
+async fn proposals_continue_after_leader_crash_and_old_leader_catches_up() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.members[leader].propose("before").await;
@@ -50,7 +50,7 @@ async fn proposals_go_on_without_the_leader_and_it_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_survives_a_crash_of_all_members() {
+async fn committed_entries_survive_crash_of_all_members() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
     for n in 0..20 {
@@ -69,7 +69,7 @@ async fn everything_survives_a_crash_of_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_proposals_share_entries_and_keep_their_answers() {
+async fn concurrent_proposals_share_entries_and_get_their_own_replies() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let before = cluster.members[leader].handle().status().last_log;
@@ -104,7 +104,7 @@ fn measured(member: &support::Member, name: &str, peer: Option<u64>) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_goes_between_members_is_measured_at_both_ends() {
+async fn peer_traffic_metrics_are_recorded_at_both_ends() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let from = cluster.members[leader].options.id;
@@ -134,7 +134,7 @@ async fn what_goes_between_members_is_measured_at_both_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_can_be_handed_over_from_any_member() {
+async fn leadership_transfer_works_from_any_member() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
@@ -147,7 +147,7 @@ async fn leadership_can_be_handed_over_from_any_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_shuts_down_hands_over_first() {
+async fn leader_transfers_leadership_before_shutdown() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let term = cluster.members[leader].handle().status().term;
@@ -161,7 +161,7 @@ async fn a_leader_that_shuts_down_hands_over_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_gets_a_snapshot_and_can_be_promoted_and_removed() {
+async fn learner_gets_snapshot_and_can_be_promoted_and_removed() {
     let adjust = |options: &mut pintle_raft::Options| {
         options.snapshot_entries = 10;
         options.entries_kept = 2;
@@ -195,7 +195,7 @@ async fn a_learner_gets_a_snapshot_and_can_be_promoted_and_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_removed_leaves_the_others_a_new_one() {
+async fn removed_leader_transfers_leadership_first() {
     let mut cluster = Cluster::start(3).await;
     let mut staying = vec![0, 1, 2];
     for count in 1..=2 {
@@ -213,7 +213,7 @@ async fn a_leader_that_is_removed_leaves_the_others_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_of_members_that_are_asked_for_together_are_made_one_after_the_other() {
+async fn concurrent_membership_changes_are_serialized() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (fourth, fifth) = (peer(4), peer(5));
@@ -237,7 +237,7 @@ async fn changes_of_members_that_are_asked_for_together_are_made_one_after_the_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_reply_reaches_a_follower_and_does_not_spoil_those_beside_it() {
+async fn large_reply_reaches_follower_without_failing_others_in_batch() {
     let cluster = Cluster::start(3).await;
     let follower = (cluster.leader().await + 1) % 3;
     let handle = cluster.members[follower].handle();
@@ -253,7 +253,7 @@ async fn a_large_reply_reaches_a_follower_and_does_not_spoil_those_beside_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_without_its_log_says_what_to_do() {
+async fn founder_without_log_fails_with_recovery_advice() {
     let mut cluster = Cluster::start(1).await;
     cluster.members[0].propose("a").await;
     cluster.members[0].kill().await;
@@ -266,7 +266,7 @@ async fn a_founder_without_its_log_says_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_away_too_long_gets_a_snapshot() {
+async fn follower_behind_purged_log_gets_snapshot() {
     let mut cluster = Cluster::new(3, |options| {
         options.snapshot_entries = 10;
         options.entries_kept = 2;
@@ -292,7 +292,7 @@ async fn a_member_that_was_away_too_long_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_large_entries_few_are_kept_behind_a_snapshot() {
+async fn log_retention_behind_snapshot_is_limited_by_bytes() {
     let mut cluster = Cluster::new(1, |options| {
         options.snapshot_bytes = 1 << 20;
         options.bytes_kept = 1 << 20;
@@ -312,7 +312,7 @@ async fn of_large_entries_few_are_kept_behind_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_member_does_not_vote_until_it_has_caught_up() {
+async fn wiped_member_does_not_vote_until_caught_up() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.members[leader].propose("kept").await;
@@ -331,7 +331,7 @@ async fn a_wiped_member_does_not_vote_until_it_has_caught_up() {
 /// The leader cannot do without the wiped member's word, which it gives before it votes: else neither could ever read
 /// again.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_two_members_comes_back_without_its_disk() {
+async fn wiped_member_rejoins_two_member_cluster() {
     let mut cluster = Cluster::start(2).await;
     let leader = cluster.leader().await;
     cluster.members[leader].propose("kept").await;
@@ -347,7 +347,7 @@ async fn one_of_two_members_comes_back_without_its_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_nothing_is_acknowledged() {
+async fn nothing_is_acknowledged_without_quorum() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for member in 0..3 {
@@ -364,7 +364,7 @@ async fn without_a_quorum_nothing_is_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_is_left_alone_names_no_leader_until_there_is_one() {
+async fn isolated_follower_reports_no_leader_until_one_is_elected() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (other, alone) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -380,7 +380,7 @@ async fn a_follower_that_is_left_alone_names_no_leader_until_there_is_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directories_of_other_members_and_clusters_are_refused() {
+async fn directory_of_another_cluster_is_rejected() {
     let mut cluster = Cluster::start(1).await;
     cluster.leader().await;
     cluster.members[0].kill().await;
@@ -391,7 +391,7 @@ async fn directories_of_other_members_and_clusters_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_ahead_of_its_log_is_refused() {
+async fn state_ahead_of_log_is_rejected() {
     let mut cluster = Cluster::start(1).await;
     cluster.members[0].propose("a").await;
     // Durable state, then a log that never held it.
@@ -408,7 +408,7 @@ async fn a_state_ahead_of_its_log_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_another_name_in_its_certificate_is_ignored() {
+async fn member_with_wrong_certificate_name_is_ignored() {
     let mut cluster = Cluster::new(3, |_| ());
     cluster.members[2].options.peering = cluster.authority.tls("server-9").into();
     cluster.start_all().await;
@@ -420,7 +420,7 @@ async fn a_member_with_another_name_in_its_certificate_is_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_strangers_certificate_is_ignored() {
+async fn member_with_certificate_from_foreign_ca_is_ignored() {
     let mut cluster = Cluster::new(3, |_| ());
     cluster.members[2].options.peering = Authority::new().tls("server-3").into();
     cluster.start_all().await;
@@ -432,7 +432,7 @@ async fn a_member_with_a_strangers_certificate_is_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_while_applying_is_final() {
+async fn apply_error_is_fatal() {
     let cluster = Cluster::start(1).await;
     cluster.members[0].propose("a").await;
     let handle = cluster.members[0].handle().clone();
@@ -444,7 +444,7 @@ async fn an_error_while_applying_is_final() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_done_is_refused_with_a_reason() {
+async fn invalid_requests_are_rejected_with_reason() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
     let handle = cluster.members[0].handle();
@@ -466,7 +466,7 @@ async fn what_cannot_be_done_is_refused_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshots_purges_and_a_crash_under_load_leave_all_members_equal() {
+async fn members_converge_after_snapshots_purges_and_crashes_under_load() {
     let mut cluster = Cluster::new(3, |options| {
         options.snapshot_entries = 50;
         options.entries_kept = 20;
@@ -503,7 +503,7 @@ async fn snapshots_purges_and_a_crash_under_load_leave_all_members_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_in_plain_text_replicate_and_ignore_another_cluster() {
+async fn plaintext_members_replicate_and_ignore_another_cluster() {
     let mut cluster = Cluster::new(3, |options| options.peering = pintle_raft::Peering::Plain);
     cluster.members[2].options.cluster_id += 1;
     cluster.start_all().await;

@@ -37,7 +37,7 @@ fn founded(size: u64, commands: &[&str]) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_begins_with_a_state_and_goes_on_from_there() {
+async fn cluster_bootstraps_from_existing_state() {
     let mut cluster = founded(3, &["a", "b"]);
     cluster.start_all().await;
     let leader = cluster.leader().await;
@@ -55,7 +55,7 @@ async fn a_cluster_begins_with_a_state_and_goes_on_from_there() {
 }
 
 #[test]
-fn nothing_is_founded_where_something_is() {
+fn bootstrap_rejects_non_empty_directory() {
     let cluster = founded(1, &["a"]);
     let at = LogId { term: 1, index: 1 };
     let again = Founding { cluster_id: CLUSTER, group_id: 0, node_id: 1, peers: vec![peer(1)], at };
@@ -64,7 +64,7 @@ fn nothing_is_founded_where_something_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_member_goes_on_alone_with_everything_it_has() {
+async fn force_alone_keeps_all_data_of_last_member() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for command in ["a", "b", "c"] {
@@ -96,7 +96,7 @@ async fn the_last_member_goes_on_alone_with_everything_it_has() {
 }
 
 #[test]
-fn a_member_that_never_was_one_is_not_forced() {
+fn force_alone_rejects_directory_without_member() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let refused = force_alone(dir.path());
     assert!(matches!(refused, Err(OfflineError::NoMember { .. })), "{refused:?}");

@@ -32,7 +32,7 @@ mod tests {
     use pintle_base::priority::{niceness, own_niceness};
 
     #[test]
-    fn a_database_opened_afterwards_compacts_below_everybody_else() {
+    fn database_opened_afterwards_compacts_at_low_priority() {
         start_compaction_threads();
         let dir = tempfile::tempdir().unwrap();
         let db = rocksdb::DB::open_default(dir.path()).unwrap();

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_of_at_least_the_time_is_kept() {
+    fn periodic_mode_retains_at_least_configured_time() {
         let mut plan = Plan::new(AutoCompaction::Periodic(Duration::from_secs(100)));
         let begin = pintle_base::clock::Instant::now();
         let mut compacted = 0;
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_revisions_are_kept() {
+    fn revision_mode_retains_configured_revisions() {
         let mut plan = Plan::new(AutoCompaction::Revisions(1000));
         let now = pintle_base::clock::Instant::now();
         assert_eq!(plan.next(now, 900, 0), None);

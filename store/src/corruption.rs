@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_applied_something_else_is_found_by_the_comparison_after_the_next() {
+    fn diverged_member_is_detected_within_two_comparisons() {
         let members = [Local::open(), Local::open(), Local::open()];
         for value in ["1", "2"] {
             write(&members, value);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_was_replaced_or_opened_again_goes_on_with_its_fingerprint() {
+    fn fingerprint_survives_snapshot_install_and_reopen() {
         let members = [Local::open(), Local::open()];
         write(&members, "1");
         compare(&members, 0);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_its_fingerprint_compares_nothing_and_has_all_begin_again() {
+    fn unknown_fingerprint_skips_comparison_and_resets_all_members() {
         let unknown = StateRecord { has_applied: true, ..StateRecord::default() };
         assert_eq!((of(&unknown), of(&StateRecord::default())), (None, Some(Fingerprint::default())));
         let own = Fingerprint { hash: 7, compared_index: 3, compared_hash: 5, compared_revision: 2 };
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_differs_from_a_member_that_is_still_there_raises_its_alarm() {
+    async fn mismatch_with_current_member_raises_corrupt_alarm() {
         let local = Local::open().attached();
         let own = Fingerprint { hash: 7, compared_index: 3, compared_hash: 7, compared_revision: 1 };
         let corruption = &local.store.shared().corruption;

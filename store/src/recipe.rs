@@ -346,7 +346,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_named_as_clients_name_them() {
+    fn key_names_match_etcd_clients() {
         let named = [(0x32_69_5a, "32695a"), (i64::MIN, "-8000000000000000"), (-31, "-1f")];
         for (lease, text) in named {
             assert_eq!(hex(lease), text);

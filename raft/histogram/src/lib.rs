@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_lies_in_its_bucket() {
+    fn value_lies_within_its_bucket_bounds() {
         for value in (0..1000).chain([u64::MAX / 3, u64::MAX]) {
             let bucket = bucket(value);
             assert!(least(bucket) <= value.max(1), "{value}");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_those_of_the_values() {
+    fn percentiles_match_recorded_values() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile(0.5), 0);
         (1..=100).for_each(|value| histogram.record(value));

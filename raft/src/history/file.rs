@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_member_keeps_its_random_id_and_an_old_directory_is_left_alone() {
+    fn empty_member_keeps_random_id_and_legacy_directory_is_untouched() {
         let [new, other, old] = [(); 3].map(|()| tempfile::tempdir().expect("temporary directory"));
         let tag = open(new.path(), false).expect("written");
         assert_eq!(open(new.path(), true).expect("read"), tag);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_damage() {
+    fn every_bit_flip_is_detected() {
         let dir = tempfile::tempdir().expect("temporary directory");
         open(dir.path(), false).expect("written");
         let whole = fs::read(dir.path().join(FILE)).expect("read");

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_leader_decides_until_the_history_is_settled() {
+    fn newest_leader_decides_history_until_it_is_settled() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let history = History::new(dir.path().to_owned(), Tag::random(0));
         let [first, second, third] = [(); 3].map(|()| Tag::random(0));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disowned_directory_stays_disowned_when_the_member_settles_or_adopts_before_it_exits() {
+    fn disowned_directory_ignores_later_settle_and_adopt() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let own = Tag::random(0);
         let history = History::new(dir.path().to_owned(), own);

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_entries_accepts_only_what_can_continue_them() {
+    fn member_with_entries_accepts_only_compatible_history() {
         for (own, sender, is_empty, accepted) in [
             ("a.0.settled", "a.0.tentative", false, true),
             ("a.0.settled", "b.0.settled", false, false),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_reads_back_and_other_text_is_none() {
+    fn tag_round_trips_and_invalid_text_is_rejected() {
         for tag in [Tag::LEGACY, Tag::random(u64::MAX)] {
             assert_eq!(Tag::parse(&tag.to_string()), Some(tag));
         }

@@ -403,7 +403,7 @@ mod tests {
     const SIZES: [usize; 7] = [10, 3000, 480, 0, 20_000, 600, 1100];
 
     #[test]
-    fn all_writes_are_read_and_so_is_their_end() {
+    fn scan_returns_all_writes_and_end_offset() {
         let (bytes, ends) = file(&SIZES);
         let (sizes, end) = read(&bytes).expect("sound");
         assert_eq!(sizes, SIZES);
@@ -417,7 +417,7 @@ mod tests {
 
     /// A crash leaves any of the last write's sectors unwritten, whatever they held.
     #[test]
-    fn sectors_that_were_not_written_leave_an_unfinished_write() {
+    fn unwritten_sectors_are_a_torn_write() {
         let at_each_place =
             (0..512).map(|before| (before, 60)).chain((0..512).step_by(13).map(|before| (before, 1100)));
         for (before, last) in at_each_place.chain([(100, 0), (700, 3), (700, 480), (10, 3000)]) {
@@ -443,7 +443,7 @@ mod tests {
 
     /// A value of zeros makes no difference: how many sectors are empty is known.
     #[test]
-    fn a_write_of_zeros_is_not_taken_for_an_unfinished_one() {
+    fn zero_payload_is_not_mistaken_for_torn_write() {
         let head = head();
         let mut bytes = head.encode().expect("encode");
         let mut draft = Draft::new(vec![9; 100]);
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_is_damage_wherever_it_is() {
+    fn bit_flip_anywhere_is_corruption() {
         let (bytes, ends) = file(&SIZES);
         let mut offsets: Vec<usize> = (0..SIZE).step_by(211).collect();
         offsets.extend(0..FIXED + 20);
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_cut_or_is_another_is_refused() {
+    fn truncated_or_foreign_segment_is_rejected() {
         let (bytes, _) = file(&SIZES);
         for length in [0, 8, 511, 512, 5000, SIZE - 1] {
             assert!(read(&bytes[..length]).is_err(), "{length}");
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_in_the_middle_are_damage() {
+    fn zeros_in_the_middle_are_corruption() {
         let (bytes, ends) = file(&SIZES);
         for (from, to) in
             [(ends[0], ends[1]), (1024, 1536), (ends[4], ends[4] + 4096), (ends[1], ends[4]), (512, ends[6])]
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_never_looks_like_a_later_write() {
+    fn stored_payload_is_never_mistaken_for_later_write() {
         // A whole write of another file, stored as a value in the last one, which a crash cut off.
         let (inner, ends) = file(&[10, 20, 30]);
         let own = Head { salt: 1, ..head() };
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_make_no_sense_end_the_body() {
+    fn malformed_records_end_the_body() {
         let all = |body: &[u8]| Records(body).map(|record| record.map(|(kind, _)| kind)).collect::<Vec<_>>();
         assert_eq!(all(&[1, 0, 0, 0, 0, 5, 1, 0, 0, 0, 9]), [Ok(Kind::Vote), Ok(Kind::Committed)]);
         for body in [&[0, 0, 0, 0, 0][..], &[6, 0, 0, 0, 0], &[1, 1, 0, 0, 0], &[1, 0, 0], &[2, 255, 255, 255, 255]] {

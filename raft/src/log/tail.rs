@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_stops_at_its_bound_but_returns_one_entry() {
+    fn read_stops_at_limit_but_returns_at_least_one_entry() {
         let tail = tail(5..10, 1000);
         assert_eq!(indexes(&tail.read(6, 9, usize::MAX)), [6, 7, 8]);
         assert_eq!(indexes(&tail.read(6, 9, 2500)), [6, 7]);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_on_disk_is_forgotten() {
+    fn only_flushed_entries_are_evicted() {
         let mut tail = tail(0..100, 1 << 20);
         tail.shrink(10);
         assert_eq!(tail.first(), Some(10));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_disk_is_forgotten_in_time() {
+    fn flushed_entries_are_evicted_by_age() {
         let mut tail = tail(0..10, 10);
         tail.age(10);
         assert_eq!(tail.first(), Some(0));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_and_purging_cut_both_ends() {
+    fn truncate_and_purge_trim_both_ends() {
         let mut tail = tail(0..10, 10);
         tail.truncate(8);
         tail.purge(3);

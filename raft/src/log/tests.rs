@@ -154,7 +154,7 @@ fn tamper(dir: &TempDir, change: impl FnOnce(&mut Vec<Records>)) {
 }
 
 #[tokio::test]
-async fn what_was_flushed_is_there_after_a_restart() {
+async fn flushed_entries_survive_restart() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     assert_eq!(
@@ -167,7 +167,7 @@ async fn what_was_flushed_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_truncated_tail_is_replaced_and_stays_so() {
+async fn truncated_tail_stays_replaced_after_restart() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     opened.store.truncate_after(Some(id(2, 6))).await.expect("truncate");
@@ -179,7 +179,7 @@ async fn a_truncated_tail_is_replaced_and_stays_so() {
 }
 
 #[tokio::test]
-async fn what_replaces_truncated_entries_does_not_count_as_flushed_before_it_is() {
+async fn entries_replacing_truncated_ones_are_not_reported_flushed_early() {
     let dir = filled().await;
     let mut log = Stepwise::open(&dir);
     assert_eq!(log.flushed(), 10);
@@ -192,7 +192,7 @@ async fn what_replaces_truncated_entries_does_not_count_as_flushed_before_it_is(
 }
 
 #[tokio::test]
-async fn a_truncation_that_the_writer_has_not_seen_is_not_undone_by_it() {
+async fn writer_does_not_undo_pending_truncation() {
     let dir = filled().await;
     let mut log = Stepwise::open(&dir);
     log.store.append([entry(2, 10)], IOFlushed::noop()).await.expect("append");
@@ -205,7 +205,7 @@ async fn a_truncation_that_the_writer_has_not_seen_is_not_undone_by_it() {
 }
 
 #[tokio::test]
-async fn ids_are_found_in_the_log_and_at_its_purged_end() {
+async fn log_ids_are_found_in_log_and_at_purge_boundary() {
     let dir = filled().await;
     let mut log = Stepwise::open(&dir);
     log.store.purge(id(1, 3)).await.expect("purge");
@@ -214,7 +214,7 @@ async fn ids_are_found_in_the_log_and_at_its_purged_end() {
 }
 
 #[tokio::test]
-async fn purged_entries_are_gone_and_the_rest_is_there() {
+async fn purge_removes_prefix_and_keeps_the_rest() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     opened.store.purge(id(1, 3)).await.expect("purge");
@@ -231,7 +231,7 @@ fn large(index: u64) -> Entry {
 }
 
 #[tokio::test]
-async fn a_file_goes_when_all_in_it_is_purged_and_the_rest_is_read_from_there_on() {
+async fn fully_purged_segment_is_deleted_and_the_rest_stays_readable() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut opened = reopen(&dir).expect("open");
     opened.store.save_vote(&Vote::new_committed(1, 1)).await.expect("vote");
@@ -270,7 +270,7 @@ async fn until(done: impl Fn() -> bool) {
 
 /// While little is written, too.
 #[tokio::test(start_paused = true)]
-async fn the_mark_trails_the_log_by_its_age_and_no_more() {
+async fn low_water_mark_lags_log_by_at_most_mark_age() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = Stepwise::open(&dir);
     log.vote(1); // raises it
@@ -294,7 +294,7 @@ async fn the_mark_trails_the_log_by_its_age_and_no_more() {
 
 /// What cannot be removed is tried again, and never leaves a gap behind it.
 #[tokio::test]
-async fn a_file_that_cannot_be_removed_keeps_those_after_it() {
+async fn undeletable_segment_blocks_deletion_of_later_ones() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = Stepwise::open(&dir);
     log.vote(1);
@@ -327,7 +327,7 @@ async fn a_file_that_cannot_be_removed_keeps_those_after_it() {
 
 /// A crash between a purge and the end of the removals it makes possible.
 #[tokio::test]
-async fn purged_files_that_a_crash_left_behind_go_with_the_next_purge() {
+async fn purged_segments_left_by_crash_are_deleted_by_next_purge() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = Stepwise::open(&dir);
     log.vote(1);
@@ -353,7 +353,7 @@ async fn purged_files_that_a_crash_left_behind_go_with_the_next_purge() {
 
 /// The mark names a file before anything in it is acknowledged.
 #[tokio::test]
-async fn the_loss_of_the_newest_file_is_noticed_at_once() {
+async fn loss_of_newest_segment_is_detected_immediately() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = Stepwise::open(&dir);
     log.vote(1);
@@ -378,7 +378,7 @@ async fn the_loss_of_the_newest_file_is_noticed_at_once() {
 }
 
 #[tokio::test]
-async fn a_log_that_was_never_written_is_none_that_was_lost() {
+async fn never_written_log_is_not_reported_as_lost() {
     let dir = tempfile::tempdir().expect("temporary directory");
     reopen(&dir).expect("open").close();
     let inspected = inspect(dir.path(), mark::Mark::default()).expect("sound");
@@ -388,7 +388,7 @@ async fn a_log_that_was_never_written_is_none_that_was_lost() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_missing_is_named() {
+async fn missing_segment_is_named_in_error() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut opened = reopen(&dir).expect("open");
     opened.store.save_vote(&Vote::new_committed(1, 1)).await.expect("vote");
@@ -413,7 +413,7 @@ async fn a_file_that_is_missing_is_named() {
 /// Entries that were truncated are never read, whether they were in the same write as what replaced them or in an
 /// earlier one.
 #[tokio::test]
-async fn what_was_truncated_is_read_as_what_replaced_it() {
+async fn read_after_truncation_returns_replacement_entries() {
     let dir = filled().await;
     let mut log = Stepwise::open(&dir);
     log.store.append([entry(2, 10), entry(2, 11)], IOFlushed::noop()).await.expect("append");
@@ -432,7 +432,7 @@ async fn what_was_truncated_is_read_as_what_replaced_it() {
 }
 
 #[tokio::test]
-async fn a_membership_that_was_purged_is_not_the_newest() {
+async fn purged_membership_is_not_reported_as_newest() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     opened.append([Entry { log_id: id(2, 10), payload: EntryPayload::Membership(Default::default()) }]).await;
@@ -443,7 +443,7 @@ async fn a_membership_that_was_purged_is_not_the_newest() {
 }
 
 #[tokio::test]
-async fn a_snapshot_beyond_the_log_leaves_an_empty_log_after_it() {
+async fn snapshot_beyond_log_end_leaves_empty_log() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     opened.store.save_vote(&Vote::new_committed(4, 1)).await.expect("vote");
@@ -455,7 +455,7 @@ async fn a_snapshot_beyond_the_log_leaves_an_empty_log_after_it() {
 }
 
 #[tokio::test]
-async fn an_append_that_leaves_a_gap_is_refused() {
+async fn append_with_gap_is_rejected() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     let error = opened.store.append([entry(2, 12)], IOFlushed::noop()).await.expect_err("gap");
@@ -463,28 +463,28 @@ async fn an_append_that_leaves_a_gap_is_refused() {
 }
 
 #[tokio::test]
-async fn a_record_that_does_not_match_its_checksum_is_found() {
+async fn record_checksum_mismatch_is_detected() {
     let dir = filled().await;
     tamper(&dir, |writes| *writes[1][4].1.last_mut().expect("not empty") ^= 1);
     assert_eq!(refused(&dir), "raft log record 4 is damaged");
 }
 
 #[tokio::test]
-async fn a_missing_entry_is_found() {
+async fn missing_entry_is_detected() {
     let dir = filled().await;
     tamper(&dir, |writes| drop(writes[1].pop()));
     assert_eq!(refused(&dir), "raft log has a gap: entry 4 is missing, the next one is 5");
 }
 
 #[tokio::test]
-async fn entries_that_were_synced_and_are_gone_are_found() {
+async fn loss_of_synced_entries_is_detected() {
     let dir = filled().await;
     tamper(&dir, |writes| writes[2].truncate(2));
     assert_eq!(refused(&dir), "raft log lost entries: 2.9 was synced, the log now ends with 2.6");
 }
 
 #[tokio::test]
-async fn an_entry_that_was_exchanged_is_found() {
+async fn replaced_entry_is_detected() {
     let dir = filled().await;
     let other = |term| codec::encode_entry(ENTRY, &Entry { log_id: id(term, 9), ..entry(term, 9) }).expect("encode");
     tamper(&dir, |writes| writes[2][4].1 = other(1));
@@ -497,14 +497,14 @@ async fn an_entry_that_was_exchanged_is_found() {
 }
 
 #[tokio::test]
-async fn a_lost_vote_is_found() {
+async fn lost_vote_is_detected() {
     let dir = filled().await;
     tamper(&dir, |writes| drop(writes.remove(0)));
     assert_eq!(refused(&dir), "raft log has entries but no vote");
 }
 
 #[tokio::test]
-async fn an_older_vote_is_found() {
+async fn vote_rollback_is_detected() {
     let dir = filled().await;
     let mut opened = reopen(&dir).expect("open");
     opened.store.save_vote(&Vote::new(5, 3)).await.expect("vote");
@@ -514,7 +514,7 @@ async fn an_older_vote_is_found() {
 }
 
 #[tokio::test]
-async fn a_wiped_log_beside_its_mark_is_found() {
+async fn wiped_log_with_low_water_mark_is_detected() {
     let dir = filled().await;
     fs::remove_dir_all(dir.path().join(DIR)).expect("wipe");
     let log = dir.path().join(DIR);
@@ -523,7 +523,7 @@ async fn a_wiped_log_beside_its_mark_is_found() {
 }
 
 #[tokio::test]
-async fn a_missing_mark_beside_a_log_is_found() {
+async fn log_without_low_water_mark_is_detected() {
     let dir = filled().await;
     fs::remove_file(dir.path().join(mark::FILE)).expect("remove");
     for _ in 0..2 {
@@ -542,7 +542,7 @@ fn end(dir: &TempDir) -> (PathBuf, u64) {
 }
 
 #[tokio::test]
-async fn an_unfinished_write_is_wiped_out_and_what_follows_is_there() {
+async fn torn_write_is_erased_and_later_appends_survive() {
     let dir = filled().await;
     let (path, before) = end(&dir);
     let mut opened = reopen(&dir).expect("open");
@@ -569,7 +569,7 @@ async fn an_unfinished_write_is_wiped_out_and_what_follows_is_there() {
 }
 
 #[tokio::test]
-async fn a_write_that_had_been_synced_and_is_gone_is_found() {
+async fn loss_of_synced_write_is_detected() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut opened = reopen(&dir).expect("open");
     opened.store.save_vote(&Vote::new_committed(1, 1)).await.expect("vote");
@@ -586,7 +586,7 @@ async fn a_write_that_had_been_synced_and_is_gone_is_found() {
 }
 
 #[tokio::test]
-async fn the_log_of_an_earlier_version_is_not_touched() {
+async fn log_of_earlier_version_is_left_untouched() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let log = dir.path().join(DIR);
     fs::create_dir(&log).expect("create");
@@ -599,7 +599,7 @@ async fn the_log_of_an_earlier_version_is_not_touched() {
 }
 
 #[tokio::test]
-async fn old_entries_are_read_from_disk_and_joined_with_recent_ones() {
+async fn old_entries_are_read_from_disk_and_joined_with_cached_tail() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut opened = reopen(&dir).expect("open");
     opened.store.save_vote(&Vote::new_committed(1, 1)).await.expect("vote");

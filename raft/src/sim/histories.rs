@@ -51,7 +51,7 @@ fn assert_only_stopped(violations: &[String], id: u64, reason: &str) {
 }
 
 #[test]
-fn a_member_that_missed_a_new_founding_is_refused_and_stops() {
+fn member_that_missed_new_bootstrap_is_rejected_and_stops() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -84,7 +84,7 @@ fn a_member_that_missed_a_new_founding_is_refused_and_stops() {
 
 /// As kubeadm founds a store: the flags of the first member name only itself.
 #[test]
-fn a_sole_founder_that_lost_its_disk_stops_and_harms_nobody() {
+fn sole_founder_that_lost_its_disk_stops_without_harming_cluster() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |mut cluster| async move {
@@ -119,7 +119,7 @@ fn a_sole_founder_that_lost_its_disk_stops_and_harms_nobody() {
 }
 
 #[test]
-fn a_forced_member_and_its_old_cluster_leave_each_other_alone() {
+fn forced_member_and_old_cluster_reject_each_other() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -145,7 +145,7 @@ fn a_forced_member_and_its_old_cluster_leave_each_other_alone() {
 }
 
 #[test]
-fn directories_without_a_history_file_keep_working_and_take_an_empty_member() {
+fn directories_without_history_file_keep_working_and_admit_empty_member() {
     log();
     let report = simulate(0, |cluster| async move {
         age(&cluster).await;
@@ -167,7 +167,7 @@ fn directories_without_a_history_file_keep_working_and_take_an_empty_member() {
 
 /// The first leader may die before a majority knows its id. The founders must end up with one id all the same.
 #[test]
-fn founders_agree_on_one_id_whenever_they_crash() {
+fn founders_agree_on_history_id_despite_crashes() {
     log();
     for seed in 0..SEEDS * 5 {
         let report = simulate(seed, |cluster| async move {

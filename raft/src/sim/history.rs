@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_copy_could_have_answered_passes() {
+    fn linearizable_history_passes() {
         check_script("append a 1 @1-2\n read a @3-4\n append b 2 @5-6\n read a,b @7-8", "a,b", &[]);
         check_script("read @1-6\n append a 1 @2-5\n read a @3-4", "a", &[]);
         check_script("append a @1-\n read @2-3\n read a @4-5\n append b @6-", "a", &[]);
@@ -190,13 +190,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_is_found() {
+    fn lost_write_is_detected() {
         let lost = "a was acknowledged and is lost";
         check_script("append a 1 @1-2\n append b 1 @3-4", "b", &[lost]);
     }
 
     #[test]
-    fn stale_and_impossible_reads_are_found() {
+    fn stale_and_impossible_reads_are_detected() {
         check_script(
             "append a 1 @1-2\n append b 2 @3-4\n read a @5-6",
             "a,b",
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_doubled_and_misplaced_writes_are_found() {
+    fn rejected_duplicated_and_misordered_writes_are_detected() {
         check_script("refused a @1-2", "a", &["a was refused and is there"]);
         check_script("append a @1-", "a,a", &["a is in the list twice"]);
         check_script("append a 2 @1-2", "a", &["a is at 1, the reply said 2"]);

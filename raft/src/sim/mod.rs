@@ -105,7 +105,7 @@ fn nothing_acknowledged_is_lost_d() {
 
 /// The case of docs/internals/adr/0005: an old leader that was cut off meets a member that has forgotten the new one.
 #[test]
-fn a_wiped_member_does_not_help_an_old_leader_to_undo_what_a_newer_one_acknowledged() {
+fn wiped_member_does_not_help_stale_leader_undo_acknowledged_writes() {
     log();
     for seed in 0..4 {
         let report = simulate(seed, |cluster| async move {
@@ -134,7 +134,7 @@ fn a_wiped_member_does_not_help_an_old_leader_to_undo_what_a_newer_one_acknowled
 /// A leader that was cut off does not know that it was replaced: what makes it sure of itself is what the others say
 /// when it asks, and none of them speaks for it who may have forgotten a vote.
 #[test]
-fn a_leader_that_was_replaced_is_confirmed_by_nobody() {
+fn deposed_leader_cannot_confirm_leadership() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -165,7 +165,7 @@ fn a_leader_that_was_replaced_is_confirmed_by_nobody() {
 
 /// A killed process takes its connections with it and its port refuses new ones: nobody waits for the election timeout.
 #[test]
-fn a_leader_whose_process_has_ended_is_followed_at_once() {
+fn leader_is_replaced_immediately_after_its_process_exits() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -192,7 +192,7 @@ fn a_leader_whose_process_has_ended_is_followed_at_once() {
 /// A busy machine delays messages, and some break their connection. A leader that speaks leads on, even if its port
 /// refuses new connections.
 #[test]
-fn nobody_stands_for_election_while_the_leader_lives() {
+fn no_follower_campaigns_while_leader_is_alive() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -217,7 +217,7 @@ fn nobody_stands_for_election_while_the_leader_lives() {
 
 /// Its heartbeats go on, but nothing that it leads is acknowledged.
 #[test]
-fn a_leader_whose_disk_hangs_is_followed_by_another() {
+fn leader_with_hung_disk_is_replaced() {
     let hang = |cluster: &Cluster, leader| cluster.member(leader).disk.slow(Some(Duration::from_secs(600)));
     another_leads_after(hang, async |cluster, leader| {
         cluster.restart(leader, Duration::from_secs(1), false).await;
@@ -227,7 +227,7 @@ fn a_leader_whose_disk_hangs_is_followed_by_another() {
 
 /// Its heartbeats arrive, its entries do not: a router loses large packets.
 #[test]
-fn a_leader_whose_entries_do_not_arrive_is_followed_by_another() {
+fn leader_that_cannot_replicate_is_replaced() {
     another_leads_after(|cluster, leader| cluster.net.withhold_entries(leader), async |cluster, _| cluster.net.heal());
 }
 
@@ -258,7 +258,7 @@ fn another_leads_after(harm: fn(&Cluster, u64), heal: impl AsyncFn(&Cluster, u64
 
 /// Requests to a partitioned or paused leader get no response. Requests to the next leader do not wait for them.
 #[test]
-fn requests_to_a_leader_that_is_silent_hold_up_none_to_the_next() {
+fn requests_to_unresponsive_leader_do_not_block_requests_to_next_leader() {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -296,7 +296,7 @@ fn requests_to_a_leader_that_is_silent_hold_up_none_to_the_next() {
 }
 
 #[test]
-fn a_leader_knows_at_whom_somebody_waits_for_what_is_applied() {
+fn leader_knows_which_followers_have_watchers() {
     log();
     let report = simulate(0, |cluster| async move {
         let second = Duration::from_secs(1);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_find_who_asked_in_any_order_and_whole() {
+    fn responses_reach_their_callers_intact_in_any_order() {
         let (open, _asks) = open();
         let ((first, mut one), (second, mut two)) = (open.expect(), open.expect());
         let hand_out = |response| open.expected.lock().hand_out(response);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_kept_in_mind_who_does_not_wait_or_whose_stream_has_ended() {
+    fn pending_requests_are_dropped_on_cancel_or_stream_end() {
         let (open, asks) = open();
         let (id, _) = open.expect();
         drop(Expected { open: &open, id });

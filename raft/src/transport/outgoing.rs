@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_committed_goes_with_the_next_entry_or_soon() {
+    async fn commit_index_is_sent_with_next_entry_or_after_short_delay() {
         let hurry = Arc::default();
         let (input, mut stream) = stream(&hurry);
         let put = |request| input.send(request).expect("it listens");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_watched_is_told_at_once_what_is_committed() {
+    async fn follower_with_watchers_gets_commit_index_immediately() {
         let (sender, receiver) = mpsc::unbounded_channel();
         let input = UnboundedReceiverStream::new(receiver);
         let mut stream = Box::pin(outgoing(input, Arc::default(), || false));
@@ -150,7 +150,7 @@ mod tests {
 
     /// As openraft's: it panics if it is asked once more.
     #[tokio::test(start_paused = true)]
-    async fn an_input_that_has_ended_is_not_asked_again() {
+    async fn ended_input_is_not_polled_again() {
         let one = stream::unfold(Some(request(2, 0, 2)), |next| async move { Some((next?, None)) });
         let mut stream = Box::pin(outgoing(Box::pin(one), Arc::default(), || true));
         assert_eq!(sent(&mut stream).await, Some((0, 2, 0)));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_is_left_out_that_the_next_does_not_say() {
+    async fn commit_update_is_dropped_only_if_next_request_supersedes_it() {
         let (input, mut stream) = stream(&Arc::default());
         let put = |request| input.send(request).expect("it listens");
         put(request(2, 0, 2));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_ends_by_age_and_by_number_and_with_nothing_held() {
+    async fn stream_ends_by_age_or_request_count_and_flushes_held_request() {
         let (input, mut stream) = stream(&Arc::default());
         clock::sleep(limits::STREAM_AGE - Duration::from_micros(500)).await;
         input.send(request(1, 0, 1)).expect("it listens");

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_that_never_answers_keeps_nobody_from_the_others() {
+    async fn unresponsive_address_does_not_block_other_addresses() {
         // As many connections as it takes wait to be accepted; the next ones hear nothing.
         let full = TcpSocket::new_v4().unwrap();
         full.bind("127.0.0.1:0".parse().unwrap()).unwrap();

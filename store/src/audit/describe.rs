@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_reported_by_key_and_length_and_never_by_value() {
+    fn writes_are_logged_with_key_and_length_but_no_value() {
         let put = PutRequest { lease: 0x1f, ..write(b"a") };
         let want = json!({"writes": [{"put": {"key": "a", "value_bytes": 6, "lease": "000000000000001f"}}]});
         check(Operation::Put(encoded(&put)), "Put", want);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn both_branches_of_a_transaction_are_reported_and_long_ones_are_cut() {
+    fn both_txn_branches_are_logged_and_long_ones_truncated() {
         let op = |request| RequestOp { request: Some(request) };
         let nested = TxnRequest { success: vec![op(Request::RequestPut(write(b"n")))], ..TxnRequest::default() };
         let request = TxnRequest {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_are_cut_at_a_character() {
+    fn long_keys_are_truncated_at_char_boundary() {
         let key = format!("k{}", "é".repeat(limits::AUDIT_KEY_BYTES));
         let mut what = Map::new();
         insert_key(&mut what, "key", key.as_bytes());
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn no_password_hash_or_key_is_reported() {
+    fn no_password_hash_or_key_is_logged() {
         let change = |change| Operation::Auth(AuthChange { change: Some(change) });
         let user = AuthUserAddRequest { name: "u".into(), hashed_password: "secret".into(), ..Default::default() };
         check(change(Change::UserAdd(encoded(&user))), "UserAdd", json!({"name": "u"}));

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_who_from_where_what_and_how_it_ended() {
+    fn line_has_user_peer_method_and_outcome() {
         let (log, ask, lines, _) = slow();
         let user = Actor::User(Arc::new(Caller { name: "alice \"a\"".to_owned(), ..Caller::default() }));
         let peer = Some(Peer { connection: 1, address: "127.0.0.1:7".parse().unwrap() });
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_slow_disk_and_what_is_dropped_is_counted_and_reported() {
+    fn slow_disk_blocks_no_request_and_dropped_lines_are_reported() {
         let (log, ask, lines, dropped) = slow();
         let more = 500;
         for _ in 0..limits::AUDIT_LINES + more {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn large_lines_are_bounded_too() {
+    fn queue_is_bounded_by_bytes() {
         let (log, ask, lines, dropped) = slow();
         let mut large = description();
         large.what.insert("key".to_owned(), "k".repeat(limits::AUDIT_BYTES / 4).into());

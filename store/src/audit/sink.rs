@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_move_up_and_the_oldest_goes() {
+    fn rotation_shifts_full_files_and_deletes_oldest() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("audit.log");
         let options = AuditOptions { file: file.clone(), max_bytes: 20, max_files: 3 };
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_alone_begins_again_and_a_lost_one_is_made_again() {
+    fn single_file_restarts_when_full_and_deleted_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("audit.log");
         let mut files = Files::open(&AuditOptions { file: file.clone(), max_bytes: 5, max_files: 1 }).unwrap();

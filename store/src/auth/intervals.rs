@@ -109,7 +109,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn covered_is_exactly_what_lies_in_some_interval(
+        fn range_is_covered_exactly_if_granted_intervals_contain_it(
             granted in proptest::collection::vec(interval(), 0..6),
             requested in interval(),
         ) {
@@ -124,7 +124,7 @@ mod tests {
         }
 
         #[test]
-        fn the_order_of_grants_does_not_matter(granted in proptest::collection::vec(interval(), 0..6)) {
+        fn grant_order_does_not_matter(granted in proptest::collection::vec(interval(), 0..6)) {
             let forwards: IntervalSet = granted.iter().cloned().collect();
             let backwards: IntervalSet = granted.into_iter().rev().collect();
             prop_assert_eq!(forwards, backwards);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_one_and_an_open_end_needs_an_open_end() {
+    fn adjacent_intervals_merge_and_open_range_needs_open_grant() {
         let set: IntervalSet = [
             Interval::Range(key(b"a"), key(b"c")),
             Interval::Key(key(b"c")),

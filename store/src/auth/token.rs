@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_token_lives_by_a_clock_that_does_not_jump() {
+    async fn token_ttl_uses_monotonic_clock() {
         const HOUR: u64 = 3_600_000;
         let unused = Duration::from_secs(60);
         let simple = Simple { unused, used: Mutex::default() };

@@ -89,20 +89,20 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn what_is_written_is_read_back(
+    fn written_buckets_round_trip(
         buckets in prop::collection::btree_map(key(), prop::collection::btree_map(key(), value(), 0..120), 0..6)
     ) {
         prop_assert_eq!(read_bytes(&written(&buckets)).unwrap(), buckets);
     }
 
     #[test]
-    fn any_bytes_are_refused(raw in prop::collection::vec(any::<u8>(), 0..10_000)) {
+    fn arbitrary_bytes_are_rejected(raw in prop::collection::vec(any::<u8>(), 0..10_000)) {
         prop_assert!(read_bytes(&raw).is_err());
     }
 }
 
 #[test]
-fn trees_of_many_levels_are_read_back() {
+fn multi_level_trees_round_trip() {
     // Hardly two of these keys fit into a branch.
     let long = |number: u32| [&number.to_be_bytes()[..], &[7; 1990]].concat();
     let deep: Buckets = [bucket("deep", (0..700).map(|number| (long(number), vec![1])))].into();
@@ -113,14 +113,14 @@ fn trees_of_many_levels_are_read_back() {
 }
 
 #[test]
-fn a_file_without_buckets_is_one() {
+fn file_without_buckets_is_valid() {
     let raw = written(&Buckets::new());
     assert_eq!(raw.len(), 4 * PAGE);
     assert_eq!(read_bytes(&raw).unwrap(), Buckets::new());
 }
 
 #[test]
-fn a_layout_of_millions_of_items_holds_none_of_them() {
+fn layout_of_millions_of_items_does_not_retain_them() {
     let mut builder = Layout::builder();
     builder.bucket(b"key").unwrap();
     (0..5_000_000).for_each(|_| builder.item(17, 300).unwrap());
@@ -131,7 +131,7 @@ fn a_layout_of_millions_of_items_holds_none_of_them() {
 }
 
 #[test]
-fn little_of_a_file_is_empty_whatever_its_items_are() {
+fn file_wastes_little_space_for_any_item_size() {
     for value in
         [0, 20, 300, 700, 1000, 1400, 2030, 2100, 4080, 4096, 5000, 8000, 20_000, 30_000, 33_000, 40_000, 70_000]
     {
@@ -146,7 +146,7 @@ fn little_of_a_file_is_empty_whatever_its_items_are() {
 }
 
 #[test]
-fn what_was_not_laid_out_is_an_error() {
+fn items_that_differ_from_layout_are_an_error() {
     let buckets: Buckets = [bucket("a", numbered(3, 5)), bucket("b", numbered(1, 5))].into();
     let check = |script: &str| {
         let mut emitter = layout(&buckets).write(Vec::new());
@@ -176,7 +176,7 @@ fn what_was_not_laid_out_is_an_error() {
 }
 
 #[test]
-fn layouts_refuse_what_bbolt_does_not_take() {
+fn layout_rejects_input_invalid_in_bbolt() {
     let mut builder = Layout::builder();
     assert!(builder.item(1, 1).is_err());
     assert!(builder.bucket(b"").is_err());
@@ -188,7 +188,7 @@ fn layouts_refuse_what_bbolt_does_not_take() {
 }
 
 #[test]
-fn sums_are_those_of_the_algorithm() {
+fn fnv_matches_test_vectors() {
     assert_eq!(fnv(b""), 0xcbf2_9ce4_8422_2325);
     assert_eq!(fnv(b"a"), 0xaf63_dc4c_8601_ec8c);
     assert_eq!(fnv(b"foobar"), 0x8594_4171_f739_67e8);
@@ -212,7 +212,7 @@ fn by_hand(page_size: usize, transactions: [u64; 2]) -> Vec<u8> {
 }
 
 #[test]
-fn other_page_sizes_and_buckets_within_the_tree_are_read() {
+fn other_page_sizes_and_inline_buckets_are_read() {
     let want: Buckets = [bucket("b", [(b"k".to_vec(), b"v".to_vec())])].into();
     for bits in 10..=16 {
         assert_eq!(read_bytes(&by_hand(1 << bits, [0, 1])).unwrap(), want);
@@ -226,7 +226,7 @@ fn other_page_sizes_and_buckets_within_the_tree_are_read() {
 }
 
 #[test]
-fn the_later_meta_that_is_whole_holds() {
+fn newest_valid_meta_page_wins() {
     let root_of = |raw: &[u8]| {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().write_all_at(raw, 0).unwrap();
@@ -247,7 +247,7 @@ fn the_later_meta_that_is_whole_holds() {
 }
 
 #[test]
-fn checksums_behind_the_pages_are_looked_at() {
+fn trailing_sha256_is_verified() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("db");
     let buckets: Buckets = [bucket("a", numbered(1000, 100))].into();
@@ -280,7 +280,7 @@ fn ends(raw: &[u8], kind: u8) -> (usize, usize) {
 }
 
 #[test]
-fn damage_is_reported_with_its_page() {
+fn corruption_is_reported_with_its_page() {
     let (raw, _) = victim();
     let (first_leaf, _) = ends(&raw, 2);
     let (first_branch, last_branch) = ends(&raw, 1);
@@ -309,7 +309,7 @@ fn damage_is_reported_with_its_page() {
 }
 
 #[test]
-fn a_page_larger_than_any_is_not_read() {
+fn oversized_page_is_not_read() {
     let pages = 100_000u64;
     let file = tempfile::NamedTempFile::new().unwrap();
     let meta = Meta { page_size: PAGE, root: 3, freelist: 2, pages, transaction: 1 };
@@ -321,7 +321,7 @@ fn a_page_larger_than_any_is_not_read() {
 }
 
 #[test]
-fn truncated_files_are_refused() {
+fn truncated_files_are_rejected() {
     let (raw, _) = victim();
     for length in (0..raw.len()).step_by(997).chain([raw.len() - 1]) {
         let error = read_bytes(&raw[..length]).unwrap_err();
@@ -330,7 +330,7 @@ fn truncated_files_are_refused() {
 }
 
 #[test]
-fn flipped_bits_are_refused_or_change_nothing_but_a_value_or_a_key() {
+fn bit_flips_are_rejected_or_change_only_a_key_or_value() {
     let (_, mut buckets) = victim();
     buckets.extend([bucket("leaves of many pages", numbered(100, 1000))]);
     let raw = written(&buckets);
@@ -368,7 +368,7 @@ fn flipped_bits_are_refused_or_change_nothing_but_a_value_or_a_key() {
 }
 
 #[test]
-fn a_reader_stops_after_an_error() {
+fn reader_stops_after_error() {
     let (mut raw, _) = victim();
     let (first_leaf, _) = ends(&raw, 2);
     raw[(first_leaf + 1) * PAGE] ^= 1;

@@ -151,7 +151,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
     #[test]
-    fn a_read_finds_what_its_view_has(steps in prop::collection::vec(step(), 1..120)) {
+    fn cached_read_matches_its_view(steps in prop::collection::vec(step(), 1..120)) {
         let mut world = World::new(SMALL);
         for step in steps {
             match step {
@@ -190,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_listed_once_is_not_read_again_also_when_it_changed() {
+fn listed_range_is_served_from_cache_even_after_writes() {
     let mut world = World::new(Sizes { bytes: 1 << 20, ..SMALL });
     world.change(&(0..40).map(|number| (number, true)).collect::<Vec<_>>(), false);
     let all = Interval::From(Bytes::new());
@@ -205,7 +205,7 @@ fn what_was_listed_once_is_not_read_again_also_when_it_changed() {
 }
 
 #[test]
-fn what_is_written_and_not_read_is_dropped() {
+fn range_that_is_written_but_not_read_is_evicted() {
     let mut world = World::new(Sizes { bytes: 1 << 20, ..SMALL });
     world.change(&(0..40).map(|number| (number, true)).collect::<Vec<_>>(), false);
     world.begin();

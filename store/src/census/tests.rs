@@ -68,7 +68,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[test]
-fn reported_changes_keep_no_log_entry_in_memory() {
+fn reported_changes_do_not_pin_log_entries_in_memory() {
     let entry = Bytes::from(vec![b'k'; 1000]);
     let history = History::default();
     let (changes, _) = change(&history, 2, [(entry.slice(10..12), true)]);
@@ -82,7 +82,7 @@ fn reported_changes_keep_no_log_entry_in_memory() {
 
 proptest! {
     #[test]
-    fn it_says_what_a_scan_would_find_or_nothing(steps in prop::collection::vec(step(), 1..80)) {
+    fn count_matches_scan_or_is_unknown(steps in prop::collection::vec(step(), 1..80)) {
         let mut world = World::new();
         for step in steps {
             match step {
@@ -106,7 +106,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_counted_once_is_not_read_again() {
+fn counted_range_is_not_scanned_again() {
     let mut world = World::new();
     (0..30).for_each(|number| world.change(&[(number, true)]));
     let all = Interval::From(Bytes::new());
@@ -126,7 +126,7 @@ fn what_was_counted_once_is_not_read_again() {
 }
 
 #[test]
-fn a_read_that_is_broken_off_leaves_what_it_has_counted() {
+fn interrupted_read_keeps_partial_count() {
     let mut world = World::new();
     (0..30).for_each(|number| world.change(&[(number, true)]));
     let all = Interval::From(Bytes::new());
@@ -137,7 +137,7 @@ fn a_read_that_is_broken_off_leaves_what_it_has_counted() {
 }
 
 #[test]
-fn of_what_was_never_counted_only_what_is_asked_for_is_read() {
+fn uncounted_range_is_scanned_only_as_far_as_requested() {
     let mut world = World::new();
     (0..30).for_each(|number| world.change(&[(number, true)]));
     assert_eq!(world.count(&Interval::Range(key(10), key(14)), world.revision), Some(4));
@@ -148,7 +148,7 @@ fn of_what_was_never_counted_only_what_is_asked_for_is_read() {
 }
 
 #[test]
-fn intervals_that_each_begin_a_little_earlier_do_not_fill_the_table() {
+fn intervals_with_decreasing_starts_do_not_fill_table() {
     let mut world = World::new();
     (0..30).for_each(|number| world.change(&[(number, true)]));
     for number in (0..30).rev() {
@@ -158,7 +158,7 @@ fn intervals_that_each_begin_a_little_earlier_do_not_fill_the_table() {
 }
 
 #[test]
-fn many_who_count_at_the_same_time_are_all_right() {
+fn concurrent_counts_are_all_correct() {
     let mut world = World::new();
     world.change(&(0..=255).map(|number| (number, true)).collect::<Vec<_>>());
     world.change(&(0..=255).step_by(3).map(|number| (number, false)).collect::<Vec<_>>());
@@ -176,7 +176,7 @@ fn many_who_count_at_the_same_time_are_all_right() {
 }
 
 #[test]
-fn too_many_buckets_become_fewer_and_larger() {
+fn buckets_are_merged_when_too_many() {
     let mut world = World::new();
     world.change(&(0..=255).map(|number| (number, true)).collect::<Vec<_>>());
     let all = Interval::From(Bytes::new());

@@ -498,7 +498,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_does_not_load_the_whole_index_of_a_table() {
+    fn read_does_not_load_whole_table_index() {
         let dir = tempfile::tempdir().expect("directory");
         let options = EngineOptions { block_cache_bytes: 1 << 20, ..EngineOptions::default() };
         let engine = Engine::open(dir.path(), options).expect("open");

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_named_hosts_are_answered_for() {
+    fn only_allowed_hosts_are_served() {
         check(&[], Some("evil.example"), true);
         check(&["*"], Some("evil.example:2379"), true);
         check(&["store.example", "127.0.0.1"], Some("store.example:2379"), true);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_served_if_they_are_listed_or_this_members_own() {
+    fn cors_allows_listed_origins_and_own_origin() {
         check_page("127.0.0.1:2379", "https://ui.example", true);
         check_page("127.0.0.1:2379", "http://ui.example", false);
         check_page("127.0.0.1:2379", "https://ui.example.evil.example", false);

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_stand_one_after_the_other_with_their_lengths() {
+    fn messages_are_concatenated_with_length_prefixes() {
         let mut messages = Messages::default();
         assert!(messages.is_empty());
         let header = ResponseHeader { cluster_id: 300, ..ResponseHeader::default() };
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_follows_what_was_said_before_it() {
+    async fn grpc_status_trailer_follows_messages() {
         let (data, trailers) = sent(vec![Ok(Bytes::from_static(b"a")), Ok(Bytes::from_static(b"b"))]).await;
         assert_eq!((data.len(), trailers["grpc-status"].as_bytes()), (2, &b"0"[..]));
         let (data, trailers) = sent(vec![Ok(Bytes::from_static(b"a")), Err(Status::unavailable("no leader"))]).await;

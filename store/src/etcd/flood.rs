@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn as_many_pings_as_answers_are_taken_however_they_are_cut_up() {
+    async fn one_ping_per_response_is_allowed_in_any_fragmentation() {
         let mut flood = Flood::new();
         let (ping, response) = (frame(PING, 0, 8), frame(DATA, 0, 70_000));
         for size in (1..40).cycle().take(5 * limits::CONTROL_FRAMES as usize) {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_only_shows_it_is_alive_lives_on() {
+    async fn idle_connection_with_keepalive_pings_stays_open() {
         let mut flood = Flood::new();
         for _ in 0..10 * limits::CONTROL_FRAMES {
             clock::sleep(std::time::Duration::from_secs(5)).await;
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_sends_nothing_but_pings_and_settings_is_cut_off() {
+    async fn flood_of_pings_and_settings_closes_connection() {
         for kind in [PING, SETTINGS] {
             let mut flood = Flood::new();
             let many = frame(kind, 0, 0).repeat(limits::CONTROL_FRAMES as usize);

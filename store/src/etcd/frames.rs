@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_however_they_are_cut() {
+    fn messages_are_counted_in_any_fragmentation() {
         let messages =
             b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\x01\x04".iter().copied().chain([7; 0x104]).chain(*b"\0\0\0\0\0");
         let messages: Vec<u8> = messages.collect();

@@ -186,7 +186,7 @@ mod tests {
 
     /// Fails for each method that is added to the protocol, until somebody decides here who may call it.
     #[test]
-    fn every_method_of_the_protocol_has_the_rule_it_should_have() {
+    fn every_grpc_method_has_expected_rule() {
         let pool = prost_reflect::DescriptorPool::decode(pintle_proto::ETCD_DESCRIPTORS).unwrap();
         let mut by_rule = [Vec::new(), Vec::new(), Vec::new()];
         for service in pool.services() {

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stream_ends_with_its_last_answer_or_when_the_leader_is_lost() {
+    async fn stream_ends_after_last_response_or_on_leader_loss() {
         let responses = || stream::iter([Ok(1), Ok(2)]);
         let all: Vec<_> = until_lost(responses(), future::pending().boxed()).map(Result::ok).collect().await;
         assert_eq!(all, [Some(1), Some(2)]);

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_is_read_in_turns_until_nobody_says_when_they_begin() {
+    async fn connection_is_read_in_turns_until_pacing_ends() {
         let (mut opening, mut client, pace) = opening();
         client.write_all(&vec![b'x'; 10 * limits::READ_IN_A_TURN]).await.unwrap();
         assert_eq!(read_now(&mut opening).await, limits::READ_IN_A_TURN);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_sends_what_nobody_can_read_is_read_slowly_until_it_sends_something_else() {
+    async fn connection_is_throttled_while_it_sends_malformed_requests() {
         let (mut opening, mut client, pace) = opening();
         (0..=limits::UNREADABLE).for_each(|_| pace.record_request(false));
         client.write_all(&[b'x'; 3000]).await.unwrap();
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_http_2_is_looked_at_for_floods() {
+    async fn flood_detection_applies_only_to_http2() {
         let ping = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
         let flood = ping.repeat(2 * limits::CONTROL_FRAMES as usize);
         for (first, taken) in [(PREFACE, false), (&b"POST / HTTP/1.1\r\n"[..], true), (b"PRI * HTTP/1.1\r\n", true)] {

@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_refusal_of_a_large_message_is_reworded() {
+    fn only_message_too_large_error_is_reworded() {
         let want = Some("grpc:%20received%20message%20larger%20than%20max%20(3%20vs.%202)");
         check(
             "Error,%20decoded%20message%20length%20too%20large:%20found%203%20bytes,%20the%20limit%20is:%202%20bytes",
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_refusal_of_a_deep_message_is() {
+    fn only_recursion_limit_error_is_reworded() {
         assert!(too_deep("failed%20to%20decode%20Protobuf%20message:%20a.b:%20recursion%20limit%20reached").is_some());
         assert!(too_deep("failed to decode Protobuf message: recursion limit reached").is_some());
         assert!(too_deep("failed to decode Protobuf message: a.b: invalid varint").is_none());

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_finds_no_room_waits_without_an_answer_and_is_refused_in_the_end() {
+    async fn request_waits_for_memory_budget_without_holding_response_then_times_out() {
         let (all, made) = (MemoryBudget::new(10 << 20), AtomicU32::new(0));
         let (first, second) = (client(), client());
         let held = response(&all, &first, 9 << 20, &made).await.unwrap();
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_is_cut_off_at_once_if_others_wait_and_else_in_time() {
+    async fn stalled_client_is_disconnected_under_memory_pressure_or_after_timeout() {
         let (all, made) = (MemoryBudget::new(10 << 20), AtomicU32::new(0));
         let (idle, other) = (client(), client());
         let held = response(&all, &idle, 9 << 20, &made).await.unwrap();

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn requests_of_a_connection_go_on_beside_each_other_and_end_with_it() {
+    async fn requests_run_concurrently_and_end_with_their_connection() {
         let (streams, (end, ended)) = (Streams::default(), oneshot::channel::<()>());
         let (response, replied) = oneshot::channel();
         let (gone, held) = oneshot::channel::<()>();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_that_are_ready_at_once_let_others_run_in_between() {
+    async fn many_ready_requests_yield_to_other_tasks() {
         let streams = Streams::default();
         let (completed, all) = (Arc::new(Mutex::new(0)), 10_000);
         let requests = Arc::new(tokio::sync::Semaphore::new(all));

@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_fuzzer_begins_with_is_read_and_what_it_found_is_mended() {
+    fn fuzz_seeds_parse_and_regressions_stay_fixed() {
         for (name, target, seeds) in TARGETS {
             seeds().iter().for_each(|seed| target(seed));
             let found = std::fs::read_dir(format!("{}/../tools/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")));
@@ -260,7 +260,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn changed_bytes_never_panic(
+        fn mutated_bytes_never_panic(
             which in any::<prop::sample::Index>(),
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
             cut in any::<prop::sample::Index>(),

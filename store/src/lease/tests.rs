@@ -38,7 +38,7 @@ fn open_window(ttl: i64, members: &[&LeaseTimes]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_is_due_after_its_time_and_again_after_the_retry_time() {
+async fn lease_is_due_after_ttl_and_again_after_retry_interval() {
     let times = granted(&[10, 20]);
     assert_eq!(times.take_due(), vec![]);
     pass(10, &[&times]).await;
@@ -55,7 +55,7 @@ async fn a_lease_is_due_after_its_time_and_again_after_the_retry_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_of_the_leader_costs_no_lease_and_prolongs_none_beyond_the_grace() {
+async fn leader_change_expires_no_lease_and_extends_none_beyond_grace() {
     let times = granted(&[600, 20, 2]);
     pass(19, &[&times]).await;
     assert_eq!(times.take_due(), vec![LeaseExpire { id: 3, stamp: 3 }], "the one before has proposed its end");
@@ -69,7 +69,7 @@ async fn a_change_of_the_leader_costs_no_lease_and_prolongs_none_beyond_the_grac
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_without_a_leader_or_in_a_pause_does_not_count() {
+async fn leaderless_or_paused_time_does_not_count_against_ttl() {
     let times = granted(&[30]);
     pass(5, &[&times]).await;
     times.leader_lost();
@@ -81,7 +81,7 @@ async fn time_without_a_leader_or_in_a_pause_does_not_count() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_an_open_window_of_the_same_term_spares_the_log() {
+async fn renewal_skips_log_only_in_open_window_of_same_term() {
     let leader = granted(&[10]);
     assert_eq!([leader.renew(1, 1), leader.renew(2, 1)], [Renewal::MustBeLogged, Renewal::NotFound]);
     open_window(10, &[&leader]);
@@ -94,7 +94,7 @@ async fn only_an_open_window_of_the_same_term_spares_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_does_not_expire_while_its_renewal_waits_for_the_log() {
+async fn lease_does_not_expire_while_renewal_is_being_logged() {
     let leader = granted(&[10]);
     pass(9, &[&leader]).await;
     assert_eq!(leader.renew(1, 1), Renewal::MustBeLogged);
@@ -105,7 +105,7 @@ async fn a_lease_does_not_expire_while_its_renewal_waits_for_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposed_expiry_closes_the_window_until_a_renewal_is_logged() {
+async fn proposed_expiry_closes_window_until_renewal_is_logged() {
     let leader = granted(&[10]);
     open_window(10, &[&leader]);
     pass(10, &[&leader]).await;
@@ -119,7 +119,7 @@ async fn a_proposed_expiry_closes_the_window_until_a_renewal_is_logged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_covers_unlogged_renewals_and_a_dead_holders_lease_still_ends() {
+async fn new_leader_covers_unlogged_renewals_and_abandoned_lease_still_expires() {
     let (old, new) = (granted(&[20]), granted(&[20]));
     open_window(20, &[&old, &new]);
     for _ in 0..5 {

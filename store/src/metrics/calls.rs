@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_cannot_make_up_labels_without_end() {
+    fn clients_cannot_inflate_label_cardinality() {
         let registry = Registry::new();
         let calls = Calls::new(&registry).unwrap();
         let put = Call::of("/etcdserverpb.KV/Put").unwrap();

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_are_reported_each_second_and_the_others_counted() {
+    fn slow_log_is_rate_limited_and_counts_suppressed_lines() {
         let slow = Slow::new(Duration::from_millis(10));
         let mut logged = Vec::new();
         assert!(!slow.observe(Duration::from_millis(10), |_, _| panic!("it was not slow")));

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_stays_within_its_budget_and_keeps_what_is_used() {
+    fn index_stays_within_budget_and_keeps_hot_keys() {
         let mut index = HeadIndex::new(20 * 200);
         let version = |modified| Version { modified, sub: 0, live: None };
         for n in 0..100i64 {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_nobody_uses_are_dropped_in_time() {
+    fn unused_versions_are_eventually_evicted() {
         let heads = Heads::new(64 * 1000);
         let version = Version { modified: 1, sub: 0, live: None };
         ["used", "unused"].iter().for_each(|key| heads.set(key.as_bytes(), &version));
@@ -209,7 +209,7 @@ mod tests {
 
     /// One writer acts like the apply thread on a map instead of a database; readers add what they missed.
     #[test]
-    fn readers_never_take_in_what_is_older_than_what_was_set() {
+    fn readers_never_cache_version_older_than_last_write() {
         let (heads, database) = (Heads::new(64 * 2 * 1000), Mutex::new(HashMap::new()));
         let published = AtomicI64::new(0);
         let version = |modified| Version { modified, sub: 0, live: None };
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_again_and_again_is_counted_once() {
+    fn rewritten_key_is_counted_once() {
         let mut index = HeadIndex::new(4 * 400);
         let live =
             |value: &'static [u8]| Some(Live { created: 1, version: 1, lease: 0, value: Bytes::from_static(value) });

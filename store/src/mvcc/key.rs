@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_keys_keep_the_order_of_keys_and_put_newer_versions_first() {
+    fn encoded_keys_preserve_key_order_with_newest_version_first() {
         let keys: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"\0\xff", b"a", b"a\0b", b"ab"];
         let mut sorted: Vec<Vec<u8>> =
             keys.iter().flat_map(|key| [9, 7, i64::MAX, 0].map(|rev| version(key, rev))).collect();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_keys_are_refused() {
+    fn corrupt_keys_are_rejected() {
         let mut key = Vec::new();
         for raw in [&b""[..], b"1234567", b"a\0\x02........", b"a\0b\0\x01........"] {
             assert_eq!(parse_version(raw, &mut key), None, "{raw:?}");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_follow_the_convention() {
+    fn intervals_follow_etcd_range_end_convention() {
         let of =
             |key: &'static [u8], end: &'static [u8]| Interval::new(&Bytes::from_static(key), &Bytes::from_static(end));
         assert!(of(b"a", b"").contains(b"a") && !of(b"a", b"").contains(b"ab"));

@@ -58,7 +58,7 @@ mod tests {
     use crate::tests::local::Local;
 
     #[test]
-    fn a_lookup_does_not_depend_on_the_one_before() {
+    fn lookup_is_independent_of_previous_lookup() {
         let local = Local::open();
         let keys: [&[u8]; 6] = [b"a", b"a\0", b"aa", b"b", b"c", b"never written"];
         let mut written = Vec::new();

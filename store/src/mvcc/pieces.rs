@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_the_encoded_answer_and_none_is_larger_than_it_must_be() {
+    fn pieces_concatenate_to_encoded_response_and_respect_size_limit() {
         check(&[], 1);
         check(&[1, 2, 3], 1);
         check(&[limits::PIECE_BYTES * 3], 2);

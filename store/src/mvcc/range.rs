@@ -173,7 +173,7 @@ mod tests {
     use crate::tests::history::History;
 
     #[test]
-    fn one_key_by_its_version_is_answered_as_by_a_scan() {
+    fn single_key_fast_path_matches_scan() {
         let live = Live { created: 3, version: 2, lease: 7, value: Bytes::from_static(b"value") };
         let held = Version { modified: 5, sub: 0, live: Some(live) };
         let deleted = Version { live: None, ..held.clone() };

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_come_back_as_written_and_damage_is_an_error() {
+    fn versions_round_trip_and_corruption_is_an_error() {
         let live = Live { created: 3, version: 2, lease: -7, value: Bytes::from_static(b"\0v") };
         for live in [Some(live), None] {
             let version = Version { modified: 9, sub: 300, live };
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_knows_how_large_its_row_in_a_snapshot_is() {
+    fn change_records_size_of_its_snapshot_row() {
         for (key, value, lease, modified) in
             [(&b"k"[..], &b""[..], 0, 2), (b"key", &[7; 200], -1, 1 << 40), (&[0; 130], b"v", 9, 300)]
         {

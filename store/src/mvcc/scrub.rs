@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_changes_are_found_by_walking_through_everything_and_few_are_not() {
+    fn full_scan_is_chosen_only_for_many_changes() {
         let by_versions =
             |from, target, rows| matches!(Strategy::cheaper(from, target, 0, rows), Strategy::Versions { .. });
         assert!(by_versions(0, 10_000_000, 10_100_000));

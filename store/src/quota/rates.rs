@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_are_let_in_at_the_rate_and_a_second_is_saved_up() {
+    async fn requests_are_admitted_at_rate_with_one_second_burst() {
         let (rates, quota) = (Rates::default(), quota(Some(10), None));
         assert_eq!(admitted(&rates, &quota, 50), 10);
         clock::sleep(Duration::from_millis(300)).await;
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_took_more_bytes_than_there_were_waits_until_they_are_paid() {
+    async fn byte_overdraft_blocks_user_until_repaid() {
         let (rates, quota) = (Rates::default(), quota(None, Some(1000)));
         rates.admit(&quota).expect("there is something").take(3500);
         clock::sleep(Duration::from_millis(2400)).await;
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn another_quota_counts_at_once_and_none_lets_nothing_in() {
+    async fn changed_quota_applies_immediately_and_zero_admits_nothing() {
         let rates = Rates::default();
         assert_eq!(admitted(&rates, &quota(Some(1), None), 5), 1);
         assert_eq!(admitted(&rates, &quota(Some(3), None), 5), 3);

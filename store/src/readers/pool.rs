@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_run_below_others() {
+    fn jobs_run_at_lower_priority() {
         let pool = Pool::start(2).unwrap();
         let (tell, receiver) = channel();
         pool.run(move || {

@@ -75,7 +75,7 @@ impl Holding {
 }
 
 #[test]
-fn a_thread_that_waits_for_its_core_rests_if_others_are_served() {
+fn reader_sleeps_under_cpu_contention_if_other_requests_are_served() {
     let had = |ran, waited| CoreTime { ran: Duration::from_millis(ran), waited: Duration::from_millis(waited) };
     let rests = |had, others| rest_after(had, others).0.as_millis();
     assert_eq!((rests(had(2, 2), true), rests(had(2, 2), false), rests(had(2, 1), true)), (8, 0, 0));
@@ -104,7 +104,7 @@ async fn until_idle(readers: &Readers) {
 }
 
 #[tokio::test]
-async fn a_short_read_is_done_between_two_slices_of_a_list() {
+async fn short_read_runs_between_slices_of_list() {
     let readers = Readers::with_turns(1).expect("threads");
     let (list, waiter_guard) = (Endless::start(&readers, 1).await, Arc::new(()));
     for flow in [2, 1, 3] {
@@ -119,7 +119,7 @@ async fn a_short_read_is_done_between_two_slices_of_a_list() {
 }
 
 #[tokio::test]
-async fn lists_of_one_flow_take_half_of_the_places() {
+async fn one_flow_gets_at_most_half_of_large_read_permits() {
     let readers = Readers::with_turns(2).expect("threads");
     let (mut lists, waiter_guard) = (Vec::new(), Arc::new(()));
     for _ in 0..limits::RANGE_READERS_OF_FLOW {
@@ -142,7 +142,7 @@ async fn lists_of_one_flow_take_half_of_the_places() {
 }
 
 #[tokio::test]
-async fn who_goes_away_takes_nothing_along() {
+async fn cancelled_reads_leak_no_turns_or_permits() {
     let readers = Readers::with_turns(1).expect("threads");
     let (holding, waiter_guard) = (Holding::start(&readers).await, Arc::new(()));
     for _ in 0..1000 {
@@ -168,7 +168,7 @@ async fn who_goes_away_takes_nothing_along() {
 }
 
 #[tokio::test]
-async fn a_flow_that_waits_too_much_is_refused_and_another_is_not() {
+async fn flow_with_full_queue_is_rejected_and_other_flows_are_not() {
     let readers = Readers::with_turns(1).expect("threads");
     let (holding, waiter_guard) = (Holding::start(&readers).await, Arc::new(()));
     let mut waiting = Vec::new();
@@ -187,7 +187,7 @@ async fn a_flow_that_waits_too_much_is_refused_and_another_is_not() {
 }
 
 #[tokio::test]
-async fn many_reads_hand_their_turns_on_and_none_is_lost() {
+async fn concurrent_reads_lose_no_turns() {
     for turns in [1, 2, 3] {
         let readers = Readers::with_turns(turns).expect("threads");
         let mut tasks = tokio::task::JoinSet::new();

@@ -456,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_restores_into_one_directory_the_second_is_told_and_what_a_crash_left_is_removed() {
+    fn second_restore_into_same_directory_fails_and_crash_leftovers_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("data");
         let first = Draft::make(&target).unwrap();

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_back_and_nothing_else_is_one() {
+    fn change_keys_round_trip_and_malformed_ones_are_rejected() {
         for (main, sub, deleted) in [(1, 0, false), (i64::MAX, 7, true), (258, 128, false)] {
             let position = ChangeKey { main, sub, deleted };
             assert_eq!(position.encode().len(), ChangeKey::len(deleted));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_leases_users_roles_and_alarms_are_read_back() {
+    fn lease_user_role_and_alarm_rows_round_trip() {
         let (_, value) = lease_row(-5, LeaseRecord { ttl_seconds: 60, stamp: 3 });
         assert_eq!(parse_lease(&value).unwrap(), (-5, 60));
         assert!(parse_lease(&lease_row(4, LeaseRecord { ttl_seconds: 0, stamp: 0 }).1).is_err());

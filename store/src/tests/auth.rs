@@ -253,7 +253,7 @@ fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
 }
 
 #[tokio::test]
-async fn every_call_is_evaluated_by_who_makes_it() {
+async fn every_rpc_is_authorized_for_its_caller() {
     let (_local, address) = guarded().await;
     let (root, u) = (login(address, "root", "r").await, login(address, "u", "p").await);
     for (at, (who, token)) in [("nobody", ""), ("forger", "abcdefghijklmnop.9"), ("u", u.as_str())].iter().enumerate() {
@@ -271,7 +271,7 @@ async fn every_call_is_evaluated_by_who_makes_it() {
 }
 
 #[tokio::test]
-async fn a_limited_user_pays_for_what_is_encoded_where_it_is_read() {
+async fn range_response_bytes_count_against_user_quota() {
     let (local, address) = guarded().await;
     let (root, u) = (login(address, "root", "r").await, login(address, "u", "p").await);
     let large = json!({"key": b64("a"), "value": b64(&"x".repeat(30_000))});
@@ -284,7 +284,7 @@ async fn a_limited_user_pays_for_what_is_encoded_where_it_is_read() {
 }
 
 #[tokio::test]
-async fn what_a_request_could_touch_counts_not_only_what_it_names() {
+async fn authorization_covers_keys_a_request_could_touch_indirectly() {
     let (_local, address) = guarded().await;
     let (root, u) = (login(address, "root", "r").await, login(address, "u", "p").await);
     let key = |key: &str, more: Value| {
@@ -321,7 +321,7 @@ async fn what_a_request_could_touch_counts_not_only_what_it_names() {
 }
 
 #[tokio::test]
-async fn logins_end_with_the_password_the_user_and_their_time() {
+async fn token_is_invalidated_by_password_change_user_deletion_and_ttl() {
     let options = StoreOptions { tokens: TokenOptions::Simple { unused: Duration::from_millis(1500) }, ..options() };
     let (local, address, _) = served_with(options).await;
     let store = &local.store;
@@ -359,7 +359,7 @@ async fn logins_end_with_the_password_the_user_and_their_time() {
 }
 
 #[tokio::test]
-async fn a_command_is_evaluated_when_it_is_applied_whatever_its_member_believed() {
+async fn command_is_authorized_again_at_apply_time() {
     let (local, address) = guarded().await;
     let root = login(address, "root", "r").await;
     let caller = |name: &str, auth_revision, credential_revision| {
@@ -379,7 +379,7 @@ async fn a_command_is_evaluated_when_it_is_applied_whatever_its_member_believed(
 }
 
 #[tokio::test]
-async fn users_and_roles_survive_a_restart_and_a_snapshot() {
+async fn users_and_roles_survive_restart_and_snapshot() {
     let (local, address) = guarded().await;
     let root = login(address, "root", "r").await;
     let before = (local.store.auth().users(), local.store.auth().roles(), local.store.auth().revision);
@@ -399,7 +399,7 @@ async fn users_and_roles_survive_a_restart_and_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_watch_needs_the_right_to_read_what_it_watches() {
+async fn watch_needs_read_permission_on_its_range() {
     let (local, address) = guarded().await;
     let u = login(address, "u", "p").await;
     let channel = tonic::transport::Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
@@ -432,7 +432,7 @@ async fn a_watch_needs_the_right_to_read_what_it_watches() {
 
 /// Signed tokens carry the auth revision. Once users or roles change, their owners have to log in again.
 #[tokio::test]
-async fn signed_tokens_are_made_and_checked_with_the_operators_keys() {
+async fn jwt_is_signed_and_verified_with_configured_keys() {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "a secret of some length").unwrap();
@@ -467,7 +467,7 @@ async fn signed_tokens_are_made_and_checked_with_the_operators_keys() {
 }
 
 #[tokio::test]
-async fn a_lease_is_renewed_only_by_who_may_write_what_would_go_with_it() {
+async fn lease_renewal_needs_write_permission_on_attached_keys() {
     let (local, address) = guarded().await;
     let root = login(address, "root", "r").await;
     let rows: &[Row] = &[

@@ -63,7 +63,7 @@ fn op(op: Op) -> RequestOp {
 }
 
 #[tokio::test]
-async fn a_member_that_does_not_know_yet_whether_it_votes_asks_to_retry() {
+async fn member_with_unknown_learner_status_returns_retryable_error() {
     let (local, channel) = served().await;
     let mut kv = KvClient::new(channel);
     local.log.learner[0].store(true, Ordering::SeqCst);
@@ -76,7 +76,7 @@ async fn a_member_that_does_not_know_yet_whether_it_votes_asks_to_retry() {
 }
 
 #[tokio::test]
-async fn requests_are_answered_with_headers_and_refused_with_the_known_texts() {
+async fn responses_have_headers_and_errors_have_etcd_messages() {
     let (local, channel) = served().await;
     let mut kv = KvClient::new(channel.clone());
     let header = kv.put(put("a", "1")).await.unwrap().into_inner().header.unwrap();
@@ -127,7 +127,7 @@ async fn requests_are_answered_with_headers_and_refused_with_the_known_texts() {
 }
 
 #[tokio::test]
-async fn the_door_counts_operations_and_finds_duplicates_on_every_branch() {
+async fn txn_validation_counts_operations_and_finds_duplicate_keys_in_every_branch() {
     let local = Local::open().attached();
     let delete = |key: &str, end: &str| {
         op(Op::RequestDeleteRange(DeleteRangeRequest {
@@ -163,7 +163,7 @@ async fn the_door_counts_operations_and_finds_duplicates_on_every_branch() {
 }
 
 #[tokio::test]
-async fn a_range_stream_merges_into_the_unary_answer() {
+async fn range_stream_merges_into_unary_response() {
     let (local, channel) = served().await;
     for n in 0..130 {
         local.store.put(put(&format!("k{n:03}"), &(999 - n).to_string())).await.unwrap();
@@ -199,7 +199,7 @@ async fn a_range_stream_merges_into_the_unary_answer() {
 
 /// More concurrent lists than there are permits: all responses are complete, also those of reads that had to restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_ranges_are_answered_like_small_ones_however_many_there_are() {
+async fn concurrent_large_ranges_return_complete_responses() {
     let (local, address, channel) = served_with(StoreOptions::default()).await;
     for part in 0..40 {
         let put = |number| Operation::Put(put(&format!("k/{number:05}"), &"v".repeat(500)).encode_to_vec().into());
@@ -265,7 +265,7 @@ async fn health_and_version_are_served_on_the_same_port() {
 }
 
 #[tokio::test]
-async fn there_is_no_version_to_downgrade_to() {
+async fn downgrade_has_no_valid_target_version() {
     use pintle_proto::etcdserverpb::DowngradeRequest;
     use pintle_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
     let (_local, channel) = served().await;
@@ -283,7 +283,7 @@ async fn there_is_no_version_to_downgrade_to() {
 }
 
 #[tokio::test]
-async fn what_is_measured_is_reported_under_the_names_of_etcd() {
+async fn metrics_use_etcd_names() {
     let (local, address, channel) = served_at().await;
     let mut kv = KvClient::new(channel.clone());
     kv.put(put("a", "12")).await.unwrap();
@@ -343,7 +343,7 @@ async fn response(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
 }
 
 #[tokio::test]
-async fn one_stream_carries_many_watches() {
+async fn one_stream_multiplexes_many_watches() {
     let (local, channel) = served().await;
     let (send, mut responses) = watch(channel).await;
     let all =
@@ -401,7 +401,7 @@ async fn one_stream_carries_many_watches() {
 
 /// A kube-apiserver opens some hundred watches on one connection when it starts.
 #[tokio::test]
-async fn a_thousand_watches_are_opened_at_once() {
+async fn thousand_watches_are_created_at_once() {
     let (_local, channel) = served().await;
     let mut streams = Vec::new();
     for _ in 0..4 {
@@ -421,7 +421,7 @@ async fn a_thousand_watches_are_opened_at_once() {
 }
 
 #[tokio::test]
-async fn what_a_limit_leaves_out_is_counted_at_every_revision() {
+async fn limited_range_returns_total_count_at_every_revision() {
     let (local, channel) = served().await;
     let mut kv = KvClient::new(channel);
     for number in 0..40 {
@@ -452,7 +452,7 @@ async fn what_a_limit_leaves_out_is_counted_at_every_revision() {
 }
 
 #[tokio::test]
-async fn large_answers_are_split_if_asked() {
+async fn large_watch_responses_are_fragmented_on_request() {
     let (local, channel) = served().await;
     for half in ["a", "b"] {
         let big = |n| op(Op::RequestPut(put(&format!("k{half}{n}"), &"x".repeat(380_000))));
@@ -511,7 +511,7 @@ async fn leases_are_granted_kept_alive_and_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_is_not_renewed_ends_on_the_leader_only() {
+async fn unrenewed_lease_expires_on_leader_only() {
     let local = Local::open().attached();
     let granted = local.store.lease_grant(LeaseGrantRequest { ttl: 10, id: 5 }).await.unwrap();
     local.store.put(PutRequest { lease: granted.id, ..put("a", "1") }).await.unwrap();
@@ -525,7 +525,7 @@ async fn a_lease_that_is_not_renewed_ends_on_the_leader_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_wait_for_a_leader_and_give_up_in_time() {
+async fn writes_wait_for_leader_until_request_timeout() {
     let local =
         Local::with(StoreOptions { request_timeout: Duration::from_secs(3), ..StoreOptions::default() }).attached();
     local.log.leaderless.store(true, Ordering::SeqCst);

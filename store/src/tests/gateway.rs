@@ -31,7 +31,7 @@ async fn post(address: SocketAddr, path: &str, body: &str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn calls_have_the_names_and_forms_of_the_protocol() {
+async fn paths_and_json_encoding_match_etcd() {
     let (local, address, _) = served_at().await;
     let (status, put) = post(address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy","unknown":[1]}"#).await;
     let header = json!({"cluster_id": "1", "member_id": "1", "revision": "2", "raft_term": "1"});
@@ -62,7 +62,7 @@ async fn head(address: SocketAddr, request: &str) -> String {
 }
 
 #[tokio::test]
-async fn pages_of_named_origins_read_answers_and_foreign_hosts_get_none() {
+async fn allowed_origins_get_cors_headers_and_foreign_hosts_are_rejected() {
     let options = StoreOptions {
         origins: vec!["https://ui.example".to_owned()],
         hosts: vec!["store.example".to_owned()],
@@ -83,7 +83,7 @@ async fn pages_of_named_origins_read_answers_and_foreign_hosts_get_none() {
 }
 
 #[tokio::test]
-async fn pages_of_foreign_origins_write_nothing() {
+async fn foreign_origins_cannot_write() {
     let (local, address, _) = served_at().await;
     // Browsers send such requests without a preflight. The last two are gRPC calls.
     for (path, body) in [
@@ -120,7 +120,7 @@ async fn pages_of_foreign_origins_write_nothing() {
 }
 
 #[tokio::test]
-async fn refusals_carry_code_text_and_the_status_that_belongs_to_it() {
+async fn errors_carry_grpc_code_message_and_http_status() {
     let (local, address, _) = served_at().await;
     let text = |text: &str, code: i32| json!({"error": text, "code": code, "message": text});
     let empty = text("etcdserver: key is not provided", 3);
@@ -139,7 +139,7 @@ async fn refusals_carry_code_text_and_the_status_that_belongs_to_it() {
 }
 
 #[tokio::test]
-async fn where_larger_requests_are_taken_their_json_is_taken() {
+async fn json_body_limit_follows_request_size_limit() {
     let options = StoreOptions { request_bytes: 8 << 20, ..StoreOptions::default() };
     let (local, address, _) = served_with(options).await;
     let put = |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 3));
@@ -150,7 +150,7 @@ async fn where_larger_requests_are_taken_their_json_is_taken() {
 }
 
 #[tokio::test]
-async fn a_watch_sends_one_object_per_line_after_its_request_has_ended() {
+async fn watch_streams_one_object_per_line_after_request_body_ends() {
     let (local, address, _) = served_at().await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let body = r#"{"create_request":{"key":"Zm9v"}}"#;
@@ -172,7 +172,7 @@ async fn a_watch_sends_one_object_per_line_after_its_request_has_ended() {
 }
 
 #[tokio::test]
-async fn a_websocket_speaks_in_both_directions() {
+async fn websocket_is_bidirectional() {
     let (local, address, _) = served_at().await;
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut socket, _) = tokio_tungstenite::client_async(format!("ws://{address}/v3/watch"), stream).await.unwrap();
@@ -202,7 +202,7 @@ async fn watched_with(address: SocketAddr, name: &'static str, value: &str) -> V
 }
 
 #[tokio::test]
-async fn a_browser_logs_in_to_a_websocket_by_what_it_can_send() {
+async fn websocket_accepts_token_in_forms_browsers_can_send() {
     let (local, address, _) = served_with(StoreOptions { bcrypt_cost: 4, ..StoreOptions::default() }).await;
     let login = r#"{"name":"root","password":"secret"}"#;
     for (path, body) in [
@@ -225,7 +225,7 @@ async fn a_browser_logs_in_to_a_websocket_by_what_it_can_send() {
 }
 
 #[tokio::test]
-async fn without_the_gateway_there_is_no_json_and_all_else() {
+async fn disabled_gateway_serves_everything_but_json() {
     let (local, address, _) = served_with(StoreOptions { json_gateway: false, ..StoreOptions::default() }).await;
     assert_eq!(post(address, "/v3/kv/range", r#"{"key":"YQ=="}"#).await.0, 404);
     assert!(head(address, "GET /health HTTP/1.1\r\nHost: x").await.starts_with("http/1.1 200"));
@@ -233,7 +233,7 @@ async fn without_the_gateway_there_is_no_json_and_all_else() {
 }
 
 #[tokio::test]
-async fn a_websocket_counts_among_the_connections_until_it_ends() {
+async fn websocket_counts_against_connection_limit_until_closed() {
     let local = Local::with(StoreOptions::default()).attached();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -253,7 +253,7 @@ async fn a_websocket_counts_among_the_connections_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_websocket_is_read_for_as_long_as_it_lasts() {
+async fn websocket_is_read_for_its_whole_lifetime() {
     let (local, address, _) = served_at().await;
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut socket, _) = tokio_tungstenite::client_async(format!("ws://{address}/v3/watch"), stream).await.unwrap();

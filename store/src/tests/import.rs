@@ -83,7 +83,7 @@ async fn assert_same(source: &Local, target: &Local) {
 }
 
 #[tokio::test]
-async fn a_follower_is_read_only_keeps_its_leases_and_opens_with_the_sources_revisions() {
+async fn import_target_is_read_only_keeps_leases_and_continues_source_revisions() {
     let (source, target) = (source().await, Local::open().attached());
     load(&target, &source).await;
     assert_same(&source, &target).await;
@@ -110,7 +110,7 @@ async fn a_follower_is_read_only_keeps_its_leases_and_opens_with_the_sources_rev
 }
 
 #[tokio::test]
-async fn a_partial_load_serves_nothing_also_after_a_restart_and_a_new_load_leaves_none_of_it() {
+async fn partial_load_serves_nothing_after_restart_and_is_cleared_by_new_load() {
     let (source, target) = (source().await, Local::open().attached());
     load(&target, &source).await;
     source.store.delete_range(DeleteRangeRequest { key: "k0".into(), ..DeleteRangeRequest::default() }).await.unwrap();
@@ -134,7 +134,7 @@ async fn a_partial_load_serves_nothing_also_after_a_restart_and_a_new_load_leave
 }
 
 #[tokio::test]
-async fn steps_that_would_damage_the_target_are_rejected() {
+async fn steps_that_would_corrupt_target_are_rejected() {
     let (source, target) = (source().await, Local::open().attached());
     assert!(refusal(&source, Step::Claim(SOURCE)).await.contains("not empty"));
     assert!(refusal(&target, changes([created(2, 0, "a")])).await.contains("no migration has begun"));
@@ -159,7 +159,7 @@ async fn steps_that_would_damage_the_target_are_rejected() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_admits_old_releases_takes_no_import_and_logs_every_renewal() {
+async fn cluster_admitting_legacy_releases_rejects_import_and_logs_every_renewal() {
     let local = Local::open().attached();
     let client = local.store.acting_for(crate::auth::Actor::Anonymous, None);
     client.lease_grant(LeaseGrantRequest { id: 7, ttl: 60 }).await.unwrap();

@@ -116,7 +116,7 @@ async fn response(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
 }
 
 #[tokio::test]
-async fn objects_are_created_updated_and_deleted_by_their_revision() {
+async fn objects_are_created_updated_and_deleted_by_mod_revision() {
     let (_local, channel) = served().await;
     let mut client = Client::new(channel);
     let key = pod(1);
@@ -137,7 +137,7 @@ async fn objects_are_created_updated_and_deleted_by_their_revision() {
 }
 
 #[tokio::test]
-async fn pages_of_a_list_are_of_one_revision_and_a_watch_goes_on_from_there() {
+async fn paginated_list_has_one_revision_and_watch_resumes_from_it() {
     let (_local, channel) = served().await;
     let mut client = Client::new(channel);
     for number in 0..25 {
@@ -180,7 +180,7 @@ async fn pages_of_a_list_are_of_one_revision_and_a_watch_goes_on_from_there() {
 }
 
 #[tokio::test]
-async fn a_thousand_objects_of_one_lease_end_in_one_answer() {
+async fn thousand_objects_of_one_lease_are_deleted_in_one_watch_response() {
     const OBJECTS: usize = 1000;
     let (_local, channel) = served().await;
     let mut leases = LeaseClient::new(channel.clone());
@@ -200,7 +200,7 @@ async fn a_thousand_objects_of_one_lease_end_in_one_answer() {
 }
 
 #[tokio::test]
-async fn one_compactor_wins_and_who_comes_too_late_is_told_so() {
+async fn one_compactor_wins_and_late_clients_get_compacted_error() {
     let (_local, channel) = served().await;
     let mut client = Client::new(channel);
     let old = client.create(&pod(1), 0).await;
@@ -223,7 +223,7 @@ async fn one_compactor_wins_and_who_comes_too_late_is_told_so() {
 }
 
 #[tokio::test]
-async fn the_version_says_that_progress_can_be_asked_for() {
+async fn reported_version_supports_watch_progress_requests() {
     let (_local, channel) = served().await;
     let status = MaintenanceClient::new(channel.clone()).status(StatusRequest {}).await.unwrap().into_inner();
     let version: Vec<u32> = status.version.split('.').map(|part| part.parse().unwrap()).collect();

@@ -292,7 +292,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_revision_and_every_watch_agrees_with_the_model(steps in steps()) {
+    fn every_revision_and_watch_matches_model(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let (mut single, batched) = (Local::open(), Local::open());
         let mut model = Model::new();

@@ -246,7 +246,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_used_is_what_is_there_and_exactly_what_would_go_beyond_is_refused(
+    fn usage_matches_stored_data_and_only_writes_over_quota_are_rejected(
         steps in prop::collection::vec(step(), 1..60),
     ) {
         let (mut local, mut model) = (Local::open(), Model::default());
@@ -266,7 +266,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn what_was_there_before_a_quota_is_counted_and_then_it_is_kept() {
+async fn new_quota_counts_existing_keys_and_is_then_enforced() {
     let local = Local::open().attached();
     let store = &local.store;
     for number in 0..20 {
@@ -294,7 +294,7 @@ async fn what_was_there_before_a_quota_is_counted_and_then_it_is_kept() {
 }
 
 #[test]
-fn there_are_so_many_quotas_and_those_of_users_come_back_too() {
+fn number_of_quotas_is_limited_and_user_quotas_persist() {
     let local = Local::open();
     let user = |number: usize| {
         let quota = UserQuota { user: format!("u{number}"), requests: Some(1), bytes: None };

@@ -23,7 +23,7 @@ fn key_of(number: usize) -> Bytes {
 
 /// The apply thread writes a moment before it publishes the revision, so a range may return newer data than that.
 #[tokio::test]
-async fn a_stale_read_of_one_key_shows_no_less_than_a_range_before_it() {
+async fn serializable_get_is_no_older_than_preceding_range() {
     let local = Local::open().attached();
     let put =
         |value: u8| PutRequest { key: key_of(0), value: Bytes::copy_from_slice(&[value]), ..PutRequest::default() };
@@ -53,7 +53,7 @@ async fn a_stale_read_of_one_key_shows_no_less_than_a_range_before_it() {
 /// A limited list returns the number of all keys. The first list has to count them, and concurrent ones wait for its
 /// result.
 #[tokio::test(flavor = "multi_thread")]
-async fn first_lists_at_the_same_time_all_know_how_many_keys_there_are() {
+async fn concurrent_first_lists_all_return_total_count() {
     const KEYS: usize = 3000;
     let local = Local::open().attached();
     for number in 0..KEYS {
@@ -75,7 +75,7 @@ async fn first_lists_at_the_same_time_all_know_how_many_keys_there_are() {
 }
 
 #[tokio::test]
-async fn a_short_list_waits_for_no_turn_and_a_long_one_does() {
+async fn short_list_runs_inline_and_long_list_waits_for_turn() {
     let local = Local::open().attached();
     let value = Bytes::from(vec![b'v'; usize::try_from(limits::BRIEF_BYTES).expect("a size")]);
     for (number, value) in [Bytes::new(), value, Bytes::new()].into_iter().enumerate() {

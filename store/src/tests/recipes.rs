@@ -46,7 +46,7 @@ fn waiting(channel: &Channel, lease: i64) -> tokio::task::JoinHandle<Result<Byte
 }
 
 #[tokio::test]
-async fn a_lock_goes_from_the_oldest_key_to_the_next_and_skips_who_gave_up() {
+async fn lock_passes_to_oldest_waiter_and_skips_cancelled_ones() {
     let (local, channel) = served().await;
     let store = &local.store;
     let (first, second, third) = (lease(store).await, lease(store).await, lease(store).await);
@@ -70,7 +70,7 @@ async fn a_lock_goes_from_the_oldest_key_to_the_next_and_skips_who_gave_up() {
 }
 
 #[tokio::test]
-async fn who_lost_its_lease_while_it_waited_does_not_get_the_lock() {
+async fn waiter_that_lost_its_lease_does_not_get_lock() {
     let (local, channel) = served().await;
     let store = &local.store;
     let mut client = LockClient::new(channel.clone());
@@ -90,7 +90,7 @@ async fn who_lost_its_lease_while_it_waited_does_not_get_the_lock() {
 
 /// No other contender is there, and still this one must not win.
 #[tokio::test]
-async fn a_contender_whose_key_went_before_its_turn_was_looked_at_has_nothing() {
+async fn contender_whose_key_was_deleted_does_not_win() {
     let (local, _channel) = served().await;
     let lost = lease(&local.store).await;
     let claim = Contender::enter(&local.store, b"jobs", lost, Bytes::new()).await.unwrap();
@@ -99,7 +99,7 @@ async fn a_contender_whose_key_went_before_its_turn_was_looked_at_has_nothing() 
 }
 
 #[tokio::test]
-async fn an_election_has_one_leader_whose_values_observers_see() {
+async fn election_has_one_leader_and_observers_see_its_values() {
     let (local, channel) = served().await;
     let store = &local.store;
     let mut client = ElectionClient::new(channel.clone());

@@ -49,7 +49,7 @@ fn key(key: &'static [u8]) -> RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_member_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_writes_survive_single_member_restart() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], pintle_base::ports::free().unwrap()));
     let tls = Authority::new().tls("one");

@@ -240,7 +240,7 @@ fn show_txn(response: &TxnResponse) -> String {
 }
 
 #[test]
-fn an_empty_store_is_at_revision_one_and_writes_that_change_nothing_do_not_advance() {
+fn empty_store_is_at_revision_one_and_no_op_writes_do_not_advance_it() {
     check(
         "get a; del a; del a z; txn ? get a :; put a 1; get a",
         "none n=0
@@ -253,7 +253,7 @@ fn an_empty_store_is_at_revision_one_and_writes_that_change_nothing_do_not_advan
 }
 
 #[test]
-fn delete_keeps_the_past_readable_and_a_new_put_begins_a_new_life() {
+fn delete_keeps_history_readable_and_next_put_starts_new_generation() {
     check(
         "put a 1; put a 2 prev; del a; get a; get a @2; get a @3; get a @9; put a 3; get a",
         "r=2
@@ -269,7 +269,7 @@ fn delete_keeps_the_past_readable_and_a_new_put_begins_a_new_life() {
 }
 
 #[test]
-fn ranges_sort_limit_and_count_with_the_known_quirks() {
+fn ranges_sort_limit_and_count_with_etcd_quirks() {
     check(
         "put c 1; put a 3; put b 2; get a z; get a z limit=2; get a z count limit=1; get a z keys limit=1;
          get a z order=2 limit=1; get a z by=4 limit=1; get a z by=4 order=1 limit=1; get a z min-mod=4;
@@ -292,7 +292,7 @@ fn ranges_sort_limit_and_count_with_the_known_quirks() {
 }
 
 #[test]
-fn keeping_value_or_lease_needs_an_existing_key() {
+fn ignore_value_and_ignore_lease_need_existing_key() {
     check(
         "put a keep-value; grant 7 10; put a 1 lease=7; put a 2 keep-lease; put a keep-value; get a; put a 3 lease=8; get a",
         "r=1 KeyNotFound
@@ -307,7 +307,7 @@ fn keeping_value_or_lease_needs_an_existing_key() {
 }
 
 #[test]
-fn transactions_compare_before_they_write_and_nested_ones_see_the_state_before_everything() {
+fn txn_compares_including_nested_ones_see_state_before_any_write() {
     check(
         "txn version a = 0 ? put a 1 | get a : get a; txn version a = 0 ? put a 2 : get a;
          txn ? put b 1 | (version b = 0 ? put c 1 : put d 1) :; get a z;
@@ -324,7 +324,7 @@ fn transactions_compare_before_they_write_and_nested_ones_see_the_state_before_e
 }
 
 #[test]
-fn a_refused_transaction_writes_nothing_and_uses_no_revision() {
+fn rejected_txn_writes_nothing_and_uses_no_revision() {
     check(
         "put a 1; txn ? put b 1 | get a @9 :; txn ? put b 1 | put c lease=5 :; txn ? put b 1 | get a @-2 :; get a z",
         "r=2
@@ -336,7 +336,7 @@ fn a_refused_transaction_writes_nothing_and_uses_no_revision() {
 }
 
 #[test]
-fn compaction_refuses_the_past_at_once_and_keeps_the_tombstone_at_its_revision() {
+fn compaction_rejects_older_reads_immediately_and_keeps_tombstone_at_its_revision() {
     check(
         "put a 1; put a 2; put b 1; del b; put c 1; compact 0; compact 9; compact 5; compact 5; get a @4; get a @5; get b @5;
          scrub; get a @5; get b @5; get a z; put b 2; get b; compact 7; scrub; get \\0 \\0; txn ? get a @6 :",
@@ -366,7 +366,7 @@ fn compaction_refuses_the_past_at_once_and_keeps_the_tombstone_at_its_revision()
 }
 
 #[test]
-fn a_lease_takes_its_keys_with_it_in_one_revision_and_a_moved_key_stays() {
+fn lease_revoke_deletes_keys_in_one_revision_and_spares_reattached_key() {
     check(
         "grant 7 10; grant 7 10; grant 8 20; put a 1 lease=7; put b 1 lease=7; put c 1 lease=7; put b 2 lease=8; put c 2;
          revoke 7; get a z; revoke 7; renew 8; renew 7; expire 8 2; get b; expire 8 3; get \\0 \\0",
@@ -391,7 +391,7 @@ fn a_lease_takes_its_keys_with_it_in_one_revision_and_a_moved_key_stays() {
 }
 
 #[test]
-fn a_put_alone_is_refused_for_its_lease_first_and_in_a_transaction_for_its_key_and_before_any_range() {
+fn put_checks_lease_first_but_txn_checks_key_first_and_before_ranges() {
     check(
         "put a keep-value lease=8; txn ? put a keep-value lease=8 :; txn ? get z @9 | put a keep-value :",
         "r=1 LeaseNotFound
@@ -401,7 +401,7 @@ fn a_put_alone_is_refused_for_its_lease_first_and_in_a_transaction_for_its_key_a
 }
 
 #[test]
-fn a_compare_by_an_unknown_relation_holds_but_for_the_value_of_a_missing_key() {
+fn unknown_compare_operator_succeeds_except_on_value_of_missing_key() {
     check(
         "put a 1; txn version a unknown 5 ? get a :; txn value a unknown 5 ? get a :; txn value b unknown 5 ? get a :",
         "r=2
@@ -412,7 +412,7 @@ fn a_compare_by_an_unknown_relation_holds_but_for_the_value_of_a_missing_key() {
 }
 
 #[test]
-fn a_transaction_reads_at_minus_one_until_the_first_compaction() {
+fn txn_reads_at_revision_minus_one_until_first_compaction() {
     check(
         "put a 1; txn ? get a @-1 :; txn ? get a @-2 :; put a 2; compact 2; txn ? get a @-1 :",
         "r=2
@@ -426,7 +426,7 @@ fn a_transaction_reads_at_minus_one_until_the_first_compaction() {
 
 /// The expected hashes are those of an etcd 3.5.30 after the same requests.
 #[test]
-fn the_hash_counts_what_a_compaction_at_its_revision_would_keep() {
+fn hash_covers_what_compaction_at_its_revision_would_keep() {
     check(
         "hash -1; put a 1; put b 1; compact 3; put a 2; del b; hash -1; hash 4; hash 5; scrub; hash 5; del a; hash 6; compact 4; hash 5; hash 6",
         "1084519789
@@ -449,7 +449,7 @@ fn the_hash_counts_what_a_compaction_at_its_revision_would_keep() {
 }
 
 #[test]
-fn commands_of_one_entry_see_each_other_and_have_revisions_of_their_own() {
+fn commands_in_one_entry_see_each_other_and_get_separate_revisions() {
     let local = Local::open();
     let replies = local.apply(&[
         Operation::Put(encode(&put("a 1"))),
@@ -467,7 +467,7 @@ fn commands_of_one_entry_see_each_other_and_have_revisions_of_their_own() {
 }
 
 #[test]
-fn a_fenced_command_of_another_term_is_refused_and_a_malformed_one_too() {
+fn fenced_command_of_another_term_and_malformed_command_are_rejected() {
     let local = Local::open();
     let put = |value: &str| Operation::Put(encode(&put(value)));
     let commands = [

@@ -86,7 +86,7 @@ fn alarm(kind: AlarmType) -> Operation {
 }
 
 #[test]
-fn users_roles_leases_and_alarms_come_back() {
+fn users_roles_leases_and_alarms_are_restored() {
     let before = filled();
     let (users, roles) = (before.store.auth().users(), before.store.auth().roles());
     let role = before.store.auth().role("writer").cloned();
@@ -128,7 +128,7 @@ fn try_restore(file: &Path, options: &RestoreOptions) -> Result<Restored, String
 }
 
 #[test]
-fn the_revision_can_go_on_later_and_the_past_be_compacted() {
+fn restore_can_bump_revision_and_mark_compacted() {
     let local = filled();
     let file = local.path().join("file");
     local.save(&file);
@@ -143,7 +143,7 @@ fn the_revision_can_go_on_later_and_the_past_be_compacted() {
 }
 
 #[test]
-fn the_hash_of_a_restore_is_that_of_the_restored_state() {
+fn restore_reports_hash_of_restored_state() {
     let local = filled();
     let delete = DeleteRangeRequest { key: Bytes::from_static(b"b"), ..DeleteRangeRequest::default() };
     local.one(Operation::DeleteRange(encode(&delete)));
@@ -161,7 +161,7 @@ fn the_hash_of_a_restore_is_that_of_the_restored_state() {
 }
 
 #[test]
-fn a_file_that_is_not_as_it_was_written_is_not_restored() {
+fn corrupt_file_is_not_restored() {
     let local = filled();
     let file = local.path().join("file");
     local.save(&file);
@@ -186,7 +186,7 @@ fn a_file_that_is_not_as_it_was_written_is_not_restored() {
 
 /// etcd 3.6 panics at its start unless this field is a semantic version.
 #[test]
-fn the_cluster_version_in_a_file_has_three_numbers() {
+fn cluster_version_in_file_has_three_components() {
     let local = filled();
     let file = local.path().join("file");
     local.save(&file);
@@ -196,7 +196,7 @@ fn the_cluster_version_in_a_file_has_three_numbers() {
 }
 
 #[test]
-fn a_file_with_the_cluster_version_of_earlier_releases_is_restored() {
+fn file_with_cluster_version_of_earlier_releases_is_restored() {
     let local = filled();
     let file = local.path().join("file");
     local.save(&file);
@@ -252,7 +252,7 @@ fn kv(key: &str, created: i64, modified: i64, version: i64) -> Vec<u8> {
 }
 
 #[test]
-fn rows_that_do_not_fit_each_other_and_revisions_without_room_are_refused() {
+fn inconsistent_rows_and_too_large_revisions_are_rejected() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let file = dir.path().join("file");
     let refused = |rows: &[(Vec<u8>, Vec<u8>)]| {
@@ -271,7 +271,7 @@ fn rows_that_do_not_fit_each_other_and_revisions_without_room_are_refused() {
 }
 
 #[test]
-fn what_does_not_fit_in_a_file_with_a_right_checksum_is_refused() {
+fn invalid_content_with_valid_checksum_is_rejected() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let file = dir.path().join("file");
     for (bucket, key, value) in [

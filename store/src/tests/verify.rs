@@ -52,7 +52,7 @@ fn check(want: &str, tamper: impl FnOnce(&Generation, &mut WriteBatch)) {
 }
 
 #[test]
-fn whatever_does_not_fit_is_reported() {
+fn every_inconsistency_is_reported() {
     let version = |modified, created, version, lease| {
         let live = Live { created, version, lease, value: Bytes::from_static(b"x") };
         Version { modified, sub: 0, live: Some(live) }.encode()
@@ -99,7 +99,7 @@ fn whatever_does_not_fit_is_reported() {
 }
 
 #[test]
-fn rows_without_a_state_record_are_refused() {
+fn rows_without_state_record_are_rejected() {
     let local = filled();
     let generation = local.engine().current();
     let mut batch = WriteBatch::default();
@@ -116,7 +116,7 @@ fn rows_without_a_state_record_are_refused() {
 
 /// RocksDB creates a database first and its families later. A first start that was killed in between has lost nothing.
 #[test]
-fn a_first_start_that_was_cut_short_is_finished_by_the_next() {
+fn interrupted_first_start_is_completed_by_next_start() {
     let dir = tempfile::tempdir().expect("directory");
     let number = Engine::open(dir.path(), EngineOptions::default()).expect("open").current().number;
     let state = dir.path().join(format!("state-{number:06}"));
@@ -126,7 +126,7 @@ fn a_first_start_that_was_cut_short_is_finished_by_the_next() {
 }
 
 #[test]
-fn a_received_state_that_is_gone_is_not_recreated() {
+fn missing_installed_state_is_not_recreated() {
     let dir = tempfile::tempdir().expect("directory");
     drop(Engine::open(dir.path(), EngineOptions::default()).expect("open"));
     let current = dir.path().join("CURRENT");
@@ -140,7 +140,7 @@ fn a_received_state_that_is_gone_is_not_recreated() {
 }
 
 #[test]
-fn many_keys_deleted_from_the_last_on_leave_nothing_once_they_are_compacted() {
+fn keys_deleted_in_reverse_order_leave_nothing_after_compaction() {
     let local = Local::open();
     let key = |number: u32| Bytes::from(format!("key/{number:05}"));
     let put = |number| Operation::Put(encode(&PutRequest { key: key(number), ..PutRequest::default() }));

@@ -43,7 +43,7 @@ async fn drain(watcher: &mut Watcher, mut through: i64, last: i64) {
 }
 
 #[tokio::test]
-async fn a_slow_watcher_reads_the_ring_and_then_the_disk_and_misses_nothing() {
+async fn slow_watcher_falls_back_from_ring_to_disk_without_gaps() {
     let local = Local::open();
     let mut watcher = local.store.watch(everything()).unwrap();
     let value = vec![b'x'; 4096];
@@ -60,7 +60,7 @@ async fn a_slow_watcher_reads_the_ring_and_then_the_disk_and_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_watcher_goes_on_while_another_task_writes() {
+async fn watcher_keeps_up_with_concurrent_writer() {
     let local = Local::open();
     let mut watchers: Vec<Watcher> = (0..4).map(|_| local.store.watch(everything()).unwrap()).collect();
     let log = std::sync::Arc::clone(&local.log);
@@ -77,7 +77,7 @@ async fn a_watcher_goes_on_while_another_task_writes() {
 }
 
 #[tokio::test]
-async fn a_watch_of_the_future_gets_nothing_before_its_start_also_after_the_state_was_replaced() {
+async fn future_revision_watch_gets_no_earlier_events_even_after_snapshot_install() {
     let local = Local::open();
     let mut watcher = local.store.watch(WatchOptions { start_revision: 5, ..everything() }).unwrap();
     assert_eq!(watcher.created_revision(), 1);
@@ -91,7 +91,7 @@ async fn a_watch_of_the_future_gets_nothing_before_its_start_also_after_the_stat
 }
 
 #[tokio::test]
-async fn watches_survive_a_replaced_state_without_repetition() {
+async fn watches_survive_snapshot_install_without_duplicates() {
     let local = Local::open();
     let mut watcher = local.store.watch(everything()).unwrap();
     let donor = Local::open();
@@ -113,7 +113,7 @@ async fn watches_survive_a_replaced_state_without_repetition() {
 }
 
 #[tokio::test]
-async fn filters_prefixes_and_single_keys_select() {
+async fn filters_prefixes_and_single_keys_select_events() {
     let local = Local::open();
     let options = |key: &'static [u8], end: &'static [u8]| WatchOptions {
         key: Bytes::from_static(key),
@@ -135,7 +135,7 @@ async fn filters_prefixes_and_single_keys_select() {
 }
 
 #[tokio::test]
-async fn progress_comes_after_the_events_it_speaks_of() {
+async fn progress_notification_follows_events_it_covers() {
     let local = Local::open();
     let mut feed = Feed::new(std::sync::Arc::clone(local.store.watches()));
     let (first, _) = feed.add(&everything()).unwrap();
@@ -158,7 +158,7 @@ async fn progress_comes_after_the_events_it_speaks_of() {
 }
 
 #[tokio::test]
-async fn the_report_of_an_idle_watch_does_not_overtake_an_event() {
+async fn idle_progress_notification_does_not_overtake_event() {
     let local = Local::open();
     let mut watcher = local.store.watch(WatchOptions { progress_notify: true, ..everything() }).unwrap();
     // An event arrives after the watch was idle for long enough, and before its progress is read.
@@ -172,7 +172,7 @@ async fn the_report_of_an_idle_watch_does_not_overtake_an_event() {
 }
 
 #[tokio::test]
-async fn compaction_ends_only_the_watch_that_lags_and_stopping_ends_all() {
+async fn compaction_cancels_only_lagging_watch_and_shutdown_cancels_all() {
     let local = Local::open().attached();
     for n in 0..5 {
         put(&local, "a", &[n]);

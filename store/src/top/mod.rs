@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_while_keys_are_counted_counts_once() {
+    fn change_during_count_is_counted_once() {
         let top = Top::default();
         top.wrote(&[change("/a/x", 2, Some("1"), None)]);
         assert!(top.begin() && !top.begin());
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_does_not_get_its_turn_remembers_so_many_changes_and_begins_again() {
+    fn delayed_count_buffers_limited_changes_then_restarts() {
         let top = Top::default();
         assert!(top.begin());
         for modified in 0..i64::try_from(limits::TOP_WAITING).unwrap() + 1 {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn counting_ends_when_nobody_looks_any_more() {
+    async fn counting_stops_after_idle_timeout() {
         let top = Top::default();
         top.begin();
         clock::sleep(limits::TOP_IDLE / 2).await;

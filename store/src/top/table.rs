@@ -153,7 +153,7 @@ mod tests {
     const DEEPEST: usize = limits::TOP_DEPTH as usize;
 
     #[test]
-    fn keys_are_cut_at_slashes() {
+    fn keys_are_split_at_slashes() {
         for (key, parts, want) in [
             ("/registry/pods/default/a", 1, "/registry/"),
             ("/registry/pods/default/a", 2, "/registry/pods/"),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_that_have_nothing_above_in_common_are_bounded_too() {
+    fn unrelated_top_level_prefixes_are_bounded() {
         let mut table = Table::default();
         for number in 0..limits::TOP_PREFIXES * 3 {
             table.add(format!("/{number}/{number}/{number}/x").as_bytes(), Counts { writes: 1, ..Counts::default() });
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_stay_exact_however_many_prefixes_there_are_and_what_is_large_or_busy_keeps_its_own() {
+    fn sums_stay_exact_and_large_or_busy_prefixes_keep_own_rows() {
         let mut table = Table::default();
         let one = Counts { keys: 1, bytes: 10, writes: 1, reads: 0 };
         let many = limits::TOP_PREFIXES * 5;

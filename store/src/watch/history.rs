@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_of_few_keys_skips_the_changes_of_other_keys() {
+    fn narrow_watch_skips_changes_of_other_keys() {
         let local = Local::open();
         let mut changed: Vec<(i64, &str)> = Vec::new();
         for key in ["a", "p/1", "p/2", "a", "z", "p/1"] {

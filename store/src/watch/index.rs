@@ -147,7 +147,7 @@ mod tests {
     use crate::watch::{Selector, WatchOptions};
 
     #[test]
-    fn of_many_that_watch_one_key_each_is_found_until_it_leaves() {
+    fn each_watcher_of_shared_key_is_found_until_removed() {
         let mut index = Index::default();
         let options = |key: &'static str, end: &'static str| WatchOptions {
             key: Bytes::from(key),

@@ -262,7 +262,7 @@ fn run(steps: &[Step], seen: &Cell<[usize; 2]>) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn every_watch_is_told_everything_once_and_in_order_and_no_progress_comes_before_it() {
+fn every_watch_gets_each_event_once_in_order_and_before_progress() {
     let seen = Cell::new([0; 2]);
     let mut runner = TestRunner::new(ProptestConfig { cases: 600, ..ProptestConfig::default() });
     runner.run(&steps(), |steps| run(&steps, &seen)).expect("every sequence");
@@ -271,7 +271,7 @@ fn every_watch_is_told_everything_once_and_in_order_and_no_progress_comes_before
 
 proptest! {
     #[test]
-    fn the_index_finds_what_a_look_at_every_watch_finds(
+    fn index_matches_linear_scan_of_watches(
         intervals in prop::collection::vec(interval(), 1..30),
         removed in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
         keys in prop::collection::vec(key(), 1..8),
@@ -306,7 +306,7 @@ proptest! {
 }
 
 #[test]
-fn revisions_that_do_not_ascend_are_found_before_they_are_written() {
+fn non_ascending_revisions_are_detected_before_write() {
     let ascend = |revisions: &[i64]| {
         let changes = revisions.iter().map(|&modified| Change {
             key: Bytes::from_static(b"a"),

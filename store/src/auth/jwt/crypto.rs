@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_every_method_are_made_and_read_and_forged_ones_refused() {
+    fn every_signing_method_round_trips_and_rejects_forged_tokens() {
         let directory = tempfile::tempdir().expect("tempdir");
         let at = |name: &str| directory.path().join(name).display().to_string();
         for (family, kind) in [

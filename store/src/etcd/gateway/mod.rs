@@ -505,14 +505,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_is_a_call_of_the_protocol() {
+    fn every_path_maps_to_grpc_method() {
         for (path, service, name) in table::CALLS {
             assert!(find(service, name).is_some(), "{path}");
         }
     }
 
     #[tokio::test]
-    async fn objects_are_read_as_they_come_and_a_broken_one_ends_the_stream() {
+    async fn json_objects_are_streamed_and_malformed_one_ends_stream() {
         let body = |parts: &'static [&'static str]| {
             Body::from_stream(stream::iter(parts.iter().map(|part| Ok::<_, std::convert::Infallible>(*part))))
         };

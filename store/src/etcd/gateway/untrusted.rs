@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserved_key_is_rejected_in_any_spelling() {
+    fn reserved_key_is_rejected_in_any_spelling() {
         let escapes: Vec<String> = RESERVED_KEY.bytes().map(|byte| format!("\\u{byte:04x}")).collect();
         for key in [RESERVED_KEY.to_owned(), escapes.concat()] {
             assert!(parse(format!(r#"{{"{key}": "1"}}"#).as_bytes()).is_err(), "{key}");

@@ -66,7 +66,7 @@ async fn ghsa_6vch_q96h_7gc3_connections_that_say_nothing_are_closed() {
 
 /// HTTP/2 clients get the number of streams and the pings that the operator set.
 #[tokio::test(start_paused = true)]
-async fn streams_and_pings_of_clients_are_as_asked_for() {
+async fn http2_stream_limit_and_keepalive_follow_options() {
     let local = Local::open().attached();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let address = listener.local_addr().expect("address");
