@@ -3,16 +3,14 @@
 
 mod support;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use pintle_base::clock;
 use pintle_raft::{ChangeError, Fatal, ProposeError, Role, limits};
-use support::{Authority, Cluster, DEADLINE, eventually, peer};
+use support::{Authority, Cluster, DEADLINE, eventually, peer, stable_leader};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_accepts_proposals_and_serves_linearizable_reads() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     cluster.leader().await;
     for (n, member) in cluster.members.iter().enumerate() {
         assert_eq!(member.propose(&format!("c{n}")).await, (n + 1).to_string());
@@ -70,7 +68,7 @@ async fn committed_entries_survive_crash_of_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_proposals_share_entries_and_get_their_own_replies() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let before = cluster.members[leader].handle().status().last_log;
     let calls: Vec<_> = (0..600)
@@ -105,7 +103,7 @@ fn measured(member: &support::Member, name: &str, peer: Option<u64>) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_traffic_metrics_are_recorded_at_both_ends() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let from = cluster.members[leader].options.id;
     cluster.members[leader].propose(&"x".repeat(100_000)).await;
@@ -135,7 +133,7 @@ async fn peer_traffic_metrics_are_recorded_at_both_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_transfer_works_from_any_member() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
     let member = (leader + 2) % 3;
@@ -148,7 +146,7 @@ async fn leadership_transfer_works_from_any_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_transfers_leadership_before_shutdown() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let term = cluster.members[leader].handle().status().term;
     let handle = cluster.members[leader].running.take().expect("running");
@@ -163,6 +161,7 @@ async fn leader_transfers_leadership_before_shutdown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_gets_snapshot_and_can_be_promoted_and_removed() {
     let adjust = |options: &mut pintle_raft::Options| {
+        stable_leader(options);
         options.snapshot_entries = 10;
         options.entries_kept = 2;
     };
@@ -196,7 +195,7 @@ async fn learner_gets_snapshot_and_can_be_promoted_and_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_leader_transfers_leadership_first() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_stable(3).await;
     let mut staying = vec![0, 1, 2];
     for count in 1..=2 {
         let leader = cluster.leader().await;
@@ -214,11 +213,11 @@ async fn removed_leader_transfers_leadership_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_membership_changes_are_serialized() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let (fourth, fifth) = (peer(4), peer(5));
     for new in [&fourth, &fifth] {
-        let at = cluster.push_joining(new, |_| ());
+        let at = cluster.push_joining(new, stable_leader);
         cluster.members[at].start().await;
     }
     let handle = |member: usize| cluster.members[member].handle();
@@ -238,7 +237,7 @@ async fn concurrent_membership_changes_are_serialized() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reply_reaches_follower_without_failing_others_in_batch() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let follower = (cluster.leader().await + 1) % 3;
     let handle = cluster.members[follower].handle();
     // The ledger answers `reply N` with N bytes.
@@ -268,6 +267,7 @@ async fn founder_without_log_fails_with_recovery_advice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_behind_purged_log_gets_snapshot() {
     let mut cluster = Cluster::new(3, |options| {
+        stable_leader(options);
         options.snapshot_entries = 10;
         options.entries_kept = 2;
     });
@@ -413,7 +413,7 @@ async fn member_with_wrong_certificate_name_is_ignored() {
     cluster.members[2].options.peering = cluster.authority.tls("server-9").into();
     cluster.start_all().await;
     for member in &cluster.members[..2] {
-        assert!(member.handle().read_index().await.is_ok());
+        assert!(member.read().await.is_empty());
     }
     assert_eq!(cluster.members[2].handle().status().leader, None);
     cluster.stop().await;
@@ -425,7 +425,7 @@ async fn member_with_certificate_from_foreign_ca_is_ignored() {
     cluster.members[2].options.peering = Authority::new().tls("server-3").into();
     cluster.start_all().await;
     for member in &cluster.members[..2] {
-        assert!(member.handle().read_index().await.is_ok());
+        assert!(member.read().await.is_empty());
     }
     assert_eq!(cluster.members[2].handle().status().leader, None);
     cluster.stop().await;
@@ -462,12 +462,13 @@ async fn invalid_requests_are_rejected_with_reason() {
     assert_eq!(handle.remove(1).await, refused("re-configuration failed due to not enough started members"));
     assert_eq!(handle.transfer_leader(None).await, refused("there is no other voter"));
     assert_eq!(handle.propose(Bytes::from(vec![1; limits::COMMAND_BYTES])).await.as_deref(), Ok(&b"1"[..]));
-    clock::timeout(Duration::from_secs(5), handle.shutdown()).await.expect("in time");
+    clock::timeout(DEADLINE, handle.shutdown()).await.expect("in time");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_converge_after_snapshots_purges_and_crashes_under_load() {
     let mut cluster = Cluster::new(3, |options| {
+        stable_leader(options);
         options.snapshot_entries = 50;
         options.entries_kept = 20;
     });

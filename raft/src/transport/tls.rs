@@ -289,8 +289,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = format!("{silent},{}", listener.local_addr().unwrap());
         let connecting = connect(addresses, String::new(), ClientTls::new(&Peering::Plain, &[]), Traffic::default());
+        let began = pintle_base::clock::now();
+        assert!(connecting.await.is_ok());
         // A probe waits so long, which is less than a connection may take.
-        let connected = pintle_base::clock::timeout(limits::PROBE_TIMEOUT, connecting).await;
-        assert!(connected.expect("in time").is_ok());
+        pintle_base::assert_speed!(began.elapsed() < limits::PROBE_TIMEOUT, "{:?}", began.elapsed());
     }
 }

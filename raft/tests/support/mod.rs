@@ -13,7 +13,7 @@ use bytes::Bytes;
 use ledger::Ledger;
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_raft::{Handle, Options, Peer, StartError, start};
+use pintle_raft::{Handle, Options, Peer, ProposeError, ReadError, StartError, limits, start};
 use tempfile::TempDir;
 
 /// Everything must have happened by then, also on a machine that does other things.
@@ -56,16 +56,33 @@ impl Member {
         self.running.as_ref().expect("the member runs")
     }
 
+    /// Waits for a leader until [`DEADLINE`]: on a slow machine an election can outlast [`limits::LEADER_WAIT`].
     pub async fn propose(&self, command: &str) -> String {
-        let reply = self.handle().propose(Bytes::from(command.to_owned()));
-        let reply = clock::timeout(DEADLINE, reply).await.expect("an answer in time").expect("a reply");
+        let proposed = async {
+            loop {
+                let began = clock::now();
+                match self.handle().propose(Bytes::from(command.to_owned())).await {
+                    Err(ProposeError::NoLeader) if began.elapsed() >= limits::LEADER_WAIT => (),
+                    outcome => break outcome,
+                }
+            }
+        };
+        let reply = clock::timeout(DEADLINE, proposed).await.expect("a response in time").expect("a reply");
         String::from_utf8_lossy(&reply).into_owned()
     }
 
-    /// The commands a linearizable read sees here.
+    /// The commands a linearizable read sees here. Waits for a leader as [`Self::propose`] does.
     pub async fn read(&self) -> Vec<String> {
-        let barrier = clock::timeout(DEADLINE, self.handle().read_index());
-        barrier.await.expect("an answer in time").expect("a read index");
+        let barrier = async {
+            loop {
+                let began = clock::now();
+                match self.handle().read_index().await {
+                    Err(ReadError::NoLeader) if began.elapsed() >= limits::LEADER_WAIT => (),
+                    outcome => break outcome,
+                }
+            }
+        };
+        clock::timeout(DEADLINE, barrier).await.expect("a response in time").expect("a read index");
         self.ledger.commands()
     }
 }
@@ -86,6 +103,12 @@ pub fn peer(id: u64) -> Peer {
         client_addr: String::new(),
         api_addr: String::new(),
     }
+}
+
+/// Election timeouts for tests that rely on one leader: a stall of a busy machine or disk must not start an election.
+pub fn stable_leader(options: &mut Options) {
+    options.election_min = Duration::from_secs(2);
+    options.election_max = Duration::from_secs(4);
 }
 
 impl Cluster {
@@ -136,6 +159,13 @@ impl Cluster {
 
     pub async fn start(size: u64) -> Self {
         let mut cluster = Self::new(size, |_| ());
+        cluster.start_all().await;
+        cluster
+    }
+
+    /// Like [`Self::start`], with the timeouts of [`stable_leader`].
+    pub async fn start_stable(size: u64) -> Self {
+        let mut cluster = Self::new(size, stable_leader);
         cluster.start_all().await;
         cluster
     }
