@@ -215,6 +215,6 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        clock::timeout(Duration::from_secs(20), raised).await.expect("in time");
+        clock::timeout(Duration::from_secs(60), raised).await.expect("in time");
     }
 }

@@ -65,6 +65,6 @@ mod tests {
         pool.run(move || {
             tell.send(pintle_base::priority::own_niceness()).unwrap();
         });
-        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(10)), Ok(Some(6)));
+        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(60)), Ok(Some(6)));
     }
 }

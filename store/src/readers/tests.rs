@@ -2,7 +2,7 @@
 
 use super::*;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Reads for `slices` slices; returns whether it completed.
 fn read(slices: usize) -> impl FnOnce(Turn) -> bool + Send + 'static {

@@ -29,6 +29,13 @@ fn options() -> StoreOptions {
     StoreOptions { bcrypt_cost: 4, ..StoreOptions::default() }
 }
 
+/// Lets `time` pass at once. Otherwise the clock runs: a paused one would jump while a request waits for its socket.
+async fn advance_clock(time: Duration) {
+    tokio::time::pause();
+    clock::sleep(time).await;
+    tokio::time::resume();
+}
+
 fn b64(text: &str) -> String {
     STANDARD.encode(text)
 }
@@ -322,7 +329,7 @@ async fn authorization_covers_keys_a_request_could_touch_indirectly() {
 
 #[tokio::test]
 async fn token_is_invalidated_by_password_change_user_deletion_and_ttl() {
-    let options = StoreOptions { tokens: TokenOptions::Simple { unused: Duration::from_millis(1500) }, ..options() };
+    let options = StoreOptions { tokens: TokenOptions::Simple { unused: Duration::from_secs(90) }, ..options() };
     let (local, address, _) = served_with(options).await;
     let store = &local.store;
     let setup = [
@@ -343,10 +350,10 @@ async fn token_is_invalidated_by_password_change_user_deletion_and_ttl() {
     // Longer than a token's time in total, but with use in between.
     let second = login(address, "u", "q").await;
     for _ in 0..4 {
-        clock::sleep(Duration::from_millis(500)).await;
+        advance_clock(Duration::from_secs(30)).await;
         run(address, &second, "u", &mine).await;
     }
-    clock::sleep(Duration::from_millis(1600)).await;
+    advance_clock(Duration::from_secs(91)).await;
     run(address, &second, "u", &void).await;
 
     let third = login(address, "u", "q").await;

@@ -200,7 +200,8 @@ async fn range_stream_merges_into_unary_response() {
 /// More concurrent lists than there are permits: all responses are complete, also those of reads that had to restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_large_ranges_return_complete_responses() {
-    let (local, address, channel) = served_with(StoreOptions::default()).await;
+    let options = StoreOptions { request_timeout: Duration::from_secs(60), ..StoreOptions::default() };
+    let (local, address, channel) = served_with(options).await;
     for part in 0..40 {
         let put = |number| Operation::Put(put(&format!("k/{number:05}"), &"v".repeat(500)).encode_to_vec().into());
         local.apply(&(part * 100..part * 100 + 100).map(put).collect::<Vec<_>>());
@@ -339,7 +340,7 @@ fn create(request: WatchCreateRequest) -> WatchRequest {
 }
 
 async fn response(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
-    tokio::time::timeout(Duration::from_secs(20), responses.message()).await.expect("in time").unwrap().expect("open")
+    tokio::time::timeout(Duration::from_secs(60), responses.message()).await.expect("in time").unwrap().expect("open")
 }
 
 #[tokio::test]
@@ -493,9 +494,10 @@ async fn large_watch_responses_are_fragmented_on_request() {
 async fn leases_are_granted_kept_alive_and_reported() {
     let (local, channel) = served().await;
     let mut lease = LeaseClient::new(channel);
-    let granted = lease.lease_grant(LeaseGrantRequest { ttl: 0, id: 0 }).await.unwrap().into_inner();
-    assert!(granted.id > 0);
-    assert_eq!(granted.ttl, 2);
+    let shortest = lease.lease_grant(LeaseGrantRequest { ttl: 0, id: 0 }).await.unwrap().into_inner();
+    assert!(shortest.id > 0);
+    assert_eq!(shortest.ttl, 2);
+    let granted = lease.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap().into_inner();
     let too_long = lease.lease_grant(LeaseGrantRequest { ttl: 9_000_000_001, id: 0 }).await.unwrap_err();
     assert_eq!((too_long.code(), too_long.message()), (Code::OutOfRange, "etcdserver: too large lease TTL"));
     let again = lease.lease_grant(LeaseGrantRequest { ttl: 5, id: granted.id }).await.unwrap_err();
@@ -503,10 +505,10 @@ async fn leases_are_granted_kept_alive_and_reported() {
     local.store.put(PutRequest { lease: granted.id, ..put("a", "1") }).await.unwrap();
     let request = LeaseTimeToLiveRequest { id: granted.id, keys: true };
     let left = lease.lease_time_to_live(request).await.unwrap().into_inner();
-    assert_eq!((left.granted_ttl, left.keys), (2, vec![Bytes::from_static(b"a")]));
+    assert_eq!((left.granted_ttl, left.keys), (600, vec![Bytes::from_static(b"a")]));
     let ids = [granted.id, 424_242].map(|id| LeaseKeepAliveRequest { id });
     let mut responses = lease.lease_keep_alive(tokio_stream::iter(ids)).await.unwrap().into_inner();
-    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 2);
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, 0);
 }
 

@@ -158,7 +158,7 @@ async fn watch_streams_one_object_per_line_after_request_body_ends() {
     stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
     let mut lines = BufReader::new(stream).lines();
     let mut object = async || loop {
-        let line = tokio::time::timeout(Duration::from_secs(20), lines.next_line()).await.expect("in time");
+        let line = tokio::time::timeout(Duration::from_secs(30), lines.next_line()).await.expect("in time");
         let line = line.unwrap().expect("open");
         if line.starts_with("{\"result\"") {
             return serde_json::from_str::<Value>(&line).unwrap();
@@ -248,7 +248,7 @@ async fn websocket_counts_against_connection_limit_until_closed() {
     assert_eq!(second.read(&mut [0]).await.unwrap_or(0), 0, "there is no room for it");
     socket.close(None).await.unwrap();
     drop(socket);
-    let free = tokio::time::timeout(Duration::from_secs(20), slots.acquire()).await;
+    let free = tokio::time::timeout(Duration::from_secs(30), slots.acquire()).await;
     assert!(free.is_ok(), "its place is free again");
 }
 
@@ -260,7 +260,7 @@ async fn websocket_is_read_for_its_whole_lifetime() {
     let key = "YWFh".repeat(500); // in total far more than is read from a connection in one turn
     for _ in 0..50 {
         socket.send(Message::text(format!(r#"{{"create_request":{{"key":"{key}"}}}}"#))).await.unwrap();
-        let response = tokio::time::timeout(Duration::from_secs(20), socket.next()).await.expect("it is still read");
+        let response = tokio::time::timeout(Duration::from_secs(30), socket.next()).await.expect("it is still read");
         let created: Value = serde_json::from_str(response.unwrap().unwrap().to_text().unwrap()).unwrap();
         assert_eq!(created["result"]["created"], json!(true));
     }

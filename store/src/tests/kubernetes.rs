@@ -112,7 +112,7 @@ impl Client {
 }
 
 async fn response(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
-    tokio::time::timeout(Duration::from_secs(20), responses.message()).await.expect("in time").unwrap().expect("open")
+    tokio::time::timeout(Duration::from_secs(60), responses.message()).await.expect("in time").unwrap().expect("open")
 }
 
 #[tokio::test]

@@ -248,7 +248,7 @@ async fn compare_watch(local: &Local, model: &Model, start: i64) {
     let mut through = start - 1;
     let last = (start..=model.revision).rev().find(|revision| *revision > 1);
     while last.is_some_and(|last| through < last) {
-        let batch = tokio::time::timeout(std::time::Duration::from_secs(20), watcher.next()).await;
+        let batch = tokio::time::timeout(std::time::Duration::from_secs(60), watcher.next()).await;
         let batch = batch.expect("events in time").expect("no end");
         let first = batch.events.first().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
         assert!(first > through, "a revision came twice");

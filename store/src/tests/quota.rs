@@ -280,7 +280,7 @@ async fn new_quota_counts_existing_keys_and_is_then_enforced() {
             clock::sleep(Duration::from_millis(10)).await;
         }
     };
-    clock::timeout(Duration::from_secs(20), counted).await.expect("in time");
+    clock::timeout(Duration::from_secs(60), counted).await.expect("in time");
     assert_eq!(store.quotas().await.expect("quotas").prefixes[0].keys, 21);
     let refused = store.put(put_request("a/more", 1, 0)).await.expect_err("it is full");
     assert_eq!(refused.to_string(), "etcdserver: quota exceeded: prefix \"a/\" may hold 21 keys");

@@ -106,7 +106,10 @@ async fn short_list_runs_inline_and_long_list_waits_for_turn() {
     };
     let count =
         |response: Result<Result<RangeResponse, StoreError>, _>| response.expect("in time").expect("range").count;
+    // With a running clock, a busy core could push the short list over `limits::BRIEF`.
+    tokio::time::pause();
     assert_eq!(count(list(0, 1).await), 1);
+    tokio::time::resume();
     let (mut long, mut empty) = (list(0, 3), list(first, end));
     assert!(futures::poll!(&mut long).is_pending() && futures::poll!(&mut empty).is_pending());
     ends.into_iter().for_each(|end| end.send(()).expect("it waits"));

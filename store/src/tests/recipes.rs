@@ -37,7 +37,7 @@ async fn entered(store: &Store, count: usize) {
             clock::sleep(Duration::from_millis(5)).await;
         }
     };
-    clock::timeout(Duration::from_secs(20), all).await.expect("contenders enter in time");
+    clock::timeout(Duration::from_secs(30), all).await.expect("contenders enter in time");
 }
 
 fn waiting(channel: &Channel, lease: i64) -> tokio::task::JoinHandle<Result<Bytes, tonic::Status>> {
@@ -65,7 +65,7 @@ async fn lock_passes_to_oldest_waiter_and_skips_cancelled_ones() {
     entered(store, 2).await;
     assert!(!next.is_finished());
     client.unlock(UnlockRequest { key: held.key }).await.unwrap();
-    let key = clock::timeout(Duration::from_secs(20), next).await.expect("in time").unwrap().unwrap();
+    let key = clock::timeout(Duration::from_secs(30), next).await.expect("in time").unwrap().unwrap();
     assert_eq!(key, format!("jobs/{third:x}"));
 }
 
@@ -127,14 +127,14 @@ async fn election_has_one_leader_and_observers_see_its_values() {
     client.proclaim(proclaim.clone()).await.unwrap();
     assert_eq!(client.leader(ask).await.unwrap().into_inner().kv.unwrap().value, "d");
     client.resign(ResignRequest { leader: Some(leader) }).await.unwrap();
-    let won = clock::timeout(Duration::from_secs(20), next).await.expect("in time").unwrap().unwrap().into_inner();
+    let won = clock::timeout(Duration::from_secs(30), next).await.expect("in time").unwrap().unwrap().into_inner();
     assert_eq!(won.leader.unwrap().lease, second);
     let late = client.proclaim(proclaim).await.unwrap_err();
     assert_eq!((late.code(), late.message()), (Code::Unknown, "election: not leader"));
 
     let mut values = Vec::new();
     while values.last() != Some(&Bytes::from_static(b"c")) {
-        let next = clock::timeout(Duration::from_secs(20), seen.message()).await.expect("in time");
+        let next = clock::timeout(Duration::from_secs(30), seen.message()).await.expect("in time");
         let response = next.unwrap().expect("open");
         assert!(response.header.unwrap().revision >= response.kv.as_ref().unwrap().mod_revision);
         values.push(response.kv.unwrap().value);

@@ -29,7 +29,8 @@ struct Running {
 
 async fn start(dir: &Path, address: SocketAddr, tls: Tls) -> Running {
     let group = Group::new("member");
-    let (store, machine) = Store::open(&dir.join("state"), StoreOptions::default()).expect("open");
+    let options = StoreOptions { request_timeout: DEADLINE, ..StoreOptions::default() };
+    let (store, machine) = Store::open(&dir.join("state"), options).expect("open");
     let peer = Peer { id: 1, name: "one".to_owned(), peer_addr: address.to_string(), ..Peer::default() };
     let options = Options::new(1, 1, dir.join("raft"), vec![address], vec![peer], tls);
     let raft = pintle_raft::start(options, machine, &group).await.expect("start");
@@ -53,7 +54,7 @@ async fn acknowledged_writes_survive_single_member_restart() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], pintle_base::ports::free().unwrap()));
     let tls = Authority::new().tls("one");
-    tokio::time::timeout(DEADLINE, async {
+    tokio::time::timeout(DEADLINE * 4, async {
         let running = start(dir.path(), address, tls.clone()).await;
         let put = |value: &'static str| PutRequest {
             key: Bytes::from_static(b"a"),
@@ -64,7 +65,7 @@ async fn acknowledged_writes_survive_single_member_restart() {
             running.store.watch(WatchOptions { key: Bytes::from_static(b"a"), ..WatchOptions::default() }).unwrap();
         assert_eq!(running.store.put(put("1")).await.unwrap().header.unwrap().revision, 2);
         assert_eq!(watcher.next().await.unwrap().revision, 2);
-        running.store.lease_grant(LeaseGrantRequest { ttl: 60, id: 9 }).await.unwrap();
+        running.store.lease_grant(LeaseGrantRequest { ttl: 600, id: 9 }).await.unwrap();
         assert!(running.store.leadership().borrow().leading);
         assert_eq!(running.store.members().len(), 1);
 

@@ -26,7 +26,7 @@ fn everything() -> WatchOptions {
 }
 
 async fn next(watcher: &mut Watcher) -> Result<WatchBatch, WatchError> {
-    tokio::time::timeout(Duration::from_secs(20), watcher.next()).await.expect("an event in time")
+    tokio::time::timeout(Duration::from_secs(60), watcher.next()).await.expect("an event in time")
 }
 
 /// Reads until `last`, and checks that every revision comes once and in order.

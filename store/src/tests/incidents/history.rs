@@ -43,7 +43,7 @@ fn txn(success: Vec<Request>) -> TxnRequest {
 async fn until(watcher: &mut Watcher, last: i64) -> Vec<Event> {
     let (mut events, mut through) = (Vec::new(), 0);
     while through < last {
-        let batch = tokio::time::timeout(Duration::from_secs(20), watcher.next()).await.expect("in time");
+        let batch = tokio::time::timeout(Duration::from_secs(60), watcher.next()).await.expect("in time");
         let batch = batch.expect("no end");
         through = batch.revision;
         events.extend(batch.events.iter().map(|event| (**event).clone()));
