@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pintle_base::clock::timeout;
-use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
+use pintle_base::clock::{sleep, timeout};
+use pintle_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use rocksdb::WriteBatch;
 
 use super::local::Local;
@@ -117,4 +117,44 @@ async fn short_list_runs_inline_and_long_list_waits_for_turn() {
     for other in others {
         assert!(timeout(DEADLINE, other).await.expect("in time").expect("it ends"));
     }
+}
+
+/// Clients compare hashes whose compact revisions are equal. An old hash with a new compact revision would look like a
+/// diverged member.
+#[tokio::test]
+async fn hash_kv_reports_compact_revision_of_hashed_view() {
+    let local = Local::open().attached();
+    for _ in 0..3 {
+        local.store.put(PutRequest { key: key_of(0), ..PutRequest::default() }).await.expect("put");
+    }
+    let before = local.store.hash_kv_response(0).await.expect("hash");
+
+    // All turns are occupied, so the first poll only queues the hash.
+    let readers = &local.store.shared().readers;
+    let (waiter_guard, mut blockers, mut releases) = (Arc::new(()), Vec::new(), Vec::new());
+    for flow in 0..std::thread::available_parallelism().expect("cores").get() {
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let mut blocker = Box::pin(readers.run(flow as u64, None, &waiter_guard, move |_| released.recv().is_ok()));
+        assert!(futures::poll!(&mut blocker).is_pending());
+        blockers.push(blocker);
+        releases.push(release);
+    }
+    let mut hashing = Box::pin(local.store.hash_kv_response(0));
+    assert!(futures::poll!(&mut hashing).is_pending());
+    drop(releases);
+    let hashed = async {
+        while readers.reading() > 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(DEADLINE, hashed).await.expect("in time");
+
+    // The compaction falls between the hash and its response.
+    local.store.compact(CompactionRequest { revision: 3, physical: false }).await.expect("compact");
+    let raced = hashing.await.expect("hash");
+    assert_eq!((raced.hash, raced.compact_revision), (before.hash, -1));
+    let after = local.store.hash_kv_response(0).await.expect("hash");
+    assert_eq!(after.compact_revision, 3);
+    assert_ne!(after.hash, before.hash);
+    drop(blockers);
 }
