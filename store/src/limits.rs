@@ -61,7 +61,7 @@ pub const LEASE_RENEWALS_BATCH: usize = 4096;
 /// Unanswered batches of a stream, and of a member. With more than one, a logged renewal does not hold up all others.
 pub const LEASE_BATCHES_IN_FLIGHT: usize = 4;
 /// Renewals of one batch that are proposed at once: one log entry's worth.
-pub(crate) const LEASE_RENEWALS_LOGGED: usize = 1024;
+pub(crate) const LEASE_RENEWALS_LOGGED: usize = pintle_raft::limits::BATCH_COMMANDS;
 /// Time after which a lease expiry is proposed again, if it was not applied.
 pub const LEASE_EXPIRY_RETRY: Duration = Duration::from_secs(3);
 /// Time between comparisons of the members' data, unless set otherwise. Each costs a log entry.
