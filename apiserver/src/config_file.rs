@@ -206,7 +206,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_document_is_read_or_refused_without_repeating_it() {
+    fn config_is_parsed_or_rejected_without_echoing_content() {
         let read = |rest: &str| {
             let text = format!("apiVersion: a/v1\nkind: Sample\n{rest}");
             parse::<Sample>(&text, "Sample", &["a/v1"]).map(|sample| sample.names.join(","))

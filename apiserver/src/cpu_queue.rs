@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn the_only_worker_runs_other_tasks_during_the_work() {
+    async fn single_worker_runs_other_tasks_during_cpu_work() {
         let ((began, has_begun), (other_ran, waits)) = (tokio::sync::oneshot::channel(), mpsc::channel());
         let work = move || began.send(()).is_ok() && waits.recv_timeout(Duration::from_secs(20)).is_ok();
         let work = tokio::spawn(async move { run(&UserInfo::internal(), work).await });
@@ -64,7 +64,7 @@ mod tests {
 
     /// The handler chain turns a panic of its own task into a 500.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_panic_reaches_the_request_and_frees_its_turn() {
+    async fn panic_propagates_to_request_and_frees_slot() {
         let user = UserInfo { name: "panics".into(), ..UserInfo::default() };
         let work = std::panic::AssertUnwindSafe(run::<()>(&user, || panic!("a defect")));
         assert!(futures::FutureExt::catch_unwind(work).await.is_err());

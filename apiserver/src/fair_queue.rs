@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tenants_alternate_however_many_requests_they_queue() {
+    async fn tenants_alternate_regardless_of_queue_length() {
         let (queue, order) = (FairQueue::new(2), Mutex::new(String::new()));
         let request = async |tenant: char| {
             let _turn = queue.turn(&user(tenant)).await;
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_tenant_leaves_a_slot_free_and_cancelled_requests_leave_the_queue() {
+    async fn one_tenant_leaves_free_slot_and_cancelled_requests_are_dequeued() {
         let queue = FairQueue::new(2);
         let running = queue.turn(&user("a")).await;
         assert!(queue.turn(&user("a")).now_or_never().is_none());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_service_accounts_of_a_namespace_are_one_tenant() {
+    fn service_accounts_of_one_namespace_are_one_tenant() {
         let tenant = |name: &str| tenant_of(&user(name));
         assert_eq!(tenant("system:serviceaccount:a:x"), tenant("system:serviceaccount:a:y"));
         assert_ne!(tenant("system:serviceaccount:a:x"), tenant("system:serviceaccount:b:x"));

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_of_the_machine_and_its_cgroups_counts() {
+    fn memory_limit_is_minimum_of_machine_and_cgroups() {
         let limit = |cgroups: &'static str| {
             let files = [
                 ("/proc/meminfo", "MemTotal:  1000 kB\nMemFree: 1 kB\n"),

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_releases_upgrade_directly_to_any_version() {
+    fn first_releases_upgrade_directly_to_any_version() {
         for later in ["0.2.0+20261231120000.0123abcd", "0.7.0", "2.3.0"] {
             assert!(servers_agree(FIRST_VERSION, later), "{later}");
             assert_eq!(agent_conflict(FIRST_VERSION, later), None, "{later}");

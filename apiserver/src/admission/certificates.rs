@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_asks_for_masters_or_servers() {
+    fn csr_for_masters_or_servers_group_is_rejected() {
         let (user, kind) = (UserInfo::internal(), kind(GROUP, "certificatesigningrequests"));
         let own = "example.com/own";
         for (signer, organization, want) in [
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_asks_for_the_name_of_a_server() {
+    fn csr_for_server_name_is_rejected() {
         let (user, kind) = (UserInfo::internal(), kind(GROUP, "certificatesigningrequests"));
         let mut object = csr("dev", Value::Null);
         object["spec"]["request"] = request_of("system:pintle:server:s1", "dev");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_approves_or_signs_for_servers() {
+    fn server_csr_cannot_be_approved_or_signed() {
         let (user, kind) = (UserInfo::internal(), kind(GROUP, "certificatesigningrequests"));
         let old = csr(SERVERS, json!({}));
         let mut written = old.clone();
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_in_one_way_is_refused() {
+    fn ambiguous_or_malformed_csr_is_rejected() {
         let (user, kind) = (UserInfo::internal(), kind(GROUP, "certificatesigningrequests"));
         let base64 = base64::engine::general_purpose::STANDARD;
         let pem = |csr: Value| base64.decode(text(&csr, "/spec/request")).expect("base64");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trust_bundle_of_a_signer_needs_the_verb_attest() {
+    fn trust_bundle_with_signer_requires_attest_verb() {
         let rules =
             json!([{"verbs": ["attest"], "apiGroups": [GROUP], "resources": ["signers"], "resourceNames": ["a.io/*"]}]);
         let (chain, user) =
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn approval_needs_the_signers_verb() {
+    fn csr_approval_requires_permission_on_signer() {
         let lister = || {
             let rules = json!([{"verbs": ["approve"], "apiGroups": [GROUP], "resources": ["signers"], "resourceNames": ["kubernetes.io/*"]}]);
             FakeLister::default().with(CLUSTER_ROLES, json!({"metadata": {"name": "r"}, "rules": rules})).with(

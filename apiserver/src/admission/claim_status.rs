@@ -80,7 +80,7 @@ mod tests {
     use crate::storage::lister::tests::FakeLister;
 
     #[test]
-    fn a_driver_reports_only_its_own_devices_on_its_own_node() {
+    fn driver_reports_only_own_devices_on_own_node() {
         let rules = json!([{"verbs": ["associated-node:update"], "apiGroups": ["resource.k8s.io"],
             "resources": ["resourceclaims/driver"], "resourceNames": ["gpu.io"]}]);
         let chain = granting(FakeLister::default(), rules);

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_default_class_is_taken() {
+    fn newest_default_class_is_selected() {
         let lister = || {
             let class = |name: &str, day: &str, default: &str| {
                 json!({"metadata": {"name": name, "creationTimestamp": format!("2026-01-{day}T00:00:00Z"),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_protected_once() {
+    fn pvc_protection_finalizer_is_added_once() {
         let (claim, user) = (json!({"metadata": {"name": "c"}}), UserInfo::internal());
         let mut review = creation(kind("", "persistentvolumeclaims"), &claim, &user);
         let chain = chain(FakeLister::default());

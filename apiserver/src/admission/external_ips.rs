@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_addresses_need_an_administrators_range() {
+    async fn new_external_ips_must_be_in_allowed_range() {
         let text = r#"services "web" is forbidden: Use of external IPs is denied by admission control"#;
         let dns: &[&str] = &["10.96.0.10"];
         let refused = run(&[], dns, None).await.expect_err("refused");

@@ -30,7 +30,7 @@ mod tests {
     use crate::types::{Admit, UserInfo};
 
     #[tokio::test]
-    async fn only_an_ingress_of_our_class_gets_warnings() {
+    async fn only_ingress_of_own_class_gets_warnings() {
         let class = |name, controller| json!({"metadata": {"name": name}, "spec": {"controller": controller}});
         let lister = FakeLister::default().with(INGRESS_CLASSES, class("pintle", CONTROLLER));
         let chain = chain(lister.with(INGRESS_CLASSES, class("nginx", "k8s.io/ingress-nginx")));

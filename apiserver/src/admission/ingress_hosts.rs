@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_is_for_its_namespace_and_those_that_it_is_shared_with() {
+    async fn ingress_host_is_limited_to_owner_and_shared_namespaces() {
         let stored = [
             ingress("a", &["a.org", "x.a.org", "*.wild.org"], "c"),
             ingress("d", &["d.wild.org"], ""),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn editing_an_older_ingress_changes_no_owner() {
+    async fn updating_older_ingress_keeps_host_owner() {
         let (stored, old) = ([ingress("a", &["a.org"], "")], ingress("b", &["b.org"], ""));
         let message = write("Admission", &stored, Some(old.clone()), ingress("b", &["b.org", "a.org"], "")).await;
         assert!(
@@ -195,13 +195,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_that_two_namespaces_already_use_stays_usable() {
+    async fn host_already_used_by_two_namespaces_stays_usable() {
         let (stored, old) = ([ingress("a", &["a.org"], "")], ingress("b", &["a.org"], ""));
         assert_eq!(write("Admission", &stored, Some(old), ingress("b", &["a.org", "b.org"], "")).await, None);
     }
 
     #[test]
-    fn a_policy_that_would_have_no_effect_is_rejected() {
+    fn ineffective_host_policy_is_rejected() {
         let (chain, user) = (chain(FakeLister::default()), UserInfo::internal());
         let is_admitted = |(name, policy)| {
             check_class(&chain, &creation(kind("networking.k8s.io", "ingressclasses"), &class(name, policy), &user))

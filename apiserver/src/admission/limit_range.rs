@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_get_what_they_do_not_say() {
+    fn containers_get_default_requests_and_limits() {
         let limit = json!({"type": "Container", "default": {"cpu": "500m", "memory": "500Mi"},
             "defaultRequest": {"cpu": "100m", "memory": "200Mi"}});
         let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "300m"}}}],
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_and_too_little_are_refused_in_upstreams_words() {
+    fn min_and_max_violations_are_rejected_with_upstream_messages() {
         let sized = |requests: Value, limits: Value| {
             let container = json!({"name": "c", "resources": {"requests": requests, "limits": limits}});
             json!({"containers": [container.clone(), container]})

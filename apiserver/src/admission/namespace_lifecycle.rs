@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_need_a_live_namespace() {
+    async fn objects_require_active_namespace() {
         let kind = kind("", "configmaps");
         assert!(create(lister(), kind, config("a")).await.is_ok());
         let missing = create(lister(), kind, config("none")).await.expect_err("missing");
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn system_namespaces_stay() {
+    async fn system_namespaces_cannot_be_deleted() {
         let user = UserInfo::internal();
         for (name, want) in
             [("default", false), ("kube-system", false), ("kube-public", false), ("kube-node-lease", true)]

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_itself_and_labels_itself_harmlessly() {
+    fn node_modifies_only_itself_and_allowed_labels() {
         assert!(run("nodes", "", node_with("n1", json!({"kubernetes.io/hostname": "n1", "team": "x"})), None).is_ok());
         assert!(run("nodes", "", node_with("n2", json!({})), None).is_err());
         for label in ["node-role.kubernetes.io/control-plane", "a.node-restriction.kubernetes.io/x", "x.k8s.io/y"] {
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_are_set_at_birth_only() {
+    fn node_sets_taints_only_on_create() {
         let tainted = |taints: Value| json!({"metadata": {"name": "n1"}, "spec": {"taints": taints}});
         assert!(run("nodes", "", tainted(json!([{"key": "a"}])), None).is_ok());
         assert!(run("nodes", "", tainted(json!([])), Some(tainted(json!([{"key": "a"}])))).is_err());
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_pod_names_nothing_that_its_node_could_then_read() {
+    fn mirror_pod_cannot_reference_api_objects() {
         use crate::auth::authz::rules::Action;
         for (reference, spec) in references::tests::examples() {
             let mirror = json!({"kubernetes.io/config.mirror": "x"});
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_cannot_name_a_resource_claim_in_the_status_of_its_pod() {
+    fn node_cannot_add_resource_claim_to_pod_status() {
         let pod = |status: Value| json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n1"}, "status": status});
         for status in [
             json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "x"}]}),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_does_not_choose_its_pod_range() {
+    fn node_cannot_set_its_pod_cidr() {
         let ranged = |single: Value, all: Value| json!({"metadata": {"name": "n1"}, "spec": {"podCIDR": single, "podCIDRs": all}});
         let (none, one) = (ranged(Value::Null, Value::Null), ranged(json!("10.244.1.0/24"), json!(["10.244.1.0/24"])));
         let refused = run("nodes", "", ranged(json!("0.0.0.0/0"), Value::Null), None).expect_err("refused");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_pod_belongs_to_its_node_alone() {
+    fn mirror_pod_is_owned_only_by_its_node() {
         let with = |change: Value| {
             let mut owner = owner("n1", "u1");
             json_patch::merge(&mut owner, &change);
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_mirrors_and_statuses_keep_labels() {
+    fn node_creates_only_mirror_pods_and_status_updates_keep_labels() {
         let pod = |node: &str, annotations: Value, labels: Value| {
             json!({"metadata": {"name": "p", "namespace": "a", "annotations": annotations, "labels": labels,
                    "ownerReferences": [owner("n1", "u1")]}, "spec": {"nodeName": node}})
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_reports_only_the_expansion_of_a_pvc() {
+    fn node_updates_only_expansion_status_of_pvc() {
         let old =
             json!({"metadata": {"name": "c", "resourceVersion": "1"}, "status": {"accessModes": ["ReadWriteOnce"]}});
         for (part, field, value, is_allowed) in [

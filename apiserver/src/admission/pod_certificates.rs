@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_requests_only_what_its_pods_mount() {
+    async fn node_requests_only_certificates_that_its_pods_mount() {
         let named = |name: &str, uid: &str| json!({"metadata": {"namespace": "ns", "name": name, "uid": uid}});
         let pod = |name, node: &str| {
             let volume = json!({"projected": {"sources": [{"podCertificate": {"signerName": "a.io/x"}}]}});
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_signer_answers_and_not_for_another_time() {
+    fn only_signer_issues_certificate_and_validity_must_be_current() {
         let rules =
             json!([{"verbs": ["sign"], "apiGroups": [GROUP], "resources": ["signers"], "resourceNames": ["a.io/x"]}]);
         let chain = granting(FakeLister::default(), rules);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_tolerations_are_added_and_given_ones_kept() {
+    fn default_tolerations_are_added_and_existing_ones_kept() {
         let added = tolerations(Value::Null);
         let keys: Vec<&str> = added.as_array().into_iter().flatten().map(|t| text(t, "/key")).collect();
         assert_eq!(keys, [NOT_READY, UNREACHABLE]);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_knows_where_it_runs() {
+    fn pod_gets_topology_labels_of_its_node() {
         let zone = json!({"topology.kubernetes.io/zone": "z1"});
         let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "z1", "other": "x"}}});
         let (chain, user) = (chain(FakeLister::default().with(NODES, node)), UserInfo::internal());
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_is_tainted_once() {
+    fn new_node_is_tainted_once() {
         let (node, user) = (json!({"metadata": {"name": "n"}}), UserInfo::internal());
         let mut review = creation(kind("", "nodes"), &node, &user);
         let chain = chain(FakeLister::default());

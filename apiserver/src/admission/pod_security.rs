@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pods_beyond_the_level_are_refused_and_templates_warned_of() {
+    async fn violating_pods_are_rejected_and_templates_get_warnings() {
         let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
         let fault = r#"privileged (container "c" must not set securityContext.privileged=true)"#;
         let refused = said(lister(labels.clone()), ("", "pods"), &pod("p", true), None).await.expect_err("refused");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_update_is_evaluated_by_what_it_brings() {
+    async fn update_is_evaluated_only_for_relevant_changes() {
         let labels = || lister(json!({"pod-security.kubernetes.io/enforce": "baseline"}));
         let mut labelled = pod("p", true);
         labelled["metadata"]["labels"] = json!({"x": "y"});
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stricter_namespace_warns_of_its_pods() {
+    async fn stricter_namespace_level_warns_about_existing_pods() {
         let strict = namespace(json!({"pod-security.kubernetes.io/enforce": "baseline"}));
         let pods =
             || lister(json!({})).with(PODS, pod("b", true)).with(PODS, pod("a", true)).with(PODS, pod("c", false));

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_become_numbers() {
+    async fn priority_class_name_resolves_to_priority() {
         let spec = admitted(lister(), json!({"priorityClassName": "high"})).await.expect("admitted");
         assert_eq!(spec, json!({"priorityClassName": "high", "priority": 1000, "preemptionPolicy": "Never"}));
         let spec = admitted(lister(), json!({})).await.expect("admitted");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unknown_classes_and_invented_numbers_are_refused() {
+    async fn unknown_class_and_mismatched_priority_are_rejected() {
         let unknown = admitted(lister(), json!({"priorityClassName": "none"})).await.expect_err("unknown");
         assert_eq!(unknown.message, r#"pods "p" is forbidden: no PriorityClass with name none was found"#);
         assert!(admitted(lister(), json!({"priority": 5})).await.is_err());

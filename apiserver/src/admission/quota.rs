@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_takes_from_its_quota_as_it_was_seen() {
+    async fn write_charges_quota_at_observed_revision() {
         let extra = charge_secret("a", "1").await.expect("fits");
         let [Extra::Replace { key, revision: 7, value }] = &extra[..] else { panic!("{extra:?}") };
         assert_eq!(&key[..], b"/registry/resourcequotas/a/q");

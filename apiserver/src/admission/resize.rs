@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_grows_where_its_class_allows() {
+    fn pvc_expands_only_if_storage_class_allows() {
         let claim = |size: &str, phase: &str| {
             json!({"metadata": {"name": "c"}, "status": {"phase": phase},
                 "spec": {"storageClassName": "s", "resources": {"requests": {"storage": size}}}})
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_grows_no_larger_than_its_node() {
+    fn pod_resize_is_limited_to_node_allocatable() {
         let pod = |cpu: &str, generation: i64| {
             json!({"metadata": {"name": "p", "generation": generation}, "spec": {"nodeName": "n",
                 "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}})

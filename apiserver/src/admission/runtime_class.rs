@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_gets_what_its_runtime_needs() {
+    async fn pod_gets_overhead_and_scheduling_of_runtime_class() {
         let given = json!({"runtimeClassName": "vm", "nodeSelector": {"a": "b"},
             "tolerations": [{"key": "vm", "operator": "Equal", "value": "x"}, {"key": "c"}]});
         let want = json!({"runtimeClassName": "vm", "nodeSelector": {"a": "b", "vm": "yes"}, "overhead": {"cpu": "10m"},
@@ -145,13 +145,13 @@ mod tests {
     }
 
     #[test]
-    fn very_many_tolerations_are_not_held_against_each_other() {
+    fn toleration_merge_scales_to_large_lists() {
         let many: Vec<Value> = (0..100_000).map(|n| json!({"key": n.to_string()})).collect();
         assert_eq!(merge(many.iter()), many);
     }
 
     #[tokio::test]
-    async fn what_contradicts_the_class_is_refused() {
+    async fn pod_conflicting_with_runtime_class_is_rejected() {
         for (spec, want) in [
             (json!({"runtimeClassName": "x"}), r#"pod rejected: RuntimeClass "x" not found"#),
             (

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_plain_pod_gets_account_token_and_pull_secrets() {
+    async fn pod_gets_default_service_account_token_and_pull_secrets() {
         let spec =
             admitted(json!({"containers": [{"name": "c"}], "initContainers": [{"name": "i"}]})).await.expect("ok");
         assert_eq!((&spec["serviceAccountName"], &spec["serviceAccount"]), (&json!("default"), &json!("default")));
@@ -243,13 +243,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn admission_of_an_admitted_pod_changes_nothing() {
+    async fn admission_is_idempotent() {
         let once = admitted(json!({"containers": [{"name": "c"}]})).await.expect("ok");
         assert_eq!(admitted(once.clone()).await.expect("ok"), once);
     }
 
     #[tokio::test]
-    async fn who_does_not_want_a_token_gets_none() {
+    async fn disabled_automount_adds_no_token() {
         for spec in [
             json!({"containers": [{}], "automountServiceAccountToken": false}),
             json!({"containers": [{}], "serviceAccountName": "quiet"}),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mirror_pod_has_no_identity_and_no_secrets() {
+    async fn mirror_pod_cannot_use_service_account_or_secrets() {
         let mirrored = async |spec: Value| {
             let annotations = json!({"kubernetes.io/config.mirror": "x"});
             let metadata = json!({"namespace": "a", "name": "p", "annotations": annotations});
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_account_is_named_in_the_refusal() {
+    async fn error_names_missing_service_account() {
         let refused = admitted(json!({"serviceAccountName": "ghost"})).await.expect_err("refused");
         assert_eq!(
             refused.message,
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_account_may_restrict_the_secrets_of_its_pods() {
+    async fn service_account_enforces_mountable_secrets() {
         let allows = async |enforce: &str, list: &str, spec: &Value| {
             let metadata = json!({"namespace": "a", "name": "bot", "annotations": {ENFORCE_SECRETS: enforce}});
             let account = json!({"metadata": metadata, list: [{"name": "x"}]});

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_listed_by_their_priorities() {
+    fn groups_are_ordered_by_priority() {
         let service = |name: &str, of_group: i64, of_version: i64| {
             let (version, group) = name.split_once('.').expect("version and group");
             Arc::new(json!({"metadata": {"name": name}, "spec": {"group": group, "version": version,

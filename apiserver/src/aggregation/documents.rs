@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_tell_the_same() {
+    fn legacy_and_aggregated_discovery_agree() {
         let plain = json!({"kind": "APIResourceList", "resources": [
             {"name": "things", "singularName": "thing", "namespaced": true, "kind": "Thing", "verbs": ["get", "list"], "shortNames": ["th"]},
             {"name": "things/status", "singularName": "", "namespaced": true, "kind": "Thing", "verbs": ["get"]},

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_built_in_version_has_a_number() {
+    fn every_built_in_version_has_priority() {
         let groups = Kinds::built_in().groups();
         for (group, versions) in groups.iter().filter(|(group, _)| *group != GROUP) {
             for version in versions {

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_hangs_delays_no_other_and_what_fails_is_looked_at_soon() {
+    async fn hanging_item_blocks_no_other_and_failed_item_is_retried_soon() {
         let seen: Arc<Mutex<Vec<String>>> = Arc::default();
         let sync = |name: String| {
             let seen = Arc::clone(&seen);

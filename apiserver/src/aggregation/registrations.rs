@@ -106,7 +106,7 @@ mod tests {
     use crate::protocol::request::{Query, resolve};
 
     #[test]
-    fn a_claim_covers_its_version_and_never_the_core() {
+    fn apiservice_claims_its_version_but_never_core_group() {
         let service = |group: &str| {
             Arc::new(json!({"metadata": {"name": format!("v1.{group}")}, "spec": {"group": group, "version": "v1",
                 "service": {"namespace": "a", "name": "api", "port": 443}}}))

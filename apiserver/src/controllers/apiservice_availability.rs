@@ -231,7 +231,7 @@ mod tests {
     use crate::storage::lister::tests::FakeLister;
 
     #[test]
-    fn what_is_missing_is_named_as_upstream_does() {
+    fn unavailable_reasons_match_upstream() {
         let spec = json!({"service": {"namespace": "a", "name": "api", "port": 443}});
         let target = Target::of_api_service(&spec).expect("a target");
         let found = |lister: &FakeLister| {

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn built_in_versions_have_local_services_that_people_may_change_until_the_next_start() {
+    fn built_in_versions_get_local_apiservices_editable_until_restart() {
         let kinds = Kinds::built_in();
         let mut present = created(plan(kinds, &[], true));
         let apps = present.iter().position(|one| one["metadata"]["name"] == "v1.apps").expect("there");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_definitions_go_with_them_and_those_of_people_stay() {
+    fn crd_apiservices_are_deleted_with_crd_and_user_apiservices_stay() {
         let kinds = Kinds::built_in();
         let mut present = created(plan(kinds, &[], true));
         let service = |group: &str, labels: Value| {

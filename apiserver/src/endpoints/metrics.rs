@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_labelled_as_upstream_does() {
+    fn request_labels_match_upstream() {
         check("GET /api/v1/pods", "LIST,,v1,pods,,cluster,");
         check("GET /api/v1/namespaces/a/pods", "LIST,,v1,pods,,namespace,");
         check("GET /api/v1/namespaces/a/pods/p", "GET,,v1,pods,,resource,");

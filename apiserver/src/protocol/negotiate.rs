@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_clause_that_can_be_served_wins() {
+    fn first_supported_accept_clause_wins() {
         check("", "Json Full v1");
         check("*/*", "Json Full v1");
         check("application/vnd.kubernetes.protobuf,application/json", "Protobuf Full v1");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_columns_is_no_table() {
+    fn response_without_columns_is_not_served_as_table() {
         let accept = |text: &'static str| {
             let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(text))]);
             Accepted::without_table(&headers, false).map(|accepted| accepted.view).map_err(|status| status.code)
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_are_few_and_each_there_once() {
+    fn warnings_are_bounded_and_deduplicated() {
         let headers = |warnings: Vec<String>| {
             let mut response = bytes_response(StatusCode::OK, JSON, "");
             add_warnings(&mut response, &warnings);

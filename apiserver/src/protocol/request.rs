@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_paths_are_resolved_as_upstream_does() {
+    fn resource_paths_resolve_like_upstream() {
         check("GET /api/v1/pods", "list g= v=v1 r=pods");
         check("GET /api/v1/pods/", "list g= v=v1 r=pods");
         check("GET /api/v1/pods?watch=true", "watch g= v=v1 r=pods");
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_names_an_object_only_if_it_selects_no_other() {
+    fn field_selector_sets_name_only_if_it_selects_one_object() {
         check("GET /api/v1/secrets?watch=1&fieldSelector=metadata.name%3D%3Dx,type%3Dy", "watch g= v=v1 r=secrets n=x");
         for selector in [
             "type!%3Dy%5C,metadata.name%3Dx", // one term, about the type
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn path_tricks_are_refused() {
+    fn malicious_paths_are_rejected() {
         check("GET /api/v1/namespaces/a/pods/..", "404");
         check("GET /api/v1/namespaces/a/pods/%2e%2e", "404");
         check("GET /api/v1//pods", "404");
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_not_served_below_a_namespace() {
+    fn namespaces_are_not_served_as_namespaced_resource() {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             for rest in ["namespaces", "namespaces/a", "namespaces/b", "%6eamespaces/b", "namespaces/b/finalize"] {
                 check(&format!("{method} /api/v1/namespaces/a/{rest}"), "404");

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_guard_outlives_the_body_while_a_frame_is_unsent() {
+    async fn guard_outlives_body_while_frame_is_unsent() {
         let guard = Arc::new(());
         let mut body = until_sent(http::Response::new(Body::from("text")), Arc::clone(&guard)).into_body();
         let frame = http_body_util::BodyExt::frame(&mut body).await.expect("a frame").expect("data");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_stalls_is_broken_off_and_one_that_ends_in_time_is_whole() {
+    async fn stalled_body_is_aborted_and_timely_body_is_complete() {
         let begin = clock::now();
         let first = || stream::iter([Ok::<_, axum::Error>("first")]);
         let read = async |body| {

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_webhook_gets_no_more_objects_than_it_can_give_back() {
+    fn conversion_batches_fit_webhook_response_limit() {
         let most = limits::CONVERSION_BYTES;
         for (sizes, want) in
             [(&[][..], 1), (&[1, 2, 3], 3), (&[most, 1], 1), (&[most + 1, 1], 1), (&[most / 2, most / 2, 1], 2)]

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nothing_holds_goes_at_once() {
+    fn object_without_finalizers_or_grace_period_is_deleted_immediately() {
         check("configmaps", json!({"metadata": {}}), DeleteOptions::default(), None);
         check("pods", json!({"metadata": {}, "spec": {}}), DeleteOptions::default(), None);
         check("pods", json!({"metadata": {}, "spec": {"nodeName": "n"}}), grace(0), None);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_pod_gets_its_grace_and_it_only_shrinks() {
+    fn running_pod_gets_grace_period_that_only_shrinks() {
         let pod =
             json!({"metadata": {"generation": 1}, "spec": {"nodeName": "n", "terminationGracePeriodSeconds": 30}});
         let marked =
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn finalizers_follow_the_policy() {
+    fn finalizers_follow_propagation_policy() {
         let marked = |finalizer: &str| {
             Some(
                 json!({"finalizers": [finalizer], "deletionTimestamp": "2026-01-01T00:00:10Z", "deletionGracePeriodSeconds": 0}),
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finalizer_of_another_purpose_changes_no_policy() {
+    fn unrelated_finalizer_does_not_change_propagation_policy() {
         let names = |resource: &str, finalizers: Value, how: DeleteOptions| {
             let (group, resource) = resource.split_once('/').unwrap_or(("", resource));
             let kind = by_resource(group, "v1", resource).expect("served");

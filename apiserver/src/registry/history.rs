@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_listed_fields_are_omitted() {
+    fn only_listed_fields_are_omitted() {
         let declared = |object: &Value| without(object.to_string().as_bytes(), OMITTED).map(|json| json.to_string());
         let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": "{}", "a\"b": "\n"});
         let metadata = json!({"name": "a", "generation": 2, "annotations": annotations, "resourceVersion": "7"});

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_writes_are_checked() {
+    fn write_options_are_validated() {
         written("", Ok(false));
         written("dryRun=All&fieldManager=kubectl-client-side-apply&fieldValidation=Strict", Ok(true));
         written("fieldManager=caf%C3%A9+%22e%CC%81%22", Ok(false));
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_deletions_come_from_body_and_query() {
+    fn delete_options_come_from_body_and_query() {
         let none = DeleteOptions::default;
         deleted("", None, Ok(none()));
         deleted("", Some(json!({"ignoreStoreReadErrorWithClusterBreakingPotential": true})), Ok(none()));

@@ -515,7 +515,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_back_and_foreign_ones_do_not() {
+    fn continue_token_round_trips_and_invalid_tokens_are_rejected() {
         let text = Token::encode(7, "default/web", None);
         assert_eq!(
             Token::decode(&text),

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_lead_to_their_kinds() {
+    fn store_keys_map_to_kinds() {
         let local = |key: &'static str| split(key.as_bytes()).map(|(slot, local)| (slot.is_custom(), local));
         assert_eq!(local("/registry/pods/default/web"), Some((false, "default/web")));
         assert_eq!(local("/registry/services/specs/default/web"), Some((false, "default/web")));

@@ -202,7 +202,7 @@ mod tests {
     use crate::storage::encryption::tests::{cipher, encryption};
 
     #[test]
-    fn every_object_of_a_write_is_encrypted_and_nothing_else() {
+    fn transaction_encrypts_all_objects_and_nothing_else() {
         let encryption = encryption("['*.*']", &[cipher("aescbc", &["one"])]);
         let value = Bytes::from_static(b"{}");
         let claim = |key: &'static str| Extra::Claim { key: key.into(), value: value.clone() };

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_bound_and_its_condition_turns() {
+    fn binding_sets_node_name_and_scheduled_condition() {
         let bound = assign(
             &pod(json!({}), json!({})),
             &binding(json!({"name": "web", "uid": "u1", "annotations": {"a": "b"}})),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_forbids_binding_is_a_conflict() {
+    fn unbindable_pod_returns_conflict() {
         let free = || pod(json!({}), json!({}));
         let table = [
             (pod(json!({"nodeName": "n2"}), json!({})), json!({})),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_names_a_node_and_its_own_pod() {
+    fn binding_must_target_node_and_match_pod() {
         assert!(check(&binding(json!({"name": "web"})), "web", "a").is_ok());
         assert_eq!(
             check(&json!({"target": {"kind": "Pod", "name": "x"}}), "web", "a").expect_err("kind").http_code(),

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowance_is_taken_and_the_pod_noted() {
+    fn eviction_decrements_pdb_and_records_disrupted_pod() {
         let taken = decrement(&budget(2, 2), "web-1", 1_800_000_000).expect("allowed");
         assert_eq!(taken["status"]["disruptionsAllowed"], 1);
         assert_eq!(taken["status"]["disruptedPods"]["web-1"], "2027-01-15T08:00:00Z");
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_why() {
+    fn denied_eviction_reports_cause() {
         check_refused(
             &budget(0, 2),
             429,
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn unhealthy_pods_are_free_as_the_budget_says() {
+    fn unhealthy_pods_follow_pdb_eviction_policy() {
         let pod = |ready: &str| json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
         assert!(is_unhealthy_and_free(&pod("False"), &budget(0, 2)));
         assert!(!is_unhealthy_and_free(&pod("True"), &budget(0, 2)));
@@ -394,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_without_selector_selects_nothing() {
+    fn pdb_without_selector_matches_no_pods() {
         let pod = json!({"metadata": {"labels": {"app": "web"}}});
         assert!(selects(&budget(1, 2), &pod));
         assert!(!selects(&json!({"spec": {}}), &pod));
     }
 
     #[test]
-    fn pods_that_serve_nobody_need_no_budget() {
+    fn inactive_pods_bypass_pdb() {
         let justification = |phase: &str, deleted: Value| {
             without_budget(&json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase}}))
         };

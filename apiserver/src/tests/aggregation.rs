@@ -280,7 +280,7 @@ fn registered() {
 }
 
 #[test]
-fn a_request_is_passed_on_in_the_name_of_its_user() {
+fn request_is_proxied_with_user_identity() {
     registered();
     let user = UserInfo {
         name: "ann/x".into(),
@@ -317,7 +317,7 @@ fn a_request_is_passed_on_in_the_name_of_its_user() {
 }
 
 #[test]
-fn watches_and_upgrades_stream() {
+fn watches_and_upgrades_are_streamed() {
     registered();
     run(async {
         let watch = request("GET /apis/good.example.com/v1/watched?watch=1", "");
@@ -342,7 +342,7 @@ fn watches_and_upgrades_stream() {
 }
 
 #[test]
-fn what_others_offer_is_listed_with_our_own() {
+fn aggregated_apis_appear_in_discovery_and_openapi() {
     registered();
     eventually("the resources are learned", || listed("good.example.com") == r#""things" "Current""#);
     let group = ask("GET /apis/good.example.com", "");
@@ -357,7 +357,7 @@ fn what_others_offer_is_listed_with_our_own() {
 }
 
 #[test]
-fn servers_that_are_dead_or_lie_delay_nobody() {
+fn unresponsive_or_invalid_backends_delay_no_request() {
     start("long", |request| {
         Box::pin(async move {
             let is_check = request.uri().path().matches('/').count() == 3;
@@ -387,7 +387,7 @@ fn servers_that_are_dead_or_lie_delay_nobody() {
 }
 
 #[test]
-fn a_server_is_missed_and_found_again_with_its_endpoints() {
+fn apiservice_availability_follows_endpoints() {
     register("late.example.com", "late");
     said("late.example.com", r#"False ServiceNotFound: service/late in "aggregated" is not present"#);
     start("late", good);
@@ -402,7 +402,7 @@ fn a_server_is_missed_and_found_again_with_its_endpoints() {
 }
 
 #[test]
-fn services_of_definitions_come_and_go_with_them() {
+fn crd_apiservices_are_created_and_deleted_with_crd() {
     let _ = world();
     define("local.example.com", "gadgets", "Gadget");
     said("local.example.com", "True Local: Local APIServices are always available");
@@ -418,7 +418,7 @@ fn services_of_definitions_come_and_go_with_them() {
 }
 
 #[test]
-fn a_server_of_an_unknown_authority_is_available_only_without_verification() {
+fn backend_with_unknown_ca_is_available_only_with_skip_tls_verify() {
     start("unknown", good);
     for (group, skips, want) in
         [("verified.example.com", false, "False FailedDiscoveryCheck"), ("unverified.example.com", true, "True Passed")]

@@ -29,7 +29,7 @@ fn managers(response: &Answer) -> Vec<String> {
 }
 
 #[test]
-fn appliers_own_what_they_name() {
+fn apply_managers_own_applied_fields() {
     let at = "/api/v1/namespaces/applies/configmaps/owned";
     let apply = |who: &str, data: Value| ask(&format!("PATCH {at}?fieldManager={who} {APPLY}"), &map("owned", data));
     assert_eq!(apply("one", json!({"a": "1", "b": "1"})).code, 201);
@@ -51,7 +51,7 @@ fn appliers_own_what_they_name() {
 }
 
 #[test]
-fn a_configuration_need_not_name_what_is_there() {
+fn apply_to_existing_object_can_omit_name() {
     let at = "/api/v1/namespaces/applies/configmaps/unnamed";
     let line = format!("PATCH {at}?fieldManager=one {APPLY}");
     let unnamed = r#"{"apiVersion":"v1","kind":"ConfigMap","data":{"a":"1"}}"#;
@@ -66,7 +66,7 @@ fn a_configuration_need_not_name_what_is_there() {
 }
 
 #[test]
-fn an_apply_that_changes_nothing_writes_nothing() {
+fn no_op_apply_writes_nothing() {
     let at = "/api/v1/namespaces/applies/configmaps/same";
     let apply = |who: &str| ask(&format!("PATCH {at}?fieldManager={who} {APPLY}"), &map("same", json!({"a": "1"})));
     let version = |response: Answer| response.at("/metadata/resourceVersion");
@@ -80,7 +80,7 @@ fn an_apply_that_changes_nothing_writes_nothing() {
 }
 
 #[test]
-fn every_write_has_a_manager() {
+fn every_write_records_field_manager() {
     let at = "/apis/apps/v1/namespaces/applies/deployments";
     let made = ask(&format!("POST {at} user-agent=kubectl/v1.36.0"), &deployment(json!(1)));
     assert_eq!(managers(&made), ["kubectl Update -"]);
@@ -104,7 +104,7 @@ fn every_write_has_a_manager() {
 }
 
 #[test]
-fn managers_can_be_sent_and_forgotten() {
+fn managed_fields_can_be_set_and_cleared() {
     let at = "/api/v1/namespaces/applies/configmaps/sent";
     let made = ask("POST /api/v1/namespaces/applies/configmaps?fieldManager=a", &map("sent", json!({"a": "1"})));
     let with = |managed: Value| {
@@ -135,7 +135,7 @@ fn managers_can_be_sent_and_forgotten() {
 }
 
 #[test]
-fn versions_of_a_kind_share_their_managers() {
+fn managed_fields_are_shared_across_versions() {
     let at = |version: &str| format!("/apis/autoscaling/{version}/namespaces/applies/horizontalpodautoscalers/h");
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
     let scaler = |version: &str, spec: Value| {
@@ -154,7 +154,7 @@ fn versions_of_a_kind_share_their_managers() {
 }
 
 #[test]
-fn what_cannot_be_applied_is_refused() {
+fn invalid_apply_is_rejected() {
     let at = "/api/v1/namespaces/applies/configmaps/odd?fieldManager=t";
     let body = map("odd", json!({"a": "1"}));
     check(&format!("PATCH {at} type=application/apply-patch+cbor"), "x", &["/reason"], "415 UnsupportedMediaType");

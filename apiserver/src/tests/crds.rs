@@ -81,7 +81,7 @@ pub(super) fn establish(crd: &serde_json::Value) {
 }
 
 #[test]
-fn a_custom_object_is_scaled_where_its_definition_says() {
+fn custom_resource_scale_uses_crd_paths() {
     define("scale.example.com", "racks", "Rack");
     let at = "/apis/scale.example.com/v1/namespaces/a/racks";
     check(&format!("POST {at}"), &thing("scale.example.com/v1", "Rack", "one", json!({})), &[], "201");
@@ -146,7 +146,7 @@ fn thing(version: &str, kind: &str, name: &str, spec: serde_json::Value) -> Stri
 }
 
 #[test]
-fn a_custom_object_is_pruned_completed_checked_and_seen_in_every_version() {
+fn custom_resource_is_pruned_defaulted_validated_and_served_in_all_versions() {
     define("life.example.com", "widgets", "Widget");
     let at = "/apis/life.example.com/v1/namespaces/a/widgets";
     let body = |name: &str, spec| thing("life.example.com/v1", "Widget", name, spec);
@@ -203,7 +203,7 @@ fn a_custom_object_is_pruned_completed_checked_and_seen_in_every_version() {
 }
 
 #[test]
-fn a_definition_is_in_discovery_and_openapi_while_it_lives_and_takes_its_objects_along() {
+fn crd_is_in_discovery_and_openapi_until_deleted_with_its_objects() {
     define("end.example.com", "gadgets", "Gadget");
     check("GET /apis/end.example.com", "", &["/preferredVersion/version"], "200 v1");
     check(
@@ -232,7 +232,7 @@ fn a_definition_is_in_discovery_and_openapi_while_it_lives_and_takes_its_objects
 }
 
 #[test]
-fn names_that_another_definition_has_are_not_given_twice() {
+fn conflicting_crd_names_are_not_accepted() {
     define("names.example.com", "birds", "Bird");
     let second = definition("names.example.com", "others", "Bird");
     check(&format!("POST {DEFINITIONS}"), &second, &["/kind"], "201 CustomResourceDefinition");
@@ -248,7 +248,7 @@ fn names_that_another_definition_has_are_not_given_twice() {
 }
 
 #[test]
-fn names_that_many_ask_for_at_once_are_given_once() {
+fn concurrently_requested_crd_names_are_accepted_once() {
     define("rush.example.com", "firsts", "First");
     std::thread::scope(|scope| {
         for at in 0..8 {
@@ -267,7 +267,7 @@ fn names_that_many_ask_for_at_once_are_given_once() {
 }
 
 #[test]
-fn a_deleted_definition_whose_objects_nobody_converts_holds_up_no_other() {
+fn terminating_crd_with_failing_conversion_blocks_no_other_crd() {
     let webhook = harness().runtime.block_on(Webhook::start(|_, _| async { (500, Vec::new()) }));
     define("stuck.example.com", "anchors", "Anchor");
     let at = "/apis/stuck.example.com/v1/namespaces/a/anchors";
@@ -283,7 +283,7 @@ fn a_deleted_definition_whose_objects_nobody_converts_holds_up_no_other() {
 }
 
 #[test]
-fn field_ownership_follows_a_field_that_the_webhook_renames() {
+fn field_ownership_follows_field_renamed_by_conversion_webhook() {
     // `count` of v1 is `size` of v1beta1.
     let webhook = harness().runtime.block_on(Webhook::start(|_, review| async move {
         let wanted = review["request"]["desiredAPIVersion"].clone();
@@ -340,7 +340,7 @@ fn field_ownership_follows_a_field_that_the_webhook_renames() {
 }
 
 #[test]
-fn objects_are_selected_by_what_the_version_shows_that_is_asked_for() {
+fn selectors_apply_to_requested_version() {
     // The beta version shouts.
     let webhook = harness().runtime.block_on(Webhook::start(|_, review| async move {
         let wanted = review["request"]["desiredAPIVersion"].clone();
@@ -418,7 +418,7 @@ impl Admit for Keeps {
 }
 
 #[test]
-fn no_admission_keeps_the_objects_of_a_deleted_definition() {
+fn admission_cannot_block_cleanup_of_deleted_crd() {
     define("kept.example.com", "stones", "Stone");
     let at = "/apis/kept.example.com/v1/namespaces/a/stones";
     check(&format!("POST {at}"), &thing("kept.example.com/v1", "Stone", "one", json!({})), &[], "201");
@@ -431,7 +431,7 @@ fn no_admission_keeps_the_objects_of_a_deleted_definition() {
 }
 
 #[test]
-fn a_server_that_stops_does_not_wait_for_a_conversion_for_its_watches() {
+fn shutdown_does_not_wait_for_watch_conversion() {
     let webhook = harness().runtime.block_on(Webhook::start(|_, _| std::future::pending()));
     define("slow.example.com", "snails", "Snail");
     convert("snails.slow.example.com", &webhook, "/", "v1");
@@ -456,7 +456,7 @@ fn a_server_that_stops_does_not_wait_for_a_conversion_for_its_watches() {
 }
 
 #[test]
-fn a_status_write_does_not_change_metadata() {
+fn status_update_does_not_change_metadata() {
     define("metadata.example.com", "lamps", "Lamp");
     let lamps = "/apis/metadata.example.com/v1/namespaces/a/lamps";
     check(&format!("POST {lamps}"), r#"{"metadata":{"name":"one","finalizers":["a.io/b"]}}"#, &[], "201");

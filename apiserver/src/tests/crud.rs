@@ -15,7 +15,7 @@ fn config_map(name: &str) -> String {
 }
 
 #[test]
-fn an_object_lives_from_create_to_delete() {
+fn object_lifecycle_from_create_to_delete() {
     let at = "/api/v1/namespaces/crud/configmaps";
     let made = check(
         &format!("POST {at}"),
@@ -56,7 +56,7 @@ fn an_object_lives_from_create_to_delete() {
 }
 
 #[test]
-fn names_are_generated() {
+fn generate_name_produces_names() {
     let body = r#"{"metadata":{"generateName":"job-"},"data":{}}"#;
     let made = check("POST /api/v1/namespaces/crud-names/configmaps", body, &["/metadata/generateName"], "201 job-");
     assert_eq!(made.at("/metadata/name").len(), 9);
@@ -70,7 +70,7 @@ fn names_are_generated() {
 }
 
 #[test]
-fn patches_of_three_kinds_apply() {
+fn json_merge_and_strategic_patches_apply() {
     let at = "/api/v1/namespaces/crud-patch/configmaps";
     ask(&format!("POST {at}"), &config_map("p"));
     let merge = "type=application/merge-patch+json";
@@ -116,7 +116,7 @@ fn dry_run_stores_nothing() {
 }
 
 #[test]
-fn finalizers_hold_an_object_until_they_are_removed() {
+fn finalizers_block_deletion_until_removed() {
     let at = "/api/v1/namespaces/crud-fin/configmaps";
     ask(&format!("POST {at}"), r#"{"metadata":{"name":"f","finalizers":["example.com/x"]}}"#);
     check(&format!("DELETE {at}/f"), "", &["/kind", "/metadata/deletionGracePeriodSeconds"], "200 ConfigMap 0");
@@ -135,7 +135,7 @@ fn finalizers_hold_an_object_until_they_are_removed() {
 const POD: &str = r#"{"metadata":{"name":"p"},"spec":{"containers":[{"name":"c","image":"i"}],"nodeName":"n1","terminationGracePeriodSeconds":30}}"#;
 
 #[test]
-fn a_pod_is_deleted_in_two_steps_and_its_status_apart_from_its_spec() {
+fn pod_is_deleted_gracefully_and_status_is_separate_from_spec() {
     let at = "/api/v1/namespaces/crud-pod/pods";
     check(
         &format!("POST {at}"),
@@ -163,7 +163,7 @@ fn a_pod_is_deleted_in_two_steps_and_its_status_apart_from_its_spec() {
 }
 
 #[test]
-fn preconditions_and_versions_are_held_against_the_object() {
+fn preconditions_and_resource_version_are_enforced() {
     let at = "/api/v1/namespaces/crud-pre/configmaps";
     ask(&format!("POST {at}"), &config_map("c"));
     check(&format!("DELETE {at}/c"), r#"{"preconditions":{"uid":"other"}}"#, &["/reason"], "409 Conflict");
@@ -178,13 +178,13 @@ fn preconditions_and_versions_are_held_against_the_object() {
 }
 
 #[test]
-fn a_lease_is_created_by_its_first_update() {
+fn lease_is_created_on_update() {
     let lease = r#"{"metadata":{"name":"l"},"spec":{"holderIdentity":"a"}}"#;
     check("PUT /apis/coordination.k8s.io/v1/namespaces/crud-lease/leases/l", lease, &["/spec/holderIdentity"], "201 a");
 }
 
 #[test]
-fn scale_is_a_view_of_replicas() {
+fn scale_subresource_reads_and_writes_replicas() {
     let at = "/apis/apps/v1/namespaces/crud-scale/deployments";
     let body = r#"{"metadata":{"name":"d"},"spec":{"replicas":2,"selector":{"matchLabels":{"a":"b"}},"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","image":"i"}]}}}}"#;
     check(&format!("POST {at}"), body, &["/metadata/generation"], "201 1");
@@ -199,7 +199,7 @@ fn scale_is_a_view_of_replicas() {
 }
 
 #[test]
-fn a_namespace_waits_for_its_finalizer() {
+fn namespace_deletion_waits_for_finalizer() {
     check(
         "POST /api/v1/namespaces",
         r#"{"metadata":{"name":"going"}}"#,
@@ -217,13 +217,13 @@ fn a_namespace_waits_for_its_finalizer() {
 }
 
 #[test]
-fn secrets_take_plain_text() {
+fn secret_accepts_string_data() {
     let secret = r#"{"metadata":{"name":"s"},"stringData":{"k":"v"}}"#;
     check("POST /api/v1/namespaces/crud-secret/secrets", secret, &["/data/k", "/stringData"], "201 dg== -");
 }
 
 #[test]
-fn yaml_and_protobuf_bodies_are_taken_and_given() {
+fn yaml_and_protobuf_are_accepted_and_served() {
     let at = "/api/v1/namespaces/crud-forms/configmaps";
     check(&format!("POST {at} type=application/yaml"), "metadata: {name: yam}\ndata: {a: b}\n", &["/data/a"], "201 b");
     let response = ask(&format!("GET {at}/yam accept=application/vnd.kubernetes.protobuf"), "");
@@ -238,7 +238,7 @@ fn yaml_and_protobuf_bodies_are_taken_and_given() {
 }
 
 #[test]
-fn what_is_not_served_is_refused() {
+fn unsupported_requests_are_rejected() {
     check("GET /api/v1/namespaces/a/nothings", "", &["/reason"], "404 NotFound");
     check("GET /apis/none/v1/things", "", &["/reason"], "404 NotFound");
     check("POST /api/v1/pods", POD, &["/reason"], "405 MethodNotAllowed");
@@ -254,7 +254,7 @@ fn what_is_not_served_is_refused() {
 }
 
 #[test]
-fn unknown_fields_warn_or_fail_as_asked() {
+fn unknown_fields_follow_field_validation() {
     let at = "/api/v1/namespaces/crud-fields/configmaps";
     let body = r#"{"metadata":{"name":"w"},"nope":1}"#;
     let warned = check(&format!("POST {at}"), body, &[], "201");
@@ -277,7 +277,7 @@ fn unknown_fields_warn_or_fail_as_asked() {
 }
 
 #[test]
-fn nobody_but_masters_passes_closed_hooks() {
+fn closed_hooks_allow_only_masters() {
     let user = UserInfo { name: "eve".into(), groups: vec!["system:authenticated".into()], ..UserInfo::default() };
     let request = super::request("GET /api/v1/namespaces/a/pods", "");
     let response = super::harness().runtime.block_on(send_as(user, request));
@@ -288,7 +288,7 @@ fn nobody_but_masters_passes_closed_hooks() {
 }
 
 #[test]
-fn a_stale_fence_is_a_conflict() {
+fn stale_fence_returns_conflict() {
     let at = "/api/v1/namespaces/crud-fence/configmaps";
     check(&format!("POST {at} pintle-fence=999999"), &config_map("x"), &["/reason"], "409 Conflict");
     let term = super::harness().store.leadership().borrow().term;
@@ -306,7 +306,7 @@ impl Authorize for AllBut {
 }
 
 #[test]
-fn who_may_not_create_does_not_create_by_update_or_apply() {
+fn create_through_update_or_apply_requires_create_permission() {
     let server = server_with(Hooks { authz: Arc::new(AllBut("create")), ..hooks::closed() });
     let joe = || UserInfo { name: "joe".into(), ..UserInfo::default() };
     let send =
@@ -336,7 +336,7 @@ fn who_may_not_create_does_not_create_by_update_or_apply() {
 }
 
 #[test]
-fn a_stale_cache_does_not_answer_a_delete() {
+fn delete_is_not_decided_from_stale_cache() {
     let at = "/api/v1/namespaces/crud-stale/configmaps";
     let held = r#"{"metadata":{"name":"h","finalizers":["example.com/hold"]}}"#;
     assert_eq!(ask(&format!("POST {at}"), held).code, 201);
@@ -360,7 +360,7 @@ fn a_stale_cache_does_not_answer_a_delete() {
 }
 
 #[test]
-fn nothing_is_decided_before_the_cache_is_filled() {
+fn requests_get_429_until_cache_is_filled() {
     let server =
         crate::ApiServer::with_hooks(super::config(super::free_address()), harness().store.clone(), hooks::closed());
     let send =
@@ -383,7 +383,7 @@ fn nothing_is_decided_before_the_cache_is_filled() {
 }
 
 #[test]
-fn large_patches_are_bounded_in_work() {
+fn patch_work_is_bounded() {
     let at = "/api/v1/namespaces/crud-work/configmaps";
     let finalizers: Vec<String> = (0..20_000).map(|n| format!("\"example.com/f{n}\"")).collect();
     let held = format!(r#"{{"metadata":{{"name":"w","finalizers":[{}]}}}}"#, finalizers.join(","));

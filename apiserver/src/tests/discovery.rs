@@ -7,7 +7,7 @@ const V2BETA1: &str =
     "accept=application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 #[test]
-fn aggregated_discovery_is_the_version_asked_for() {
+fn aggregated_discovery_uses_requested_version() {
     check(
         &format!("GET /apis {V2}"),
         "",
@@ -27,7 +27,7 @@ fn aggregated_discovery_is_the_version_asked_for() {
 }
 
 #[test]
-fn plain_discovery_is_the_fallback() {
+fn legacy_discovery_is_fallback() {
     check("GET /api", "", &["/kind", "/versions/0"], "200 APIVersions v1");
     check("GET /apis", "", &["/kind"], "200 APIGroupList");
     check("GET /apis/apps", "", &["/kind", "/preferredVersion/groupVersion"], "200 APIGroup apps/v1");
@@ -37,7 +37,7 @@ fn plain_discovery_is_the_fallback() {
 }
 
 #[test]
-fn openapi_is_found_by_its_hash() {
+fn openapi_is_served_by_hash() {
     let index = check("GET /openapi/v3", "", &[], "200");
     let url = index.json()["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().expect("url").to_owned();
     let document = check(&format!("GET {url}"), "", &["/openapi"], "200 3.0.0");
@@ -51,7 +51,7 @@ fn openapi_is_found_by_its_hash() {
 }
 
 #[test]
-fn health_and_version_answer() {
+fn health_and_version_endpoints_respond() {
     // This server runs no controllers, so its cluster is not bootstrapped.
     let early = ask("GET /readyz", "");
     assert!(String::from_utf8_lossy(&early.body).contains("[-]poststarthook/rbac/bootstrap-roles failed"));

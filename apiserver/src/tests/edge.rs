@@ -91,7 +91,7 @@ pub(super) fn run(test: impl Future<Output = ()>) {
 const SHORT: Duration = Duration::from_millis(50);
 
 #[test]
-fn a_connection_that_says_nothing_is_ended() {
+fn connection_without_request_is_closed() {
     for protocol in [&b"h2"[..], b"http/1.1"] {
         let edge = serve(Deadlines { first_request: SHORT, drain: SHORT, ..Deadlines::default() });
         run(async {
@@ -104,7 +104,7 @@ fn a_connection_that_says_nothing_is_ended() {
 }
 
 #[test]
-fn a_connection_without_a_handshake_is_ended() {
+fn connection_without_handshake_is_closed() {
     let edge = serve(Deadlines { handshake: SHORT, ..Deadlines::default() });
     run(async {
         let mut silent = TcpStream::connect(edge.address).await.expect("connects");
@@ -113,7 +113,7 @@ fn a_connection_without_a_handshake_is_ended() {
 }
 
 #[test]
-fn an_idle_connection_is_ended_and_a_quiet_watch_is_not() {
+fn idle_connection_is_closed_but_quiet_watch_is_not() {
     let edge = serve(Deadlines { idle: SHORT, drain: SHORT, ..Deadlines::default() });
     let path = "/api/v1/namespaces/edge-watch/configmaps";
     run(async {
@@ -139,7 +139,7 @@ fn an_idle_connection_is_ended_and_a_quiet_watch_is_not() {
 }
 
 #[test]
-fn a_body_that_is_too_long_is_refused_in_words_over_http2() {
+fn oversized_body_gets_413_status_over_http2() {
     let edge = serve(Deadlines::default());
     // Just above the limit, and above what is drained before the response.
     for bytes in [crate::limits::BODY_BYTES + 1, crate::limits::BODY_DRAIN_BYTES + 4 * 1024 * 1024] {

@@ -44,7 +44,7 @@ fn template(name: &str) -> String {
 }
 
 #[test]
-fn who_lacks_the_key_says_so_and_writes_nothing_over() {
+fn server_without_key_reports_error_and_does_not_overwrite() {
     assert_eq!(ask(encrypting(), &format!("POST {AT}"), &template("a")).code, 201);
     let before = stored("a");
     assert!(before.starts_with(b"k8s:enc:aescbc:v1:one:") && !before.windows(4).any(|part| part == b"hush"));
@@ -66,7 +66,7 @@ fn who_lacks_the_key_says_so_and_writes_nothing_over() {
 }
 
 #[test]
-fn an_object_that_is_replaced_by_itself_gets_the_new_key() {
+fn no_op_update_reencrypts_with_new_key() {
     assert_eq!(ask(encrypting(), &format!("POST {AT}"), &template("b")).code, 201);
     let next = server(&[cipher("aescbc", &["two", "one"])]);
     let object = ask(&next, &format!("GET {AT}/b"), "");

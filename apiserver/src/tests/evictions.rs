@@ -65,7 +65,7 @@ fn evict_with(namespace: &str, names: &[&str], eviction: &Value) -> Vec<u16> {
 }
 
 #[test]
-fn evictions_at_once_take_no_more_than_the_budget_allows() {
+fn concurrent_evictions_do_not_exceed_pdb() {
     const PODS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
     let namespace = "evict-race";
     PODS.iter().for_each(|name| run(namespace, name));
@@ -78,7 +78,7 @@ fn evictions_at_once_take_no_more_than_the_budget_allows() {
 }
 
 #[test]
-fn a_pod_under_two_budgets_stays() {
+fn pod_with_two_pdbs_is_not_evicted() {
     let namespace = "evict-two";
     run(namespace, "a");
     allow(namespace, "one", 1);
@@ -87,7 +87,7 @@ fn a_pod_under_two_budgets_stays() {
 }
 
 #[test]
-fn a_pod_that_is_not_ready_costs_nothing() {
+fn unready_pod_does_not_consume_pdb() {
     let namespace = "evict-free";
     run(namespace, "a");
     run(namespace, "b");
@@ -97,7 +97,7 @@ fn a_pod_that_is_not_ready_costs_nothing() {
 }
 
 #[test]
-fn an_eviction_for_another_namespace_or_path_is_refused() {
+fn eviction_with_mismatched_namespace_or_path_is_rejected() {
     let namespace = "evict-elsewhere";
     run(namespace, "a");
     assert_eq!(evict_with(namespace, &["a"], &json!({"metadata": {"name": "a", "namespace": "other"}})), [400]);

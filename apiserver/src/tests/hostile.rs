@@ -52,7 +52,7 @@ fn endless() -> Body {
 }
 
 #[test]
-fn a_thousand_slow_writes_of_a_pod_leave_nodes_their_leases() {
+fn slow_writes_from_pod_do_not_block_node_lease_renewals() {
     let hooks = Hooks { authn: Arc::new(Believed), authz: Arc::new(Believed), ..hooks::closed() };
     let edge = serve_with(hooks, Deadlines::default());
     run(async {

@@ -17,7 +17,7 @@ fn names(response: &super::Answer) -> String {
 }
 
 #[test]
-fn selectors_choose() {
+fn selectors_filter_lists() {
     fill("lists-sel", 4);
     let at = "/api/v1/namespaces/lists-sel/configmaps";
     assert_eq!(names(&ask(&format!("GET {at}"), "")), "c0 c1 c2 c3");
@@ -30,7 +30,7 @@ fn selectors_choose() {
 }
 
 #[test]
-fn a_window_is_cut_after_selecting_and_counts_the_rest() {
+fn window_applies_after_selectors_and_counts_remaining_items() {
     fill("lists-window", 12);
     let at = "GET /api/v1/namespaces/lists-window/configmaps?pintle.offset=";
     let window = |query: &str| {
@@ -51,7 +51,7 @@ fn pages_stay_at_one_revision() {
 }
 
 #[test]
-fn pages_come_from_the_stores_history_when_the_recent_events_have_passed() {
+fn pages_fall_back_to_store_history_after_cached_events_expire() {
     pages_of("lists-past", crate::limits::RING_BYTES / 1_000_000 + 2);
 }
 
@@ -84,7 +84,7 @@ fn pages_of(namespace: &str, large: usize) {
 }
 
 #[test]
-fn versions_of_a_list_are_checked() {
+fn list_resource_version_is_validated() {
     let at = "/api/v1/namespaces/lists-rv/configmaps";
     check(&format!("GET {at}?resourceVersion=0"), "", &["/kind"], "200 ConfigMapList");
     check(&format!("GET {at}?resourceVersion=x"), "", &["/reason"], "400 BadRequest");
@@ -100,7 +100,7 @@ fn versions_of_a_list_are_checked() {
 }
 
 #[test]
-fn a_collection_is_deleted_by_selector() {
+fn delete_collection_honours_selector() {
     fill("lists-del", 4);
     let at = "/api/v1/namespaces/lists-del/configmaps";
     check(&format!("DELETE {at}?labelSelector=n%3D0"), "", &["/kind"], "200 ConfigMapList");
@@ -108,7 +108,7 @@ fn a_collection_is_deleted_by_selector() {
 }
 
 #[test]
-fn tables_and_metadata_are_views() {
+fn lists_are_served_as_table_and_partial_metadata() {
     fill("lists-view", 1);
     let at = "/api/v1/namespaces/lists-view/configmaps";
     let table = "accept=application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
@@ -134,7 +134,7 @@ fn tables_and_metadata_are_views() {
 }
 
 #[test]
-fn both_event_groups_show_the_same_events() {
+fn both_event_api_groups_serve_same_events() {
     let event = r#"{"metadata":{"name":"e"},"involvedObject":{"kind":"Pod","name":"p","namespace":"lists-ev"},"reason":"R","message":"m","type":"Normal"}"#;
     check("POST /api/v1/namespaces/lists-ev/events", event, &["/message"], "201 m");
     check(
@@ -149,7 +149,7 @@ fn both_event_groups_show_the_same_events() {
 }
 
 #[test]
-fn large_answers_are_compressed_on_request() {
+fn large_responses_are_compressed_on_request() {
     let at = "/api/v1/namespaces/lists-gzip/configmaps";
     let body = format!(r#"{{"metadata":{{"name":"big"}},"data":{{"a":"{}"}}}}"#, "x".repeat(200_000));
     ask(&format!("POST {at}"), &body);
@@ -159,7 +159,7 @@ fn large_answers_are_compressed_on_request() {
 }
 
 #[test]
-fn elements_of_lists_do_not_say_their_kind_and_events_do() {
+fn list_items_omit_kind_but_watch_events_include_it() {
     fill("lists-kinds", 2);
     let at = "/api/v1/namespaces/lists-kinds/configmaps";
     let fields = &["/kind", "/items/1/kind", "/items/1/apiVersion", "/items/1/metadata/name"];
@@ -181,7 +181,7 @@ fn elements_of_lists_do_not_say_their_kind_and_events_do() {
 }
 
 #[test]
-fn elements_of_converted_lists_do_not_say_their_kind_either() {
+fn converted_list_items_omit_kind() {
     let event = r#"{"metadata":{"name":"e","namespace":"lists-events"},"involvedObject":{"namespace":"lists-events"},
         "reason":"r","type":"Normal"}"#;
     assert_eq!(ask("POST /api/v1/namespaces/lists-events/events", event).code, 201);

@@ -35,7 +35,7 @@ fn checked(policy: &str) -> Value {
 }
 
 #[test]
-fn the_status_of_a_policy_says_whether_its_types_fit() {
+fn policy_status_reports_type_checking() {
     let of = |expression: &str| json!({"validations": [{"expression": expression}]});
     let good = checked(&policy("types-good", ["apps", "deployments"], of("object.spec.replicas > 1")));
     assert_eq!(good, json!({"observedGeneration": 1, "typeChecking": {}}));
@@ -57,7 +57,7 @@ fn the_status_of_a_policy_says_whether_its_types_fit() {
 }
 
 #[test]
-fn a_policy_follows_its_parameter_which_is_a_custom_object() {
+fn policy_follows_changes_of_custom_resource_param() {
     define("bounds.example.com", "bounds", "Bound");
     let server = admitting();
     let send = |line: &str, body: &str| -> Answer {

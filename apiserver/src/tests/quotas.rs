@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{admin, admitting, ask, check, harness, request, send_to};
 
 #[test]
-fn sixty_four_clients_get_ten_pods_of_a_quota_of_ten() {
+fn concurrent_pod_creates_do_not_exceed_quota() {
     let servers = [admitting(), admitting()];
     let at = "/api/v1/namespaces/quota-race";
     assert_eq!(ask("POST /api/v1/namespaces", r#"{"metadata":{"name":"quota-race"}}"#).code, 201);

@@ -24,7 +24,7 @@ fn warnings(response: &Answer) -> String {
 }
 
 #[test]
-fn a_stored_invalid_object_is_updated_in_other_fields_and_deleted() {
+fn stored_invalid_object_allows_unrelated_updates_and_deletion() {
     let at = "/apis/storage.k8s.io/v1/csidrivers/old.example.com";
     let driver = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "spec": {"fsGroupPolicy": "Sometimes"},
@@ -46,7 +46,7 @@ fn a_stored_invalid_object_is_updated_in_other_fields_and_deleted() {
 }
 
 #[test]
-fn a_stored_invalid_template_still_makes_pods() {
+fn stored_invalid_template_still_creates_pods() {
     let spec = |policy: &str| json!({"securityContext": {"seLinuxChangePolicy": policy}, "containers": [{"name": "c", "image": "i"}]});
     let labels = json!({"a": "b"});
     let set = json!({

@@ -95,7 +95,7 @@ fn first_page(server: &ApiServer) -> Answer {
 }
 
 #[test]
-fn a_server_is_ready_without_the_events_and_serves_all_of_them_later() {
+fn server_is_ready_before_events_are_cached_and_serves_them_later() {
     let cluster = Cluster::with_events(MANY);
     // The kinds before and after the Events in the store.
     let others = ["configmaps", "secrets"].map(|resource| format!("/api/v1/namespaces/a/{resource}"));
@@ -130,7 +130,7 @@ fn a_server_is_ready_without_the_events_and_serves_all_of_them_later() {
 }
 
 #[test]
-fn no_event_is_lost_or_repeated_by_writes_and_a_compaction_during_the_fill() {
+fn writes_and_compaction_during_fill_lose_or_repeat_no_event() {
     let cluster = Cluster::with_events(MANY);
     let (server, store, runtime) = (cluster.start_server(), cluster.store.clone(), &harness().runtime);
     let revision = server.ctx().cache.revision();
@@ -160,7 +160,7 @@ fn no_event_is_lost_or_repeated_by_writes_and_a_compaction_during_the_fill() {
 }
 
 #[test]
-fn a_session_that_ends_while_the_leader_fills_its_cache_is_noticed() {
+fn session_lost_during_leader_cache_fill_releases_node_lease() {
     let (cluster, runtime) = (Cluster::with_events(0), &harness().runtime);
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let lease = r#"{"metadata":{"name":"n"},"spec":{"holderIdentity":"n"}}"#;
@@ -179,7 +179,7 @@ fn a_session_that_ends_while_the_leader_fills_its_cache_is_noticed() {
 }
 
 #[test]
-fn informers_wait_for_queued_nodes_but_not_for_ever() {
+fn informers_wait_for_queued_nodes_until_timeout() {
     let cluster = Cluster::with_events(0);
     harness().runtime.block_on(async {
         let server = ApiServer::with_hooks(config(free_address()), cluster.store.clone(), hooks::closed());
@@ -211,7 +211,7 @@ fn informers_wait_for_queued_nodes_but_not_for_ever() {
 }
 
 #[test]
-fn continue_token_of_an_unchanged_kind_expires_with_the_compaction() {
+fn continue_token_of_unchanged_kind_expires_on_compaction() {
     let cluster = Cluster::with_events(2);
     let server = cluster.start_server();
     let next_page = |previous: &Answer| {

@@ -67,7 +67,7 @@ fn unread_responses_are_charged_to_their_user() {
 }
 
 #[test]
-fn the_initial_objects_of_an_unread_watch_are_charged_to_its_user() {
+fn initial_events_of_unread_watch_are_charged_to_its_user() {
     let at = "/api/v1/namespaces/unread-watch/configmaps";
     for number in 0..5 {
         let object = json!({ "metadata": { "name": format!("c{number}") }, "data": { "a": "x".repeat(1_000_000) } });
@@ -77,7 +77,7 @@ fn the_initial_objects_of_an_unread_watch_are_charged_to_its_user() {
 }
 
 #[test]
-fn a_client_that_stops_reading_loses_its_connection() {
+fn client_that_stops_reading_is_disconnected() {
     let at = "/api/v1/namespaces/stalled/configmaps";
     for number in 0..8 {
         let object = json!({ "metadata": { "name": format!("c{number}") }, "data": { "a": "x".repeat(1_000_000) } });
@@ -100,7 +100,7 @@ fn a_client_that_stops_reading_loses_its_connection() {
 }
 
 #[test]
-fn unread_responses_to_writes_hold_up_their_users_next_writes() {
+fn unread_write_responses_throttle_further_writes_of_user() {
     let at = "/api/v1/namespaces/unread-writes/configmaps";
     let object = json!({ "metadata": { "name": "c" }, "data": { "a": "x".repeat(1_000_000) } });
     assert_eq!(ask(&format!("POST {at}"), &object.to_string()).code, 201);
@@ -118,7 +118,7 @@ fn unread_responses_to_writes_hold_up_their_users_next_writes() {
 }
 
 #[test]
-fn a_flood_of_costly_validations_does_not_queue_ahead_of_another_tenant() {
+fn flood_of_costly_validations_does_not_starve_other_tenant() {
     const FLOOD: usize = 100;
     let unique = json!({ "rule": "self.all(a, self.exists_one(b, a == b))" });
     let numbers = json!({ "type": "array", "maxItems": 400, "items": { "type": "integer" },

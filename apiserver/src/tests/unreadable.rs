@@ -54,7 +54,7 @@ fn define_blobs(group: &str) -> String {
 }
 
 #[test]
-fn an_object_at_the_depth_limit_is_listed_after_a_restart() {
+fn object_at_depth_limit_is_listed_after_restart() {
     let maps = "/api/v1/namespaces/depth/configmaps";
     check(&format!("POST {maps}"), r#"{"metadata":{"name":"one"}}"#, &[], "201");
 
@@ -69,7 +69,7 @@ fn an_object_at_the_depth_limit_is_listed_after_a_restart() {
 }
 
 #[test]
-fn no_verb_stores_an_undecodable_object() {
+fn no_verb_stores_undecodable_object() {
     let blobs = define_blobs("verbs.example.com");
     let created = check(&format!("POST {blobs}"), r#"{"metadata":{"name":"one"},"spec":{}}"#, &[], "201");
 
@@ -89,7 +89,7 @@ fn no_verb_stores_an_undecodable_object() {
 }
 
 #[test]
-fn deep_objects_of_an_earlier_release_can_be_read_and_deleted() {
+fn deep_objects_of_earlier_release_can_be_read_and_deleted() {
     let blobs = define_blobs("released.example.com");
     let metadata = json!({"name": "one", "uid": "1", "finalizers": ["a.io/b"], "managedFields": managers(130)});
     let blob =
@@ -104,7 +104,7 @@ fn deep_objects_of_an_earlier_release_can_be_read_and_deleted() {
 }
 
 #[test]
-fn an_unreadable_object_is_not_absent_until_it_is_deleted() {
+fn unreadable_object_is_not_reported_absent_until_deleted() {
     let maps = "/api/v1/namespaces/damaged/configmaps";
     let one = format!("{maps}/one");
     let body = r#"{"metadata":{"name":"one"}}"#;
@@ -131,7 +131,7 @@ fn an_unreadable_object_is_not_absent_until_it_is_deleted() {
 }
 
 #[test]
-fn a_node_takes_an_unreadable_pod_for_deleted_only_once_it_is() {
+fn node_sees_unreadable_pod_as_deleted_only_after_deletion() {
     // A store of its own, because the deletion ends the pod watches of other tests.
     let directory = tempfile::tempdir().expect("directory");
     let group = Group::new("omitted");
@@ -177,7 +177,7 @@ impl Authorize for OnlyDelete {
 }
 
 #[test]
-fn an_unreadable_object_is_reported_and_holds_its_namespace() {
+fn unreadable_object_is_reported_and_blocks_namespace_deletion() {
     let namespace = "/api/v1/namespaces/reported";
     let body = r#"{"metadata":{"name":"reported"}}"#;
     check("POST /api/v1/namespaces", body, &[], "201");
@@ -202,7 +202,7 @@ fn an_unreadable_object_is_reported_and_holds_its_namespace() {
 }
 
 #[test]
-fn an_unreadable_quota_stops_writes_in_its_namespace_only() {
+fn unreadable_quota_blocks_writes_only_in_its_namespace() {
     let body = r#"{"metadata":{"name":"one"}}"#;
     store("resourcequotas/unknown-quota/q", "[]");
     check("POST /api/v1/namespaces/unknown-quota/configmaps", body, &[], "500");

@@ -66,7 +66,7 @@ fn relabel(namespace: &str, name: &str, label: &str) {
 }
 
 #[test]
-fn a_watch_without_version_starts_with_what_is_there() {
+fn watch_without_resource_version_starts_with_existing_objects() {
     create("watch-a", "one", "x");
     let mut events = open("GET /api/v1/namespaces/watch-a/configmaps?watch=true");
     events.check("ADDED one");
@@ -80,7 +80,7 @@ fn a_watch_without_version_starts_with_what_is_there() {
 }
 
 #[test]
-fn a_watch_resumes_after_a_version() {
+fn watch_resumes_after_resource_version() {
     let version = create("watch-b", "one", "x");
     create("watch-b", "two", "x");
     let mut events = open(&format!("GET /api/v1/namespaces/watch-b/configmaps?watch=true&resourceVersion={version}"));
@@ -88,7 +88,7 @@ fn a_watch_resumes_after_a_version() {
 }
 
 #[test]
-fn a_resumed_watch_of_one_object_gets_a_bookmark_at_once() {
+fn resumed_single_object_watch_gets_bookmark_immediately() {
     let (version, newer) = (create("watch-one", "one", "x"), create("watch-one", "two", "x"));
     // A consistent read waits for the cache.
     assert_eq!(ask("GET /api/v1/namespaces/watch-one/configmaps", "").code, 200);
@@ -100,7 +100,7 @@ fn a_resumed_watch_of_one_object_gets_a_bookmark_at_once() {
 }
 
 #[test]
-fn selectors_turn_changes_into_additions_and_deletions() {
+fn selector_transitions_become_added_and_deleted_events() {
     create("watch-c", "one", "x");
     let version = create("watch-c", "two", "y");
     let mut events = open(&format!(
@@ -116,7 +116,7 @@ fn selectors_turn_changes_into_additions_and_deletions() {
 }
 
 #[test]
-fn initial_events_end_with_a_bookmark() {
+fn initial_events_end_with_bookmark() {
     create("watch-d", "one", "x");
     let options =
         "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true&timeoutSeconds=1";
@@ -130,7 +130,7 @@ fn initial_events_end_with_a_bookmark() {
 }
 
 #[test]
-fn a_watch_ends_at_its_time_with_a_bookmark() {
+fn watch_ends_at_timeout_with_bookmark() {
     let version = create("watch-e", "one", "x");
     let line = format!(
         "GET /api/v1/namespaces/watch-e/configmaps?watch=true&allowWatchBookmarks=true&timeoutSeconds=1&resourceVersion={version}"
@@ -145,7 +145,7 @@ fn a_watch_ends_at_its_time_with_a_bookmark() {
 }
 
 #[test]
-fn one_object_is_watched_by_name() {
+fn single_object_is_watched_by_name() {
     let mut events = open("GET /api/v1/namespaces/watch-f/configmaps?watch=true&fieldSelector=metadata.name%3Dtwo");
     create("watch-f", "one", "x");
     create("watch-f", "two", "x");
@@ -153,7 +153,7 @@ fn one_object_is_watched_by_name() {
 }
 
 #[test]
-fn a_watch_path_of_one_object_shows_that_object_only() {
+fn legacy_watch_path_with_name_returns_only_that_object() {
     let mut events = open("GET /api/v1/watch/namespaces/watch-p/configmaps/two?timeoutSeconds=20");
     create("watch-p", "one", "x");
     create("watch-p", "two", "x");
@@ -168,7 +168,7 @@ fn a_watch_path_of_one_object_shows_that_object_only() {
 }
 
 #[test]
-fn an_agent_hears_only_of_its_pods() {
+fn agent_watch_receives_only_its_pods() {
     let pod = |name: &str, node: &str| {
         format!(
             r#"{{"metadata":{{"name":"{name}"}},"spec":{{"nodeName":"{node}","containers":[{{"name":"c","image":"i"}}]}}}}"#
@@ -181,7 +181,7 @@ fn an_agent_hears_only_of_its_pods() {
 }
 
 #[test]
-fn a_version_from_before_the_history_is_an_error_event() {
+fn expired_resource_version_yields_error_event() {
     // Revision 1 is the empty store: older than anything kept once something was compacted or the ring began later.
     let mut events = open("GET /api/v1/namespaces/watch-h/configmaps?watch=true&resourceVersion=1&timeoutSeconds=1");
     create("watch-h", "one", "x");
@@ -201,7 +201,7 @@ fn table_watches_send_rows() {
 }
 
 #[test]
-fn a_watch_from_before_the_cache_begins_in_the_stores_history() {
+fn watch_older_than_cache_starts_from_store_history() {
     let (dir, group, runtime) = (tempfile::tempdir().expect("directory"), Group::new("past"), &harness().runtime);
     let (writer, store) = runtime.block_on(start(dir.path(), &group));
     let send = |line: &str, body: &str| -> Answer {

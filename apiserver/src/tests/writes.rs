@@ -6,7 +6,7 @@ const DEPLOYMENT: &str = r#"{"metadata":{"name":"d"},"spec":{"selector":{"matchL
 const MERGE: &str = "type=application/merge-patch+json";
 
 #[test]
-fn a_controllers_annotations_are_no_wish_of_a_user() {
+fn status_update_of_annotations_does_not_bump_generation() {
     let at = "/apis/apps/v1/namespaces/writes/deployments";
     check(&format!("POST {at}"), DEPLOYMENT, &["/metadata/generation"], "201 1");
     let written = r#"{"metadata":{"annotations":{"deployment.kubernetes.io/revision":"1"},"labels":{"x":"y"}},"status":{"replicas":1}}"#;
@@ -20,7 +20,7 @@ fn a_controllers_annotations_are_no_wish_of_a_user() {
 }
 
 #[test]
-fn a_lease_is_replaced_only_by_who_saw_it() {
+fn lease_update_requires_resource_version() {
     let at = "/apis/coordination.k8s.io/v1/namespaces/writes/leases/l";
     let lease = |holder: &str| format!(r#"{{"metadata":{{"name":"l"}},"spec":{{"holderIdentity":"{holder}"}}}}"#);
     check(&format!("PUT {at}"), &lease("a"), &["/spec/holderIdentity"], "201 a");
@@ -32,7 +32,7 @@ fn a_lease_is_replaced_only_by_who_saw_it() {
 }
 
 #[test]
-fn a_gated_pod_tells_why_it_waits() {
+fn gated_pod_has_scheduling_gated_condition() {
     let pod = r#"{"metadata":{"name":"gated"},"spec":{"schedulingGates":[{"name":"queue"}],"containers":[{"name":"c","image":"i"}]}}"#;
     let reason = "/status/conditions/0/reason";
     check("POST /api/v1/namespaces/writes/pods", pod, &["/status/phase", reason], "201 Pending SchedulingGated");
@@ -48,7 +48,7 @@ fn warnings(line: &str, body: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_key_that_is_not_the_certificates_is_reported() {
+fn mismatched_tls_key_and_certificate_are_reported() {
     let at = "/api/v1/namespaces/writes/secrets";
     let make = |algorithm| {
         let key = rcgen::KeyPair::generate_for(algorithm).expect("key");
@@ -70,7 +70,7 @@ fn a_key_that_is_not_the_certificates_is_reported() {
 }
 
 #[test]
-fn answers_carry_warnings() {
+fn responses_carry_warnings() {
     let at = "/api/v1/namespaces/writes/services";
     let want =
         r#"299 - "the annotation service.kubernetes.io/topology-mode has no effect; use spec.trafficDistribution""#;
@@ -85,7 +85,7 @@ fn answers_carry_warnings() {
 }
 
 #[test]
-fn options_that_mean_nothing_are_refused() {
+fn invalid_options_are_rejected() {
     let at = "/api/v1/namespaces/writes/configmaps";
     let map = r#"{"metadata":{"name":"o"}}"#;
     let long = "m".repeat(129);
@@ -105,7 +105,7 @@ fn options_that_mean_nothing_are_refused() {
 }
 
 #[test]
-fn a_negative_grace_is_one_second() {
+fn negative_grace_period_becomes_one_second() {
     let at = "/api/v1/namespaces/writes/pods";
     let pod = r#"{"metadata":{"name":"n"},"spec":{"nodeName":"n1","containers":[{"name":"c","image":"i"}]}}"#;
     check(&format!("POST {at}"), pod, &[], "201");
@@ -118,7 +118,7 @@ fn a_negative_grace_is_one_second() {
 }
 
 #[test]
-fn a_collection_is_deleted_only_within_a_namespace() {
+fn delete_collection_requires_namespace() {
     let (at, selector) = ("/api/v1/namespaces/writes/configmaps", "labelSelector=across%3Dnamespaces");
     check(&format!("POST {at}"), r#"{"metadata":{"name":"kept","labels":{"across":"namespaces"}}}"#, &[], "201");
     check(&format!("DELETE /api/v1/configmaps?{selector}"), "", &["/reason"], "405 MethodNotAllowed");

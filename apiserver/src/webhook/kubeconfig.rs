@@ -202,7 +202,7 @@ users: [{{name: u, user: {{{user}}}}}]\n"
     }
 
     #[test]
-    fn a_file_names_a_server_and_what_it_is_shown() {
+    fn kubeconfig_provides_server_and_credentials() {
         let read = |server: &str, user: &str| match Target::of_kubeconfig(file(server, "", user).path()) {
             Ok(target) => format!("{}:{} {:?}", target.host, target.port, target.shown.authorization),
             Err(error) => error.to_string().rsplit(": ").next().unwrap_or_default().to_owned(),
@@ -223,7 +223,7 @@ users: [{{name: u, user: {{{user}}}}}]\n"
     }
 
     #[test]
-    fn an_unknown_key_is_an_error_at_every_level() {
+    fn unknown_key_is_rejected_at_every_level() {
         let example = "apiVersion: v1
 kind: Config
 preferences: {}

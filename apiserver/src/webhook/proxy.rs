@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_proxy_has_the_rules_of_go() {
+    fn no_proxy_matches_go_semantics() {
         for (exceptions, host, is_proxied) in [
             ("", "a.example", true),
             ("", "localhost", false),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tunnel_is_requested_with_the_login_and_a_refusal_is_reported() {
+    async fn connect_tunnel_sends_credentials_and_reports_rejection() {
         for (status, want) in [("200 OK", "ping"), ("407 No", "proxyconnect: the proxy responded with 407")] {
             let (ours, theirs) = tokio::io::duplex(1024);
             let mock = tokio::spawn(async move {

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_are_no_documents_are_explained() {
+    fn error_responses_are_described() {
         let check = |code: u16, media_type: &'static str, body: &'static str| {
             let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]);
             let code = StatusCode::from_u16(code).expect("code");

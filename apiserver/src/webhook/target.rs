@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_names_a_server_and_a_path() {
+    fn client_config_resolves_to_server_and_path() {
         let read = |config: Value| match Target::read(&config) {
             Ok(target) => {
                 let path = target.path_for(Duration::from_millis(9_500));

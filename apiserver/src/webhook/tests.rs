@@ -149,7 +149,7 @@ async fn by_path(path: String, document: Value) -> Answer {
 }
 
 #[tokio::test]
-async fn a_document_is_posted_and_answered_over_one_connection() {
+async fn requests_reuse_one_connection() {
     let webhook = Webhook::start(by_path).await;
     let client = Client::new(Arc::new(Endpoint(Some(webhook.address))), None);
     let want = r#"{"path":"/x?timeout=20s","got":{"q":1}}"#;
@@ -162,7 +162,7 @@ async fn a_document_is_posted_and_answered_over_one_connection() {
 }
 
 #[tokio::test]
-async fn answers_are_bounded_and_redirects_are_not_followed() {
+async fn responses_are_bounded_and_redirects_are_not_followed() {
     let webhook = Webhook::start(by_path).await;
     let client = Client::new(Arc::new(Endpoint(None)), None);
     for (path, timeout, want) in [
@@ -179,7 +179,7 @@ async fn answers_are_bounded_and_redirects_are_not_followed() {
 }
 
 #[tokio::test]
-async fn only_who_the_bundle_vouches_for_is_asked() {
+async fn server_certificate_must_match_ca_bundle() {
     let (webhook, other) = (Webhook::start(by_path).await, Webhook::start(by_path).await);
     let client = Client::new(Arc::new(Endpoint(Some(webhook.address))), None);
     let strange = json!({"url": webhook.at("/x")["url"], "caBundle": other.bundle});
@@ -194,7 +194,7 @@ async fn only_who_the_bundle_vouches_for_is_asked() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_its_own_authority_may_be_in_the_bundle() {
+async fn self_signed_certificate_in_ca_bundle_is_trusted() {
     let mut params = params();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().expect("key");
@@ -208,7 +208,7 @@ async fn a_certificate_that_is_its_own_authority_may_be_in_the_bundle() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_takes_no_more_than_its_calls_with_it() {
+async fn hanging_server_blocks_only_its_own_calls() {
     let webhook = Webhook::start(by_path).await;
     let client = Client::new(Arc::new(Endpoint(None)), None);
     let hanging: Vec<_> = (0..limits::CALLS)
@@ -229,7 +229,7 @@ async fn a_server_that_hangs_takes_no_more_than_its_calls_with_it() {
 }
 
 #[tokio::test]
-async fn a_document_is_fetched_through_redirects_but_not_through_a_loop() {
+async fn fetch_follows_redirects_but_not_loops() {
     for (code_at_target, want) in [(200, r#"{"keys":[]}"#), (302, "stopped after 10 redirects")] {
         let server = Webhook::start(move |path, _| async move {
             (if path == "/elsewhere" { code_at_target } else { 302 }, br#"{"keys":[]}"#.to_vec())

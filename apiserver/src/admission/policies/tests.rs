@@ -96,7 +96,7 @@ fn denied(why: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_policy_denies_with_the_best_message_it_has() {
+async fn denial_uses_most_specific_message() {
     let cases = [
         (json!({"expression": "object.data.k == 'v'"}), None),
         (json!({"expression": " object.data.k == 'x' "}), Some("failed expression: object.data.k == 'x'")),
@@ -120,7 +120,7 @@ async fn a_policy_denies_with_the_best_message_it_has() {
 }
 
 #[tokio::test]
-async fn a_refusal_has_the_reason_that_the_policy_gives() {
+async fn denial_uses_reason_from_policy() {
     for (reason, code) in [("Forbidden", 403), ("Invalid", 422), ("RequestEntityTooLarge", 413)] {
         let policy = policy(json!({"validations": [{"expression": "false", "reason": reason, "message": "no"}]}));
         let user = UserInfo::internal();
@@ -137,7 +137,7 @@ async fn a_refusal_has_the_reason_that_the_policy_gives() {
 }
 
 #[tokio::test]
-async fn a_binding_says_what_becomes_of_a_failure() {
+async fn binding_validation_actions_deny_warn_or_audit() {
     let annotations = json!([{"key": "who", "valueExpression": "request.userInfo.username"},
         {"key": "none", "valueExpression": "null"}]);
     let policy = policy(json!({"validations": [{"expression": "true"}, {"expression": "false", "message": "no"}],
@@ -163,7 +163,7 @@ async fn a_binding_says_what_becomes_of_a_failure() {
 }
 
 #[tokio::test]
-async fn a_refusal_carries_the_warnings_of_others() {
+async fn denial_includes_warnings_of_other_policies() {
     let warns = (validating("false", json!({})), json!({"validationActions": ["Warn"]}));
     let denies = (validating("false", json!({})), json!({}));
     let got = create(&chain(objects([VALIDATING, VALIDATING_BINDINGS], &[warns, denies]))).await;
@@ -174,7 +174,7 @@ async fn a_refusal_carries_the_warnings_of_others() {
 }
 
 #[tokio::test]
-async fn only_requests_that_policy_and_binding_select_are_evaluated() {
+async fn only_requests_matching_policy_and_binding_are_evaluated() {
     let rules = |change: Value| {
         let rule =
             json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
@@ -213,7 +213,7 @@ async fn only_requests_that_policy_and_binding_select_are_evaluated() {
 }
 
 #[tokio::test]
-async fn other_versions_are_evaluated_in_the_one_that_is_named() {
+async fn equivalent_request_is_converted_to_matched_version() {
     let rule = json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
     let (user, scaler) =
         (UserInfo::internal(), by_gvk("autoscaling", "v2", "HorizontalPodAutoscaler").expect("served"));
@@ -228,7 +228,7 @@ async fn other_versions_are_evaluated_in_the_one_that_is_named() {
 }
 
 #[tokio::test]
-async fn variables_build_on_those_before_them() {
+async fn variables_can_reference_earlier_variables() {
     let variables = json!([{"name": "k", "expression": "object.data.k"}, {"name": "bad", "expression": "object.none"},
         {"name": "long", "expression": "variables.k.size() > 3"}]);
     let check = async |expression: &str| {
@@ -243,7 +243,7 @@ async fn variables_build_on_those_before_them() {
 }
 
 #[tokio::test]
-async fn expressions_that_cost_too_much_deny() {
+async fn expression_over_cost_limit_denies() {
     let many: Vec<i64> = (0..2000).collect();
     let costly = format!("{many:?}.all(x, {many:?}.all(y, x + y >= 0))");
     let got = create(&denying(validating(&costly, json!({})), json!({}))).await;
@@ -264,7 +264,7 @@ fn with_parameters(api_version: &str, of: &str, reference: Value, kept: Kept) ->
 }
 
 #[tokio::test]
-async fn parameters_are_found_by_name_or_labels() {
+async fn params_are_resolved_by_name_or_selector() {
     let parameter = |namespace: &str, name: &str, k: &str| {
         json!({"kind": "ConfigMap", "apiVersion": "v1", "data": {"k": k},
             "metadata": {"name": name, "namespace": namespace, "labels": {"k": k}}})
@@ -293,7 +293,7 @@ async fn parameters_are_found_by_name_or_labels() {
 }
 
 #[tokio::test]
-async fn parameters_may_be_custom_objects() {
+async fn params_can_be_custom_resources() {
     let names = json!({"plural": "crates", "singular": "crate", "kind": "Crate", "listKind": "CrateList"});
     let definition = json!({"metadata": {"name": "crates.example.com"}, "spec": {"group": "example.com",
         "scope": "Cluster", "names": names, "versions": [{"name": "v1", "served": true, "storage": true,
@@ -318,7 +318,7 @@ async fn parameters_may_be_custom_objects() {
 }
 
 #[tokio::test]
-async fn a_policy_against_everything_can_be_removed_and_changes_count_at_once() {
+async fn deny_all_policy_can_be_deleted_and_changes_apply_immediately() {
     let lister = Arc::new(objects([VALIDATING, VALIDATING_BINDINGS], &[(validating("false", json!({})), json!({}))]));
     let mut chain = chain(FakeLister::default());
     chain.lister = Arc::clone(&lister) as _;
@@ -349,7 +349,7 @@ fn patched(expression: &str) -> Value {
 }
 
 #[tokio::test]
-async fn mutations_change_the_object_in_order() {
+async fn mutations_are_applied_in_order() {
     let refused = |why: &str| format!("403 policy 'p0' with binding 'b0' denied request: {why}");
     let misplaced = "type mismatch: unexpected type name \"Object.data\", expected \"Object.metadata\", which matches field name path from root Object type";
     for (mutations, want) in [
@@ -391,7 +391,7 @@ async fn mutations_change_the_object_in_order() {
 }
 
 #[tokio::test]
-async fn a_policy_may_see_what_later_ones_did() {
+async fn reinvoked_policy_sees_later_mutations() {
     let count = |reinvocation: &str| {
         let more = "Object{data: {'n': ('n' in object.data ? object.data.n : '') + 'i'}}";
         policy(json!({"mutations": [applied(more)], "reinvocationPolicy": reinvocation}))
@@ -404,7 +404,7 @@ async fn a_policy_may_see_what_later_ones_did() {
 }
 
 #[test]
-fn policies_whose_expressions_do_not_compile_are_refused() {
+fn policy_with_uncompilable_expression_is_rejected() {
     let chain = chain(FakeLister::default());
     let check = |res: GroupResource, spec: Value, old: Option<Value>| {
         let user = UserInfo::internal();
@@ -462,7 +462,7 @@ fn policies_whose_expressions_do_not_compile_are_refused() {
 }
 
 #[test]
-fn nobody_reads_parameters_by_a_policy_who_may_not_read_them() {
+fn policy_author_needs_read_access_to_params() {
     let of = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
     let chain = chain(objects([VALIDATING, VALIDATING_BINDINGS], &[(validating("true", of.clone()), json!({}))]));
     let ann = UserInfo { name: "ann".into(), groups: vec!["dev".into()], ..UserInfo::default() };
@@ -490,7 +490,7 @@ fn nobody_reads_parameters_by_a_policy_who_may_not_read_them() {
 }
 
 #[test]
-fn expressions_that_do_not_fit_the_kind_get_warnings() {
+fn type_check_failures_produce_warnings() {
     let rule = |group: &str, resource: &str| json!({"operations": ["*"], "apiGroups": [group], "apiVersions": ["v1"], "resources": [resource]});
     let policy = json!({"spec": {
     "matchConstraints": {"resourceRules": [rule("apps", "deployments"), rule("", "pods/exec"), rule("*", "pods")]},

@@ -73,7 +73,7 @@ mod tests {
     use crate::storage::lister::tests::FakeLister;
 
     #[test]
-    fn further_networks_are_those_of_ranges_that_stay() {
+    fn additional_networks_exclude_terminating_service_cidrs() {
         let range = |name: &str, cidrs: Value, deleted: Value, ready: &str| {
             let metadata = json!({"name": name, "resourceVersion": "7", "deletionTimestamp": deleted});
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_stored_under_its_name() {
+    fn ip_address_is_stored_under_its_name() {
         assert_eq!(&key("10.96.0.1")[..], b"/registry/ipaddresses/10.96.0.1");
         let stored: Value = serde_json::from_slice(&stored("10.96.0.1", "a", "s").expect("text")).expect("json");
         assert_eq!(

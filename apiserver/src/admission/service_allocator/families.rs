@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_service_gets_the_families_that_it_asks_for() {
+    fn new_service_gets_requested_ip_families() {
         check(2, None, json!({}), "SingleStack [V4] []");
         check(2, None, json!({"clusterIP": "fd00::5"}), "SingleStack [V6] [fd00::5]");
         check(2, None, json!({"ipFamilyPolicy": PREFER, "ipFamilies": ["IPv6"]}), "[V6, V4] []");
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_or_the_cluster_is_refused() {
+    fn inconsistent_or_unavailable_ip_families_are_rejected() {
         check(1, None, json!({"ipFamilyPolicy": REQUIRE}), "not configured for dual-stack services");
         check(1, None, json!({"clusterIP": "fd00::5"}), "IPv6 is not configured on this cluster");
         check(2, None, json!({"ipFamilies": ["IPv4", "IPv6"]}), "when multiple IP families are specified");
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_family_comes_and_goes_only_on_request() {
+    fn secondary_ip_family_changes_only_on_request() {
         let one = json!({"ipFamilyPolicy": PREFER, "ipFamilies": ["IPv4"], "clusterIPs": ["10.0.0.1"]});
         let two = |policy| json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv4", "IPv6"], "clusterIPs": ["10.0.0.1", "fd00::1"]});
         check(2, Some(&one), one.clone(), "[V4] [10.0.0.1]");

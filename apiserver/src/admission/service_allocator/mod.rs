@@ -175,7 +175,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_range_is_filled_without_doubles_by_many_at_once() {
+    async fn concurrent_allocations_fill_range_without_duplicates() {
         let held = Held::default();
         let chain = Arc::new(chain(&held, "10.0.0.0/26", 30000..=30100));
         let mut tasks = tokio::task::JoinSet::new();
@@ -195,7 +195,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_asked_for_twice_is_refused_with_its_reason() {
+    async fn duplicate_cluster_ip_is_rejected_with_reason() {
         let held = Held::default();
         let chain = chain(&held, "10.96.0.0/16", 30000..=32767);
         let want = json!({"type": "ClusterIP", "clusterIP": "10.96.0.10"});
@@ -208,7 +208,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_replaced_manifest_keeps_what_was_given() {
+    async fn replaced_service_keeps_its_allocations() {
         let held = Held::default();
         let chain = chain(&held, "10.96.0.0/16", 30000..=32767);
         let manifest = |port: u16| {
@@ -226,7 +226,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_gives_back_what_it_no_longer_needs() {
+    async fn service_releases_unused_allocations() {
         let held = Held::default();
         let chain = chain(&held, "10.96.0.0/16", 30000..=32767);
         let ports = json!([{"port": 80}]);
@@ -249,7 +249,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_second_address_is_claimed_and_given_back() {
+    async fn secondary_cluster_ip_is_allocated_and_released() {
         let held = Held::default();
         let chain = chain(&held, "10.96.0.0/16,fd00::/112", 30000..=32767);
         let with = |policy: &str| service("s", json!({"type": "ClusterIP", "ipFamilyPolicy": policy}));

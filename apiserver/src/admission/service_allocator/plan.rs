@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_service_gets_an_address_and_its_family() {
+    fn new_service_gets_cluster_ip_and_family() {
         let service = run(json!({"type": "ClusterIP"})).expect("complete");
         let ip = text(&service, "/spec/clusterIP");
         assert!(ip.starts_with("10.96."));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_wishes_are_refused_in_upstreams_words() {
+    fn invalid_allocation_requests_are_rejected_with_upstream_messages() {
         let table = [
             (
                 json!({"clusterIP": "1.2.3.4"}),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_port_serves_both_protocols_of_a_port() {
+    fn tcp_and_udp_of_one_port_share_node_port() {
         let ports =
             json!([{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}, {"port": 80, "protocol": "TCP"}]);
         let service = run(json!({"type": "NodePort", "ports": ports})).expect("complete");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_balancer_without_node_ports_gets_those_it_asks_for() {
+    fn load_balancer_without_node_port_allocation_gets_explicit_ports() {
         let ports = json!([{"port": 80, "protocol": "TCP"}, {"port": 443, "protocol": "TCP", "nodePort": 30443}]);
         let spec =
             |ports: Value| json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_spec_makes_it_panic() {
+    fn arbitrary_spec_does_not_panic() {
         for spec in [
             json!({"ports": [1, null, {"port": "x"}], "type": "NodePort"}),
             json!({"clusterIPs": [1, {}], "clusterIP": 7, "ipFamilies": "x"}),

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn picks_fill_the_range_and_stop() {
+    fn allocation_fills_range_until_exhausted() {
         let ranges = Ranges::new("10.0.0.77/28", 30000..=30003).expect("ranges");
         assert_eq!(ranges.networks[0].to_string(), "10.0.0.64/28");
         let mut taken = BTreeSet::new();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_low_end_is_left_to_people() {
+    fn lower_band_is_reserved_for_static_allocation() {
         let ranges = Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges");
         for _ in 0..200 {
             let ip = ranges.networks[0].pick(&BTreeSet::new()).expect("free");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ranges_are_refused() {
+    fn invalid_ranges_are_rejected() {
         for cidr in [
             "",
             "10.0.0.0",
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_of_ipv6_give_their_last_address_and_may_be_huge() {
+    fn ipv6_network_allocates_last_address_and_supports_large_prefixes() {
         let small = Network::parse("fd00::/126").expect("network");
         let taken = BTreeSet::from(["fd00::1", "fd00::2"].map(str::to_owned));
         assert_eq!(small.pick(&taken), "fd00::3".parse().ok());

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_and_services_are_held_against_each_other() {
+    fn repair_compares_allocations_with_services() {
         let service = |name: &str, ip: &str, port: u16| {
             Arc::new(json!({"metadata": {"namespace": "a", "name": name},
                 "spec": {"clusterIP": ip, "clusterIPs": [ip], "ports": [{"nodePort": port}]}}))
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_before_its_neighbour() {
+    fn prefix_range_end_increments_last_byte() {
         assert_eq!(end_of("/pintle/alloc/"), "/pintle/alloc0");
     }
 }

@@ -80,7 +80,7 @@ async fn create(chain: &Chain, dry_run: bool) -> String {
 }
 
 #[tokio::test]
-async fn webhooks_allow_deny_and_change() {
+async fn webhooks_allow_deny_and_mutate() {
     let server = Webhook::start(answer).await;
     let one = |path: &str, change: Value| hook("one", server.at(path), change);
     let by = "admission webhook \"one.example.com\"";
@@ -103,7 +103,7 @@ async fn webhooks_allow_deny_and_change() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_fails_refuses_or_is_left_out() {
+async fn failed_call_follows_failure_policy() {
     let (server, other) = (Webhook::start(answer).await, Webhook::start(answer).await);
     let strange = json!({"url": server.at("/allow")["url"], "caBundle": other.bundle});
     let gone = json!({"service": {"namespace": "a", "name": "web"}});
@@ -136,7 +136,7 @@ async fn a_webhook_that_fails_refuses_or_is_left_out() {
 }
 
 #[tokio::test]
-async fn a_webhook_may_see_what_later_ones_did() {
+async fn reinvoked_webhook_sees_later_mutations() {
     let server = Webhook::start(answer).await;
     for (policy, want) in [("IfNeeded", "ii"), ("Never", "i")] {
         let count = hook("count", server.at("/count"), json!({"reinvocationPolicy": policy}));
@@ -148,7 +148,7 @@ async fn a_webhook_may_see_what_later_ones_did() {
 }
 
 #[tokio::test]
-async fn only_requests_that_a_webhook_wants_are_shown_to_it() {
+async fn webhook_receives_only_matching_requests() {
     let server = Webhook::start(answer).await;
     let rule = |operation: &str, resource: &str, scope: &str| {
         json!({"rules": [{"operations": [operation], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource],
@@ -184,7 +184,7 @@ async fn only_requests_that_a_webhook_wants_are_shown_to_it() {
 }
 
 #[tokio::test]
-async fn a_webhook_gets_the_request_in_the_version_it_knows() {
+async fn webhook_receives_request_in_matched_version() {
     let server = Webhook::start(answer).await;
     let rule = json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
     let (user, scaler) =
@@ -208,7 +208,7 @@ async fn a_webhook_gets_the_request_in_the_version_it_knows() {
 }
 
 #[tokio::test]
-async fn deletes_and_connections_are_shown_but_no_configurations() {
+async fn webhooks_receive_deletes_and_connects_but_not_webhook_configurations() {
     let server = Webhook::start(answer).await;
     let chain = cluster(VALIDATING, &[hook("one", server.at("/deny"), json!({}))]);
     let (user, maps) = (UserInfo::internal(), kind("", "configmaps"));
@@ -228,7 +228,7 @@ async fn deletes_and_connections_are_shown_but_no_configurations() {
 }
 
 #[test]
-fn conditions_that_do_not_compile_are_refused() {
+fn uncompilable_match_conditions_are_rejected() {
     let check = |text: &str| {
         let object =
             json!({"metadata": {"name": "c"}, "webhooks": [{"matchConditions": [{"name": "x", "expression": text}]}]});
@@ -246,7 +246,7 @@ fn conditions_that_do_not_compile_are_refused() {
 }
 
 #[tokio::test]
-async fn custom_objects_are_shown_and_changed_in_the_version_that_a_webhook_knows() {
+async fn custom_resources_are_sent_and_mutated_in_matched_version() {
     let server = Webhook::start(answer).await;
     let version = |name: &str, storage: bool| {
         json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema":

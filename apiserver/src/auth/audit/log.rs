@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_are_renamed_and_old_ones_deleted() {
+    fn full_log_is_rotated_and_old_files_are_deleted() {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("logs/audit.log");
         let options = serde_json::json!({"audit-log-maxsize": 1, "audit-log-maxbackup": 2});

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backend_needs_a_policy() {
+    fn backend_requires_policy() {
         for flag in ["audit-log-path", "audit-webhook-config-file"] {
             let mut options: Options = serde_json::from_value(json!({flag: "a"})).expect("options");
             assert!(options.check_policy_is_set().expect_err(flag).starts_with(flag));

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_matches_decides() {
+    fn first_matching_rule_wins() {
         let policy = policy(
             "- {level: None, users: ['system:kube-proxy'], verbs: [watch]}
 - {level: None, userGroups: ['system:nodes'], resources: [{group: '', resources: [nodes, nodes/status]}]}
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_upstream_refuses_is_refused_in_its_words() {
+    fn invalid_policy_is_rejected_with_upstream_messages() {
         for (rule, want) in [
             ("{}", "rules[0].level: Required value"),
             (
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_an_error_at_every_level() {
+    fn unknown_key_is_rejected_at_every_level() {
         let example = "apiVersion: audit.k8s.io/v1
 kind: Policy
 metadata: {name: default}

@@ -54,7 +54,7 @@ async fn request(audit: &Audit, verb: &str, resource: &str, streams: bool) -> Re
 }
 
 #[tokio::test]
-async fn the_answer_of_another_server_is_passed_on_unread() {
+async fn proxied_response_is_forwarded_unread() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let audit = audit(directory.path(), json!({"audit-log-path": directory.path().join("audit.log")}), &group);
     let request = http::Request::builder().uri("/apis/example.com/v1/things/a").body(Body::empty()).expect("request");
@@ -67,7 +67,7 @@ async fn the_answer_of_another_server_is_passed_on_unread() {
 }
 
 #[tokio::test]
-async fn a_long_list_is_not_copied_into_its_event() {
+async fn large_list_is_not_copied_into_event() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let audit = audit(directory.path(), json!({"audit-log-path": directory.path().join("audit.log")}), &group);
     let record = audit.begin(&http::Request::new(Body::empty())).expect("recorded");
@@ -85,7 +85,7 @@ fn events(log: &std::path::Path) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn events_hold_what_their_level_allows() {
+async fn event_content_follows_audit_level() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let log = directory.path().join("audit.log");
     let audit = audit(directory.path(), json!({"audit-log-path": log}), &group);
@@ -127,7 +127,7 @@ async fn events_hold_what_their_level_allows() {
 }
 
 #[tokio::test]
-async fn a_stream_is_reported_at_both_ends() {
+async fn stream_is_audited_at_start_and_completion() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let log = directory.path().join("audit.log");
     let audit = audit(directory.path(), json!({"audit-log-path": log, "audit-log-mode": "batch"}), &group);
@@ -145,7 +145,7 @@ async fn a_stream_is_reported_at_both_ends() {
 }
 
 #[tokio::test]
-async fn a_webhook_gets_lists_and_a_slow_one_holds_up_nobody() {
+async fn webhook_gets_batches_and_slow_webhook_blocks_no_request() {
     let (lists, mut received) = tokio::sync::mpsc::unbounded_channel();
     let webhook = Webhook::start(move |_, document| {
         let sent = lists.send(document);
@@ -168,7 +168,7 @@ async fn a_webhook_gets_lists_and_a_slow_one_holds_up_nobody() {
 }
 
 #[test]
-fn large_events_lose_their_objects_first() {
+fn oversized_events_drop_objects_first() {
     let mut event = Event::new("id".into(), now());
     event.level = Level::Request;
     event.request_object = Some(Arc::new("x".repeat(1000).into()));
@@ -179,7 +179,7 @@ fn large_events_lose_their_objects_first() {
 }
 
 #[test]
-fn settings_that_make_no_sense_are_refused() {
+fn invalid_settings_are_rejected() {
     for (settings, want) in [
         (
             json!({"audit-log-mode": "lazy"}),

@@ -113,7 +113,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_a_live_signing_token_signs() {
+    fn only_unexpired_signing_token_signs() {
         let signed = |changes: &[(&str, &str)]| {
             let secret = lister(changes).get(SECRETS, NAMESPACE, "bootstrap-token-abcdef").expect("stored");
             sign(&secret, "content", Timestamp::from_second(NOW).expect("a time"))
@@ -133,7 +133,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_good_token_is_a_bootstrapper() {
+    fn valid_token_authenticates_as_bootstrapper() {
         let user = identify(&lister(&[]), "abcdef", "0123456789abcdef", NOW).expect("accepted");
         assert_eq!(user.name, "system:bootstrap:abcdef");
         assert_eq!(user.groups, ["system:bootstrappers", "system:bootstrappers:pintle", "system:authenticated"]);
@@ -143,7 +143,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn everything_else_is_refused() {
+    fn invalid_tokens_are_rejected() {
         let secret = "0123456789abcdef";
         assert!(identify(&lister(&[]), "abcdef", "0123456789abcdeg", NOW).is_err());
         assert!(identify(&lister(&[]), "zzzzzz", secret, NOW).is_err());
@@ -160,7 +160,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_form_is_checked_before_anything_is_looked_up() {
+    fn token_format_is_checked_before_lookup() {
         assert_eq!(split("abcdef.0123456789abcdef"), Some(("abcdef", "0123456789abcdef")));
         for bad in ["abcdef", "abcde.0123456789abcdef", "ABCDEF.0123456789abcdef", "abcdef.0123456789abcde/", ""] {
             assert_eq!(split(bad), None, "{bad}");

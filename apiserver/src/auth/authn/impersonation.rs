@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_allowed_become_others_with_their_natural_groups() {
+    fn impersonated_user_gets_implied_groups() {
         let bob = ask("ann", &[(USER, "bob"), (GROUP, "dev")]).expect("allowed");
         assert_eq!(
             (bob.name.as_str(), bob.groups.as_slice()),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn one_part_not_granted_refuses_all() {
+    fn one_unauthorized_attribute_denies_impersonation() {
         let table: [(&str, &[(&'static str, &str)]); 5] = [
             ("eve", &[(USER, "bob")]),
             ("ann", &[(USER, "root")]),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_alone_are_a_bad_request() {
+    fn impersonating_groups_without_user_is_bad_request() {
         assert_eq!(ask("ann", &[(GROUP, "dev")]).expect_err("refused").http_code(), 400);
     }
 }

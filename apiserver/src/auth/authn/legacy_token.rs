@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_that_is_in_its_secret_is_its_account() {
+    async fn token_matching_its_secret_authenticates_service_account() {
         let found = ask(&of_bot(), good).await.expect("accepted");
         assert_eq!((found.user.name.as_str(), found.user.uid.as_str()), ("system:serviceaccount:a:bot", "sa-uid"));
         assert_eq!(found.user.groups, ["system:serviceaccounts", "system:serviceaccounts:a", "system:authenticated"]);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_its_secret_a_token_is_refused() {
+    async fn token_without_secret_is_rejected() {
         let gone = |_: &str| FakeLister::default().with(SERVICE_ACCOUNTS, account("sa-uid"));
         assert!(matches!(ask(&of_bot(), gone).await, Err(RefusedToken::Legacy { why: "unknown", .. })));
         let changes: [(&str, Value); 4] = [
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_gone_replaced_or_deleted_account_is_refused() {
+    async fn missing_recreated_or_terminating_service_account_is_rejected() {
         let mut deleted = account("sa-uid");
         deleted["metadata"]["deletionTimestamp"] = json!("2027-01-15T07:59:59Z");
         for accounts in [vec![], vec![account("other")], vec![deleted]] {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_authenticator_tells_the_kinds_of_tokens_apart() {
+    async fn authenticator_distinguishes_token_types() {
         let (issuer, keys) = made();
         let token = keys.sign(&of_bot()).expect("sign");
         let lister: Arc<dyn Lister> = Arc::new(good(&token));

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bootstrap_token_is_good_for_this_api_only() {
+    async fn bootstrap_token_is_valid_only_for_api_audience() {
         let lister: Arc<dyn Lister> = Arc::new(bootstrap_token::tests::lister(&[]));
         let issuer = Arc::new(crate::auth::tokens::tests::issuer());
         let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));

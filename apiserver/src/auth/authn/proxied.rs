@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_survives_the_hop_whole() {
+    fn user_info_round_trips_through_proxy_headers() {
         let user = UserInfo {
             name: "ann müller/x".into(),
             uid: "u 1".into(),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_api_server_behind_this_one_reads_names_as_they_are() {
+    fn extension_server_receives_names_unchanged() {
         let user = UserInfo {
             name: "ann müller/x".into(),
             extra: [("example.com:a/b".to_owned(), vec!["web 100%".to_owned()])].into(),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_names_nobody_is_nobody() {
+    fn peer_without_user_header_is_not_authenticated() {
         let table = [(None, 401), (Some(""), 401), (Some("a%z"), 400)];
         for (name, code) in table {
             let headers = name.map(|name| (HeaderName::from_static(USER), HeaderValue::from_static(name)));

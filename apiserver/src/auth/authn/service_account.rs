@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_live_account_is_its_user() {
+    async fn token_of_existing_service_account_authenticates() {
         let user = ask(&account("sa-uid", None), |_| ()).await.expect("accepted");
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("system:serviceaccount:a:bot", "sa-uid"));
         assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:a", "system:authenticated"]);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_gone_replaced_or_deleted_account_is_refused() {
+    async fn missing_recreated_or_terminating_service_account_is_rejected() {
         let gone = FakeLister::default();
         let deleted_long_ago = account("sa-uid", Some("2027-01-15T07:50:00Z"));
         let broken_time = account("sa-uid", Some("yesterday"));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pods_token_dies_with_the_pod_and_not_with_the_node() {
+    async fn pod_bound_token_is_invalidated_by_pod_deletion_not_node_deletion() {
         assert!(ask(&account("sa-uid", None), with_pod).await.is_err());
         let pod = json!({"metadata": {"namespace": "a", "name": "web", "uid": "pod-uid"}});
         let user = ask(&account("sa-uid", None).with(PODS, pod), with_pod).await.expect("accepted");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stale_token_is_accepted_and_audited() {
+    async fn stale_token_is_accepted_and_audited() {
         let lister = account("sa-uid", None);
         let stale = "subject: system:serviceaccount:a:bot, seconds after warning threshold: 5";
 

@@ -170,7 +170,7 @@ impl Expiring {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_certificate_near_its_end_is_known_until_it_is_replaced_or_out_of_use() {
+    fn expiring_certificate_is_tracked_until_replaced_or_unused() {
         const DAY: i64 = 86_400;
         let (expiring, year) = (super::Expiring::default(), 0..=365 * DAY);
         expiring.note_at("early", &year, 300 * DAY);
@@ -198,26 +198,26 @@ mod tests {
     }
 
     #[test]
-    fn name_and_groups_come_from_the_subject() {
+    fn name_and_groups_come_from_subject() {
         let user = identity(&certificate("system:node:n1"), 1_750_000_000).expect("named").expect("valid");
         assert_eq!(user.name, "system:node:n1");
         assert_eq!(user.groups, ["system:nodes", "system:authenticated"]);
     }
 
     #[test]
-    fn an_expired_certificate_stops_working_on_an_open_connection() {
+    fn expired_certificate_is_rejected_on_open_connection() {
         let gone = identity(&certificate("ann"), 2_100_000_000).expect("named");
         assert_eq!(gone, Err(CertificateError::Validity("ann".into())));
     }
 
     #[test]
-    fn a_foreign_certificate_is_refused_whatever_it_says() {
+    fn certificate_of_foreign_ca_is_rejected_regardless_of_subject() {
         let foreign = PeerCerts { trusted: false, ..certificate("ann") };
         assert_eq!(identity(&foreign, 1_750_000_000), Some(Err(CertificateError::Untrusted)));
     }
 
     #[test]
-    fn nameless_and_broken_certificates_are_nobody() {
+    fn nameless_and_malformed_certificates_do_not_authenticate() {
         assert!(identity(&certificate(""), 1_750_000_000).is_none());
         assert!(identity(&PeerCerts { chain: [].into(), trusted: true }, 0).is_none());
         let broken = PeerCerts { chain: [vec![0x30, 0x03, 0x02].into()].into(), trusted: true };

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn without_any_binding_only_masters_and_servers_come_in() {
+    fn only_masters_and_servers_are_authorized_without_bindings() {
         let authorizer = Authorizer::new(Arc::new(FakeLister::default()));
         let ask = info("get", "pods", "default");
         assert_eq!(
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_binding_counts_as_soon_as_the_cache_has_it() {
+    fn new_binding_takes_effect_once_cached() {
         let lister = Arc::new(FakeLister::default());
         let authorizer = Authorizer::new(lister.clone());
         let ask = info("list", "pods", "default");
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_read_like_upstreams() {
+    fn forbidden_messages_match_upstream() {
         let ask = info("list", "pods", "default");
         assert_eq!(
             refusal(&user("x", &[]), &action_of(&ask), ""),

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_changes_itself_only() {
+    fn node_modifies_only_itself() {
         check("patch", "nodes/status", "", "n1", "", true);
         check("patch", "nodes/status", "", "n2", "", false);
         check("delete", "nodes", "", "n1", "", false);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_sees_its_pods_only() {
+    fn node_reads_only_its_pods() {
         check("watch", "pods", "", "", "spec.nodeName=n1", true);
         check("watch", "pods", "", "", "status.phase!=Failed,spec.nodeName==n1", true);
         check("watch", "pods", "", "", "spec.nodeName=n2", false);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_and_configmaps_must_be_named_by_a_pod_on_the_node() {
+    fn node_reads_only_secrets_and_configmaps_referenced_by_its_pods() {
         for name in ["pull-1", "vol-1", "env-1"] {
             check("get", "secrets", "a", name, "", true);
         }
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_and_volumes_follow_the_pods() {
+    fn node_accesses_only_tokens_and_volumes_of_its_pods() {
         check("create", "serviceaccounts/token", "a", "sa-1", "", true);
         check("create", "serviceaccounts/token", "a", "sa-2", "", false);
         check("get", "persistentvolumes", "", "pv1", "", true);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_of_served_ingresses_are_for_all_nodes() {
+    fn all_nodes_read_tls_secrets_of_served_ingresses() {
         let door = |namespace: &str, secrets: &str| json!({"metadata": {"namespace": namespace, "name": "door", "annotations": {ingress::SECRETS: secrets}}});
         let web = |name: &str, class: &str| {
             json!({"metadata": {"namespace": "a", "name": name},
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_group_makes_a_node() {
+    fn node_identity_requires_nodes_group() {
         let user =
             |name: &str, group: &str| UserInfo { name: name.into(), groups: vec![group.into()], ..UserInfo::default() };
         assert_eq!(node_name(&user("system:node:n1", NODES_GROUP)), Some("n1"));

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn bindings_grant_where_they_stand_and_nowhere_else() {
+    fn bindings_grant_only_within_their_scope() {
         check("ann", &[], "list", "pods", "a", true);
         check("ann", &[], "list", "pods", "b", false);
         check("ann", &[], "list", "pods", "", false);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_aggregating_role_has_the_rules_of_what_it_selects() {
+    fn aggregated_role_has_rules_of_selected_roles() {
         let member = |name: &str, label: &str| {
             Arc::new(json!({"metadata": {"name": name, "labels": {label: "true"}},
                 "rules": [{"verbs": ["get"], "apiGroups": [""], "resources": [name]}]}))
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_role_is_reported_not_granted() {
+    fn missing_role_is_reported_and_grants_nothing() {
         let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
         let action = Action { verb: "create", resource: "pods", namespace: "b", ..Action::default() };
         let walk = index().decide(&user, &action).expect_err("denied");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_names_binding_role_and_subject() {
+    fn reason_names_binding_role_and_subject() {
         let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
         let action = Action { verb: "get", resource: "pods", namespace: "a", ..Action::default() };
         let reason = index().decide(&user, &action).expect("allowed");

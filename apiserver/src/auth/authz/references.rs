@@ -130,7 +130,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_place_is_found() {
+    fn all_pod_references_are_found() {
         for (reference, spec) in examples() {
             let pod = json!({ "metadata": { "name": "p" }, "spec": spec });
             let found: Vec<(Reference, String)> = of(&pod).map(|(one, name)| (one, name.into_owned())).collect();
@@ -140,7 +140,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_names_nothing_is_nothing() {
+    fn empty_references_are_ignored() {
         let pod = json!({ "metadata": { "name": "p" }, "spec": {
             "imagePullSecrets": [{}], "serviceAccountName": "",
             "containers": [{ "env": [{ "name": "a", "value": "b" }] }],

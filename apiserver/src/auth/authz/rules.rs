@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_rules_match_as_the_table_says() {
+    fn resource_rules_match_expected_requests() {
         let all = rule(&["*"], &["*"], &["*"], &[]);
         let pods = rule(&["get", "list"], &[""], &["pods", "pods/log"], &[]);
         let scale = rule(&["update"], &["apps"], &["*/scale"], &[]);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_rule_says_nothing_about_paths() {
+    fn resource_rule_does_not_match_non_resource_urls() {
         let all = rule(&["*"], &["*"], &["*"], &[]);
         assert!(!all.allows(&Action { verb: "get", path: Some("/metrics"), ..Action::default() }));
         let paths = Rule::from_value(&json!({"verbs": ["get"], "nonResourceURLs": ["/healthz", "/openapi/*"]}));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn coverage_finds_exactly_what_is_missing() {
+    fn coverage_reports_exactly_the_missing_rules() {
         let held = [rule(&["get", "list"], &[""], &["pods", "services"], &[])];
         assert!(uncovered(&held, &[rule(&["get"], &[""], &["pods"], &["a"])], 100).is_empty());
         let missing = uncovered(&held, &[rule(&["get", "delete"], &[""], &["pods"], &[])], 100);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_grant_does_not_cover_all_names_and_stars_need_stars() {
+    fn named_grant_does_not_cover_all_names_and_wildcards_need_wildcards() {
         let held = [rule(&["get"], &[""], &["pods"], &["a"])];
         assert_eq!(uncovered(&held, &[rule(&["get"], &[""], &["pods"], &[])], 100).len(), 1);
         assert_eq!(uncovered(&held, &[rule(&["*"], &[""], &["pods"], &["a"])], 100).len(), 1);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_too_big_to_split_count_as_missing() {
+    fn rules_too_large_to_expand_count_as_missing() {
         let names: Vec<String> = (0..50).map(|n| n.to_string()).collect();
         let refs: Vec<&str> = names.iter().map(String::as_str).collect();
         let big = rule(&refs, &refs, &refs, &refs);

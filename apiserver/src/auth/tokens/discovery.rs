@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configuration_points_at_the_keys() {
+    fn openid_configuration_points_to_jwks() {
         let issuer = issuer();
         let (_, configuration) = document(&issuer, CONFIGURATION_PATH).expect("configuration");
         assert_eq!(configuration["jwks_uri"], "https://kubernetes.default.svc.cluster.local/openid/v1/jwks");

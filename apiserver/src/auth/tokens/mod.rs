@@ -305,7 +305,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_token_that_is_known_is_checked_against_the_time_all_the_same() {
+    fn cached_token_is_still_checked_for_expiry() {
         let issuer = issuer();
         let token = issuer.sign(&claims(&issuer)).expect("signed");
         let audiences = ["api".to_owned()];
@@ -330,7 +330,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_single_audience_may_stand_alone() {
+    fn audience_can_be_single_string() {
         let claims: Claims = serde_json::from_value(serde_json::json!({
             "aud": "api", "exp": 1, "iss": "i", "sub": "s",
             "kubernetes.io": {"namespace": "a", "serviceaccount": {"name": "b"}}

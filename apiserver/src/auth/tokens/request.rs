@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_plain_request_gets_an_hour_for_this_api() {
+    async fn default_token_has_one_hour_and_api_audience() {
         let issuer = issuer();
         let completed = ask(&issuer, json!({})).await.expect("token");
         let token = text(&completed, "/status/token");
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_bound_to_a_pod_names_its_node_too() {
+    async fn pod_bound_token_includes_node() {
         let issuer = issuer();
         let bound = json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "web", "uid": "pod-uid"},
             "audiences": ["api"], "expirationSeconds": 3607});
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_default_token_of_a_pod_is_extended() {
+    async fn only_default_pod_token_gets_extended_expiration() {
         let issuer = issuer();
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "name": "web"});
         let node = json!({"kind": "Node", "apiVersion": "v1", "name": "n1"});
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wrong_wishes_are_refused_with_their_reason() {
+    async fn invalid_token_requests_are_rejected_with_reason() {
         let bound = |kind: &str, name: &str, uid: &str| json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": name, "uid": uid}});
         let table = [
             (json!({"expirationSeconds": 599}), 422),
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_is_valid_for_the_requested_audiences_only() {
+    async fn token_is_valid_only_for_requested_audiences() {
         let issuer = issuer();
         let completed = ask(&issuer, json!({"audiences": ["vault"]})).await.expect("token");
         let token = text(&completed, "/status/token");

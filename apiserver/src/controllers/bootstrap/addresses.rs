@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_address_of_a_service_has_its_object_and_no_other() {
+    fn ip_address_objects_match_service_cluster_ips() {
         let service = |name: &str, ips: Value| {
             Arc::new(json!({"metadata": {"namespace": "a", "name": name}, "spec": {"clusterIPs": ips}}))
         };

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn without_servers_there_is_nothing() {
+    fn no_servers_yield_no_endpoints() {
         assert_eq!(endpoints(&servers(&["127.0.0.1:6443", "[::1]:6443"]))["subsets"], json!([]));
         assert_eq!(endpoints(&[])["subsets"], json!([]));
         assert!(slices(&[]).is_empty());

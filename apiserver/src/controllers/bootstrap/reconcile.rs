@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn additions_of_people_stay() {
+    fn user_additions_are_preserved() {
         let stored = json!({"rules": [{"verbs": ["get"]}]});
         assert_eq!(extended(&stored, "rules", vec![]), None);
         let changed = extended(&stored, "rules", vec![json!({"verbs": ["list"]})]).expect("changed");

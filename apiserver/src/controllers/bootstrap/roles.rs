@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_policy_gives_what_users_expect() {
+    fn default_policy_grants_expected_permissions() {
         let authorizer = authorizer();
         for (who, what, want) in [
             ("vic", "get pods@a", true),
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_unique_and_bindings_point_at_roles() {
+    fn names_are_unique_and_bindings_reference_existing_roles() {
         let mut names: Vec<String> = cluster_roles().iter().map(|role| role["metadata"]["name"].to_string()).collect();
         let total = names.len();
         names.sort();

@@ -91,7 +91,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(90);
 
     #[tokio::test(start_paused = true)]
-    async fn silence_begins_when_the_last_request_ends() {
+    async fn idle_timeout_starts_when_last_request_ends() {
         let activity = Arc::new(Activity::new());
         let (first, second) = (activity.begin(), activity.begin());
         assert!(clock::timeout(LIMIT * 10, activity.silent_for(FIRST, LIMIT)).await.is_err(), "requests are in work");
@@ -104,14 +104,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_request_has_a_limit_of_its_own() {
+    async fn first_request_has_separate_timeout() {
         let (start, activity) = (clock::now(), Arc::new(Activity::new()));
         activity.silent_for(FIRST, LIMIT).await;
         assert_eq!(start.elapsed().as_secs(), FIRST.as_secs());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_in_between_starts_the_count_again() {
+    async fn new_request_resets_idle_timeout() {
         let activity = Arc::new(Activity::new());
         let start = clock::now();
         let silent = activity.silent_for(FIRST, LIMIT);

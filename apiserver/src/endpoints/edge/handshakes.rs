@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn the_only_request_thread_is_free_while_a_handshake_computes() {
+    async fn handshake_does_not_block_single_request_thread() {
         let ((began, has_begun), (request_ran, waits)) = (oneshot::channel(), mpsc::channel());
         let handshake =
             async move { Ok(began.send(()).is_ok() && waits.recv_timeout(Duration::from_secs(20)).is_ok()) };
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_handshake_that_is_given_up_releases_its_socket() {
+    async fn cancelled_handshake_releases_socket() {
         let (socket, is_released) = oneshot::channel::<()>();
         let silent = async move {
             std::future::pending::<()>().await;

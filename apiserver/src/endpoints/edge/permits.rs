@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_address_takes_all_places() {
+    async fn one_address_cannot_take_all_connection_slots() {
         let permits = Permits::new(4, 2);
         let take = async |text: &str| permits.take(permits.vacancy().await.expect("open"), address(text));
         let first = take("10.0.0.1").await.expect("a place");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_client() {
+    fn ipv6_network_counts_as_one_client() {
         assert_eq!(client(address("2001:db8:1:2:3::4")), client(address("2001:db8:1:2:ffff::1")));
         assert_ne!(client(address("2001:db8:1:2::1")), client(address("2001:db8:1:3::1")));
     }

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_is_not_stalled_but_one_that_stops_is() {
+    async fn stopped_reader_is_stalled_but_slow_reader_is_not() {
         const TIMEOUT: Duration = Duration::from_secs(60);
         let progress = Arc::new(Progress::default());
         let response = http::Response::new(Body::from(vec![0; 10 * limits::SEND_PIECE_BYTES]));

@@ -221,7 +221,7 @@ mod tests {
 
     /// Nothing is configured, so there is `catch-all` only: everybody shares it, and nobody waits.
     #[tokio::test(start_paused = true)]
-    async fn who_waits_is_seated_when_a_seat_is_free_or_told_to_come_back() {
+    async fn queued_request_gets_free_seat_or_is_rejected() {
         let (fairness, cache) = (Fairness::new(Flows::default()), Cache::default());
         let enter = async |name: &str| fairness.enter(&cache, &user(name), &info(), &mut MatchedUids::default()).await;
         let held = enter("ann").await.expect("a seat");

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_seats_are_lent_and_a_flow_leaves_some_for_others() {
+    fn idle_seats_are_lent_and_one_flow_cannot_take_all() {
         let mut levels = levels(&[("a", limits(10, 0)), ("b", limits(30, 20)), ("c", limits(10, 0))]);
         assert_eq!(fill(&mut levels, "b", 1), 30, "all of its own");
         assert_eq!(fill(&mut levels, "a", 1), 10, "nothing is left to borrow");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_lent_its_seats_is_served_before_borrowers() {
+    fn lending_level_is_served_before_borrowers() {
         let mut levels = levels(&[("a", limits(1, 0)), ("b", limits(4, 4))]);
         assert_eq!(fill(&mut levels, "a", 1), 1 + 2);
         assert_eq!(fill(&mut levels, "a", 2), 0);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_take_turns_by_the_time_they_took() {
+    fn flows_are_scheduled_by_service_time() {
         let mut levels = levels(&[("a", limits(1, 0))]);
         assert_eq!(levels.enter("a", 9, || 0), Entry::Seated);
         for (flow, ticket) in [(1, 10), (1, 11), (1, 12), (2, 20), (2, 21)] {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_are_bounded_and_those_who_gave_up_are_passed_over() {
+    fn queues_are_bounded_and_cancelled_requests_are_skipped() {
         let queue = |queue| Limits { queue, ..limits(1, 0) };
         let mut levels = levels(&[("a", queue(Some((3, 2)))), ("b", queue(None))]);
         let mut enter = |name, flow| levels.enter(name, flow, || flow as u32);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_is_configured_no_more_ends_with_its_last_request() {
+    fn unconfigured_level_is_removed_after_last_request() {
         let mut levels = levels(&[("a", limits(1, 0))]);
         assert_eq!([levels.enter("a", 1, || 0), levels.enter("a", 1, || 7)], [Entry::Seated, Entry::Waits]);
         levels.configure(&[("b".into(), limits(1, 0))]);

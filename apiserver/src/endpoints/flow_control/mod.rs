@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watches_of_five_thousand_nodes_fit_and_leave_users_theirs() {
+    fn watches_of_5000_nodes_fit_and_leave_capacity_for_users() {
         let throttle = Throttle::new(Flows::default());
         let watches = |name: &str, group: &str, most| -> Vec<Permit> {
             let user = UserInfo { name: name.into(), groups: vec![group.into()], ..UserInfo::default() };

@@ -130,7 +130,7 @@ mod tests {
     /// The server has one CPU, and each node sends three requests of 2 ms. Without the queue, the last would take as
     /// long as all of them together.
     #[tokio::test(start_paused = true)]
-    async fn requests_stay_fast_however_many_nodes_arrive_at_once() {
+    async fn request_latency_stays_low_during_node_burst() {
         for nodes in [5000, 50_000] {
             let (queue, cpu, began) = (NodeQueue::default(), Arc::new(Semaphore::new(1)), clock::now());
             let mut tasks = JoinSet::new();
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_and_cancelled_requests_do_not_stop_the_queue() {
+    async fn slow_and_cancelled_requests_do_not_block_queue() {
         let (queue, mut tasks) = (NodeQueue::default(), JoinSet::new());
         let mut hang = |node: String| {
             let queue = queue.clone();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_is_not_ready_responds_but_admits_nobody() {
+    async fn unready_server_responds_but_admits_no_node() {
         let admitted = Admitted::default();
         assert_eq!(NodeQueue::default().serve("n", &admitted, pending(), ready(429)).await, 429);
         assert!(!admitted.get());

@@ -57,7 +57,7 @@ mod tests {
     use crate::types::{MASTERS, SERVERS};
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_overtakes_a_burst_which_still_loses_no_time() {
+    async fn request_overtakes_burst_without_slowing_it() {
         let (pacer, started, began) = (Arc::new(Pacer::new(4)), Arc::new(AtomicUsize::new(0)), clock::now());
         let spawn = |_| {
             let (pacer, started) = (Arc::clone(&pacer), Arc::clone(&started));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_wait_is_bounded() {
+    async fn pacing_delay_is_bounded() {
         let began = clock::now();
         Pacer::new(0).wait().await;
         assert_eq!(began.elapsed(), limits::PACING_WAIT);

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_find_their_schema() {
+    fn requests_match_expected_flow_schema() {
         let schemas = every();
         let pods = "GET /api/v1/namespaces/a/pods";
         check(&schemas, &format!("root {MASTERS}"), pods, "exempt");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_become_seats() {
+    fn concurrency_shares_convert_to_seats() {
         let schemas = every();
         let of = |name: &str| &schemas.levels.iter().find(|(level, _)| &**level == name).expect("there").1;
         // 245 shares in all.
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mandatory_ones_are_there_without_objects_and_others_need_their_level() {
+    fn mandatory_schemas_always_exist_and_others_require_priority_level() {
         let schema = json!({"metadata": {"name": "mine"}, "spec": {"matchingPrecedence": 5,
             "priorityLevelConfiguration": {"name": "small"}, "distinguisherMethod": {"type": "ByUser"},
             "rules": [{"subjects": [{"kind": "User", "user": {"name": "*"}}],
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_rules_and_the_distinguisher_select_schema_and_flow() {
+    fn subjects_rules_and_distinguisher_select_schema_and_flow() {
         let of = |method: &str| {
             let subjects = json!([{"kind": "User", "user": {"name": "ann"}}, {"kind": "Group", "group": {"name": "dev"}},
                 {"kind": "ServiceAccount", "serviceAccount": {"namespace": "a", "name": "bot"}}]);
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exempt_level_lends_its_share() {
+    fn exempt_level_lends_its_share() {
         let level = json!({"metadata": {"name": "exempt"},
             "spec": {"type": "Exempt", "exempt": {"nominalConcurrencyShares": 5, "lendablePercent": 50}}});
         let schemas = Schemas::of(&[], &[Arc::new(level)], 100);

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn greedy_users_leave_room_for_the_next_and_for_nodes() {
+    fn greedy_users_leave_capacity_for_other_users_and_nodes() {
         let shares = Arc::new(Shares::new(400, 100));
         let (first, second) = (greedy(&shares, &account("a", "x")), greedy(&shares, &user("ann", "dev")));
         assert_eq!((first.len(), second.len()), (150, 75));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn many_accounts_of_one_namespace_leave_a_third() {
+    fn service_accounts_of_one_namespace_leave_one_third_free() {
         let shares = Arc::new(Shares::new(300, 0));
         let one = greedy(&shares, &account("a", "bad"));
         assert!(shares.take(&account("a", "good"), 1).is_some(), "its neighbours still get places");
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_concurrent_requests_only_one_overdraws_far() {
+    fn only_one_concurrent_request_overdraws_far() {
         let shares = Arc::new(Shares::new(1000, 0));
         let mut admitted: Vec<Share> = (0..50).filter_map(|_| shares.take(&user("ann", "dev"), 2)).collect();
         assert_eq!(admitted.iter_mut().map(|share| share.overdraw(152)).filter(|fits| *fits).count(), 3);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_grows_only_as_far_as_its_user_may() {
+    fn share_grows_only_up_to_user_limit() {
         let shares = Arc::new(Shares::new(100, 0));
         let mut share = shares.take(&user("ann", "dev"), 10).expect("free");
         assert!(share.raise(50) && share.raise(20), "it never shrinks");

@@ -87,7 +87,7 @@ mod tests {
     use crate::types::UserInfo;
 
     #[tokio::test(start_paused = true)]
-    async fn a_users_streams_pause_while_their_frames_are_unsent() {
+    async fn user_streams_pause_while_frames_are_unsent() {
         let shares = Arc::new(Shares::new(100, 0));
         let open = |name: &str| {
             let account = shares.account(&UserInfo { name: name.into(), ..UserInfo::default() }).expect("not exempt");

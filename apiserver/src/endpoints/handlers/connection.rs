@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_reads_as_the_options_of_its_connection() {
+    fn query_converts_to_connect_options() {
         let read = |name: &str, query: &str| {
             let (_, fields) = CONNECTIONS.iter().find(|(found, _)| *found == name).expect("connects");
             Value::Object(options(fields, &Query::parse(Some(query))))

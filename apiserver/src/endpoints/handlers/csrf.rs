@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_browser_that_names_another_origin_is_foreign() {
+    fn only_browser_request_with_other_origin_is_cross_origin() {
         let foreign = |headers: &[(&str, &str)]| {
             let request =
                 headers.iter().fold(http::Request::get("/api").header("host", "s1:6443"), |request, (name, value)| {

@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn chunks_end_at_a_count_or_a_size() {
+    fn chunks_are_bounded_by_count_and_size() {
         assert_eq!(split([100; 130].into_iter()), (vec![0..64, 64..128, 128..130], 6400));
         assert_eq!(split([1, 1 << 20, 1 << 20, 1].into_iter()), (vec![0..2, 2..3, 3..4], (1 << 20) + 1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lists_that_nobody_reads_hold_up_no_other_and_are_broken_off() {
+    async fn unread_lists_block_no_other_list_and_are_aborted() {
         let page = long_page();
         let ask = async || serve(form(&HeaderMap::new(), false), page.clone()).await.expect("answer");
         let unread = futures::future::join_all((0..=limits::LONG_LISTS).map(|_| ask())).await;
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_list_is_the_same_in_pieces_and_packed() {
+    async fn large_list_is_identical_when_chunked_and_compressed() {
         let page = long_page();
         let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
         for (accept, pretty) in [("application/json", false), (metadata, false), ("application/json", true)] {

@@ -305,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_carries_little_state() {
+    fn request_future_is_small() {
         fn size<F>(_: impl FnOnce(Arc<Handler>, Request) -> F) -> usize {
             size_of::<F>()
         }

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_are_reported_as_metrics_server_does() {
+    fn resource_metrics_match_metrics_server() {
         let taken = |rate: Value| json!({"cpu": {"time": "2026-01-01T00:00:00Z", "usageNanoCores": rate}, "memory": {"workingSetBytes": 2049}});
         let container =
             |name: &str, rate: Value| pintle_api::patch::merge(taken(rate), &json!({"name": name})).expect("merged");

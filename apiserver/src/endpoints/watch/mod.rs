@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_with_events_always_waiting_ends_at_its_time() {
+    async fn busy_watch_ends_at_timeout() {
         let (mut session, cache, _dir) = session(&CancellationToken::new());
         flood(&cache);
         assert!(session.next_chunk().await.is_some_and(|chunk| chunk.len() >= limits::WATCH_CHUNK));
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_with_events_always_waiting_ends_with_the_server() {
+    async fn busy_watch_ends_at_shutdown() {
         let stop = CancellationToken::new();
         let (mut session, cache, _dir) = session(&stop);
         flood(&cache);
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_bookmark_is_of_a_revision_that_was_reported() {
+    async fn final_bookmark_does_not_skip_unsent_events() {
         let (mut session, cache, _dir) = session(&CancellationToken::new());
         let kind = kinds::by_gvk("", "v1", "ConfigMap").expect("served");
         cache.hear(kind, "a/m", 2, json!({"metadata": {"namespace": "a", "name": "m"}}));
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_idle_watch_is_small() {
+    async fn idle_watch_uses_little_memory() {
         let (session, _cache, _dir) = session(&CancellationToken::new());
         let bytes = size_of_val(&session) + size_of_val(&session.into_stream());
         assert!(bytes <= 1_536, "{bytes}");

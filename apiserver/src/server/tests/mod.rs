@@ -18,7 +18,7 @@ use crate::webhook::tests::Webhook;
 use cluster::with_deadline;
 
 #[test]
-fn a_new_cluster_has_what_everybody_expects() {
+fn new_cluster_has_bootstrap_objects() {
     with_deadline(async |cluster| {
         cluster.bootstrapped().await;
         for path in [
@@ -61,7 +61,7 @@ fn cluster_info_is_signed_with_each_signing_token() {
 }
 
 #[test]
-fn cluster_info_names_the_control_plane_endpoint_of_kubeadm() {
+fn cluster_info_uses_kubeadm_control_plane_endpoint() {
     with_deadline(async |cluster| {
         cluster.bootstrapped().await;
         let data = json!({"ClusterConfiguration": "kind: ClusterConfiguration\ncontrolPlaneEndpoint: api.example\n"});
@@ -73,7 +73,7 @@ fn cluster_info_names_the_control_plane_endpoint_of_kubeadm() {
 }
 
 #[test]
-fn a_kubelet_gets_requests_only_with_the_certificate_of_its_node() {
+fn kubelet_must_present_certificate_of_its_node() {
     with_deadline(async |cluster| {
         for (node, subject, is_trusted, refusal) in [
             ("kubelet-1", "system:node:kubelet-1", true, ""),
@@ -103,7 +103,7 @@ fn a_kubelet_gets_requests_only_with_the_certificate_of_its_node() {
 }
 
 #[test]
-fn webhooks_see_and_may_change_managed_fields() {
+fn webhooks_see_and_can_mutate_managed_fields() {
     with_deadline(async |cluster| {
         cluster.bootstrapped().await;
         let webhook = Webhook::start(|_, review| async move {
@@ -150,7 +150,7 @@ fn webhooks_see_and_may_change_managed_fields() {
 }
 
 #[test]
-fn what_others_read_of_the_control_plane_is_there() {
+fn control_plane_objects_for_external_components_exist() {
     with_deadline(async |cluster| {
         cluster.appears("/apis/networking.k8s.io/v1/ipaddresses/10.96.0.1").await;
         let get = async |path: &str| cluster.admin("GET", path, Value::Null).await.1;
@@ -177,7 +177,7 @@ fn what_others_read_of_the_control_plane_is_there() {
 }
 
 #[test]
-fn flow_schemas_say_that_their_level_exists() {
+fn flow_schema_status_reports_existing_priority_level() {
     with_deadline(async |cluster| {
         let path = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/global-default";
         cluster.appears(path).await;
@@ -196,7 +196,7 @@ fn flow_schemas_say_that_their_level_exists() {
 }
 
 #[test]
-fn strangers_are_refused_in_upstreams_words() {
+fn unauthorized_clients_are_rejected_with_upstream_messages() {
     with_deadline(async |cluster| {
         cluster.bootstrapped().await;
         let (code, status) = cluster.ask("joe", &[], "GET", "/api/v1/namespaces/default/pods", Value::Null).await;
@@ -214,7 +214,7 @@ fn strangers_are_refused_in_upstreams_words() {
 }
 
 #[test]
-fn a_service_holds_its_address_until_it_is_gone() {
+fn service_keeps_cluster_ip_until_deleted() {
     with_deadline(async |cluster| {
         cluster.bootstrapped().await;
         let path = "/api/v1/namespaces/default/services";
@@ -241,7 +241,7 @@ fn a_service_holds_its_address_until_it_is_gone() {
 }
 
 #[test]
-fn a_pod_is_bound_once() {
+fn pod_is_bound_once() {
     with_deadline(async |cluster| {
         cluster.pod("bound", None).await;
         let path = "/api/v1/namespaces/default/pods/bound/binding";
@@ -258,7 +258,7 @@ fn a_pod_is_bound_once() {
 }
 
 #[test]
-fn a_pods_token_works_until_the_pod_is_gone() {
+fn pod_bound_token_is_valid_until_pod_is_deleted() {
     with_deadline(async |cluster| {
         cluster.pod("speaker", None).await;
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
@@ -281,7 +281,7 @@ fn a_pods_token_works_until_the_pod_is_gone() {
 }
 
 #[test]
-fn logs_come_from_the_node_through_any_server() {
+fn pod_logs_are_served_through_any_server() {
     with_deadline(async |cluster| {
         cluster.pod("talker", Some("worker-log")).await;
         let path = "/api/v1/namespaces/default/pods/talker/log";
@@ -325,7 +325,7 @@ fn exec_echoes_through_any_server() {
 }
 
 #[test]
-fn exec_over_spdy_says_how_it_ended() {
+fn exec_over_spdy_reports_exit_status() {
     with_deadline(async |cluster| {
         cluster.pod("old-shell", Some("worker-spdy")).await;
         cluster.agent("worker-spdy").await;
@@ -349,7 +349,7 @@ fn exec_over_spdy_says_how_it_ended() {
 }
 
 #[test]
-fn ports_are_forwarded_side_by_side_through_any_server() {
+fn concurrent_port_forwards_work_through_any_server() {
     with_deadline(async |cluster| {
         cluster.pod("served", Some("worker-ports")).await;
         cluster.agent("worker-ports").await;
@@ -377,7 +377,7 @@ fn ports_are_forwarded_side_by_side_through_any_server() {
 }
 
 #[test]
-fn kubectls_tunnel_is_spdy_inside_a_websocket() {
+fn port_forward_tunnels_spdy_over_websocket() {
     with_deadline(async |cluster| {
         cluster.pod("tunnelled", Some("worker-tunnel")).await;
         cluster.agent("worker-tunnel").await;
@@ -393,7 +393,7 @@ fn kubectls_tunnel_is_spdy_inside_a_websocket() {
 }
 
 #[test]
-fn logs_come_over_a_websocket() {
+fn pod_logs_are_served_over_websocket() {
     with_deadline(async |cluster| {
         cluster.pod("browsed", Some("worker-browser")).await;
         cluster.agent("worker-browser").await;
@@ -435,7 +435,7 @@ fn requests_are_proxied_to_pods_through_any_server() {
 }
 
 #[test]
-fn a_node_may_not_speak_for_another() {
+fn node_cannot_act_as_another_node() {
     with_deadline(async |cluster| {
         let status = cluster.session_as("n8", "n9").await.expect_err("refused");
         assert_eq!(status.code(), tonic::Code::PermissionDenied);

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_upstream_refuses_is_refused_in_its_words() {
+    fn invalid_config_is_rejected_with_upstream_messages() {
         let secret = STANDARD.encode([7; 32]);
         let entry = |resources: &str, provider: &str| {
             format!("- resources: {resources}\n  providers:\n  - {provider}\n  - identity: {{}}\n")
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_an_error_at_every_level() {
+    fn unknown_key_is_rejected_at_every_level() {
         let example = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:

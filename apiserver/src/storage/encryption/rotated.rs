@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_is_read_by_all_before_it_encrypts() {
+    async fn new_key_is_readable_by_all_servers_before_it_encrypts() {
         let one = || encryption("[secrets]", &[cipher("aesgcm", &["one"])]);
         for (ahead, behind) in [(one(), one()), (Encryption::default(), Encryption::default())] {
             let old = written(&ahead, ANY_SECRET);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_that_the_file_gets_later_encrypts() {
+    async fn key_added_to_file_later_encrypts() {
         let before = encryption("[secrets]", &[cipher("aesgcm", &["one"])]);
         let keys = rotated(&before, true);
         before.set_rotated_keys(&keys).expect("valid");
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_keys_and_files_without_a_local_key_are_refused() {
+    fn unusable_keys_and_files_without_local_key_are_rejected() {
         assert_eq!(encryption("[secrets]", &["identity: {}".to_owned()]).replaceable_keys(), None);
         let (encryption, good) = (Encryption::default(), rotated(&Encryption::default(), true));
         let short = RotatedKey { secret: "c2hvcnQ=".to_owned(), ..good.keys[0].clone() };

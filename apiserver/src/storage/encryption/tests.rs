@@ -53,7 +53,7 @@ fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn upstreams_values_are_read() {
+fn values_encrypted_by_upstream_are_decrypted() {
     for (name, sealed) in vectors().filter(|(name, _)| *name != "kms") {
         let length = |name: &str| name.parse::<usize>().expect("a length");
         let cipher = match name.split_at(6) {
@@ -70,7 +70,7 @@ fn upstreams_values_are_read() {
 }
 
 #[tokio::test]
-async fn the_first_key_writes_and_all_read() {
+async fn first_key_encrypts_and_all_keys_decrypt() {
     for provider in ["aescbc", "aesgcm", "secretbox"] {
         let identity = || "identity: {}".to_owned();
         let plain = encryption("[secrets]", &[identity(), cipher(provider, &["one"])]);
@@ -95,7 +95,7 @@ async fn the_first_key_writes_and_all_read() {
 }
 
 #[test]
-fn wildcards_mean_what_no_other_entry_names() {
+fn wildcards_match_resources_not_listed_elsewhere() {
     let sealed = |resources: &str, key: &str| {
         let encryption = encryption(resources, &[cipher("aesgcm", &["k"])]);
         encryption.seal(key.as_bytes(), Bytes::from_static(b"{}")).expect("sealed").starts_with(SEALED)
@@ -114,7 +114,7 @@ fn wildcards_mean_what_no_other_entry_names() {
 }
 
 #[tokio::test]
-async fn a_file_is_read_and_a_plugin_writes() {
+async fn file_provider_decrypts_and_kms_plugin_encrypts() {
     let running = kms::tests::start("key1");
     let kms = format!("kms: {{apiVersion: v2, name: a, endpoint: '{}'}}", running.endpoint);
     let encryption = encryption("[secrets]", &[kms, "identity: {}".into()]);

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_dropped_in_time_and_the_last_ones_stay() {
+    fn old_events_expire_and_newest_are_kept() {
         let (cache, slot) = (Cache::stuck(1, Vec::new()), keys::slot(maps()).expect("stored"));
         for revision in [2, 3, 4] {
             cache.hear(maps(), "a/x", revision, serde_json::json!({"metadata": {"name": "x", "namespace": "a"}}));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_past_is_nobodys_to_see() {
+    async fn cache_exposes_no_past_state_during_replay() {
         let cache = Arc::new(Cache::default());
         let (send, mut receive) = mpsc::channel(1);
         let old = object(&Encryption::default(), &kv("revoked", 5)).await.expect("readable").expect("an object");

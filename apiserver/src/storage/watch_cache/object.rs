@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_of_two_versions_do_not_make_each_other_convert_again() {
+    fn readers_of_two_versions_do_not_evict_each_others_conversion() {
         let version = |name: &str| json!({"name": name, "served": true, "storage": name == "v1"});
         let versions = ["v1", "v2", "v3"].map(version);
         let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {"group": "example.com",
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_empty_status_is_served_with_its_required_counts() {
+    fn stored_empty_status_is_served_with_required_counts() {
         let slot = keys::slot(kinds::by_gvk("apps", "v1", "ReplicaSet").expect("served")).expect("stored");
         let stored = |status| json!({"metadata": {"name": "m", "managedFields": [{}]}, "spec": {}, "status": status});
         let counted = json!({"replicas": 2, "readyReplicas": 1});
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_stored_has_no_version() {
+    fn unstored_object_has_no_resource_version() {
         let slot = keys::slot(kinds::by_gvk("", "v1", "ConfigMap").expect("served")).expect("stored");
         let tree = json!({"metadata": {"resourceVersion": "5", "name": "m"}});
         let object = Object::from_tree(slot, "a/m", 0, tree).expect("an object");
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_count_as_what_an_object_takes() {
+    fn object_size_includes_managed_fields() {
         let slot = keys::slot(kinds::by_gvk("", "v1", "ConfigMap").expect("served")).expect("stored");
         let object = Object::from_tree(slot, "a/m", 7, json!({"metadata": {"name": "m"}})).expect("an object");
         let (alone, managers) = (object.size(), "[".to_owned() + &" ".repeat(1000) + "]");
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_and_version_are_left_out_of_lists() {
+    fn list_items_omit_kind_and_api_version() {
         let rest = r#"{"metadata":{"name":"m","resourceVersion":"7"}}"#;
         let metadata = || json!({"name": "m"});
         check(json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata()}), Some(rest));
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn with_its_reference_counts_an_object_fits_the_size_class_of_160_bytes() {
+    fn object_with_reference_counts_fits_160_byte_size_class() {
         assert!(size_of::<Object>() + 2 * size_of::<usize>() <= 160, "{}", size_of::<Object>());
     }
 }

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_content_of_strings_is_ignored() {
+    fn string_content_is_ignored() {
         check(r#"{"a":[{}],"b":[]}"#, 3, false);
         check(r#"{"a":"\"[[[\\","b":[]}"#, 2, false);
         check(r#"{"a":"\"#, 1, false);

@@ -71,7 +71,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(22), failure_persistence: None, ..ProptestConfig::with_cases(200) })]
 
         #[test]
-        fn every_text_comes_back_and_keeps_no_large_dictionary_alive(
+        fn packed_text_round_trips_and_retains_no_large_dictionary(
             dictionary in vec(any::<u8>(), 0..3000),
             edits in vec((any::<usize>(), 0..2000usize, vec(any::<u8>(), 0..30)), 0..8),
         ) {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_takes_the_dictionary_that_it_is_like() {
+    fn text_uses_similar_dictionary() {
         let random = |_| {
             let mut text = vec![0; LONGEST];
             pintle_base::rng::fill(&mut text);

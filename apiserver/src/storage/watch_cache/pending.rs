@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draft_becomes_what_decoding_would_give() {
+    fn draft_equals_decoded_object() {
         let draft = draft("x");
         let written = draft.at(7);
         let decoded = Object::decode(written.slot, &written.key, 7, &draft.value).expect("an object");
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_failed_write_withdraws_its_own_draft() {
+    fn only_failed_write_withdraws_its_own_draft() {
         let (pending, first, second) = (Pending::default(), draft("1"), draft("2"));
         drop(pending.add(KEY, &first));
         assert!(pending.take(&KEY).is_none());

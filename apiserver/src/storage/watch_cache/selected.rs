@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_see_the_same_as_in_the_whole_object() {
+    fn selectors_match_same_as_on_full_object() {
         let pod = json!({"metadata": {"labels": {"app": "web", "empty": "", "a.b/c": "d"}},
             "spec": {"nodeName": "n1", "hostNetwork": true, "restartPolicy": ""},
             "status": {"podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]}});
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_texts_may_have_any_length() {
+    fn names_and_values_can_have_any_length() {
         let texts = [1, 254, 255, 256, 70_000].map(|length| "x".repeat(length));
         let labels: serde_json::Map<_, _> = texts.iter().map(|text| (text.clone(), json!(text))).collect();
         let selected = Selected::of(None, &json!({"metadata": {"labels": labels}}));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_selected_by_the_names_of_both_groups() {
+    fn events_are_selected_by_field_names_of_both_api_groups() {
         let event = json!({"metadata": {}, "reason": "Started", "reportingComponent": "agent", "count": 3,
             "involvedObject": {"kind": "Pod", "name": "a"}, "source": {}});
         let stored = Selected::of(kinds::by_gvk("", "v1", "Event").map(|kind| &**kind), &event);

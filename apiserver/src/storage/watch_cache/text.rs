@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_and_its_managers_are_parted_and_joined() {
+    fn managed_fields_are_split_from_object_and_rejoined() {
         let managers = r#"[{"manager":"m","fieldsV1":{"f:a":{}}}]"#;
         check(&format!(r#"{{"kind":"A","metadata":{{"name":"a","managedFields":{managers}}},"spec":{{}}}}"#), true);
         check(r#"{"kind":"A","metadata":{"managedFields":[1]},"type":"a"}"#, true);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_refused() {
+    fn non_object_json_is_rejected() {
         let deep = format!("{{\"a\":{}{}}}", "[".repeat(200), "]".repeat(200));
         for broken in
             ["", "[]", "{\"metadata\":{\"managedFields\":[}}", "{}{}", "{\"a\":\"\\ud800\"}", "{\"a\":\"", &deep]
@@ -353,13 +353,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_two_members_counts() {
+    fn last_duplicate_key_wins() {
         let read = read(br#"{"metadata":{"name":"a"},"type":1,"type":2}"#, WANTED.into_iter()).expect("an object");
         assert_eq!(read.text.bytes, br#"{"metadata":{"name":"a"},"type":2}"#);
     }
 
     #[test]
-    fn version_and_managers_stand_last_in_metadata() {
+    fn resource_version_and_managed_fields_come_last_in_metadata() {
         let text = |object: &str| Text::of(&serde_json::from_str(object).expect("JSON")).expect("text");
         let whole = |text: Text| String::from_utf8(text.versioned(7).managed("[]")).expect("text");
         let named = r#"{"metadata":{"name":"a","resourceVersion":"7","managedFields":[]},"spec":{}}"#;

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_that_does_not_read_is_ended_by_events_or_by_bytes() {
+    fn unread_watcher_is_terminated_at_event_or_byte_limit() {
         assert_eq!(capacity(&Queue::default(), 10), limits::WATCHER_EVENTS);
         let large = 1024 * 1024;
         let count = capacity(&Queue::default(), large);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn unread_watchers_of_different_objects_together_keep_a_bounded_number_of_versions() {
+    fn unread_watchers_together_retain_bounded_number_of_versions() {
         let kind = kinds::by_gvk("", "v1", "ConfigMap").expect("served");
         let (slot, cache) = (keys::slot(kind).expect("stored"), Cache::stuck(1, Vec::new()));
         let watch = |interest| cache.watch_from_now(slot, interest).1;
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_makes_room_and_the_beginning_does_not_count() {
+    fn reading_frees_capacity_and_initial_events_are_not_counted() {
         let queue = Queue::starting_with(vec![event(1, 10); limits::RING_EVENTS]);
         assert_eq!(capacity(&queue, 10), limits::WATCHER_EVENTS);
 

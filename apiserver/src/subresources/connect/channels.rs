@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_survive_each_protocol() {
+    fn messages_round_trip_in_each_protocol() {
         for protocol in PROTOCOLS {
             let message = protocol.message(STDERR, b"hi\0");
             assert_eq!(protocol.read(message), Some((STDERR, Bytes::from_static(b"hi\0"))), "{}", protocol.name);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_messages_are_nothing() {
+    fn malformed_messages_are_ignored() {
         let binary = Protocol::of(None);
         let base64 = Protocol::of(Some("base64.channel.k8s.io"));
         assert_eq!(binary.read(Message::Binary(Bytes::new())), None);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn old_protocols_get_a_line_of_text() {
+    fn legacy_protocols_get_plain_text_errors() {
         let failure = br#"{"status":"Failure","message":"exit status 1"}"#;
         assert_eq!(Protocol::of(None).error(failure).as_deref(), Some(b"exit status 1".as_slice()));
         assert_eq!(Protocol::of(None).error(br#"{"status":"Success"}"#), None);

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_names_come_from_addresses() {
+    fn server_names_are_derived_from_addresses() {
         for (address, want) in [("10.0.0.1:6443", "10.0.0.1"), ("[::1]:6443", "::1"), ("s1.example:6443", "s1.example")]
         {
             assert_eq!(server_name(address).expect("name").to_str(), want);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passed_request_names_its_user_and_is_marked() {
+    fn forwarded_request_carries_user_and_marker() {
         let peer = PeerServer { id: 2, name: "s2".into(), api_addr: "10.0.0.2:6443".into() };
         let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
         let request = http::Request::builder()

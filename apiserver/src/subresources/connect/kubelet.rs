@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_kubelet_is_dialled_and_at_its_preferred_address() {
+    fn only_kubelet_is_dialled_at_its_preferred_address() {
         let addresses = json!([{"type": "Hostname", "address": "k1"}, {"type": "InternalIP", "address": "fd00::1"}]);
         let authority = |version| Kubelet::of(&node(version, addresses.clone())).map(|kubelet| kubelet.authority());
         assert_eq!(authority("v1.35.2").as_deref(), Some("[fd00::1]:10250"));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_cannot_add_parameters() {
+    fn command_cannot_inject_query_parameters() {
         assert_eq!(target("/exec/a/p/c", [("command", "a&tty=1 #")]), "/exec/a/p/c?command=a%26tty%3D1+%23");
     }
 }

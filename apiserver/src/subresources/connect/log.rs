@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_read_and_checked() {
+    fn log_options_are_parsed_and_validated() {
         let read = |query: &str| options(&Query::parse(Some(query)));
         let logs = read("follow=true&tailLines=0&timestamps=true&sinceSeconds=5&limitBytes=10").expect("options");
         assert_eq!(

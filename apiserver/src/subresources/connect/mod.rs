@@ -200,7 +200,7 @@ mod tests {
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
 
     #[test]
-    fn who_may_only_read_runs_nothing_in_a_pod() {
+    fn read_only_user_cannot_exec_in_pod() {
         let check = |verbs: &[&str], subresource: &str| {
             let resources = ["pods/exec", "pods/attach", "pods/portforward", "pods/log"];
             let lister = FakeLister::default()
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_passed_on_as_a_proper_error() {
+    fn node_rejection_is_returned_as_status_error() {
         let refused = |code, reason: &str| {
             refused_status(&Refused {
                 stream_id: 1,

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_is_the_named_or_the_only_one() {
+    fn container_is_selected_by_name_or_as_only_one() {
         let two = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}], "ephemeralContainers": [{"name": "e"}]});
         check(json!({"containers": [{"name": "a"}]}), "", "a");
         for name in ["a", "i", "e"] {

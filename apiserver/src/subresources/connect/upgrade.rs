@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spdy_needs_a_common_protocol() {
+    fn spdy_upgrade_requires_common_protocol() {
         let ask = |offers: &[&str]| {
             let mut request = http::Request::new(Body::empty());
             for offer in offers {

@@ -332,7 +332,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_store_that_does_not_answer_holds_no_server_that_stops() {
+    async fn unresponsive_store_does_not_block_shutdown() {
         let dir = tempfile::tempdir().expect("directory");
         let (store, _) = Store::open(dir.path(), pintle_store::StoreOptions::default()).expect("store");
         let directory = Directory::new(store, 1, ([127, 0, 0, 1], 0).into());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_without_an_entry_gets_one_and_leaves_those_of_other_servers() {
+    fn repair_adds_missing_entries_and_keeps_those_of_other_servers() {
         crate::tests::with_store(async |store| {
             let of = |server| Directory::new(store.clone(), server, ([127, 0, 0, 1], 0).into());
             let (here, there, sessions) = (of(71), of(72), Sessions::default());
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn all_sessions_return_after_their_lease_has_expired() {
+    fn sessions_are_registered_again_after_lease_expiry() {
         crate::tests::with_store(async |store| {
             let (directory, sessions) =
                 (Directory::new(store.clone(), 73, ([127, 0, 0, 1], 0).into()), Sessions::default());

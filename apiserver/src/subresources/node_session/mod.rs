@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_reaches_the_one_who_asked() {
+    async fn agent_rejection_reaches_caller() {
         let sessions = Sessions::default();
         let (_, mut agent) = enter(&sessions, "n1");
         let asking = tokio::spawn({
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_agent_times_out_and_leaves_nothing_behind() {
+    async fn unresponsive_agent_times_out_without_leaking_state() {
         let sessions = Sessions::default();
         let (_, _agent) = enter(&sessions, "n1");
         assert!(matches!(sessions.open("n1", Open::default()).await, Err(OpenError::Timeout)));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_session_replaces_and_the_older_cannot_remove_it() {
+    fn new_session_replaces_old_and_old_cannot_remove_it() {
         let sessions = Sessions::default();
         let (first, _a) = enter(&sessions, "n1");
         let (second, _b) = enter(&sessions, "n1");

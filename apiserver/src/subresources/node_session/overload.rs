@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_queue_is_overload_and_in_a_large_cluster_so_is_a_stall() {
+    async fn queue_counts_as_overload_and_so_does_stall_in_large_cluster() {
         for is_large in [false, true] {
             let (queue, (sender, is_overloaded)) = (watch::Sender::new(false), watch::channel(false));
             let task = tokio::spawn(monitor(queue.subscribe(), move || is_large, sender));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn the_lag_includes_the_shared_queue() {
+    async fn lag_includes_wait_in_shared_queue() {
         let lag = tokio::spawn(measure_lag());
         let (task_time, excess) = (Duration::from_millis(2), Duration::from_secs(1));
         // This is no worker thread, so these tasks enter the shared queue.

@@ -230,7 +230,7 @@ mod tests {
     use crate::storage::lister::NODES;
 
     #[test]
-    fn an_agent_is_welcomed_again_once_when_the_cluster_becomes_large() {
+    fn welcome_is_resent_once_when_cluster_becomes_large() {
         crate::tests::with_store(async |store| {
             let service = Service {
                 sessions: Sessions::default(),

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn reviews_answer_for_self_and_for_others() {
+    fn access_reviews_work_for_self_and_other_subjects() {
         let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
         let response = own(&authorizer(), &ann, json!({"spec": pods("a", "get")})).expect("answer");
         assert_eq!(response["status"]["allowed"], true);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_questions_are_invalid() {
+    fn incomplete_reviews_are_invalid() {
         for spec in [json!({}), json!({"user": "a"}), pods("a", "get")] {
             assert_eq!(of_subject(&authorizer(), json!({"spec": spec})).expect_err("refused").http_code(), 422);
         }
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_listed_by_kind() {
+    fn rules_review_lists_rules_by_type() {
         let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
         let response = rules(&authorizer(), &ann, json!({"spec": {"namespace": "a"}})).expect("answer");
         assert_eq!(
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn each_attribute_of_a_review_counts() {
+    fn every_review_attribute_affects_decision() {
         let allowed = |key: &str, attributes: Value, groups: &[&str]| {
             let spec = json!({"user": "system:node:n1", "groups": groups, key: attributes});
             of_subject(&authorizer(), json!({"spec": spec})).expect("answer")["status"]["allowed"] == true

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_tokens_for_the_audiences_of_its_pods_only() {
+    fn node_gets_tokens_only_for_audiences_of_its_pods() {
         let lister = Arc::new(cluster());
         let authorizer = Authorizer::new(lister.clone());
         let table: [(&str, &[&str], bool); 8] = [

@@ -332,12 +332,12 @@ jwt:
     }
 
     #[test]
-    fn an_unknown_key_is_an_error_at_every_level() {
+    fn unknown_key_is_rejected_at_every_level() {
         config_file::tests::check_unknown_keys(EXAMPLE, read);
     }
 
     #[test]
-    fn a_key_without_effect_is_an_error() {
+    fn key_without_effect_is_rejected() {
         for (after, key) in [("claim: id", "prefix"), ("audiences: [me]", "egressSelectorType")] {
             let why = read(&EXAMPLE.replace(after, &format!("{after}, {key}: cluster"))).expect_err(key);
             assert!(why.contains(key), "{why}");

@@ -83,7 +83,7 @@ impl Provider {
 }
 
 #[tokio::test]
-async fn flags_name_an_issuer_and_its_claims() {
+async fn oidc_flags_configure_issuer_and_claims() {
     let (provider, group) = (Provider::start().await, Group::new("test"));
     let bundle = tempfile::NamedTempFile::new().expect("file");
     std::fs::write(bundle.path(), STANDARD.decode(&provider.server.bundle).expect("base64")).expect("written");
@@ -118,7 +118,7 @@ async fn flags_name_an_issuer_and_its_claims() {
 }
 
 #[tokio::test]
-async fn expressions_map_claims_and_refuse_users() {
+async fn expressions_map_claims_and_reject_users() {
     let (provider, group) = (Provider::start().await, Group::new("test"));
     let external = provider.configure(
         "  claimValidationRules:
@@ -153,7 +153,7 @@ anonymous: {enabled: true, conditions: [{path: /livez}]}
 }
 
 #[tokio::test]
-async fn a_client_that_gives_up_does_not_cancel_the_fetch_of_keys() {
+async fn cancelled_request_does_not_cancel_jwks_fetch() {
     let provider = Provider::start().await;
     let keys = Arc::new(Keys::new(&serde_json::from_value(provider.issuer()).expect("an issuer"), Client::external()));
     let text = provider.token(json!({}));
@@ -163,7 +163,7 @@ async fn a_client_that_gives_up_does_not_cancel_the_fetch_of_keys() {
 }
 
 #[tokio::test]
-async fn a_changed_configuration_keeps_the_keys_of_an_unchanged_issuer() {
+async fn config_reload_keeps_keys_of_unchanged_issuer() {
     let (provider, group, external) = (Provider::start().await, Group::new("test"), ExternalAuthenticator::default());
     let keys_with = |issuer: Value, prefix: &str| {
         let config =
@@ -182,7 +182,7 @@ async fn a_changed_configuration_keeps_the_keys_of_an_unchanged_issuer() {
 }
 
 #[tokio::test]
-async fn what_upstream_refuses_is_refused_in_its_words() {
+async fn invalid_config_is_rejected_with_upstream_messages() {
     let (provider, group) = (Provider::start().await, Group::new("test"));
     for (rest, want) in [
         ("", "jwt[0].claimMappings.username: Required value: claim or expression is required"),
@@ -206,7 +206,7 @@ async fn what_upstream_refuses_is_refused_in_its_words() {
 }
 
 #[test]
-fn signatures_of_rsa_keys_are_checked() {
+fn rsa_signatures_are_verified() {
     // Made with `openssl genrsa` and `openssl dgst -sign`.
     let set = json!({"keys": [{"kty": "RSA", "kid": "r", "use": "sig", "e": "AQAB", "n": "5GtNlq3JKELkWnr-sTV5Wf7txDeQ0PwVF2n0zw0a-gBczmpVwsrQ7cd5ullWm-oNoGQSk6lcICiTaiainsKidI6qvh5aWeoA21wNbG8DcbNLUzbz7xfD3gtdIZpIrrPmfvj-enwtgU8kNqiTQxp77_F57l3opfTckEYxoZYDg1OA2kntN7fGv9xE5WEgdx_IYa74FmyjMmK-8zSuh0s8FIM5lHUWqxpazpOlg4VVodGYaKfpNvgJIrqIHBaI-wedEsb6wI4-CNZhUzkSfQdEP4lZoVYvn2peaMezNRfCfu1vuluLo4zyuRSIS8jtg8tVNR0xqUiClu7GKB4G7obhLQ"}]});
     let keys = jws::Key::all_of(&set);
@@ -225,7 +225,7 @@ fn signatures_of_rsa_keys_are_checked() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_asked_once_for_a_token() {
+async fn token_webhook_response_is_cached() {
     let calls = Arc::new(AtomicUsize::new(0));
     let (count, seen) = (Arc::clone(&calls), Arc::new(Mutex::new(Value::Null)));
     let request = Arc::clone(&seen);
@@ -263,7 +263,7 @@ async fn a_webhook_is_asked_once_for_a_token() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_called_again_after_a_transient_error_only() {
+async fn token_webhook_is_retried_only_after_transient_error() {
     for (first_code, want) in [(503, (true, 2)), (403, (false, 1))] {
         let calls = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&calls);

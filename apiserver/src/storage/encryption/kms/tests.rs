@@ -122,7 +122,7 @@ fn plugin(running: &Running) -> Plugin {
 const PLACE: &[u8] = b"/registry/secrets/a/s";
 
 #[tokio::test]
-async fn a_key_is_unwrapped_once_for_all_values() {
+async fn dek_is_unwrapped_once_for_all_values() {
     let running = start("key1");
     let (writer, reader) = (plugin(&running), plugin(&running));
     assert!(writer.seal(b"x", PLACE).expect_err("no key yet").contains("not asked yet"));
@@ -138,7 +138,7 @@ async fn a_key_is_unwrapped_once_for_all_values() {
 }
 
 #[tokio::test]
-async fn a_new_key_of_the_plugin_makes_values_stale() {
+async fn kms_key_rotation_makes_values_stale() {
     let running = start("key1");
     let plugin = plugin(&running);
     plugin.renew().await.expect("well");
@@ -151,7 +151,7 @@ async fn a_new_key_of_the_plugin_makes_values_stale() {
 }
 
 #[tokio::test]
-async fn a_plugin_that_is_gone_is_asked_once() {
+async fn unavailable_plugin_is_called_once() {
     let running = start("key1");
     let (writer, reader) = (plugin(&running), plugin(&running));
     writer.renew().await.expect("well");

@@ -5,7 +5,7 @@ use crate::storage::lister::PODS;
 use serde_json::json;
 
 #[test]
-fn a_node_without_news_resumes_from_before_the_ring() {
+fn watch_of_unchanged_node_resumes_from_before_ring_buffer() {
     let slot = keys::slot(PODS.kind().expect("pods")).expect("stored");
     let mut state = State::filled(10, Vec::new());
     let mut write = |revision, key: &str, node: Option<&str>| {
@@ -27,7 +27,7 @@ fn a_node_without_news_resumes_from_before_the_ring() {
 }
 
 #[test]
-fn old_objects_of_a_large_kind_take_little_memory_and_read_as_before() {
+fn old_objects_of_large_kind_use_little_memory_and_read_unchanged() {
     let slot = keys::slot(PODS.kind().expect("pods")).expect("stored");
     let env: Vec<_> = (0..40_u64).map(|at| json!({"name": format!("{:x}", at.wrapping_mul(u64::MAX / 97))})).collect();
     let pod = |number: usize| {
@@ -67,7 +67,7 @@ fn old_objects_of_a_large_kind_take_little_memory_and_read_as_before() {
 }
 
 #[test]
-fn each_part_of_a_revision_that_the_ring_reaches_is_as_it_was_then() {
+fn range_at_any_revision_in_ring_buffer_matches_past_state() {
     let slot = keys::slot(PODS.kind().expect("pods")).expect("stored");
     let interests =
         [Interest::All, Interest::Namespace("b".into()), Interest::Node("n1".into()), Interest::Object("b/2".into())];

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_numbers_in_bounds() {
+    fn ports_must_be_numbers_in_range() {
         let read = |query: &str| ports(&Query::parse(Some(query)));
         assert_eq!(read("ports=80&ports=443,8080").expect("ports"), [80, 443, 8080]);
         for bad in ["", "ports=0", "ports=65536", "ports=x", "ports=80,x"] {

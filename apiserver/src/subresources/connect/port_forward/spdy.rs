@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_name_their_port_and_kind() {
+    fn stream_headers_give_port_and_type() {
         for good in ["port=80 streamtype=data", "port=65535 streamtype=error requestid=7"] {
             assert_eq!(validate(&headers(good)), Ok(()), "{good}");
         }
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn old_clients_pair_by_the_ids_of_streams() {
+    fn legacy_client_streams_are_paired_by_stream_id() {
         assert_eq!(request_of(&headers("streamtype=error"), 5), request_of(&headers("streamtype=data"), 7));
         assert_eq!(request_of(&headers("streamtype=data requestid=3"), 7), "3");
     }

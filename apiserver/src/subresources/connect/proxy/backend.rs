@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_was_passed_on_stays_with_the_server_that_has_an_endpoint() {
+    async fn forwarded_request_stays_on_server_with_endpoint() {
         let lister = cluster();
         for here in ["n1", "n2"].repeat(20) {
             let backend = find(&*lister, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_external_name_is_followed_for_webhooks_but_not_for_users() {
+    async fn external_name_is_resolved_for_webhooks_but_not_for_users() {
         let spec = json!({"type": "ExternalName", "externalName": "hook.example", "ports": [{"port": 443}]});
         let lister =
             FakeLister::default().with(SERVICES, json!({"metadata": {"name": "out", "namespace": "a"}, "spec": spec}));
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_become_addresses_of_pods_and_nodes() {
+    async fn names_resolve_to_pod_and_node_addresses() {
         let lister = cluster();
         for (request, want) in [
             ("pods web-1", "n1 10.1.0.5:8080"),

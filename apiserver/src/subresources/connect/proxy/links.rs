@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_lead_back_through_the_proxy() {
+    fn html_links_are_rewritten_to_proxy_path() {
         check(r#"<a href="/rewriteme">test</a>"#, r#"<a href="~/rewriteme">test</a>"#);
         check("<IMG alt='/a>b' SRC=/p.png><b>/x</b>", "<IMG alt='/a>b' SRC=~/p.png><b>/x</b>");
         check("<form action = '/f' method=post/><a href=x>", "<form action = '~/f' method=post/><a href=x>");
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_markup_passes() {
+    fn non_html_content_is_unchanged() {
         for page in [
             "a < b",
             "<",

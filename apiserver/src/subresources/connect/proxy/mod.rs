@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_behind_the_proxy_do_not_learn_who_asks() {
+    fn user_identity_is_not_forwarded_to_backends() {
         let mut request =
             http::Request::builder().uri("https://api/p/../x%2fy//z/?q=1").body(Body::empty()).expect("request");
         for (name, value) in [

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_checked_before_anything_is_opened() {
+    fn options_are_validated_before_streams_open() {
         let read = |text: &str| {
             let query = Query::parse(Some(text));
             Wanted::of(&query).and_then(|wanted| kind(Verb::Exec, wanted, &query))

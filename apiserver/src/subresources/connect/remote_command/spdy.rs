@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_open_the_streams_of_their_protocol() {
+    fn expected_streams_depend_on_protocol_version() {
         let names = |wanted, protocol| expected(wanted, protocol).map(|(name, _)| name).collect::<Vec<_>>().join(" ");
         let all = Wanted { stdin: true, stdout: true, stderr: true, tty: false };
         assert_eq!(names(all, V4), "error stdin stdout stderr");

@@ -35,7 +35,7 @@ pub(super) fn bytes() -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_dictionary_has_its_published_checksum() {
+    fn dictionary_matches_published_checksum() {
         let (mut a, mut b) = (1, 0);
         for byte in super::bytes() {
             a = (a + u32::from(byte)) % 65_521;

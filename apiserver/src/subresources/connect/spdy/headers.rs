@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_of_real_clients_are_read_in_order() {
+    fn header_blocks_of_real_clients_are_decoded_in_order() {
         let mut reader = Reader::new();
         let [first, second] = OF_GO.map(|text| hex::decode(text).expect("hex"));
         let want = |kind| headers(&[("port", "8080"), ("requestid", "0"), ("streamtype", kind)]);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn our_blocks_are_read_as_empty() {
+    fn own_header_blocks_decode_as_empty() {
         let mut reader = Reader::new();
         for first in [true, false, false] {
             assert_eq!(reader.read(&pintle_wire::spdy::header_block(first, &[])).expect("block"), Headers::new());
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_blocks_are_errors() {
+    fn malicious_header_blocks_are_rejected() {
         let [good, _] = OF_GO.map(|text| hex::decode(text).expect("hex"));
         for length in 0..good.len() - 5 {
             assert!(Reader::new().read(&good[..length]).is_err(), "cut to {length}");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_are_refused() {
+    fn incorrect_lengths_are_rejected() {
         for plain in [&[0xff; 4][..], &[0, 0, 0, 1], &[0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 1], &[0; 3]] {
             assert_eq!(parse(plain), None, "{plain:?}");
         }

@@ -98,7 +98,7 @@ fn pair() -> (Client<DuplexStream>, Connection) {
 }
 
 #[tokio::test]
-async fn streams_are_answered_carried_and_closed_by_halves() {
+async fn streams_are_acknowledged_carry_data_and_half_close() {
     let (mut client, mut server) = pair();
     client.open(1, &[("Kind", "x")]).await;
     client.data(1, b"ping", true).await;
@@ -121,7 +121,7 @@ async fn streams_are_answered_carried_and_closed_by_halves() {
 }
 
 #[tokio::test]
-async fn one_stream_given_up_leaves_the_others() {
+async fn aborted_stream_does_not_affect_others() {
     let (mut client, mut server) = pair();
     for id in [1, 3, 5] {
         client.open(id, &[]).await;
@@ -142,7 +142,7 @@ async fn one_stream_given_up_leaves_the_others() {
 }
 
 #[tokio::test]
-async fn long_frames_pass_in_pieces() {
+async fn large_frames_are_delivered_in_chunks() {
     let (mut client, mut server) = pair();
     client.open(1, &[]).await;
     let mut stream = server.accept().await.expect("stream");
@@ -159,7 +159,7 @@ async fn long_frames_pass_in_pieces() {
 }
 
 #[tokio::test]
-async fn refused_streams_are_reset_and_pings_answered() {
+async fn rejected_streams_are_reset_and_pings_are_echoed() {
     let (mut client, mut server) = pair();
     client.open(3, &[("bad", "")]).await;
     client.open(1, &[]).await; // ids only grow
@@ -173,7 +173,7 @@ async fn refused_streams_are_reset_and_pings_answered() {
 }
 
 #[tokio::test]
-async fn streams_have_a_bound() {
+async fn stream_count_is_bounded() {
     let (mut client, mut server) = pair();
     let accepting = tokio::spawn(async move {
         let mut kept = Vec::new();
@@ -193,7 +193,7 @@ async fn streams_have_a_bound() {
 }
 
 #[tokio::test]
-async fn hostile_bytes_end_the_connection() {
+async fn malformed_input_closes_connection() {
     let syn = |length: u8, body: &[u8]| [&[0x80, 3, 0, 1, 0, 0, 0, length][..], body].concat();
     for bytes in [
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
