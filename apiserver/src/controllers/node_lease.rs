@@ -77,7 +77,7 @@ async fn follow(ctx: &Ctx, directory: &Directory, liveness: &LivenessClock, term
     };
     let mut watcher = ctx.store.watch(options).map_err(AbsenceError::Watch)?;
     // An empty cache would show no Lease to release, and the short grace period of a small cluster.
-    while ctx.cache.wait(1, crate::limits::CACHE_WAIT).await.is_err() {}
+    ctx.cache.wait_until_ready().await;
     let mut absent: HashMap<String, Absent> = HashMap::new();
     loop {
         let next = absent.values().map(|absent| absent.due).min();

@@ -165,7 +165,7 @@ impl Registry {
     /// Fails if any object in `interest` cannot be decrypted, or a refill has just dropped the kind, so that no partial
     /// result is served. An object that does not decode fails only the reads of its own name.
     pub(crate) fn check_readable(&self, kind: &Kind, interest: &Interest) -> Result<(), Status> {
-        if !self.cache().holds(kind) {
+        if !self.cache().is_kind_loaded(kind) {
             return Err(initializing());
         }
         if matches!(interest, Interest::Object(_)) {
@@ -239,7 +239,8 @@ fn not_found(kind: &Kind, name: &str) -> Status {
     Status::not_found(kind.group(), kind.resource(), name)
 }
 
-fn initializing() -> Status {
+/// The response to a request that needs a cache which is not filled yet.
+pub(crate) fn initializing() -> Status {
     Status::too_many_requests("storage is (re)initializing", 1)
 }
 

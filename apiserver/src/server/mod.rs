@@ -131,7 +131,7 @@ impl ApiServer {
     /// the fill. Other servers count because admitting a node takes writes, which a busy quorum delays.
     pub async fn nodes_admitted(&self, limit: Duration) {
         let Ctx { cache, store, config, .. } = &*self.handler.ctx;
-        while cache.wait(1, limits::CACHE_WAIT).await.is_err() {}
+        cache.wait_until_ready().await;
         let directory = Directory::new(store.clone(), config.server_id, config.advertise);
         let has_backlog = self.handler.throttle.nodes.backlog();
         let (began, mut is_logged) = (clock::now(), false);

@@ -113,7 +113,7 @@ fn server_is_ready_before_events_are_cached_and_serves_them_later() {
     assert_eq!(send(&server, &format!("POST {EVENTS}"), &event("new")).code, 201);
     assert_eq!(send(&server, &patch, r#"{"count":2}"#).code, 200);
     assert_eq!(send(&server, &format!("DELETE {EVENTS}/old-2"), "").code, 200);
-    assert!(!server.ctx().cache.holds(events()), "none of these requests needs the cached Events");
+    assert!(!server.ctx().cache.is_kind_loaded(events()), "none of these requests needs the cached Events");
     let metrics = send(&server, "GET /metrics", "").body;
     let is_counted =
         |kind| String::from_utf8_lossy(&metrics).contains(&format!("apiserver_storage_objects{{resource=\"{kind}\"}}"));
@@ -141,7 +141,7 @@ fn writes_and_compaction_during_fill_lose_or_repeat_no_event() {
         while after_fill < 5 {
             put(&store, format!("new-{written}")).await;
             written += 1;
-            after_fill += usize::from(cache.holds(events()));
+            after_fill += usize::from(cache.is_kind_loaded(events()));
         }
         written
     });

@@ -42,7 +42,7 @@ use crate::protocol::request::{self, Query};
 use crate::protocol::{negotiate, response_body};
 use crate::subresources::connect::forward;
 use crate::types::{AUTHENTICATED, Body, Decision, PeerCerts, Request, RequestInfo, Response, UserInfo};
-use crate::{aggregation, limits};
+use crate::{aggregation, limits, registry};
 
 /// State shared by all requests.
 pub struct Handler {
@@ -75,7 +75,7 @@ impl Handler {
     ) -> Response {
         let waits = |_: &&str| !admitted.get() && request::probe(request.uri().path()).is_none();
         let Some(node) = authz::node::node_name(user).filter(waits) else { return self.handle(request).await };
-        let ready = async { while self.ctx.cache.wait(1, limits::CACHE_WAIT).await.is_err() {} };
+        let ready = self.ctx.cache.wait_until_ready();
         Box::pin(self.throttle.nodes.serve(node, admitted, ready, Arc::clone(&self).handle(request))).await
     }
 
@@ -177,7 +177,7 @@ impl Handler {
         }
         // Authentication, authorization and admission read from the cache, so they cannot run without it.
         if !self.ctx.cache.is_ready() && !health::owns(&info.path) {
-            return Err(Status::too_many_requests("storage is (re)initializing", 1));
+            return Err(registry::initializing());
         }
         let shown = self.authenticate(&parts).await;
         if let Some(record) = audit::current() {

@@ -144,7 +144,7 @@ fn metrics(server: &Server<'_>) -> Response {
         .iter()
         .filter(|kind| keys::slot(kind).and_then(keys::stored_kind) == Some(*kind))
         // A count of zero would look like lost objects.
-        .filter(|kind| cache.is_ready() && cache.holds(kind))
+        .filter(|kind| cache.is_ready() && cache.is_kind_loaded(kind))
         .map(|kind| (pintle_api::status::qualified(kind.group(), kind.resource()), cache.count(kind)));
     let registrations = server.ctx.aggregation.registrations(cache);
     metrics_response(server.metrics.text(objects, registrations.availability(), cache.revision()))

@@ -102,6 +102,13 @@ impl Cache {
         self.revision() > 0
     }
 
+    /// Waits, without a timeout, until the first fill is complete.
+    pub(crate) async fn wait_until_ready(&self) {
+        let mut revision = self.revision.subscribe();
+        // This cannot fail, because `self` owns the sender.
+        let _ = revision.wait_for(|at| *at > 0).await;
+    }
+
     /// Waits until the cache holds everything up to `revision`.
     ///
     /// # Errors
@@ -117,13 +124,13 @@ impl Cache {
     }
 
     /// False while the objects of `kind` are missing from a cache that is otherwise ready.
-    pub(crate) fn holds(&self, kind: &Kind) -> bool {
+    pub(crate) fn is_kind_loaded(&self, kind: &Kind) -> bool {
         keys::slot(kind) != Some(*EVENTS) || *self.events.borrow() == EventsFill::Done
     }
 
     /// Starts to fill `kind` if it is missing, and waits for that. Returns false if it is still missing after `limit`.
     pub(crate) async fn wait_for_kind(&self, kind: &Kind, limit: Duration) -> bool {
-        if self.holds(kind) {
+        if self.is_kind_loaded(kind) {
             return true;
         }
         self.events.send_if_modified(|fill| {
