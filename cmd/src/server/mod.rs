@@ -345,7 +345,8 @@ fn start_controllers(
 ) -> Result<(Reflectors, LeaderGate, KeyUpdates)> {
     let gate = LeaderGate::new(leadership(store, group));
     let manager = api.local(component("system:kube-controller-manager"));
-    let informers = Clients::of_component("kube-controller-manager", warm_up::after_nodes(api, manager.clone()));
+    let informers =
+        Clients::of_component("kube-controller-manager", warm_up::delay_until_nodes_admitted(api, manager.clone()));
     let controllers = Clients::of_component("kube-controller-manager", manager);
     let scheduler = Clients::of_component("kube-scheduler", api.local(component("system:kube-scheduler")));
     let reflectors = Reflectors::for_controllers(informers.unfenced(), group);

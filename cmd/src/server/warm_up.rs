@@ -29,20 +29,20 @@ use tower::{Service, ServiceExt};
 /// Responds with 200 once this server's caches are filled, and with 503 before.
 const PATH: &str = "/pintle/v1/warm";
 /// The wait before each attempt to hand over. A small cluster's caches fill sooner.
-const PATIENCE: Duration = Duration::from_millis(300);
+const HANDOVER_DELAY: Duration = Duration::from_millis(300);
 /// The longest time for which queued nodes delay the informers, and with them the controllers.
-const NODES_FIRST: Duration = Duration::from_secs(30);
+const NODE_ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_BYTES: usize = 1024;
 
 /// Returns `local` for the informers. After a start, its requests wait until the queued nodes are admitted:
 /// decoding all pods would otherwise take half of the CPU that they need.
-pub(super) fn after_nodes(
+pub(super) fn delay_until_nodes_admitted(
     api: &ApiServer,
     local: Local,
 ) -> impl Service<Request<Body>, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + use<> {
     let api = api.clone();
-    let admitted = async move { api.nodes_admitted(NODES_FIRST).await }.boxed().shared();
+    let admitted = async move { api.nodes_admitted(NODE_ADMISSION_TIMEOUT).await }.boxed().shared();
     tower::service_fn(move |request: Request<Body>| {
         let (admitted, local) = (admitted.clone(), local.clone());
         admitted.then(|()| local.oneshot(request))
@@ -73,7 +73,7 @@ fn response(is_warm: &AtomicBool) -> Response {
 async fn hand_over_until<F: Future>(warm: impl Future<Output = ()>, mut gate: LeaderGate, hand_over: impl Fn() -> F) {
     let attempts = async {
         while gate.leading().await.is_some() {
-            clock::sleep(PATIENCE).await;
+            clock::sleep(HANDOVER_DELAY).await;
             if gate.current().leading {
                 hand_over().await;
             }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_cold_leader_hands_over() {
+    async fn only_cold_leader_hands_over() {
         assert_eq!(attempts(1000..1700, 9000).await, [1300, 1600], "until it has lost the leadership");
         assert_eq!(attempts(1000..9000, 1700).await, [1300, 1600], "until it is warm");
         assert!(attempts(1000..9000, 1200).await.is_empty(), "a small cluster keeps its leader");
