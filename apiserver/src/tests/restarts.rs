@@ -167,12 +167,20 @@ fn session_lost_during_leader_cache_fill_releases_node_lease() {
     assert_eq!(send(&cluster.old, &format!("POST {leases}"), lease).code, 201);
     runtime.block_on(async {
         let server = ApiServer::with_hooks(config(free_address()), cluster.store.clone(), hooks::closed());
+        let waiters = server.ctx().cache.revision_waiters();
         let (ctx, liveness, term) = (server.ctx().clone(), server.liveness(), cluster.store.leadership().borrow().term);
         cluster.group.spawn_until_stopped("leases", async move { node_lease::run(&ctx, &liveness, term).await });
         let directory = Directory::new(cluster.store.clone(), 2, free_address());
         directory.enter("n").await.expect("registered");
         directory.leave("n").await.expect("removed");
         directory.enter("other").await.expect("registered");
+        // The session has ended, and the cache stays empty until the controller is blocked on it.
+        let blocked = async {
+            while server.ctx().cache.revision_waiters() <= waiters {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(DEADLINE, blocked).await.expect("the controller waits for the cache");
         server.start_cache(&cluster.group);
     });
     eventually("the release", || send(&cluster.old, &format!("GET {leases}/n"), "").at("/spec/holderIdentity") == "-");

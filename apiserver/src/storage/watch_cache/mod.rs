@@ -109,6 +109,12 @@ impl Cache {
         let _ = revision.wait_for(|at| *at > 0).await;
     }
 
+    /// The number of tasks that wait for a revision.
+    #[cfg(test)]
+    pub(crate) fn revision_waiters(&self) -> usize {
+        self.revision.receiver_count()
+    }
+
     /// Waits until the cache holds everything up to `revision`.
     ///
     /// # Errors
