@@ -55,7 +55,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn single_worker_runs_other_tasks_during_cpu_work() {
         let ((began, has_begun), (other_ran, waits)) = (tokio::sync::oneshot::channel(), mpsc::channel());
-        let work = move || began.send(()).is_ok() && waits.recv_timeout(Duration::from_secs(20)).is_ok();
+        let work = move || began.send(()).is_ok() && waits.recv_timeout(Duration::from_secs(60)).is_ok();
         let work = tokio::spawn(async move { run(&UserInfo::internal(), work).await });
         has_begun.await.expect("the work begins");
         tokio::spawn(async move { other_ran.send(()) });

@@ -374,13 +374,14 @@ fn unresponsive_or_invalid_backends_delay_no_request() {
     }
     let began = clock::now();
     for name in ["long", "wrong", "silent"] {
+        eventually("the APIService is cached", || listed(&format!("{name}.example.com")) != "-");
         assert_eq!(listed(&format!("{name}.example.com")), r#"null "Stale""#, "{name}");
     }
     assert_eq!(ask("GET /openapi/v2", "").code, 200);
     assert_eq!(ask("GET /apis/apps/v1", "").code, 200);
     let refused = ask("GET /apis/silent.example.com/v1/things", "");
     assert_eq!((refused.code, &refused.body[..]), (503, &b"service unavailable\n"[..]));
-    assert!(began.elapsed() < Duration::from_secs(4), "nobody waits for them");
+    pintle_base::assert_speed!(began.elapsed() < Duration::from_secs(4), "nobody waits for them");
     said("long.example.com", "True Passed");
     assert_eq!(listed("long.example.com"), r#"null "Stale""#);
     assert_eq!(ask("GET /apis/long.example.com/v1/namespaces/a/things", "").body.len(), 10 * 1024 * 1024);

@@ -451,7 +451,9 @@ fn shutdown_does_not_wait_for_watch_conversion() {
     check("POST /apis/slow.example.com/v1/namespaces/a/snails", &body, &[], "201");
     eventually("it is to be converted", || webhook.connections.load(Ordering::Relaxed) > 0);
     stop.cancel();
-    let ended = harness().runtime.block_on(async { tokio::time::timeout(DEADLINE, ended).await });
+    // The watch must end before the conversion times out.
+    let limit = limits::CONVERSION_TIMEOUT * 5 / 6;
+    let ended = harness().runtime.block_on(async { tokio::time::timeout(limit, ended).await });
     assert!(ended.expect("in time").expect("no panic"), "nothing was sent");
 }
 

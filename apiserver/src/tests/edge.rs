@@ -114,11 +114,11 @@ fn connection_without_handshake_is_closed() {
 
 #[test]
 fn idle_connection_is_closed_but_quiet_watch_is_not() {
-    let edge = serve(Deadlines { idle: SHORT, drain: SHORT, ..Deadlines::default() });
+    let edge = serve(Deadlines { idle: SHORT, drain: DEADLINE / 2, ..Deadlines::default() });
     let path = "/api/v1/namespaces/edge-watch/configmaps";
     run(async {
         let (mut watching, _held) = edge.http2().await;
-        let watch = edge.request("GET", &format!("{path}?watch=1&timeoutSeconds=60"), Body::empty());
+        let watch = edge.request("GET", &format!("{path}?watch=1&timeoutSeconds=600"), Body::empty());
         let response = watching.send_request(watch).await.expect("answer");
         assert_eq!(response.status(), 200);
         let mut events = Body::new(response.into_body()).into_data_stream();

@@ -1,6 +1,7 @@
 //! Lists: selectors, pages, versions, tables, collections.
 
-use super::{ask, check, eventually};
+use super::watches::open_on;
+use super::{ask, check, eventually, harness};
 
 fn fill(namespace: &str, count: usize) {
     for index in 0..count {
@@ -174,9 +175,7 @@ fn list_items_omit_kind_but_watch_events_include_it() {
         fields.filter(|line| line.starts_with(field)).count()
     };
     assert_eq!((own("kind:"), own("apiVersion:")), (1, 1), "{text}");
-    let event = ask(&format!("GET {at}?watch=1&timeoutSeconds=1"), "");
-    let first = event.body.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let first: serde_json::Value = serde_json::from_slice(first).expect("an event");
+    let first = open_on(&harness().server, &format!("GET {at}?watch=1")).next().expect("an event");
     assert_eq!((&first["object"]["kind"], &first["object"]["apiVersion"]), (&"ConfigMap".into(), &"v1".into()));
 }
 

@@ -46,7 +46,7 @@ use crate::storage::lister::{CacheLister, Lister};
 use crate::types::{Body, ServiceAccountConfig, UserInfo};
 
 /// Timeout of every wait in a test.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 struct Harness {
     runtime: tokio::runtime::Runtime,

@@ -192,7 +192,8 @@ fn informers_wait_for_queued_nodes_until_timeout() {
     harness().runtime.block_on(async {
         let server = ApiServer::with_hooks(config(free_address()), cluster.store.clone(), hooks::closed());
         let mut nodes = JoinSet::new();
-        for number in 0..500 {
+        // The queue admits 32 of these per second, so the backlog outlasts every deadline of this test.
+        for number in 0..5000 {
             let (queue, name) = (server.node_queue(), format!("n{number}"));
             nodes.spawn(async move { queue.serve(&name, &Default::default(), ready(()), pending::<()>()).await });
         }

@@ -118,8 +118,7 @@ fn selector_transitions_become_added_and_deleted_events() {
 #[test]
 fn initial_events_end_with_bookmark() {
     create("watch-d", "one", "x");
-    let options =
-        "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true&timeoutSeconds=1";
+    let options = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut events = open(&format!("GET /api/v1/namespaces/watch-d/configmaps?{options}"));
     events.check("ADDED one");
     let mark = events.check("BOOKMARK -");
@@ -154,7 +153,7 @@ fn single_object_is_watched_by_name() {
 
 #[test]
 fn legacy_watch_path_with_name_returns_only_that_object() {
-    let mut events = open("GET /api/v1/watch/namespaces/watch-p/configmaps/two?timeoutSeconds=20");
+    let mut events = open("GET /api/v1/watch/namespaces/watch-p/configmaps/two?timeoutSeconds=600");
     create("watch-p", "one", "x");
     create("watch-p", "two", "x");
     events.check("ADDED two");
@@ -164,7 +163,7 @@ fn legacy_watch_path_with_name_returns_only_that_object() {
         let want = "fieldSelector metadata.name doesn't match requested name";
         assert_eq!((response.code, response.at("/message").as_str()), (400, want), "{selector}");
     }
-    open(&format!("{other}%3Dtwo&timeoutSeconds=20")).check("ADDED two");
+    open(&format!("{other}%3Dtwo&timeoutSeconds=600")).check("ADDED two");
 }
 
 #[test]
@@ -183,7 +182,7 @@ fn agent_watch_receives_only_its_pods() {
 #[test]
 fn expired_resource_version_yields_error_event() {
     // Revision 1 is the empty store: older than anything kept once something was compacted or the ring began later.
-    let mut events = open("GET /api/v1/namespaces/watch-h/configmaps?watch=true&resourceVersion=1&timeoutSeconds=1");
+    let mut events = open("GET /api/v1/namespaces/watch-h/configmaps?watch=true&resourceVersion=1");
     create("watch-h", "one", "x");
     let first = events.next().expect("an event");
     assert!(first["type"] == "ADDED" || first["object"]["code"] == 410, "{first}");

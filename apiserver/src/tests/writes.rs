@@ -92,7 +92,7 @@ fn invalid_options_are_rejected() {
     check(&format!("POST {at}?fieldManager={long}"), map, &["/reason"], "422 Invalid");
     check(&format!("POST {at}?fieldValidation=Loud"), map, &["/reason"], "422 Invalid");
     check(&format!("POST {at}?timeout=soon"), map, &["/reason"], "400 BadRequest");
-    check(&format!("POST {at}?timeout=20s"), map, &["/metadata/name"], "201 o");
+    check(&format!("POST {at}?timeout=60s"), map, &["/metadata/name"], "201 o");
     check(&format!("DELETE {at}/o?propagationPolicy=Up"), "", &["/reason"], "422 Invalid");
     check(&format!("DELETE {at}/o?gracePeriodSeconds=-5"), "", &["/status"], "200 Success");
     let review = "POST /apis/authorization.k8s.io/v1/selfsubjectaccessreviews";

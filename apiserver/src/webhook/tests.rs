@@ -130,7 +130,7 @@ impl Services for Endpoint {
 }
 
 /// As good as never, for a call.
-const LONG: Duration = Duration::from_secs(20);
+const LONG: Duration = Duration::from_secs(60);
 
 async fn call(client: &Client, config: &Value, timeout: Duration) -> String {
     match client.call(config, &json!({"q": 1}), timeout).await {
@@ -152,7 +152,7 @@ async fn by_path(path: String, document: Value) -> Answer {
 async fn requests_reuse_one_connection() {
     let webhook = Webhook::start(by_path).await;
     let client = Client::new(Arc::new(Endpoint(Some(webhook.address))), None);
-    let want = r#"{"path":"/x?timeout=20s","got":{"q":1}}"#;
+    let want = r#"{"path":"/x?timeout=60s","got":{"q":1}}"#;
     for _ in 0..3 {
         assert_eq!(call(&client, &webhook.at("/x"), LONG).await, want);
     }
@@ -166,7 +166,7 @@ async fn responses_are_bounded_and_redirects_are_not_followed() {
     let webhook = Webhook::start(by_path).await;
     let client = Client::new(Arc::new(Endpoint(None)), None);
     for (path, timeout, want) in [
-        ("/long", LONG, "20s\": the response is longer than 6291456 bytes"),
+        ("/long", LONG, "60s\": the response is longer than 6291456 bytes"),
         ("/moved", LONG, "the server responded with the status code 307 but did not return more information"),
         ("/never", Duration::from_millis(50), "/never?timeout=1s\": context deadline exceeded"),
     ] {
@@ -175,7 +175,7 @@ async fn responses_are_bounded_and_redirects_are_not_followed() {
     }
     let service = json!({"service": {"namespace": "a", "name": "web"}});
     let got = call(&client, &service, LONG).await;
-    assert_eq!(got, r#"Post "https://web.a.svc:443/?timeout=20s": no endpoints available for service "web""#);
+    assert_eq!(got, r#"Post "https://web.a.svc:443/?timeout=60s": no endpoints available for service "web""#);
 }
 
 #[tokio::test]

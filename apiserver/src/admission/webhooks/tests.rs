@@ -56,7 +56,7 @@ async fn answer(path: String, review: Value) -> Answer {
 fn hook(name: &str, client_config: Value, change: Value) -> Value {
     let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]});
     let mut hook = json!({"name": format!("{name}.example.com"), "clientConfig": client_config, "rules": [rule],
-        "sideEffects": "None", "admissionReviewVersions": ["v1"]});
+        "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30});
     hook.as_object_mut().expect("a map").extend(change.as_object().cloned().unwrap_or_default());
     hook
 }

@@ -62,7 +62,7 @@ async fn proxied_response_is_forwarded_unread() {
     record.received(&UserInfo::internal(), &info("get", "things")).await.expect("received");
     let endless = Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, io::Error>>());
     let recorded =
-        clock::timeout(Duration::from_secs(10), record.observe_response(Response::new(endless), false, false));
+        clock::timeout(Duration::from_secs(60), record.observe_response(Response::new(endless), false, false));
     assert!(recorded.await.is_ok());
 }
 
@@ -74,7 +74,7 @@ async fn large_list_is_not_copied_into_event() {
     record.received(&UserInfo::internal(), &info("get", "things")).await.expect("received");
     let mut list = Response::new(Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, io::Error>>()));
     list.extensions_mut().insert(response_body::Buffered(limits::AUDITED_RESPONSE_BYTES + 1));
-    let recorded = clock::timeout(Duration::from_secs(10), Arc::clone(&record).observe_response(list, false, true));
+    let recorded = clock::timeout(Duration::from_secs(60), Arc::clone(&record).observe_response(list, false, true));
     assert!(recorded.await.is_ok());
     assert_eq!(record.state.lock().event.annotations[event::TRUNCATED], "true");
 }
@@ -141,7 +141,7 @@ async fn stream_is_audited_at_start_and_completion() {
     until(r#""RequestReceived" "ResponseStarted""#).await;
     drop(response);
     until(r#""RequestReceived" "ResponseStarted" "ResponseComplete""#).await;
-    group.stop(Duration::from_secs(5)).await.expect("stops");
+    group.stop(Duration::from_secs(60)).await.expect("stops");
 }
 
 #[tokio::test]

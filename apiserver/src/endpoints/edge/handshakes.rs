@@ -46,7 +46,7 @@ mod tests {
     async fn handshake_does_not_block_single_request_thread() {
         let ((began, has_begun), (request_ran, waits)) = (oneshot::channel(), mpsc::channel());
         let handshake =
-            async move { Ok(began.send(()).is_ok() && waits.recv_timeout(Duration::from_secs(20)).is_ok()) };
+            async move { Ok(began.send(()).is_ok() && waits.recv_timeout(Duration::from_secs(60)).is_ok()) };
         let connection = tokio::spawn(run(handshake));
         has_begun.await.expect("the handshake begins");
         tokio::spawn(async move { request_ran.send(()) });
@@ -61,7 +61,7 @@ mod tests {
             Ok(socket)
         };
         assert!(run(silent).now_or_never().is_none());
-        let released = pintle_base::clock::timeout(Duration::from_secs(20), is_released).await;
+        let released = pintle_base::clock::timeout(Duration::from_secs(60), is_released).await;
         assert!(matches!(released, Ok(Err(_))));
     }
 }

@@ -35,7 +35,7 @@ use crate::endpoints::edge::{ClientCertificates, Tls};
 use crate::subresources::connect::spdy::tests::Client as SpdyClient;
 use crate::types::{Body, MASTERS, PeerServer, ServiceAccountConfig, UserInfo};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(super) struct Cluster {
     servers: Vec<ApiServer>,

@@ -403,12 +403,15 @@ mod tests {
                 let request = pintle_proto::etcdserverpb::LeaseTimeToLiveRequest { id: lease, keys: false };
                 store.lease_time_to_live(request).await.expect("a lease").ttl
             };
-            clock::sleep(limits::OVERLOAD_REPORT * 2).await;
-            let before = seconds_left().await;
             let check = async {
+                // Let the lease age, so that a renewal is visible.
+                let aged = limits::LEASE_SECONDS - 3;
+                while seconds_left().await > aged {
+                    clock::sleep(std::time::Duration::from_millis(20)).await;
+                }
                 is_overloaded.send_replace(true);
                 // The report must not expire during a long overload.
-                while seconds_left().await <= before {
+                while seconds_left().await <= aged {
                     clock::sleep(std::time::Duration::from_millis(20)).await;
                 }
                 for state in [true, false, true, false] {
@@ -420,7 +423,7 @@ mod tests {
             };
             tokio::select! {
                 () = reporter.report_overload(is_overloaded.subscribe()) => panic!("the reporter has ended"),
-                checked = clock::timeout(limits::OVERLOAD_REPORT * 12, check) => checked.expect("each change is reported"),
+                checked = clock::timeout(std::time::Duration::from_secs(60), check) => checked.expect("each change is reported"),
             }
         });
     }

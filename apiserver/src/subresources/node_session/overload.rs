@@ -85,12 +85,16 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn lag_includes_wait_in_shared_queue() {
+        // Block the worker until all tasks are queued.
+        let (release, gate) = std::sync::mpsc::channel::<()>();
+        tokio::spawn(async move { gate.recv() });
         let lag = tokio::spawn(measure_lag());
         let (task_time, excess) = (Duration::from_millis(2), Duration::from_secs(1));
         // This is no worker thread, so these tasks enter the shared queue.
         for _ in 0..(limits::LAG_CHECK + excess).as_millis() / task_time.as_millis() {
             tokio::spawn(async move { std::thread::sleep(task_time) });
         }
+        drop(release);
         let lag = lag.await.expect("the probe ends");
         assert!(lag > excess / 2, "{lag:?}");
     }
