@@ -167,7 +167,7 @@ mod tests {
     use crate::runtime::fake_api::FakeApi;
 
     #[tokio::test]
-    async fn an_object_with_undecodable_metadata_is_migrated() {
+    async fn object_with_undecodable_metadata_is_migrated() {
         let api = FakeApi::new(|request, _| {
             let old = json!({"metadata": {"name": "old", "creationTimestamp": "-001-12-31T23:00:00Z"}});
             (200, if request.starts_with("GET") { json!({"items": [old, {"metadata": {"name": "new"}}]}) } else { old })

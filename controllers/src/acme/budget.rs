@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_leaves_orders_for_the_others_and_all_stay_within_the_account_limit() {
+    fn order_budget_enforces_namespace_and_account_limits() {
         let (mut budget, now) = (Budget::default(), pintle_base::clock::now());
         let mut granted = |namespace: &str, at| (0..1000).filter(|_| budget.spend(namespace, at).is_ok()).count();
         assert_eq!(

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_would_end_the_server_are_caught() {
+    fn responses_that_would_panic_the_client_are_clamped_or_rejected() {
         let parts = || http::Response::builder().header(RETRY_AFTER, u64::MAX).body(()).expect("answer").into_parts().0;
         assert_eq!(vetted(parts(), Bytes::new()).expect("taken").parts.headers[RETRY_AFTER], "4294967295");
         for body in [r#"{"newNonce": "a b"}"#, r#"["a b"]"#] {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_limit_keeps_its_retry_after() {
+    fn rate_limit_keeps_its_retry_after() {
         let response = http::Response::builder().status(429).header(RETRY_AFTER, 7200).body(()).expect("response");
         let error =
             vetted(response.into_parts().0, r#"{"detail": "too many new orders"}"#.into()).err().expect("refused");

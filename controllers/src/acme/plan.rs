@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_ordered_when_it_is_missing_old_or_does_not_fit() {
+    fn certificate_is_ordered_when_missing_expiring_or_mismatched() {
         let (one, ours) = (("a", &["x.test"][..]), issued(Some("here")));
         assert_eq!(judged(&[one], None, 0), [Ok(true)]);
         assert_eq!(judged(&[one], Some(&ours), 59 * DAY), [Ok(false)]);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_and_hosts_of_others_are_left_alone() {
+    fn foreign_secrets_and_hosts_are_ignored() {
         let why = |all: &[(&str, &[&str])], secret: Option<&Secret>| {
             judged(all, secret, 99 * DAY).remove(0).expect_err("refused")
         };
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_of_a_host_can_share_it() {
+    fn only_host_owner_can_share_the_host() {
         let is_foreign = |of_owner: &str, of_other: &str| {
             let all = [("a", of_owner), ("b", of_other)].map(|(namespace, shared)| {
                 let meta = json!({ "namespace": namespace, "annotations": { WANTED: "true", SHARED_WITH: shared } });
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_proves_its_hosts_at_its_own_address_with_the_account_of_its_namespace() {
+    fn gateway_solves_challenges_at_its_address_with_its_namespace_account() {
         let meta = |namespace: &str| json!({ "namespace": namespace, "name": "g", "annotations": { WANTED: "true" } });
         let ingress = |namespace: &str, host: &str| -> Ingress {
             let spec = json!({ "tls": [{ "secretName": "s", "hosts": [host] }] });
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_a_day_and_follow_the_authority() {
+    fn retry_backoff_grows_to_one_day_and_honours_the_acme_server() {
         let minutes =
             |failures, asked: u64| retry_pause(failures, Some(Duration::from_secs(60 * asked))).as_secs() / 60;
         assert_eq!(

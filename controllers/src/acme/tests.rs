@@ -7,7 +7,7 @@ use crate::gateways::service_of;
 use crate::runtime::fake_api::{self, FakeApi};
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_names_one_site_and_the_others_are_ordered() {
+async fn panic_is_confined_to_one_site() {
     let api = FakeApi::new(|request, _| {
         assert!(!request.contains("/bad/"), "planted");
         fake_api::not_found("tls")

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_aggregated_role_holds_each_rule_of_its_parts_once() {
+    async fn aggregated_cluster_role_has_each_rule_once() {
         let roles = SharedReflector::detached();
         let controller = AggregatedRoles::over(roles.clone());
         let intake = Intake::default();

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_run_is_due_however_many_were_missed() {
+    fn only_latest_missed_run_is_due() {
         let hourly = "0 * * * *";
         check(hourly, "2026-01-01T10:00:00Z", None, "2026-01-01T10:59:59Z", ("", Missed::None, 1));
         check(
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_without_runs_is_an_error() {
+    fn schedule_that_never_fires_is_an_error() {
         let job = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}});
         let job: CronJob = serde_json::from_value(job).expect("cron job");
         let never = Schedule::parse("59 23 31 2 *").expect("schedule");

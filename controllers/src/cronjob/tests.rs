@@ -109,7 +109,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_run_is_started_once_even_if_that_could_not_be_noted() {
+async fn job_is_created_once_despite_failed_status_update() {
     let world = World::new("Allow");
     world.server.lock().conflict = true;
     assert_eq!(world.reconcile().await, "create error 0");
@@ -119,7 +119,7 @@ async fn a_run_is_started_once_even_if_that_could_not_be_noted() {
 }
 
 #[tokio::test]
-async fn an_active_job_is_replaced_or_stands_in_the_way() {
+async fn concurrency_policy_replaces_active_job_or_forbids_new_one() {
     let world = World::new("Replace");
     assert_eq!(world.reconcile().await, "create 1");
     world.turn_back();

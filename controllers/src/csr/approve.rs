@@ -173,7 +173,7 @@ mod tests {
     const RENEWS: &str = "system:nodes selfnodeclient";
 
     #[tokio::test]
-    async fn a_token_makes_new_nodes_and_a_certificate_renews_existing_ones() {
+    async fn token_approves_new_nodes_and_certificate_approves_renewals() {
         let table: [(&[&str], &str, &str, &str, &[&str]); 7] = [
             (&[], JOINS, TOKEN, "system:bootstrappers", &["approval"]),
             (&["w1"], JOINS, TOKEN, "system:bootstrappers", &[]),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_for_one_node_is_used_once() {
+    async fn node_bound_token_is_single_use() {
         let (yes, w1, w2) = (STANDARD.encode("true"), STANDARD.encode("w1"), STANDARD.encode("w2"));
         let marked = format!("bootstrap-token-abcdef {w1}");
         let table: [(Option<Value>, &[&str]); 4] = [

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joining_node_may_be_approved_and_is_then_signed() {
+    fn joining_node_csr_is_approved_and_signed() {
         let mut request = request("system:node:w1", NODES, &[]);
         assert_eq!(next(&request), Next::Ask(Claim { node: "w1".to_owned(), renewal: false }));
         request.spec.username = Some("system:node:w1".to_owned());
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_answers_is_kept_a_day_and_what_was_answered_an_hour() {
+    fn pending_csr_is_kept_one_day_and_finished_csr_one_hour() {
         let mut request = request("admin", "system:masters", &[]);
         let created: Timestamp = "2026-01-01T00:00:00Z".parse().expect("time");
         request.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(created));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn other_subjects_signers_and_usages_wait_for_a_person() {
+    fn other_subjects_signers_and_usages_need_manual_approval() {
         let mut broken = request("system:node:w1", NODES, &[]);
         broken.spec.request.0 =
             b"-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n".to_vec();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_approved_is_signed_if_the_signer_certifies_such() {
+    fn manually_approved_csr_is_signed_if_signer_permits() {
         let table: [(&str, &str, &[&str], &str, &[&str], &str); 10] = [
             ("ann", "dev", &[], "kube-apiserver-client", &["client auth"], ""),
             ("ann", "dev", &["ann.example"], "kube-apiserver-client", &["digital signature", "client auth"], ""),
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn an_approval_that_is_not_true_signs_nothing() {
+    fn approved_condition_that_is_not_true_is_not_signed() {
         for (status, want) in [("True", Next::Sign), ("False", Next::Wait), ("Unknown", Next::Wait)] {
             let mut request = approved(usages(request("ann", "dev", &[]), "kube-apiserver-client", &["client auth"]));
             request.status.get_or_insert_default().conditions.get_or_insert_default()[0].status = status.to_owned();

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_for_the_subject_the_key_and_the_names_that_were_asked_for() {
+    fn certificate_has_requested_subject_key_and_sans() {
         let authority = authority();
         let (subject, names) = signed(&authority, &request("system:node:w1", "system:nodes", &[]));
         assert_eq!((subject.as_str(), names.len()), ("O=system:nodes, CN=system:node:w1", 0));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn every_group_of_a_subject_is_kept() {
+    fn all_subject_groups_are_kept() {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "app1");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_for_somebody_elses_key_is_refused() {
+    fn csr_without_proof_of_key_possession_is_rejected() {
         let (mine, other) = (request("ann", "dev", &[]), request("ann", "dev", &[]));
         let der = |request: &CertificateSigningRequest| {
             x509_parser::pem::parse_x509_pem(&request.spec.request.0).expect("pem").1.contents
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_lives_as_long_as_was_asked_for() {
+    fn certificate_lifetime_follows_expiration_seconds() {
         let mut request = request("ann", "dev", &[]);
         request.spec.expiration_seconds = Some(3600);
         let pem = sign(&authority(), &request).expect("signed");

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn each_failure_on_a_node_waits_longer_than_the_one_before() {
+    async fn backoff_grows_with_each_failure_on_a_node() {
         let failures = Failures::default();
         let spot = |node: &str| Spot { set: "1".to_owned(), generation: 1, node: node.to_owned() };
         for seconds in [1, 2, 4] {

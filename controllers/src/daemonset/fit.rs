@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn daemons_run_where_their_template_wants_them_and_no_taint_repels_them() {
+    fn daemon_pods_respect_node_selection_and_taints() {
         check(json!({}), "linux", "", Fit::Runs);
         check(json!({}), "plan9", "", Fit::Never);
         check(json!({"nodeName": "n2"}), "linux", "", Fit::Never);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_trouble_keeps_its_daemons() {
+    fn unhealthy_node_keeps_its_daemon_pods() {
         let trouble = "node.kubernetes.io/unschedulable:NoSchedule node.kubernetes.io/not-ready:NoExecute";
         check(json!({}), "linux", trouble, Fit::Runs);
         let no_network = "node.kubernetes.io/network-unavailable:NoSchedule";
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_tied_to_its_node_by_name() {
+    fn pod_is_pinned_to_its_node_by_name() {
         let term = json!({"matchExpressions": [{"key": "os", "operator": "In", "values": ["linux"]}]});
         let short = json!({"key": TOLERATED[0].0, "operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 5});
         let spec = json!({"containers": [], "tolerations": [short], "affinity": {"nodeAffinity":

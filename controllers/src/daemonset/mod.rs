@@ -214,7 +214,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_oldest_unused_revisions_beyond_the_limit_expire() {
+    fn oldest_unused_revisions_beyond_history_limit_expire() {
         let old: [Arc<ControllerRevision>; 3] = ["a", "b", "c"].map(|name| {
             Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "revision": 1})).expect("revision"))
         });

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn surge_rounds_up_and_unavailable_down_and_one_of_them_is_never_zero() {
+    fn max_surge_rounds_up_max_unavailable_down_and_never_both_zero() {
         check(4, json!({}), 1, 1);
         check(10, json!({}), 3, 2);
         check(1, json!({}), 1, 0);

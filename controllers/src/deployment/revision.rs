@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_is_recognised_with_its_hash_label_and_distinguished_from_others() {
+    fn template_comparison_ignores_only_the_hash_label() {
         let deployment = json!({"metadata": {"name": "web", "uid": "1"}, "spec": {"selector": {"matchLabels": {"app": "web"}},
             "template": template("a")}});
         let set = new_replica_set(&serde_json::from_value(deployment).expect("deployment"));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_comes_back_is_renumbered_and_remembers_its_numbers() {
+    fn reused_revision_is_renumbered_and_keeps_revision_history() {
         let mut set = ReplicaSet::default();
         let deployment = json!({"metadata": {"annotations": {"note": "x", REVISION: "9"}}, "spec": {"selector": {}, "template": {}}});
         let deployment: Deployment = serde_json::from_value(deployment).expect("deployment");

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_toleration_delays_the_eviction_from_the_time_the_taint_was_added() {
+    fn toleration_delays_eviction_from_taint_time_added() {
         let after = |effect: &str, tolerations: Value| {
             let taint = from_value(json!({"key": "hot", "effect": effect, "timeAdded": "1970-01-01T00:01:40Z"}));
             let device = from_value(json!({"tolerations": tolerations})).expect("result");

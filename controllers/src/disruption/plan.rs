@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_percentages_say_how_many_must_stay_and_round_up() {
+    fn desired_healthy_follows_numbers_and_percentages_rounded_up() {
         check_demand(json!({"minAvailable": 2}), 4, Ok(2));
         check_demand(json!({"minAvailable": "50%"}), 5, Ok(3));
         check_demand(json!({"minAvailable": "0%"}), 5, Ok(0));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_pods_beyond_the_demand_may_go() {
+    fn healthy_pods_above_desired_allow_disruptions() {
         let none = json!({});
         check(&none, "a b c d", (4, 2), "00:00:00", "4/2/4 2");
         check(&none, "a b- c! d", (4, 2), "00:00:00", "2/2/4 0");
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_granted_eviction_counts_until_the_pod_goes_or_has_stayed_too_long() {
+    fn disrupted_pod_counts_until_deleted_or_timed_out() {
         let noted = json!({"disruptedPods": {"a": "2026-01-01T00:00:00Z", "gone": "2026-01-01T00:00:00Z"}});
         let found = check(&noted, "a b c", (3, 1), "00:00:30", "2/1/3 1 a");
         assert_eq!(found.again, Some(Duration::from_secs(90)));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_condition_follows_and_a_second_look_changes_nothing() {
+    fn disruption_allowed_condition_is_updated_idempotently() {
         let first = check(&json!({}), "a b", (2, 1), "00:00:00", "2/1/2 1").status.expect("status");
         let summary = |status: &PodDisruptionBudgetStatus| {
             let condition = &status.conditions.as_ref().expect("conditions")[0];
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_counted_allows_nothing_and_says_why() {
+    fn failed_count_allows_no_disruptions_and_reports_reason() {
         let status = json!({"disruptionsAllowed": 2, "currentHealthy": 4, "desiredHealthy": 2, "expectedPods": 4});
         let failed = failed(&budget(json!({}), status), "no scale", Time(at("00:00:00")));
         let condition = &failed.conditions.as_ref().expect("conditions")[0];

@@ -84,7 +84,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_share_is_taken_of_what_the_controller_wants_whatever_its_kind() {
+async fn percentage_uses_scale_of_any_controller_kind() {
     let world = world();
     world.pod("a", Some("Widget"));
     world.pod("b", Some("Widget"));
@@ -94,7 +94,7 @@ async fn a_share_is_taken_of_what_the_controller_wants_whatever_its_kind() {
 }
 
 #[tokio::test]
-async fn pods_of_a_controller_that_cannot_be_asked_stay() {
+async fn unreadable_controller_scale_allows_no_disruptions() {
     let world = world();
     world.pod("a", Some("Gadget"));
     assert_eq!(world.settle(json!({"maxUnavailable": 1})).await, (vec![0, 0, 0], "SyncFailed".into()));
@@ -102,7 +102,7 @@ async fn pods_of_a_controller_that_cannot_be_asked_stay() {
 }
 
 #[test]
-fn a_mark_is_stale_when_the_pod_has_stayed_for_long() {
+fn disruption_target_condition_becomes_stale_after_timeout() {
     let marked = |phase: &str, reason: &str, at: &str| {
         let condition =
             json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": at});

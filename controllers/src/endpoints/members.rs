@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_and_services_find_each_other_by_all_labels_of_the_selector() {
+    fn pods_and_services_match_on_all_selector_labels() {
         let (pods, services) = (SharedReflector::detached(), SharedReflector::detached());
         let members = Members::over(pods.clone(), &services);
         let (one, both) = (json!({"app": "web"}), json!({"app": "web", "tier": "front"}));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_that_show_behind_a_service_concern_it() {
+    fn only_pod_changes_that_affect_endpoints_are_relevant() {
         let old = pod("a", "10.0.0.1", true);
         let mut restarted = old.clone();
         restarted.metadata.annotations = Some([("a".to_owned(), "b".to_owned())].into());
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_large_services_are_taken_together() {
+    fn changes_of_large_services_are_batched() {
         let millis = [0, 10, 1000, 1_000_000].map(|size| pause(size).as_millis());
         assert_eq!(millis, [0, 1, 100, 500]);
     }

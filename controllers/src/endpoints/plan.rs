@@ -101,7 +101,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn ready_and_waiting_pods_stand_apart_and_a_second_look_changes_nothing() {
+    fn ready_and_not_ready_addresses_are_separated_idempotently() {
         let service = service(json!([{"name": "http", "port": 80, "targetPort": "http"}]));
         let found = backends(&service, &[pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", false)]);
         let made = plan(&service, &found, None).expect("must be made");
@@ -114,20 +114,20 @@ mod tests {
     }
 
     #[test]
-    fn without_backends_there_is_an_object_without_subsets() {
+    fn service_without_backends_gets_endpoints_without_subsets() {
         let service = service(json!([{"port": 80}]));
         assert_eq!(plan(&service, &[], None).expect("made").subsets, None);
     }
 
     #[test]
-    fn a_pod_without_the_port_that_a_service_names_is_left_out() {
+    fn pod_without_named_target_port_is_omitted() {
         let service = service(json!([{"port": 80, "targetPort": "metrics"}]));
         let found = backends(&service, &[pod("a", "10.0.0.1", true)]);
         assert_eq!((found.len(), plan(&service, &found, None).expect("made").subsets), (1, None));
     }
 
     #[test]
-    fn the_headless_label_tells_of_the_address_and_not_of_what_the_user_wrote() {
+    fn headless_label_follows_cluster_ip_not_service_label() {
         let label = |address: &str| {
             let mut service = service(json!([{"port": 80}]));
             service.metadata.labels.get_or_insert_default().insert(HEADLESS.to_owned(), "x".to_owned());
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_backends_are_cut_and_marked() {
+    fn endpoints_over_capacity_are_truncated_and_annotated() {
         let service = service(json!([{"port": 80}]));
         let pods: Vec<_> =
             (0..1100).map(|i| pod(&format!("p{i}"), &format!("10.1.{}.{}", i / 250, i % 250 + 1), true)).collect();

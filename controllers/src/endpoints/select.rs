@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_and_addressless_pods_are_no_backends() {
+    fn finished_pods_and_pods_without_ip_are_not_backends() {
         let service = service(json!([{"port": 80}]));
         let mut done = pod("a", "10.0.0.1", true);
         done.status.as_mut().expect("status").phase = Some("Succeeded".to_owned());
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminating_pod_serves_but_is_not_ready() {
+    fn terminating_pod_is_serving_but_not_ready() {
         let service = service(json!([{"port": 80}]));
         let mut leaving = pod("a", "10.0.0.1", true);
         leaving.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_may_publish_pods_that_are_not_ready() {
+    fn publish_not_ready_addresses_includes_unready_pods() {
         let (mut service, pods) = (service(json!([{"port": 80}])), [pod("a", "10.0.0.1", false)]);
         check(&service, &pods, "10.0.0.1:80 not-ready");
         service.spec.as_mut().expect("spec").publish_not_ready_addresses = Some(true);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_selector_selects_nothing() {
+    fn empty_selector_selects_nothing() {
         let mut service = service(json!([]));
         assert!(selects(&service, &pod("a", "10.0.0.1", true)));
         service.spec.as_mut().expect("spec").selector = Some([].into());

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn right_slices_are_left_alone() {
+    fn up_to_date_slices_are_not_written() {
         let service = service(json!([{"name": "http", "port": 80, "targetPort": "http"}]));
         let pods = [pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", false)];
         let slices = named(slices_for(&service, &pods, &[]));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_became_ready_changes_its_slice_only() {
+    fn pod_readiness_change_updates_only_its_slice() {
         let service = service(json!([{"name": "http", "port": 80}]));
         let mut pods: Vec<_> = (0..150).map(|i| pod(&format!("p{i}"), &format!("10.0.0.{}", i + 1), true)).collect();
         let slices = named(slices_for(&service, &pods, &[]));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_pods_has_one_empty_slice_that_takes_the_first_ones() {
+    fn service_without_pods_has_placeholder_slice_that_is_reused() {
         let service = service(json!([{"name": "http", "port": 80}]));
         let empty = named(slices_for(&service, &[], &[]));
         assert_eq!((empty.len(), endpoints_of(&empty[0]).len(), empty[0].address_type.as_str()), (1, 0, "IPv4"));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_kept_for_clients_nearby_if_the_service_says_so() {
+    fn traffic_distribution_sets_topology_hints() {
         let hints = |wish: Option<&str>, zone: Option<&str>, ready: bool| {
             let mut service = service(json!([{"port": 80}]));
             service.spec.as_mut().expect("spec").traffic_distribution = wish.map(str::to_owned);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_of_an_earlier_service_of_the_name_are_not_taken_over() {
+    fn slices_of_previous_service_with_same_name_are_not_adopted() {
         let service = service(json!([{"port": 80}]));
         let mut old = named(slices_for(&service, &[], &[]));
         old[0].metadata.owner_references.as_mut().expect("owner")[0].uid = "earlier".to_owned();
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_have_the_labels_of_their_service_but_for_reserved_ones() {
+    fn slices_inherit_service_labels_except_reserved_ones() {
         let headless = |address: &str| {
             let mut service = service(json!([{"port": 80}]));
             service.metadata.labels.get_or_insert_default().insert(HEADLESS.to_owned(), "x".to_owned());

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_copied_with_their_ports_and_state_and_follow_changes() {
+    fn addresses_are_mirrored_with_ports_and_readiness_and_updated() {
         let subsets = json!([{"addresses": [{"ip": "10.1.2.3"}, {"ip": "fd00::1"}], "notReadyAddresses": [{"ip": "10.1.2.4"}],
             "ports": [{"name": "http", "port": 80}]}]);
         let note = json!({"labels": {"a": "b"}, "annotations": {"note": "x", NOT_COPIED[1]: "{}"}});
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_copied_is_counted() {
+    fn skipped_addresses_are_counted() {
         let many: Vec<Value> = (0..1002).map(|i| json!({"ip": format!("10.0.{}.{}", i / 250, i % 250 + 1)})).collect();
         let copy = copy(&endpoints(json!({}), json!([{"addresses": many}, {"addresses": [{"ip": "10.0.0"}]}])));
         assert_eq!((copy.skipped, copy.invalid), (3, 1));
@@ -244,7 +244,7 @@ mod tests {
 
     /// Facts of upstream's way to pack subsets.
     #[test]
-    fn subsets_are_joined_by_their_addresses() {
+    fn subsets_are_merged_by_address() {
         let of = |ready: &[&str], waiting: &[&str], ports: &[i32]| {
             let list = |list: &[&str]| list.iter().map(|ip| json!({ "ip": ip })).collect::<Vec<_>>();
             let ports: Vec<Value> =
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_of_elections_and_what_others_copy_is_left_alone() {
+    fn leader_election_and_skip_mirror_endpoints_are_not_mirrored() {
         let wanted = |metadata: Value| is_wanted(&endpoints(metadata, json!([])));
         assert!(wanted(json!({})));
         assert!(!wanted(json!({"labels": {SKIP: "true"}})));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_keeps_its_hostname_node_and_target_and_a_port_its_name_and_protocol() {
+    fn mirroring_keeps_hostname_node_target_ref_port_name_and_protocol() {
         let address = json!({"ip": "10.1.2.3", "hostname": "db", "nodeName": "w1", "targetRef": {"name": "p"}});
         let port = json!({"name": "dns", "port": 53, "protocol": "UDP", "appProtocol": "example.com/dns"});
         let made = slices(&endpoints(json!({}), json!([{"addresses": [address], "ports": [port]}])), &[]).create;

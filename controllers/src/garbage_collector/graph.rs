@@ -305,21 +305,21 @@ mod tests {
     }
 
     #[test]
-    fn an_object_whose_owners_are_all_gone_is_deleted_after_asking() {
+    fn object_is_deleted_after_all_owners_are_confirmed_absent() {
         let graph = graph(&[("pod", &["rs"], None)]);
         check(&graph, "pod", &[], Verdict::Ask(vec![owner("rs", true)]));
         check(&graph, "pod", &["rs"], DELETE);
     }
 
     #[test]
-    fn objects_whose_owner_was_never_seen_are_found_by_its_kind() {
+    fn dependents_of_unseen_owner_are_found_by_owner_kind() {
         let graph = graph(&[("rs", &[], None), ("living", &["rs"], None), ("left", &["gone"], None)]);
         assert_eq!(graph.without_known_owner(|reference| reference.kind == owner("gone", true).kind), ["left"]);
         assert!(graph.without_known_owner(|reference| reference.kind == "Other").is_empty());
     }
 
     #[test]
-    fn one_living_owner_keeps_it_and_the_dead_reference_goes() {
+    fn live_owner_keeps_dependent_and_dangling_reference_is_removed() {
         let graph = graph(&[("rs", &[], None), ("pod", &["rs", "old"], None)]);
         check(&graph, "pod", &["old"], Verdict::Release(vec!["old".into()]));
     }
@@ -335,27 +335,27 @@ mod tests {
     }
 
     #[test]
-    fn foreground_deletion_reaches_below_what_it_deletes() {
+    fn foreground_deletion_cascades() {
         let graph = graph(&[("d", &[], Some(FOREGROUND)), ("rs", &["d"], None), ("pod", &["rs"], None)]);
         check(&graph, "rs", &[], Verdict::Delete { foreground: true });
         check(&graph, "pod", &[], Verdict::Nothing);
     }
 
     #[test]
-    fn a_dependent_that_another_owner_wants_survives_the_foreground_deletion_of_the_first() {
+    fn dependent_with_another_owner_survives_foreground_deletion() {
         let graph = graph(&[("rs", &[], Some(FOREGROUND)), ("other", &[], None), ("pod", &["rs", "other"], None)]);
         check(&graph, "rs", &[], Verdict::JudgeDependents(vec!["pod".into()]));
         check(&graph, "pod", &[], Verdict::Release(vec!["rs".into()]));
     }
 
     #[test]
-    fn a_circle_does_not_hold_back_a_foreground_deletion() {
+    fn ownership_cycle_does_not_block_foreground_deletion() {
         let graph = graph(&[("a", &["b"], Some(FOREGROUND)), ("b", &["a"], None)]);
         check(&graph, "b", &[], Verdict::Unblock);
     }
 
     #[test]
-    fn changes_that_do_not_concern_ownership_touch_nothing_and_older_states_are_ignored() {
+    fn unrelated_and_stale_updates_enqueue_nothing() {
         let at = |version: u64, owners: &[&str]| Node { version, ..node("pod", owners, None) };
         let mut graph = graph(&[("rs", &[], None)]);
         assert_eq!(graph.set("pod", at(5, &["rs"])), ["rs", "pod"]);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn orphaning_frees_the_dependents_first() {
+    fn orphan_deletion_releases_dependents_first() {
         let mut graph = graph(&[("rs", &[], Some(ORPHAN)), ("pod", &["rs"], None)]);
         check(&graph, "rs", &[], Verdict::OrphanDependents(vec!["pod".into()]));
         graph.set("pod", node("pod", &[], None));
@@ -374,13 +374,13 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_owner_brings_its_dependents_back() {
+    fn owner_deletion_requeues_its_dependents() {
         let mut graph = graph(&[("rs", &[], None), ("a", &["rs"], None), ("b", &["rs"], None)]);
         assert_eq!(graph.remove("rs"), ["a", "b"]);
     }
 
     #[test]
-    fn owners_of_each_other_wait_for_nobody() {
+    fn mutual_owners_do_not_deadlock() {
         let graph = graph(&[("a", &["b"], None), ("b", &["a"], None)]);
         check(&graph, "a", &[], Verdict::Nothing);
     }

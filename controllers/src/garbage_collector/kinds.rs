@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn watches_follow_the_kinds_and_outlive_a_group_that_is_down() {
+    async fn watches_follow_discovery_and_survive_unavailable_api_group() {
         let service = tower::service_fn(|_: http::Request<Body>| async {
             Ok::<_, tower::BoxError>(http::Response::new(String::new()))
         });
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn kinds_are_asked_for_soon_after_a_definition_changes() {
+    async fn discovery_is_refreshed_soon_after_crd_change() {
         let service = tower::service_fn(|_: http::Request<Body>| async {
             Ok::<_, tower::BoxError>(http::Response::new(r#"{"items": []}"#.to_owned()))
         });

@@ -74,13 +74,13 @@ async fn collect(evaluated: &Value, stored: impl Into<Option<Value>>) -> (Vec<St
 }
 
 #[tokio::test]
-async fn an_object_is_deleted_in_the_version_it_was_evaluated_in() {
+async fn delete_has_evaluated_resource_version_as_precondition() {
     let (log, left, _) = collect(&pod(5, &["gone"]), pod(5, &["gone"])).await;
     assert_eq!((log, left), (vec!["delete u@5".to_owned()], false));
 }
 
 #[tokio::test]
-async fn an_object_that_got_another_owner_meanwhile_stays_and_is_evaluated_again() {
+async fn concurrently_adopted_object_is_kept_and_reevaluated() {
     let (log, left, collector) = collect(&pod(5, &["gone"]), pod(7, &["gone", "living"])).await;
     assert_eq!((log, left), (vec!["delete u@5".to_owned()], true));
     assert_eq!(collector.graph.lock().get("u").map(|node| node.owners.len()), Some(2));
@@ -88,7 +88,7 @@ async fn an_object_that_got_another_owner_meanwhile_stays_and_is_evaluated_again
 }
 
 #[tokio::test]
-async fn an_object_that_is_gone_or_another_is_forgotten() {
+async fn deleted_or_recreated_object_is_forgotten() {
     let mut another = pod(9, &["gone"]);
     another["metadata"]["uid"] = json!("v");
     for stored in [None, Some(another)] {
@@ -98,7 +98,7 @@ async fn an_object_that_is_gone_or_another_is_forgotten() {
 }
 
 #[tokio::test]
-async fn a_change_that_does_not_concern_ownership_does_not_save_it() {
+async fn delete_is_retried_after_unrelated_update() {
     let (log, left, _) = collect(&pod(5, &["gone"]), pod(7, &["gone"])).await;
     assert_eq!((log, left), (vec!["delete u@5".to_owned(), "delete u@7".to_owned()], false));
 }

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_may_follow_its_parameters() {
+    fn private_key_may_follow_ec_parameters_in_pem() {
         let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let key = rcgen::KeyPair::generate().expect("key").serialize_pem();
         let has_key = |pem: String| has_block(pem.as_bytes(), "PRIVATE KEY");

@@ -109,7 +109,7 @@ fn http(more: Value) -> Value {
 }
 
 #[test]
-fn a_gateway_with_a_route_is_published_to_agents_and_people() {
+fn gateway_with_route_is_published_to_agents_and_in_status() {
     let rule = json!({ "backendRefs": [{ "name": "web", "port": 80 }] });
     let mut objects = Objects::default()
         .gateway("g", json!([http(json!({ "hostname": "*.Example.com" }))]))
@@ -161,7 +161,7 @@ fn a_gateway_with_a_route_is_published_to_agents_and_people() {
 }
 
 #[test]
-fn statuses_keep_their_times_and_those_of_others() {
+fn status_keeps_transition_times_and_foreign_entries() {
     let mut objects = Objects::default()
         .gateway("g", json!([http(json!({}))]))
         .route("a", json!({ "parentRefs": parent("g"), "rules": [] }));
@@ -180,7 +180,7 @@ fn statuses_keep_their_times_and_those_of_others() {
 }
 
 #[test]
-fn routes_are_told_why_no_listener_takes_them() {
+fn route_status_reports_why_no_listener_accepts_it() {
     let from = |from: Value| http(json!({ "allowedRoutes": { "namespaces": from } }));
     let selected = json!({ "from": "Selector", "selector": { "matchLabels": { "is": "b" } } });
     let objects = |listener: Value, namespace: &str, more: Value| {
@@ -209,7 +209,7 @@ fn routes_are_told_why_no_listener_takes_them() {
 }
 
 #[test]
-fn what_lies_in_another_namespace_needs_a_grant() {
+fn cross_namespace_reference_needs_reference_grant() {
     let rule = |name: &str, kind: &str| json!({ "backendRefs": [{ "name": name, "namespace": "b", "kind": kind, "port": 80 }] });
     let mut objects = Objects::default().gateway("g", json!([http(json!({}))]));
     for (name, kind) in [("web", "Service"), ("none", "Service"), ("web", "Other")] {
@@ -231,7 +231,7 @@ fn what_lies_in_another_namespace_needs_a_grant() {
 }
 
 #[test]
-fn listeners_say_what_is_wrong_with_them() {
+fn listener_status_reports_invalid_configuration() {
     let https = |secret: Value| json!({ "name": "https", "port": 443, "protocol": "HTTPS", "tls": { "certificateRefs": [secret] } });
     let kinds = |kinds: Value| http(json!({ "allowedRoutes": { "kinds": kinds } }));
     for (listeners, expected, secrets) in [
@@ -275,7 +275,7 @@ fn listeners_say_what_is_wrong_with_them() {
 }
 
 #[test]
-fn gateways_of_a_class_with_parameters_keep_their_services() {
+fn gateways_of_class_with_parameters_keep_their_services() {
     let objects = Objects { class_parameters: json!({ "name": "x" }), ..Objects::default() };
     let plan = objects.gateway("g", json!([{ "name": "http", "port": 80, "protocol": "HTTP" }])).plan();
     assert_eq!(plan.services, BTreeMap::from([(service_of(&Key::new("a", "g")), None)]));
@@ -303,7 +303,7 @@ fn served_hosts(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
-fn a_gateway_can_keep_routes_from_the_hosts_of_other_namespaces() {
+fn gateway_can_deny_routes_the_hosts_of_other_namespaces() {
     let planned = |policy| {
         let objects = shared_gateway(policy)
             .route("b", for_hosts(&["x.b.org"]))
@@ -326,7 +326,7 @@ fn a_gateway_can_keep_routes_from_the_hosts_of_other_namespaces() {
 }
 
 #[test]
-fn a_host_stays_with_its_namespace_until_it_is_shared_or_given_up() {
+fn host_belongs_to_its_namespace_until_shared_or_released() {
     let mut objects =
         shared_gateway(Some("Strict")).route("b", for_hosts(&["b.org"])).route("c", for_hosts(&["c.org"]));
     let key = service_of(&Key::new("a", "g"));
@@ -359,7 +359,7 @@ async fn services_are_deleted_only_if_a_crd_is_gone() {
 }
 
 #[test]
-fn a_panic_names_one_gateway_or_route_and_the_others_are_planned() {
+fn panic_is_confined_to_one_gateway_or_route() {
     let isolated = |ownership| {
         let tls = json!({"certificateRefs": [{"name": "panic"}]});
         let mut bad = for_hosts(&["b.org"]);

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_is_found_again_wherever_it_stands() {
+    fn revision_is_found_by_template_at_any_position() {
         let mut revisions = vec![revision("b", 3), revision("a", 1), revision("c", 4)];
         sort(&mut revisions);
         let of = |image: &str| standing(&Snapshot::of(&template(image)), &revisions);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_is_labelled_like_the_pods_and_tells_why_it_was_made() {
+    fn revision_has_pod_labels_and_change_cause() {
         let metadata = json!({"name": "w".repeat(250), "namespace": "ns", "uid": "1",
             "annotations": {"kubernetes.io/change-cause": "new image"}});
         let set = json!({"metadata": metadata, "spec": {"selector": {}, "template": template("a")}});

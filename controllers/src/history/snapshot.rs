@@ -112,7 +112,7 @@ mod tests {
 
     /// The hash is what upstream's own code (k8s.io/api v0.36.3) makes of the same template.
     #[test]
-    fn a_hash_is_the_one_that_upstream_gives() {
+    fn revision_hash_matches_upstream() {
         let container = json!({"name": "a", "image": "x<y", "resources": {}});
         let one = template(json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}}));
         assert_eq!(Snapshot::of(&one).hash(0), "66b8cd8cc6");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_of_an_older_server_is_still_the_present_one() {
+    fn revision_written_by_older_server_is_still_current() {
         let plain =
             json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "a", "image": "x"}]}});
         let old = Snapshot::of(&template(plain.clone()));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_gives_its_template_back() {
+    fn template_is_restored_from_revision() {
         let one = template(json!({"metadata": {"labels": {"app": "web"}}}));
         let data = Some(RawExtension(Snapshot::of(&one).data));
         assert_eq!(template_of(&ControllerRevision { data, ..ControllerRevision::default() }), Some(one));

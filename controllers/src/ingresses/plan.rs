@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_that_serve_are_the_endpoints_of_each_port() {
+    fn serving_nodes_are_the_endpoints_of_each_port() {
         let nodes = [
             node("w1", json!({ ingresses::PORT: "10244" })),
             node("w2", json!({})),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_are_told_of_every_change_of_a_certificate() {
+    fn agents_are_notified_of_every_certificate_change() {
         let ingress =
             json!({ "metadata": { "namespace": "a" }, "spec": { "tls": [{ "secretName": "c" }, { "hosts": ["x"] }] } });
         let ingress: Ingress = serde_json::from_value(ingress).expect("ingress");

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_reference_is_named() {
+    fn broken_reference_is_reported() {
         let backend = |service, port| problems(&[ingress("a", json!({}), service, port)]);
         assert_eq!(backend("web", 80), [""; 0]);
         assert_eq!(backend("wbe", 80), ["InvalidBackend: Service wbe does not exist"]);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_of_two_namespaces_is_a_conflict_until_one_shares_it() {
+    fn host_in_two_namespaces_conflicts_until_shared() {
         let with = |shared: &str| {
             problems(&[
                 ingress("a", json!({}), "web", 80),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_canary_needs_a_main_ingress() {
+    fn canary_needs_a_main_ingress() {
         let canary = ingress("a", json!({ "nginx.ingress.kubernetes.io/canary": "true" }), "web", 80);
         assert_eq!(
             problems(std::slice::from_ref(&canary)),

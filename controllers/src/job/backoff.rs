@@ -58,14 +58,14 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_doubles_up_to_ten_minutes() {
+    fn backoff_doubles_up_to_ten_minutes() {
         let left = |failures, now| remaining(failures, at(100), at(now)).as_secs();
         assert_eq!([left(0, 100), left(1, 100), left(2, 100), left(3, 105), left(1, 111)], [0, 10, 20, 35, 0]);
         assert_eq!([left(7, 100), left(40, 100), left(u32::MAX, 100)], [600, 600, 600]);
     }
 
     #[test]
-    fn a_success_forgives_earlier_failures() {
+    fn success_resets_backoff() {
         let after = |backoff: Backoff, succeeded: &[i64], failed: &[i64]| {
             let (succeeded, failed) = (pods(succeeded), pods(failed));
             backoff.after(&succeeded.iter().collect::<Vec<_>>(), &failed.iter().collect::<Vec<_>>())

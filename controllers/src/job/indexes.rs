@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_read_and_written_as_upstream_does() {
+    fn index_ranges_parse_and_format_like_upstream() {
         let check = |text: &str, completions, want: &str| {
             let indexes = Indexes::parse(text, completions);
             assert_eq!(indexes.to_string(), want, "{text}");
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_joined_counted_and_searched() {
+    fn index_sets_support_union_count_and_lookup() {
         let set = Indexes::parse("0-2,6", 10).union(&[4, 3, 9].into_iter().collect());
         assert_eq!(set.to_string(), "0-4,6,9");
         assert_eq!((set.len(), set.has(4), set.has(5), set.has(9), set.has(10)), (7, true, false, true, false));

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_matches_judges_a_failure() {
+    fn first_matching_pod_failure_policy_rule_applies() {
         let codes = |action: &str, operator: &str, values: &[i32]| json!({"action": action, "onExitCodes": {"operator": operator, "values": values}});
         let rules = [
             codes("Ignore", "In", &[3, 4]),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_policy_asks_for_indexes_or_for_a_number_of_them() {
+    fn success_policy_matches_succeeded_indexes_or_count() {
         let rules = json!([{"succeededIndexes": "0,5-6"}, {"succeededIndexes": "1-4", "succeededCount": 2}, {"succeededCount": 5}]);
         let spec = spec(json!({"successPolicy": {"rules": rules}}));
         let check = |succeeded: &str, want: Option<&str>| {

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_held_and_knows_its_index() {
+    fn pod_has_tracking_finalizer_and_completion_index() {
         let job = job("j", json!({}));
         let plain = made(&job, None, None);
         assert_eq!(plain["metadata"]["generateName"], "j-");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_inherits_the_failures_of_its_index() {
+    fn pod_inherits_failure_count_of_its_index() {
         let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}]);
         let job = job("j", json!({"backoffLimitPerIndex": 3, "podFailurePolicy": {"rules": rules}}));
         let failed = |condition: &str| -> Pod {

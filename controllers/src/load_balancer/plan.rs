@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_balancer_has_the_addresses_of_living_workers() {
+    fn load_balancer_has_addresses_of_ready_nodes() {
         let nodes = [
             node("w1", "True", json!({})),
             node("w2", "False", json!({})),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_with_a_class_is_left_to_its_controller() {
+    fn service_with_load_balancer_class_is_ignored() {
         let mut service = service("web", 80, json!([]));
         assert!(is_ours(&service));
         service.spec.as_mut().expect("spec").load_balancer_class = Some("example.com/other".to_owned());
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_the_older_services() {
+    fn older_service_wins_port_conflict() {
         let (first, second) = (service("a", 80, json!([])), service("b", 80, json!([])));
         assert_eq!(rival(&second, [&first, &second]), Some((Key::new("a", "a"), "80/TCP".to_owned())));
         assert_eq!(rival(&first, [&first, &second]), None);
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn editing_an_older_service_takes_no_port() {
+    fn editing_older_service_does_not_steal_a_port() {
         let served = |name, port| {
             let entries = entries(&service(name, port, json!([])), &["10.0.0.1".to_owned()], true);
             service(name, port, json!(entries))
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn each_service_keeps_an_address_of_its_own() {
+    fn each_service_keeps_its_own_address() {
         let pool = Pool::new(&["192.0.2.1-192.0.2.2".to_owned()], &[]).expect("a pool");
         let (new, old) = (service("new", 80, json!([])), service("old", 80, json!([{"ip": "192.0.2.1"}])));
         let none = BTreeMap::new();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_condition_comes_and_goes_beside_others() {
+    fn condition_is_added_and_removed_without_affecting_others() {
         let now = || Time(Default::default());
         let mut service = service("a", 80, json!([{"ip": "192.0.2.1"}]));
         let status = service.status.get_or_insert_default();
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_gets_an_address_of_each_of_its_families() {
+    fn service_gets_one_address_per_ip_family() {
         let given = |policy: &str, ranges: &str| {
             let spec = json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv6", "IPv4"]});
             let service = serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("a service");
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_renumbered_node_is_not_another_controllers() {
+    fn old_address_of_renumbered_node_is_not_treated_as_foreign() {
         let assigned = service("web", 80, json!([{"ip": "10.0.0.1"}]));
         for (address, is_foreign) in [("10.0.0.1", false), ("192.0.2.7", true)] {
             let mut service = service("web", 80, json!([{"ip": address}]));
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_its_ports_while_it_has_no_address() {
+    fn service_keeps_its_ports_while_it_has_no_address() {
         let older = service("a", 80, json!([]));
         let served = service("b", 80, json!(entries(&older, &["10.0.0.1".to_owned()], true)));
         let mut holder = service("b", 80, json!([]));

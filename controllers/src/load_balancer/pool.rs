@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_given_in_order_and_never_the_first_or_last_of_256() {
+    fn addresses_are_allocated_in_order_skipping_0_and_255() {
         let pool = pool(&["192.0.2.254-192.0.3.2", "198.51.100.7/32"]).expect("ranges");
         let mut taken = BTreeSet::new();
         while let Some(address) = pool.free(Family::V4, &taken) {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_or_somebody_elses_is_named() {
+    fn invalid_and_overlapping_ranges_are_rejected() {
         for (texts, want) in [
             (&["192.0.2.9-192.0.2.1"][..], "\"192.0.2.9-192.0.2.1\" is no range"),
             (&["192.0.2.1-fd00::1"], "\"192.0.2.1-fd00::1\" is no range"),

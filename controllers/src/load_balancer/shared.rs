@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_used_only_with_the_label() {
+    fn server_is_used_only_if_labelled() {
         check(&[server(json!({}), json!({}))], &[80], &[], "kubectl label node s1 pintle.io/shared-address=true");
         check(&[shared(json!({}))], &[80, 443], &[80, 443], "");
         check(&[], &[80], &[], "no node is ready");
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_annotation_replaces_the_ssh_port() {
+    fn valid_annotation_overrides_ssh_port() {
         let with = |list: &str| [shared(json!({"pintle.io/reserved-ports": list}))];
         check(&with("2222, 25"), &[22, 25, 2222, 6443], &[22], "reserved by the Node's annotation");
         check(&with("22/tcp"), &[22], &[], "not a list of numbers");
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_waits_for_a_reserved_port_does_not_block_ingresses() {
+    fn service_waiting_for_reserved_port_does_not_block_ingresses() {
         let services = ["a", "kube-system"].map(|namespace| {
             let spec = json!({"type": "LoadBalancer", "ports": [{"port": 22}, {"port": 443}]});
             let service = json!({"metadata": {"namespace": namespace}, "spec": spec});
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_node_keeps_its_services_while_it_is_not_ready() {
+    fn last_node_keeps_its_services_while_not_ready() {
         let mut nodes = [shared(json!({}))];
         Arc::make_mut(&mut nodes[0]).status.get_or_insert_default().conditions = None;
         check(&nodes, &[80], &[], "no node is ready");

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_reads_what_is_left_and_who_holds_it() {
+    fn conditions_report_remaining_content_and_finalizers() {
         let remaining = [("pods", "", 2), ("widgets", "example.com", 1)];
         let findings = Findings {
             remaining: remaining.map(|(resource, group, count)| ((resource.into(), group.into()), count)).into(),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_has_passed_is_reported_too() {
+    fn resolved_condition_is_reported() {
         let before = Findings { finalizers: [("a/b".to_owned(), 1)].into(), ..Findings::default() };
         let now = pintle_client::object::time_now();
         let after = Findings::default().news(&before.news(&[], &now), &now);

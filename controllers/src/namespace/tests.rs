@@ -71,7 +71,7 @@ async fn end(content: Value) -> (Vec<String>, Result<Outcome, ReconcileError>) {
 }
 
 #[tokio::test]
-async fn pods_go_first_and_people_read_what_is_left() {
+async fn pods_are_deleted_first_and_remaining_content_is_reported() {
     let (log, outcome) =
         end(json!({"pods": [{"metadata": {"name": "a"}}], "claims": [{"metadata": {"name": "c"}}]})).await;
     assert!(outcome.is_err(), "a group is down");
@@ -84,7 +84,7 @@ async fn pods_go_first_and_people_read_what_is_left() {
 }
 
 #[tokio::test]
-async fn a_dead_group_holds_back_the_end_and_not_the_deletion_of_the_others() {
+async fn unavailable_api_group_blocks_finalization_but_not_other_deletions() {
     let held = json!([{"metadata": {"name": "c", "finalizers": ["example.com/hold"]}}]);
     let (log, outcome) = end(json!({"claims": held})).await;
     assert!(outcome.is_err());
@@ -95,7 +95,7 @@ async fn a_dead_group_holds_back_the_end_and_not_the_deletion_of_the_others() {
 }
 
 #[tokio::test]
-async fn a_group_that_breaks_off_is_not_asked_for_its_other_kinds() {
+async fn failing_api_group_is_skipped_for_its_other_kinds() {
     let (log, outcome) = end(json!({"silent": true, "claims": [{"metadata": {"name": "c"}}]})).await;
     assert!(outcome.is_err());
     let requests: Vec<&String> = log.iter().filter(|line| line.starts_with("/apis/silent/")).collect();
@@ -105,7 +105,7 @@ async fn a_group_that_breaks_off_is_not_asked_for_its_other_kinds() {
 }
 
 #[tokio::test]
-async fn a_kind_that_has_gone_holds_nothing() {
+async fn removed_kind_does_not_block_finalization() {
     let (log, outcome) = end(json!({"left": true})).await;
     assert_eq!(outcome.expect("it ends"), Outcome::Done);
     assert!(log.len() == 1 && log[0].starts_with("PUT /api/v1/namespaces/ns/finalize "), "{log:?}");
@@ -132,7 +132,7 @@ async fn names_are_escaped() {
 }
 
 #[tokio::test]
-async fn an_object_with_undecodable_metadata_is_deleted() {
+async fn object_with_undecodable_metadata_is_deleted() {
     let metadata = json!({"name": "old", "uid": "1", "creationTimestamp": "-001-12-31T23:00:00Z"});
     let (log, _) = end(json!({"pods": [{"metadata": metadata}]})).await;
     assert!(log[0].starts_with("DELETE /api/v1/namespaces/ns/pods/old "), "{log:?}");

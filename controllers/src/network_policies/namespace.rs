@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_policies_lose_what_exceeds_a_limit_of_the_namespace() {
+    fn newest_policies_are_truncated_at_namespace_limit() {
         let policies = [policy("a", 1, &[1]), policy("b", 2, &[2, 3]), policy("c", 3, &[1]), policy("d", 4, &[4])];
         for (limits, want) in [
             (Limits { peers: 2, ..LIMITS }, "limit of 2 distinct peers"),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_with_too_many_peers_loses_its_slices_and_costs_the_others_nothing() {
+    fn policy_with_too_many_peers_loses_its_slices_without_affecting_others() {
         let mut have = planned(&[policy("big", 1, &[1])], &[], LIMITS).remove(0).writes.create;
         have[0].metadata.name = Some("big-1".to_owned());
         let policies = [policy("small", 2, &[9]), policy("big", 1, &[1, 2, 3])];

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_found_by_their_own_labels_and_those_of_their_namespace() {
+    fn peers_are_selected_by_pod_and_namespace_labels() {
         let pods = [pod("a", "x", "10.0.0.1"), pod("a", "y", "10.0.0.2"), pod("b", "x", "10.0.0.3")];
         let x = json!({ "matchLabels": { "app": "x" } });
         let b = json!({ "matchLabels": { "team": "b" } });
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_send_nothing_of_their_own_are_left_out() {
+    fn finished_and_host_network_pods_are_not_peers() {
         let mut done = pod("a", "x", "10.0.0.1");
         done.status.as_mut().expect("status").phase = Some("Failed".to_owned());
         let mut on_host = pod("a", "y", "192.0.2.1");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_with_names_are_reported_by_their_numbers() {
+    fn named_ports_are_resolved_to_numbers() {
         let spec = json!({ "policyTypes": ["Egress"],
             "egress": [{ "to": [{ "podSelector": {} }], "ports": [{ "port": "web" }, { "port": 53, "protocol": "UDP" }] }] });
         let mut egress = policy(json!([]));

@@ -131,7 +131,7 @@ mod tests {
     use crate::runtime::fake_api::{self, FakeApi, failure, ok};
 
     #[test]
-    fn the_second_block_of_a_node_is_in_use_too() {
+    fn secondary_pod_cidr_counts_as_allocated() {
         let spec = json!({"podCIDR": "10.244.0.0/24", "podCIDRs": ["10.244.0.0/24", "fd00::/64"]});
         let node: Node = serde_json::from_value(json!({"spec": spec})).expect("a node");
         let range = Range::new("10.244.0.0/16,fd00::/56", 24).expect("a range");

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_free_blocks_are_given() {
+    fn lowest_free_blocks_are_allocated() {
         check("fd00::/56", &["fd00::/64"], 1, &["fd00:0:0:1::/64"]);
         check("10.244.0.0/16", &[], 2, &["10.244.0.0/24", "10.244.1.0/24"]);
         check("10.244.0.0/16", &["10.244.0.0/24", "10.244.2.0/24"], 2, &["10.244.1.0/24", "10.244.3.0/24"]);
@@ -114,19 +114,19 @@ mod tests {
     }
 
     #[test]
-    fn an_exhausted_range_gives_nothing() {
+    fn exhausted_range_allocates_nothing() {
         check("10.244.0.0/24", &["10.244.0.0/24"], 3, &[]);
     }
 
     #[test]
-    fn ranges_that_cannot_hold_a_block_are_refused() {
+    fn ranges_smaller_than_a_block_are_rejected() {
         assert!(matches!(Range::new("10.244.0.0/25", 24), Err(RangeError::Block { .. })));
         assert!(matches!(Range::new("10.244.0.0", 24), Err(RangeError::Syntax(_))));
         assert!(matches!(Range::new("10.244.0.0/40", 24), Err(RangeError::Syntax(_))));
     }
 
     #[test]
-    fn with_dual_stack_a_node_gets_a_block_of_each_family_or_none() {
+    fn dual_stack_node_gets_a_block_of_each_family_or_none() {
         let used = ["10.244.0.0/24", "10.244.1.0/24,fd00::/64"];
         check("10.244.0.0/16,fd00::/63", &used, 2, &["10.244.2.0/24,fd00:0:0:1::/64"]);
         check("10.244.0.0/16,fd00::/8", &["fd00::/9"], 1, &[]);

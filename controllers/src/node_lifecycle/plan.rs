@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ready_node_loses_our_taints_and_keeps_those_of_others() {
+    fn ready_node_loses_lifecycle_taints_and_keeps_others() {
         let mut node = node("True");
         node.spec = Some(
             serde_json::from_value(json!({"taints": [{"key": "mine", "effect": "NoSchedule"},
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_makes_every_reported_condition_unknown_once() {
+    fn missed_heartbeats_set_conditions_to_unknown_once() {
         let mut node = node("True");
         let conditions = silent_conditions(&node, at(9)).expect("changes");
         assert!(conditions.iter().all(|condition| condition.status == "Unknown"));
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_stay_as_long_as_they_tolerate() {
+    fn pods_are_evicted_after_toleration_seconds() {
         let taint = Taint {
             key: UNREACHABLE.to_owned(),
             effect: NO_EXECUTE.to_owned(),
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_lasts_longer_is_waited_for_within_reason() {
+    fn longer_lease_duration_extends_grace_period_up_to_a_limit() {
         let second = Duration::from_secs;
         let lease = |holder: &str, lasts| LeaseSpec {
             holder_identity: Some(holder.to_owned()),
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_from_the_last_change_we_saw() {
+    fn grace_period_counts_from_last_observed_heartbeat() {
         let (start, mut memory) = (pintle_base::clock::now(), Memory::default());
         let after = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(memory.note("n", "1".into(), after(10)), after(10));
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_pod_runs_while_its_node_is_tainted_and_starts_again_with_the_next_taint() {
+    fn toleration_timer_runs_while_tainted_and_restarts_with_next_taint() {
         let (start, mut memory) = (pintle_base::clock::now(), Memory::default());
         let after = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(memory.leaving("n", &["a"], after(1)), [after(1)]);
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn without_any_ready_node_none_is_tainted_so_that_its_pods_must_go() {
+    fn full_disruption_sets_no_noexecute_taints() {
         let mut node = node("Unknown");
         let left = taints(&node, Eviction::Stop, at(0)).expect("changes");
         assert_eq!(left.iter().map(|taint| taint.effect.as_str()).collect::<Vec<_>>(), [NO_SCHEDULE]);
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_waits_for_its_turn_and_what_has_begun_goes_on() {
+    fn rate_limit_delays_new_noexecute_taints_and_keeps_existing_ones() {
         let effects = |node: &Node| {
             let taints = taints(node, Eviction::Hold, at(0));
             let taints = taints.or_else(|| node.spec.clone()?.taints).unwrap_or_default();
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn disruption_begins_with_the_last_ready_node_and_ends_with_the_first() {
+    fn full_disruption_lasts_while_no_node_is_ready() {
         let mut census = Census::default();
         let mut step = |name: &str, ready| (census.set(name, ready), census.is_disrupted());
         assert_eq!(step("a", Some(true)), (false, false));

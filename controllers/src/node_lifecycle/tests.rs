@@ -181,7 +181,7 @@ const OLD: &str = "2001-01-01T00:00:00Z";
 const FUTURE: &str = "2101-01-01T00:00:00Z";
 
 #[tokio::test(start_paused = true)]
-async fn silence_is_measured_on_this_process_s_clock_from_what_it_saw_itself() {
+async fn heartbeat_age_is_measured_on_local_clock_from_observation() {
     let world = World::new();
     world.node("a", "True", OLD);
     world.node("b", "True", FUTURE);
@@ -200,7 +200,7 @@ async fn silence_is_measured_on_this_process_s_clock_from_what_it_saw_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_leaves_a_lost_node_after_its_toleration_and_a_new_leader_starts_counting_again() {
+async fn pod_is_evicted_after_toleration_and_new_leader_restarts_timer() {
     let world = World::new();
     world.node("a", "True", OLD);
     world.node("b", "True", OLD);
@@ -228,7 +228,7 @@ async fn a_pod_leaves_a_lost_node_after_its_toleration_and_a_new_leader_starts_c
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_full_disruption_every_node_and_pod_gets_its_full_time_again() {
+async fn timers_restart_after_full_disruption() {
     let world = World::new();
     world.node("a", "True", OLD);
     world.node("b", "True", OLD);
@@ -263,7 +263,7 @@ fn asked(queue: &WorkQueue<Key>) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_nodes_are_emptied_one_in_ten_seconds() {
+async fn unreachable_nodes_are_evicted_one_per_ten_seconds() {
     let world = World::new();
     let (all, lost) = (["a", "b", "c", "d", "e"], ["d", "e"]);
     for name in all {
@@ -286,7 +286,7 @@ async fn lost_nodes_are_emptied_one_in_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_sends_nobody_away_before_it_has_heard_from_a_node_that_works() {
+async fn new_leader_evicts_nothing_before_a_heartbeat_from_a_ready_node() {
     let world = World::new();
     world.node("a", "Unknown", OLD);
     world.node("b", "True", OLD);
@@ -305,7 +305,7 @@ async fn a_new_leader_sends_nobody_away_before_it_has_heard_from_a_node_that_wor
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewed_lease_is_heard_without_a_look() {
+async fn lease_renewal_is_recorded_without_reconcile() {
     let world = World::new();
     let queue = WorkQueue::new();
     let _open = world.controller.intake.get().expect("watches").open(queue.clone());
@@ -337,7 +337,7 @@ async fn a_renewed_lease_is_heard_without_a_look() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_overloaded_control_plane_marks_no_node() {
+async fn overloaded_control_plane_marks_no_node_unreachable() {
     let world = World::new();
     world.beat("a", OLD).await;
     let overload = world.controller.liveness.monitor(|| async { true });
@@ -354,7 +354,7 @@ async fn an_overloaded_control_plane_marks_no_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_that_the_cache_lacks_keeps_the_node_ready() {
+async fn lease_renewal_missing_from_cache_keeps_node_ready() {
     let world = World::new();
     world.beat("a", OLD).await;
     *world.stored_lease.lock() = json!({"spec": {"renewTime": "2001-01-01T00:00:00.000000Z"}});
@@ -447,7 +447,7 @@ async fn toleration_does_not_run_under_a_taint_that_is_tolerated_forever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_undecodable_node_is_reported_and_marked_lost() {
+async fn undecodable_node_is_reported_and_marked_unreachable() {
     let node = fake_api::undecodable_node("damaged");
     let context = fake_api::context_with::<Node>(&[json!({"type": "ADDED", "object": node})]).await;
     assert!(pintle_client::failures::current().contains(&"Node damaged (informer)".to_owned()));
@@ -462,7 +462,7 @@ async fn an_undecodable_node_is_reported_and_marked_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_undecodable_lease_does_not_keep_a_silent_node_ready() {
+async fn undecodable_lease_does_not_keep_silent_node_ready() {
     let lease = json!({"metadata": {"namespace": LEASES, "name": "n"},
         "spec": {"acquireTime": "never", "renewTime": "2001-01-01T00:00:00.000000Z"}});
     let context = fake_api::context_with::<Lease>(&[json!({"type": "ADDED", "object": lease})]).await;

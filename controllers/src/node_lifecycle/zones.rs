@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn states_follow_how_much_is_lost() {
+    fn zone_state_follows_share_of_unhealthy_nodes() {
         use State::{FullDisruption, Normal, PartialDisruption};
         for (nodes, healthy, want) in [
             (0, 0, Normal),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_have_the_name_of_region_and_zone() {
+    fn zone_key_combines_region_and_zone() {
         let node = |labels: serde_json::Value| -> Node {
             serde_json::from_value(serde_json::json!({"metadata": {"name": "n", "labels": labels}})).expect("node")
         };
@@ -307,12 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_two_workers_is_sent_away_from_at_once() {
+    fn first_failed_node_of_two_is_evicted_immediately() {
         check("up z a,b; down z b; ask b", "now");
     }
 
     #[test]
-    fn turns_come_one_in_ten_seconds_in_order() {
+    fn evictions_are_granted_in_order_one_per_ten_seconds() {
         check("up z a,b,c,d,e; down z c,d; ask c; ask d; tick 4; ask d; tick 6; ask d", "now 10s 6s now");
         check(
             "up z a,b,c,d,e,f; down z d,e; ask d; ask e; down z f; ask f; tick 10; ask e; ask f",
@@ -322,19 +322,19 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_has_a_rate_of_its_own() {
+    fn each_zone_has_its_own_rate_limit() {
         check("up x a,b; up y c,d; down x b; down y d; ask b; ask d", "now now");
         check("up x a,b; up y c,d; down y c,d; ask c; ask d; tick 10; ask d", "now 10s now");
     }
 
     #[test]
-    fn a_small_zone_in_partial_disruption_sends_nobody_away() {
+    fn small_zone_in_partial_disruption_stops_evictions() {
         check("up z a,b,c,d; down z b,c,d; ask b; tick 1000; ask b", "never never");
         check("up z a,b,c,d; down z b,c,d; ask b; ask c; up z d; ask b; ask c", "never never wake:b,c now 10s");
     }
 
     #[test]
-    fn a_large_zone_in_partial_disruption_goes_on_at_a_tenth_of_the_rate() {
+    fn large_zone_in_partial_disruption_evicts_at_a_tenth_of_the_rate() {
         check(
             "crowd z 20 31; ask z-down0; ask z-down1; tick 50; ask z-down1; tick 50; ask z-down1",
             "now 100s 50s now",
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_at_one_rate_counts_at_the_next() {
+    fn rate_limiter_credit_carries_over_a_rate_change() {
         let crowd = "crowd z 23 28; ask z-down0; ask z-down1";
         check(&format!("{crowd}; tick 5; down z z-up0; ask z-down1"), "now 10s wake:z-down1 50s");
         check(
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_sent_away_while_no_zone_has_a_healthy_node() {
+    fn evictions_stop_while_no_zone_has_a_healthy_node() {
         check("down x a,b; down y c; ask a; ask c; tick 1000; ask a", "never never never");
         check("down x a,b; down y c; ask a; ask c; up y c; ask a", "never never wake:a now");
         check(
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn who_recovers_or_leaves_makes_room() {
+    fn recovered_or_deleted_node_leaves_eviction_queue() {
         check("up z a,b,c,d,e,f; down z d,e; ask d; ask e; down z f; ask f; up z e; ask f", "now 10s 20s 10s");
         check("up z a,b,c,d,e,f; down z d,e; ask d; ask e; down z f; ask f; gone e; ask f", "now 10s 20s 10s");
         check("up z a,b,c,d,e,f; down z d,e; ask d; ask e; down z f; ask f; withdraw e; ask f", "now 10s 20s 10s");
@@ -371,12 +371,12 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_that_was_not_used_is_the_next_one_s() {
+    fn unused_eviction_token_is_returned() {
         check("up z a,b,c; down z b; ask b; back b; ask b", "now now");
     }
 
     #[test]
-    fn a_node_takes_its_place_into_another_zone() {
+    fn node_is_evicted_under_the_rate_limit_of_its_current_zone() {
         check("up x a,b; up y c; down x b; ask b; down y b; ask b", "now now");
         check("down x a; up y c; gone c; ask a; up y c; ask a", "never wake:a now");
     }

@@ -105,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_owns_the_claim_that_is_made_for_it() {
+    fn pod_owns_its_ephemeral_pvc() {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         let volumes = json!([{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "other", "emptyDir": {}}]);
         let pod = json!({"metadata": {"namespace": "a", "name": "p", "uid": "u"}, "spec": {"containers": [], "volumes": volumes}});

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_one_node_can_give_is_provisioned() {
+    fn only_single_node_filesystem_pvcs_are_provisioned() {
         assert_eq!(impossible(&claim(&["ReadWriteOnce"], "Filesystem")), None);
         assert_eq!(impossible(&claim(&["ReadWriteOncePod"], "Filesystem")), None);
         assert!(impossible(&claim(&["ReadWriteOnce", "ReadWriteMany"], "Filesystem")).is_some());
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_used_on_the_node_of_its_directory() {
+    fn volume_has_affinity_to_the_node_of_its_directory() {
         let node = json!({"metadata": {"name": "w1", "labels": {HOSTNAME: "host-1"}}});
         let node: Node = serde_json::from_value(node).expect("a node");
         let class = StorageClass { provisioner: PROVISIONER.to_owned(), ..StorageClass::default() };
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_or_an_attributes_class_is_not_ignored() {
+    fn pvc_selector_and_attributes_class_are_not_ignored() {
         let is_refused =
             |spec: Value| impossible(&serde_json::from_value(json!({"spec": spec})).expect("a claim")).is_some();
         assert!(is_refused(json!({"selector": {"matchLabels": {"disk": "fast"}}})));
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_has_the_reclaim_policy_and_mount_options_of_its_class() {
+    fn volume_inherits_reclaim_policy_and_mount_options_from_storage_class() {
         let class = json!({"provisioner": PROVISIONER, "reclaimPolicy": "Retain", "mountOptions": ["noexec"]});
         let class: StorageClass = serde_json::from_value(class).expect("a class");
         let made = volume(&claim(&["ReadWriteOnce"], "Filesystem"), &class, &Node::default(), "pvc-u", "/data/pvc-u");

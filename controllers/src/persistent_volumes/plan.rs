@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_claim_is_bound_provisioned_or_waits() {
+    fn new_pvc_is_bound_provisioned_or_left_pending() {
         let (free, later, now) = ([volume_of(json!({}))], Some("WaitForFirstConsumer"), Some("Immediate"));
         let claim = claim_of(json!({}));
         assert_eq!(step(&claim, &free, now), "bind v");
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pvc_with_a_data_source_never_gets_an_empty_volume() {
+    fn pvc_with_data_source_never_gets_an_empty_volume() {
         let free = [volume_of(json!({}))];
         let reserved = [volume_of(json!({"spec": {"claimRef": {"namespace": "a", "name": "data"}}}))];
         for field in ["dataSource", "dataSourceRef"] {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_names_its_volume_gets_that_or_none() {
+    fn pvc_with_volume_name_binds_only_to_that_volume() {
         let claim = claim_of(json!({"spec": {"volumeName": "v"}}));
         let kept = |uid: &str| json!({"spec": {"claimRef": {"namespace": "a", "name": "data", "uid": uid}}});
         assert_eq!(step(&claim, &[], None), "wait ");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_claim_says_when_its_data_is_lost() {
+    fn bound_pvc_reports_lost_volume() {
         let annotations = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}});
         let nameless = claim_of(annotations.clone());
         let claim = claim_of(merged(annotations, json!({"spec": {"volumeName": "v"}})));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_follow_their_claims() {
+    fn volume_phase_follows_its_pvc() {
         let kept = json!({"spec": {"claimRef": {"namespace": "a", "name": "data", "uid": "u"}}});
         let phase =
             |volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>| match super::volume(volume, claim) {

@@ -70,7 +70,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_node_is_taken_for_gone_after_its_quarantine_and_counted_again_if_it_was_seen() {
+    fn missing_node_counts_as_deleted_after_quarantine_that_resets_when_seen() {
         let (start, mut quarantine) = (clock::now(), Quarantine::default());
         let mut step = |names: &[&str], seconds: u64| {
             let missing = names.iter().map(|name| (*name).to_owned()).collect();
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn evicted_and_then_the_oldest_ended_pods_go_first() {
+    fn evicted_then_oldest_terminated_pods_are_deleted_first() {
         let pods = vec![
             pod("young", "Succeeded", 9, ""),
             pod("old", "Failed", 1, ""),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_is_down_and_declared_so_is_out_of_service() {
+    fn out_of_service_needs_not_ready_node_with_taint() {
         let node = |ready: &str, key: &str| -> Node {
             let taints = json!([{"key": key, "effect": "NoExecute"}]);
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});

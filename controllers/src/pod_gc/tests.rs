@@ -63,7 +63,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_a_node_that_is_gone_go_after_the_quarantine_if_the_api_confirms_it() {
+async fn orphaned_pods_are_deleted_after_quarantine_if_api_confirms() {
     let mut world = World::new();
     world.stored.lock().insert("slow".to_owned());
     world.pod("a", Some("gone"), "Running", false);
@@ -78,7 +78,7 @@ async fn pods_of_a_node_that_is_gone_go_after_the_quarantine_if_the_api_confirms
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_look_that_wakes_a_moment_late_does_not_lengthen_the_quarantine() {
+async fn late_scan_does_not_extend_quarantine() {
     let world = World::new();
     world.pod("a", Some("gone"), "Succeeded", false);
     let gc = Arc::new(world.gc);
@@ -94,7 +94,7 @@ async fn a_look_that_wakes_a_moment_late_does_not_lengthen_the_quarantine() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unscheduled_terminating_pod_is_marked_failed_and_deleted() {
+async fn unscheduled_terminating_pod_is_marked_failed_and_deleted() {
     let mut world = World::new();
     world.pod("waiting", None, "Pending", false);
     world.pod("ending", None, "Pending", true);
@@ -102,7 +102,7 @@ async fn an_unscheduled_terminating_pod_is_marked_failed_and_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_names_one_pod_and_the_others_are_collected() {
+async fn panic_is_confined_to_one_pod() {
     let api = FakeApi::new(|request, _| {
         assert!(!request.ends_with("/bad"), "planted");
         fake_api::ok()

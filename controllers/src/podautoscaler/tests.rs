@@ -144,7 +144,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_custom_kind_is_scaled_by_the_use_of_its_pods() {
+async fn custom_resource_is_scaled_by_pod_utilization() {
     let world = world(2);
     // The version is none that is served; the kind is.
     world.autoscaler("a", "example.com/v1alpha1", json!({}));
@@ -161,7 +161,7 @@ async fn a_custom_kind_is_scaled_by_the_use_of_its_pods() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_watches_before_it_takes_replicas_away() {
+async fn new_leader_waits_for_stabilization_window_before_scaling_down() {
     let world = world(2);
     world.autoscaler("a", "example.com/v1", json!({}));
     world.pods(&[10, 10]);
@@ -174,7 +174,7 @@ async fn a_new_leader_watches_before_it_takes_replicas_away() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_is_reported() {
+async fn unserved_api_is_reported() {
     let world = world(2);
     world.autoscaler("a", "example.com/v1", json!({}));
     world.pods(&[10, 10]);
@@ -194,7 +194,7 @@ async fn what_is_not_served_is_reported() {
 }
 
 #[tokio::test]
-async fn metrics_of_other_servers_are_asked_by_name() {
+async fn custom_and_external_metrics_are_requested_by_name() {
     let world = world(1);
     world.pods(&[10]);
     let version = json!({"groupVersion": "custom.metrics.k8s.io/v1beta1", "version": "v1beta1"});
@@ -241,7 +241,7 @@ async fn metrics_of_other_servers_are_asked_by_name() {
 }
 
 #[tokio::test]
-async fn pods_belong_to_one_autoscaler() {
+async fn pods_selected_by_two_autoscalers_are_ambiguous() {
     let world = world(1);
     world.pods(&[2000]);
     world.autoscaler("b", "example.com/v1", json!({}));
@@ -256,7 +256,7 @@ async fn pods_belong_to_one_autoscaler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_stalls_is_waited_for_a_little_and_null_is_nothing() {
+async fn stalled_metrics_server_times_out_and_null_items_are_empty() {
     let world = world(2);
     world.autoscaler("a", "example.com/v1", json!({}));
     world.pods(&[10, 10]);

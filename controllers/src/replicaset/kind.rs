@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_show_counts_and_trouble_in_their_own_terms() {
+    fn replicaset_and_replication_controller_report_counts_and_failures() {
         let counts = |terminating: bool, trouble: bool| {
             let mut status = json!({"replicas": 3, "fullyLabeledReplicas": 2, "readyReplicas": 1, "availableReplicas": 1,
                 "observedGeneration": 2});
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_stored_without_zeros_is_not_written_again() {
+    fn status_stored_without_zeros_is_not_rewritten() {
         let object = json!({"metadata": {}, "spec": {"selector": {}}, "status": {"replicas": 0, "conditions": []}});
         let set: ReplicaSet = serde_json::from_value(object.clone()).expect("set");
         let controller: ReplicationController = serde_json::from_value(object).expect("controller");

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_active_pods_is_brought_to_what_is_wanted() {
+    fn active_pods_are_scaled_to_desired_replicas() {
         check(3, "a@n1", "", "create 2");
         check(2, "a@n1 b@n2", "", "nothing");
         check(0, "a@n1 b@n2", "", "delete a b");
@@ -125,14 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_do_not_serve_and_pods_on_crowded_nodes_go_first() {
+    fn unready_pods_and_pods_on_crowded_nodes_are_deleted_first() {
         check(1, "a@n1 b@n2:P c@:P", "", "delete c b");
         check(2, "a@n1 b@n2 c@n2", "", "delete b");
         check(1, "a@n1 b@n2", "x@n2 y@n2", "delete b");
     }
 
     #[test]
-    fn the_status_counts_active_pods_and_those_that_go() {
+    fn status_counts_active_and_terminating_pods() {
         let set = json!({"metadata": {}, "spec": {"selector": {}, "minReadySeconds": 3600,
             "template": {"metadata": {"labels": {"app": "web"}}}}});
         let set: ReplicaSet = serde_json::from_value(set).expect("replica set");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replication_controller_counts_pods_that_were_ready_long_enough() {
+    fn replication_controller_honours_min_ready_seconds() {
         for (seconds, want) in [(60, 1), (7200, 0)] {
             let owner = json!({"metadata": {}, "spec": {"minReadySeconds": seconds}});
             let owner: ReplicationController = serde_json::from_value(owner).expect("controller");

@@ -122,7 +122,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_that_is_behind_never_leads_to_pods_too_many() {
+async fn stale_cache_never_creates_too_many_pods() {
     let world = World::new(3);
     assert_eq!(world.reconcile().await, "create web-0, create web-1, create web-2");
     assert_eq!(world.reconcile().await, "");
@@ -135,7 +135,7 @@ async fn a_cache_that_is_behind_never_leads_to_pods_too_many() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_that_is_behind_never_leads_to_pods_too_few() {
+async fn stale_cache_never_deletes_too_many_pods() {
     let world = World::new(3);
     world.reconcile().await;
     world.show(3);
@@ -145,7 +145,7 @@ async fn a_cache_that_is_behind_never_leads_to_pods_too_few() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_stops_the_batch_and_is_tried_again() {
+async fn rejected_request_stops_batch_and_is_retried() {
     let world = World::new(100);
     world.mood(Mood::Refuse);
     assert_eq!(world.reconcile().await, "refuse, error");
@@ -154,7 +154,7 @@ async fn a_refusal_stops_the_batch_and_is_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_an_unknown_outcome_the_cache_catches_up_before_pods_are_counted() {
+async fn unknown_outcome_waits_for_cache_before_counting_pods() {
     let world = World::new(1);
     world.mood(Mood::Doubt);
     assert_eq!(world.reconcile().await, "create web-0, error");
@@ -167,7 +167,7 @@ async fn after_an_unknown_outcome_the_cache_catches_up_before_pods_are_counted()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_is_looked_at_at_once_for_what_it_awaits() {
+async fn replicaset_is_enqueued_immediately_when_expectations_are_met() {
     let world = World::new(2);
     world.reconcile().await;
     let queue = pintle_client::WorkQueue::new();

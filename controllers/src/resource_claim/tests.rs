@@ -151,7 +151,7 @@ impl World {
 const DELETED: &str = "2026-01-01T00:00:00Z";
 
 #[tokio::test]
-async fn a_pod_gets_one_claim_from_its_template_however_far_the_caches_lag() {
+async fn pod_gets_one_resource_claim_from_template_despite_stale_caches() {
     let world = World::new();
     let name = world.templated();
     let missing = world.templates.reconcile(&Key::new("ns", "p"), &world.lead).await.expect_err("no template");
@@ -176,7 +176,7 @@ async fn a_pod_gets_one_claim_from_its_template_however_far_the_caches_lag() {
 }
 
 #[tokio::test]
-async fn the_claim_of_another_is_never_recorded() {
+async fn foreign_resource_claim_is_never_recorded() {
     let world = World::new();
     let name = world.templated();
     world.add_template();
@@ -186,14 +186,14 @@ async fn the_claim_of_another_is_never_recorded() {
 }
 
 #[test]
-fn a_made_name_is_valid_however_long_the_pods_is() {
+fn generated_name_is_valid_for_long_pod_names() {
     let pod = from(json!({"metadata": {"name": format!("{}.{}", "a".repeat(56), "b".repeat(100)), "uid": "u"}}));
     let name = plan::name_for(&pod, "g", 0);
     assert!(name.len() <= 63 && !name.contains(".-") && name != plan::name_for(&pod, "h", 0), "{name}");
 }
 
 #[tokio::test]
-async fn the_claim_of_an_ended_pod_is_deleted_and_not_made_again() {
+async fn resource_claim_of_finished_pod_is_deleted_and_not_recreated() {
     let world = World::new();
     let name = world.templated();
     world.add_template();
@@ -208,7 +208,7 @@ async fn the_claim_of_an_ended_pod_is_deleted_and_not_made_again() {
 }
 
 #[tokio::test]
-async fn consumers_leave_with_their_pods_and_the_last_takes_the_allocation_along() {
+async fn reservations_end_with_their_pods_and_last_one_deallocates() {
     let world = World::new();
     world.allocate(&["ended", "gone", "replaced", "unplaced", "stopping"]);
     assert!(world.keep().await.is_empty());
@@ -226,7 +226,7 @@ async fn consumers_leave_with_their_pods_and_the_last_takes_the_allocation_along
 }
 
 #[tokio::test]
-async fn a_consumer_stays_if_only_the_cache_lacks_its_pod_or_it_is_no_pod() {
+async fn reservation_is_kept_on_cache_miss_or_for_non_pod_consumer() {
     let world = World::new();
     world.allocate(&["p"]);
     world.reflect();
@@ -239,7 +239,7 @@ async fn a_consumer_stays_if_only_the_cache_lacks_its_pod_or_it_is_no_pod() {
 }
 
 #[tokio::test]
-async fn an_allocated_claim_is_reserved_for_pods_that_came_with_a_node() {
+async fn allocated_resource_claim_is_reserved_for_prebound_pods() {
     let world = World::new();
     world.put("resourceclaims/c", json!({}));
     world.user("placed", "n");
@@ -251,7 +251,7 @@ async fn an_allocated_claim_is_reserved_for_pods_that_came_with_a_node() {
 }
 
 #[tokio::test]
-async fn a_claim_without_consumers_keeps_its_finalizer_until_it_is_deleted() {
+async fn unreserved_resource_claim_keeps_finalizer_until_deleted() {
     let world = World::new();
     world.allocate(&[]);
     assert!(world.keep().await.is_empty());

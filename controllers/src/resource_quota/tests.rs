@@ -56,7 +56,7 @@ fn quota(used: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_quota_says_what_there_is_over_the_version_it_was_read_in() {
+async fn quota_usage_is_written_with_resource_version_precondition() {
     let pods = json!([{"metadata": {"name": "a"}}, {"metadata": {"name": "b"}, "status": {"phase": "Succeeded"}}]);
     let (written, outcome) = counted(quota(json!({})), pods.clone()).await;
     assert_eq!(outcome.expect("done"), Outcome::After(limits::QUOTA_PERIOD));
@@ -68,7 +68,7 @@ async fn a_quota_says_what_there_is_over_the_version_it_was_read_in() {
 }
 
 #[tokio::test]
-async fn a_pod_that_should_be_gone_is_looked_at_again() {
+async fn quota_is_requeued_for_end_of_pod_grace_period() {
     let end = time_now().0.checked_add(jiff::SignedDuration::from_secs(20)).expect("time");
     let deleted = json!({"name": "a", "deletionTimestamp": end, "deletionGracePeriodSeconds": 10});
     let (_, outcome) = counted(quota(json!({})), json!([{"metadata": deleted}])).await;

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_patch_for_a_recreated_object_is_a_conflict() {
+    fn patch_for_recreated_object_is_a_conflict() {
         let invalid = |field: &str| {
             let status =
                 serde_json::json!({"code": 422, "reason": "Invalid", "details": {"causes": [{"field": field}]}});

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_created_pod_is_awaited_until_the_cache_shows_it() {
+    fn creation_is_expected_until_cache_shows_pod() {
         let expectations = Expectations::default();
         expectations.creating(&key());
         assert!(!expectations.satisfied(&key()));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_comes_before_the_answer_counts() {
+    fn watch_event_before_create_response_satisfies_expectation() {
         let expectations = Expectations::default();
         expectations.creating(&key());
         expectations.observe(&key(), "1", false);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_is_awaited_until_the_pod_is_going_or_gone() {
+    fn deletion_is_expected_until_pod_is_terminating_or_deleted() {
         let expectations = Expectations::default();
         expectations.deleting(&key(), "1");
         expectations.deleting(&key(), "2");
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_never_seen_is_given_up_but_an_unknown_outcome_is_not() {
+    async fn expectations_expire_unless_outcome_is_unknown() {
         let expectations = Expectations::default();
         expectations.creating(&key());
         expectations.created(&key(), "1");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_creation_leaves_nothing_to_wait_for() {
+    fn rejected_creation_clears_expectation() {
         let expectations = Expectations::default();
         expectations.creating(&key());
         expectations.not_created(&key(), true);

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_objects_that_cause_a_panic_are_left_out() {
+    fn only_objects_that_cause_a_panic_are_skipped() {
         let (planned, failed) = isolate(&[1, 2, 3, 4, 5, 6, 7], |numbers| {
             assert!(!numbers.contains(&3), "planted");
             assert!(!(numbers.contains(&1) && numbers.contains(&6)), "planted");

@@ -71,7 +71,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[tokio::test]
-    async fn a_group_that_cannot_be_asked_hides_no_other() {
+    async fn failed_discovery_of_one_group_hides_no_other() {
         let version = |name: &str, freshness: &str, plurals: &[&str]| {
             let resource = |name: &&str| json!({"resource": name, "responseKind": {"kind": name}, "scope": "Namespaced", "verbs": []});
             let resources: Vec<Value> = plurals.iter().map(resource).collect();

@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_changes_of_many_pods_are_taken_together() {
+    fn changes_of_many_pods_are_batched() {
         let micros = [1, 100, 1000, 100_000].map(|size| pause(size).as_micros());
         assert_eq!(micros, [20, 2000, 20_000, 200_000]);
     }

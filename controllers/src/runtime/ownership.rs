@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn own_pods_are_kept_orphans_adopted_strays_released_and_others_left_alone() {
+    fn owned_pods_are_kept_orphans_adopted_mismatches_released_and_others_ignored() {
         let pods = || {
             vec![
                 pod("mine", "web", Some("me")),

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_are_worth_least_go_first() {
+    fn least_valuable_pods_are_deleted_first() {
         let now: Timestamp = "2026-01-01T01:00:00Z".parse().expect("time");
         let cost = json!({"/metadata/annotations": {DELETION_COST: "-5"}});
         let late = json!({"/status/conditions/0/lastTransitionTime": "2026-01-01T00:59:59Z"});
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_available_after_it_was_ready_long_enough() {
+    fn pod_is_available_after_min_ready_seconds() {
         let at = |text: &str| text.parse::<Timestamp>().expect("time");
         let pod = pod("a", "n", "Running", true, json!({}));
         assert!(is_available(&pod, 0, at("2026-01-01T00:00:00Z")));

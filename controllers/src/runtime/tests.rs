@@ -39,7 +39,7 @@ impl Controller for Recording {
 }
 
 #[tokio::test]
-async fn a_new_leader_reconciles_recent_changes_first_and_then_everything() {
+async fn new_leader_reconciles_recent_changes_before_full_resync() {
     let clients = Clients::in_process(tower::service_fn(|_: http::Request<kube::client::Body>| {
         std::future::pending::<Result<http::Response<String>, tower::BoxError>>()
     }));
@@ -148,7 +148,7 @@ impl Leader {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_a_reconcile_fails_and_reports_one_object() {
+async fn panic_in_reconcile_fails_and_reports_one_object() {
     let leader = Leader::start(Vec::new(), |_| ()).await;
     let is_reported = || failures::current().contains(&"PersistentVolumeClaim ns/poison (fragile)".to_owned());
     assert_eq!(leader.set_claims(&["poison", "sound"]).await, ["sound"]);
@@ -164,7 +164,7 @@ async fn a_panic_in_a_reconcile_fails_and_reports_one_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panicking_loop_is_an_outage_and_other_controllers_go_on() {
+async fn panicking_loop_is_an_outage_and_other_controllers_continue() {
     let leader = Leader::start(Vec::new(), |runtime| runtime.add_loop("broken", |_| async { panic!("planted") })).await;
     assert_eq!(leader.set_claims(&["a"]).await, ["a"]);
     assert_eq!(Outage::of(Outage::CONTROLLERS), ["the task broken panicked"]);
@@ -182,7 +182,7 @@ async fn only_the_keys_that_depend_on_an_undecodable_object_wait() {
 }
 
 #[tokio::test]
-async fn a_refused_adoption_or_release_does_not_block_the_others() {
+async fn denied_adoption_or_release_does_not_block_the_others() {
     let server = fake_api::FakeApi::new(|line, _| {
         if line.ends_with("denied") { fake_api::failure(403, "Forbidden") } else { fake_api::ok() }
     });

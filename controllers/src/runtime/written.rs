@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cache_is_behind_until_it_shows_the_last_write_or_another_object() {
+    fn cache_is_stale_until_it_shows_last_write_or_recreated_object() {
         let meta = |uid: &str, version: &str| ObjectMeta {
             namespace: Some("ns".into()),
             name: Some("a".into()),

@@ -124,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_secret_gets_everything() {
+    fn empty_secret_is_fully_populated() {
         let want = "uid=u1 ca.crt=CA namespace=a !a/t/system:serviceaccount:a:bot/u1";
         check(&secret(None, ""), Some(&account("u1")), want);
         check(&secret(Some("u1"), "token="), Some(&account("u1")), &want.replace(" !", " token= !"));
     }
 
     #[test]
-    fn what_is_there_stays_and_only_what_is_missing_is_written() {
+    fn only_missing_secret_keys_are_written() {
         check(&secret(Some("u1"), "token=T ca.crt=CA namespace=a"), Some(&account("u1")), "done");
         check(&secret(Some("u1"), "token=T ca.crt=CA namespace=mine x=y"), Some(&account("u1")), "done");
         let want = "uid=u1 ca.crt=CA namespace=a token=T";
@@ -141,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_goes_with_its_account() {
+    fn secret_is_deleted_with_its_service_account() {
         check(&secret(Some("u1"), "token=T"), None, "delete");
         check(&secret(None, ""), None, "delete");
         check(&secret(Some("u1"), "token=T"), Some(&account("u2")), "delete");
     }
 
     #[test]
-    fn others_secrets_and_those_that_cannot_be_written_are_left_alone() {
+    fn unrelated_and_unwritable_secrets_are_ignored() {
         let mut other = secret(None, "");
         other.type_ = Some("Opaque".to_owned());
         check(&other, None, "done");

@@ -55,7 +55,7 @@ impl World {
 const PATH: &str = "/api/v1/namespaces/a/secrets/t";
 
 #[tokio::test]
-async fn an_empty_secret_is_filled_with_a_token_that_verifies() {
+async fn empty_secret_is_populated_with_a_valid_token() {
     let world = World::new();
     world.controller.accounts.apply(account("u1"));
     let written = world.look(secret(None, "")).await;
@@ -71,7 +71,7 @@ async fn an_empty_secret_is_filled_with_a_token_that_verifies() {
 }
 
 #[tokio::test]
-async fn a_secret_is_deleted_by_its_uid_once_the_api_says_that_its_account_is_gone() {
+async fn secret_is_deleted_by_uid_once_api_confirms_service_account_is_absent() {
     let world = World::new();
     let complete = || secret(Some("u1"), "token=T ca.crt=CA namespace=a");
     *world.stored.lock() = Some(account("u1"));
@@ -88,7 +88,7 @@ async fn a_secret_is_deleted_by_its_uid_once_the_api_says_that_its_account_is_go
 }
 
 #[tokio::test]
-async fn an_account_brings_the_secrets_that_name_it() {
+async fn secrets_are_indexed_by_service_account() {
     let world = World::new();
     world.controller.secrets.apply(secret(None, ""));
     let named = world.controller.secrets_by_account.get("a/bot");

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn two_equal_ranges_that_are_to_go_do_not_let_each_other_go() {
+    fn terminating_cidrs_do_not_cover_each_other() {
         let going = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         let both = ["a", "b"].map(|name| Arc::new(range(name, "10.1.0.0/24", going.clone())));
         assert!(is_needed(&both[0], &both, &[Arc::new(address("10.1.0.7", ALLOCATOR))]));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_needed_by_addresses_that_no_other_gives() {
+    fn cidr_is_needed_by_addresses_that_no_other_cidr_covers() {
         let check = |others: &[&str], ips: &[(&str, &str)], want: bool| {
             let own = range("own", "10.1.0.0/24", json!({}));
             let others = others.iter().enumerate().map(|(n, cidr)| range(&format!("o{n}"), cidr, json!({})));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_range_is_held_reported_ready_and_let_go_when_it_is_empty() {
+    async fn cidr_gets_finalizer_and_ready_condition_and_is_released_when_unused() {
         let log: Arc<Mutex<Vec<Value>>> = Arc::default();
         let seen = Arc::clone(&log);
         let service = tower::service_fn(move |request: http::Request<Body>| {

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_belong_to_whom_the_policy_lets_them_go_with() {
+    fn pvc_owner_references_follow_retention_policy() {
         let check =
             |policy, condemned, owners, want| assert_eq!(run(policy, condemned, Some(owners)), want, "{owners}");
         let (keep, both) = (("Retain", "Retain"), ("Delete", "Delete"));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_claim_is_made_with_the_labels_of_the_set() {
+    fn missing_pvc_is_created_with_statefulset_labels() {
         assert_eq!(run(("Retain", "Retain"), false, None), "create ");
         assert_eq!(run(("Retain", "Delete"), false, None), "create StatefulSet");
         assert_eq!(run(("Delete", "Delete"), true, None), "");

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_the_set_gives_have_an_ordinal() {
+    fn only_statefulset_pod_names_have_an_ordinal() {
         check("web-0", Some(0));
         check("web-12", Some(12));
         check("web-01", None);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_its_name_as_host_name_and_its_own_claims() {
+    fn pod_has_its_name_as_hostname_and_its_own_pvcs() {
         let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [],
             "volumes": [{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]}});
         let set = json!({"metadata": {"name": "web", "namespace": "ns", "uid": "1"}, "spec": {"selector": {},

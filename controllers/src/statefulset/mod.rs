@@ -167,7 +167,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_oldest_unused_revisions_beyond_the_limit_expire() {
+    fn oldest_unused_revisions_beyond_history_limit_expire() {
         let all: [Arc<ControllerRevision>; 5] = ["a", "b", "c", "d", "e"].map(|name| {
             Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "revision": 1})).expect("revision"))
         });

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_adopted_pod_is_repaired_with_all_that_is_stored_of_it() {
+    async fn repair_of_adopted_pod_preserves_all_stored_fields() {
         let container = json!({"name": "c", "image": "x", "env": [{"name": "A", "value": "b"}], "command": ["run"]});
         let metadata = json!({"name": "web-3", "namespace": "ns", "uid": "pod", "resourceVersion": "7", "annotations": {"note": "kept"}});
         let stored =

@@ -66,7 +66,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[tokio::test]
-    async fn an_expired_token_is_deleted_by_its_uid_and_one_that_lives_waits() {
+    async fn expired_token_is_deleted_by_uid_and_valid_token_is_requeued() {
         let log: Arc<Mutex<Vec<String>>> = Arc::default();
         let seen = Arc::clone(&log);
         let service = tower::service_fn(move |request: http::Request<Body>| {

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_looked_at_when_it_ends_and_deleted_then() {
+    fn token_is_requeued_until_expiry_and_then_deleted() {
         let token = |end: &str| secret("t", SECRET_TYPE, Some(end));
         check(&token("2027-01-15T08:00:07Z"), Next::After(Duration::from_secs(7)));
         check(&token("2029-01-15T08:00:00Z"), Next::After(limits::TOKEN_RECHECK));
@@ -69,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_nobody_can_read_has_come_and_one_that_is_not_there_never_comes() {
+    fn unparsable_expiration_is_expired_and_missing_one_never_expires() {
         check(&secret("t", SECRET_TYPE, Some("tomorrow")), Next::Delete("its expiration is unreadable"));
         check(&secret("t", SECRET_TYPE, Some("")), Next::Keep);
         check(&secret("t", SECRET_TYPE, None), Next::Keep);
     }
 
     #[test]
-    fn other_secrets_and_those_on_their_way_out_are_left_alone() {
+    fn unrelated_and_terminating_secrets_are_ignored() {
         let old = Some("2020-01-15T08:00:00Z");
         check(&secret("t", "Opaque", old), Next::Keep);
         let mut elsewhere = secret("t", SECRET_TYPE, old);

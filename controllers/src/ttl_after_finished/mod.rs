@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn only_ended_jobs_with_a_time_to_live_go() {
+    fn only_finished_jobs_with_ttl_are_deleted() {
         let ttl = |seconds: i32| json!({"template": {}, "ttlSecondsAfterFinished": seconds});
         check(ttl(100), "Complete", None, Some(40));
         check(ttl(60), "Failed", None, Some(0));

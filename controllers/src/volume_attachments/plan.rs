@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_follows_its_pods() {
+    fn volume_is_attached_and_detached_with_its_pods() {
         assert_eq!(steps("ReadWriteOnce", &["n1"], &[], None), ["attach n1"]);
         assert_eq!(steps("ReadWriteOnce", &["n1"], &["n1"], None), [""; 0]);
         assert_eq!(steps("ReadWriteMany", &["n1", "n2"], &["n1"], None), ["attach n2"]);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_at_a_time_has_a_volume_that_is_for_one() {
+    fn single_node_volume_is_attached_to_one_node_at_a_time() {
         let busy = "Multi-Attach error for volume \"pv\" Volume is already used by pod(s) pod-n1";
         assert_eq!(steps("ReadWriteOnce", &["n1", "n2"], &[], None), ["attach n1", busy]);
         assert_eq!(steps("ReadWriteOncePod", &["n1", "n2"], &["n1"], None), [busy]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_is_gone_leaves_its_node_once_it_is_not_mounted() {
+    fn deleted_volume_is_detached_once_unmounted() {
         let spec = json!({"attacher": "d", "nodeName": "n1", "source": {"persistentVolumeName": "pv"}});
         let steps = |name: &str, node: &Node| {
             let one = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).expect("an attachment");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_in_use_is_taken_only_from_a_lost_node() {
+    fn volume_in_use_is_force_detached_only_from_a_lost_node() {
         let silent = |seconds: i64| {
             let since = jiff::Timestamp::from_second(NOW - seconds).expect("a time").to_string();
             node(

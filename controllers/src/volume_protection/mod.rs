@@ -156,7 +156,7 @@ mod tests {
     use crate::runtime::fake_api::{self, FakeApi};
 
     #[tokio::test]
-    async fn an_undecodable_pod_protects_only_its_own_claim() {
+    async fn undecodable_pod_protects_only_its_own_pvc() {
         let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "used"}});
         let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": {"nodeName": "n", "volumes": [volume]},
             "status": {"startTime": "-001-12-31T23:00:00Z"}});

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_used_by_pods_on_nodes() {
+    fn pvc_is_in_use_by_scheduled_pods() {
         let claim = Key::new("a", "data");
         let uses = |volume: Value, node: Option<&str>, grace: Option<i64>| {
             let deleted = grace.map(|_| "2026-01-01T00:00:00Z");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_uses_its_requested_current_and_target_attributes_classes() {
+    fn pvc_uses_its_requested_current_and_target_attributes_classes() {
         let status = json!({"currentVolumeAttributesClassName": "current",
             "modifyVolumeStatus": {"status": "InProgress", "targetVolumeAttributesClassName": "target"}});
         let claim = json!({"spec": {"volumeAttributesClassName": "requested"}, "status": status});

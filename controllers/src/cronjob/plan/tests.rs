@@ -42,7 +42,7 @@ fn check(spec: Value, status: Value, now: &str, want: &str) {
 }
 
 #[test]
-fn a_run_starts_when_its_time_has_come_and_nothing_forbids_it() {
+fn job_starts_when_due_unless_forbidden() {
     let running = || json!({"active": [{"name": "c-1", "uid": "c-1"}], "lastScheduleTime": "2026-01-01T01:00:00Z"});
     check(json!({}), json!({}), "2026-01-01T00:59:00Z", "wait 60");
     check(json!({}), json!({}), "2026-01-01T01:00:00.1Z", "start 2026-01-01T01:00:00Z");
@@ -63,7 +63,7 @@ fn a_run_starts_when_its_time_has_come_and_nothing_forbids_it() {
 }
 
 #[test]
-fn what_cannot_be_scheduled_is_said() {
+fn unschedulable_cronjob_is_reported() {
     check(json!({"timeZone": "Mars/Phobos"}), json!({}), "2026-01-01T02:00:00Z", "rest, UnknownTimeZone");
     check(json!({"schedule": "x"}), json!({}), "2026-01-01T02:00:00Z", "rest, UnparseableSchedule");
     check(json!({"schedule": "0 0 31 2 *"}), json!({}), "2026-01-01T02:00:00Z", "rest, InvalidSchedule");
@@ -74,7 +74,7 @@ fn what_cannot_be_scheduled_is_said() {
 }
 
 #[test]
-fn the_status_follows_the_jobs() {
+fn status_tracks_jobs() {
     let status = json!({"active": [{"name": "a", "uid": "a"}, {"name": "b", "uid": "b"}, {"name": "c", "uid": "c"}],
         "lastSuccessfulTime": "2026-01-01T00:05:00Z"});
     let cron_job = cron_job(json!({}), status);
@@ -96,7 +96,7 @@ fn the_status_follows_the_jobs() {
 }
 
 #[test]
-fn the_oldest_ended_jobs_go() {
+fn oldest_finished_jobs_are_deleted() {
     let names = |good: Value, bad: Value| {
         let spec = json!({"successfulJobsHistoryLimit": good, "failedJobsHistoryLimit": bad});
         let spec = cron_job(spec, json!({})).spec;
@@ -109,7 +109,7 @@ fn the_oldest_ended_jobs_go() {
 }
 
 #[test]
-fn a_job_is_named_after_its_minute_and_told_its_time() {
+fn job_has_scheduled_time_in_name_and_annotation() {
     let made = |zone: Value| {
         let cron_job = cron_job(json!({"timeZone": zone}), json!({}));
         let at = "2026-07-01T02:00:00Z".parse().expect("time");

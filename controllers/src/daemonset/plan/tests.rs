@@ -66,7 +66,7 @@ fn one_down() -> Value {
 }
 
 #[test]
-fn every_node_that_fits_gets_one_pod() {
+fn every_eligible_node_gets_one_pod() {
     check(one_down(), "a b:N c! d!! e", "+a +e");
     check(one_down(), "a! b!:N c!!:N d!!:Nd", "-c/0N -d/0N");
     check(one_down(), "a:NN b:nN", "-a/1N -b/1N");
@@ -75,7 +75,7 @@ fn every_node_that_fits_gets_one_pod() {
 }
 
 #[test]
-fn pods_that_ended_are_replaced_in_time() {
+fn finished_pods_are_replaced_after_backoff() {
     check(one_down(), "a:f b:s", "-a/0f -b/0s");
     let step = view(one_down(), "patience:f b:N", |view| view.step(|_| Some(Duration::from_secs(9))));
     assert_eq!(step.later, Some(Duration::from_secs(9)));
@@ -84,7 +84,7 @@ fn pods_that_ended_are_replaced_in_time() {
 }
 
 #[test]
-fn an_update_leaves_no_more_nodes_without_a_pod_than_it_may() {
+fn rolling_update_respects_max_unavailable() {
     check(one_down(), "a:O b:O c:O", "-a/0O");
     check(one_down(), "a:n b:O c:O", "");
     check(one_down(), "a:d b:O c:O", "");
@@ -96,7 +96,7 @@ fn an_update_leaves_no_more_nodes_without_a_pod_than_it_may() {
 }
 
 #[test]
-fn an_update_that_surges_puts_the_new_pod_beside_the_old_one() {
+fn max_surge_creates_new_pod_beside_old_one() {
     let surge = || json!({"maxUnavailable": 0, "maxSurge": 1});
     check(surge(), "a:O b:O", "+a");
     check(surge(), "a:On b:O", "");
@@ -110,7 +110,7 @@ fn an_update_that_surges_puts_the_new_pod_beside_the_old_one() {
 }
 
 #[test]
-fn a_pod_for_a_node_that_is_gone_is_deleted() {
+fn pod_for_deleted_node_is_deleted() {
     let mut lost = Pod::default();
     super::super::fit::tie(&mut lost, "gone");
     let set = set(one_down());
@@ -120,7 +120,7 @@ fn a_pod_for_a_node_that_is_gone_is_deleted() {
 }
 
 #[test]
-fn the_status_counts_nodes() {
+fn status_counts_nodes() {
     let status = view(one_down(), "a:N b:n c:O d e! f!:N", |view| view.status(true));
     let want = json!({"desiredNumberScheduled": 4, "currentNumberScheduled": 3, "numberMisscheduled": 1, "numberReady": 2,
         "updatedNumberScheduled": 2, "numberAvailable": 2, "numberUnavailable": 2, "observedGeneration": 4});
@@ -130,7 +130,7 @@ fn the_status_counts_nodes() {
 }
 
 #[test]
-fn pods_of_the_present_generation_are_updated_whatever_their_hash() {
+fn pods_of_current_generation_count_as_updated_regardless_of_hash() {
     let mut set = set(one_down());
     set.metadata.annotations = Some([(GENERATION_OF_SET.to_owned(), "2".to_owned())].into());
     let (nodes, _) = cluster("a b");
@@ -145,14 +145,14 @@ fn pods_of_the_present_generation_are_updated_whatever_their_hash() {
 }
 
 #[test]
-fn a_large_cluster_is_covered_in_bursts() {
+fn pods_of_large_cluster_are_created_in_bursts() {
     let text: String = (0..5000).map(|node| format!("n{node} ")).collect();
     let step = view(one_down(), &text, |view| view.step(|_| None));
     assert_eq!(step.create.len(), limits::DAEMON_BURST);
 }
 
 #[test]
-fn a_pod_is_available_once_it_was_ready_long_enough() {
+fn pod_is_available_after_min_ready_seconds() {
     let (nodes, pods) = cluster("a:N");
     // The pod has been ready for an hour.
     let now: Timestamp = "2026-01-01T01:00:00Z".parse().expect("time");

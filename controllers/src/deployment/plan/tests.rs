@@ -156,7 +156,7 @@ fn settled(spec: Value) -> World {
 }
 
 #[test]
-fn a_new_deployment_gets_one_set_of_full_size() {
+fn new_deployment_gets_one_full_size_replicaset() {
     let mut world = World::new(json!({}));
     world.settle();
     assert_eq!(world.take(), "v1 0>4");
@@ -166,7 +166,7 @@ fn a_new_deployment_gets_one_set_of_full_size() {
 }
 
 #[test]
-fn a_rolling_update_grows_the_new_set_and_shrinks_the_old_one_within_bounds() {
+fn rolling_update_scales_replicasets_within_surge_and_unavailable_limits() {
     let mut world = settled(json!({}));
     world.image("v2");
     world.settle();
@@ -178,7 +178,7 @@ fn a_rolling_update_grows_the_new_set_and_shrinks_the_old_one_within_bounds() {
 }
 
 #[test]
-fn without_surge_old_pods_make_room_first() {
+fn zero_max_surge_scales_down_old_replicaset_first() {
     let mut world =
         settled(json!({"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}}));
     world.image("v2");
@@ -187,7 +187,7 @@ fn without_surge_old_pods_make_room_first() {
 }
 
 #[test]
-fn a_broken_template_stops_at_the_bounds_and_times_out() {
+fn broken_template_stalls_rollout_and_exceeds_progress_deadline() {
     let mut world = settled(json!({}));
     (world.healthy, _) = (false, world.image("v2"));
     world.settle();
@@ -200,7 +200,7 @@ fn a_broken_template_stops_at_the_bounds_and_times_out() {
 }
 
 #[test]
-fn a_rollback_uses_the_old_set_again_under_a_new_number() {
+fn rollback_reuses_old_replicaset_with_new_revision() {
     let mut world = settled(json!({}));
     world.image("v2");
     world.settle();
@@ -214,7 +214,7 @@ fn a_rollback_uses_the_old_set_again_under_a_new_number() {
 }
 
 #[test]
-fn a_change_in_the_middle_goes_to_the_newest_template_only() {
+fn template_change_during_rollout_rolls_over_to_newest() {
     let mut world = settled(json!({}));
     world.image("v2");
     world.reconcile();
@@ -225,7 +225,7 @@ fn a_change_in_the_middle_goes_to_the_newest_template_only() {
 }
 
 #[test]
-fn recreate_ends_the_old_pods_before_it_starts_new_ones() {
+fn recreate_terminates_old_pods_before_creating_new_ones() {
     let mut world = settled(json!({"strategy": {"type": "Recreate"}}));
     world.image("v2");
     world.settle();
@@ -233,7 +233,7 @@ fn recreate_ends_the_old_pods_before_it_starts_new_ones() {
 }
 
 #[test]
-fn scaling_a_finished_rollout_sizes_its_only_set() {
+fn scaling_after_rollout_resizes_the_only_replicaset() {
     let mut world = settled(json!({}));
     world.set_spec(|spec| spec.replicas = Some(7));
     world.settle();
@@ -243,7 +243,7 @@ fn scaling_a_finished_rollout_sizes_its_only_set() {
 }
 
 #[test]
-fn scaling_in_the_middle_is_shared_in_proportion() {
+fn scaling_during_rollout_is_proportional() {
     let mut world = settled(
         json!({"replicas": 10, "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}),
     );
@@ -257,7 +257,7 @@ fn scaling_in_the_middle_is_shared_in_proportion() {
 }
 
 #[test]
-fn a_paused_deployment_scales_but_does_not_roll_out() {
+fn paused_deployment_scales_but_does_not_roll_out() {
     let mut world = settled(json!({}));
     world.set_spec(|spec| spec.paused = Some(true));
     world.image("v2");
@@ -274,7 +274,7 @@ fn a_paused_deployment_scales_but_does_not_roll_out() {
 }
 
 #[test]
-fn only_the_wanted_history_is_kept() {
+fn old_replicasets_are_pruned_to_revision_history_limit() {
     let mut world = settled(json!({"strategy": {"type": "Recreate"}}));
     for image in ["v2", "v3", "v4", "v5"] {
         world.image(image);
@@ -286,7 +286,7 @@ fn only_the_wanted_history_is_kept() {
 }
 
 #[test]
-fn a_deployment_that_is_being_deleted_only_reports() {
+fn terminating_deployment_only_updates_status() {
     let mut world = settled(json!({}));
     world.deployment.metadata.deletion_timestamp = Some(Time(world.now()));
     world.image("v2");
@@ -295,7 +295,7 @@ fn a_deployment_that_is_being_deleted_only_reports() {
 }
 
 #[test]
-fn the_newest_set_gets_the_time_for_which_pods_must_be_ready() {
+fn min_ready_seconds_propagates_to_newest_replicaset() {
     let seconds = |world: &World| world.sets[0].spec.as_ref().and_then(|spec| spec.min_ready_seconds);
     let mut world = settled(json!({"minReadySeconds": 5}));
     assert_eq!(seconds(&world), Some(5));

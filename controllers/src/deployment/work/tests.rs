@@ -50,7 +50,7 @@ fn replica_set(owner: &str) -> ReplicaSet {
 }
 
 #[tokio::test]
-async fn the_revision_is_noted_with_the_status_and_never_with_the_object() {
+async fn revision_annotation_is_written_only_through_status() {
     let (result, writes) = execute(Write::Revision(3), "u").await;
     result.expect("written");
     let [(line, body)] = writes.as_slice() else { panic!("one write: {writes:?}") };
@@ -60,7 +60,7 @@ async fn the_revision_is_noted_with_the_status_and_never_with_the_object() {
 }
 
 #[tokio::test]
-async fn an_existing_replica_set_is_an_error_only_if_it_is_a_collision() {
+async fn existing_replicaset_is_an_error_only_on_hash_collision() {
     let (result, writes) = execute(Write::Create(replica_set("u").into()), "u").await;
     assert!(result.is_ok() && writes.len() == 1, "{result:?} {writes:?}");
     let (result, writes) = execute(Write::Create(replica_set("u").into()), "other").await;

@@ -67,7 +67,7 @@ fn sized(parallelism: i32, completions: i32) -> Value {
 }
 
 #[tokio::test]
-async fn a_gang_is_no_bigger_than_what_runs_at_once() {
+async fn gang_size_is_capped_at_concurrent_pods() {
     check("true", sized(3, 9), &[("", "3 [0, 1, 2]")]).await;
     check("true", sized(3, 2), &[("", "2 [0, 1]")]).await;
     check("true", json!({"parallelism": 2}), &[("", "2 [0, 1]")]).await;
@@ -77,7 +77,7 @@ async fn a_gang_is_no_bigger_than_what_runs_at_once() {
 }
 
 #[tokio::test]
-async fn a_bad_annotation_gives_pods_and_no_gang() {
+async fn invalid_gang_annotation_creates_pods_without_pod_group() {
     for text in ["false", "yes", "0", "-1", "1.5", "99999999999"] {
         let world = World::gang(text, sized(2, 2));
         world.settle().await.expect("reconcile");
@@ -88,7 +88,7 @@ async fn a_bad_annotation_gives_pods_and_no_gang() {
 }
 
 #[tokio::test]
-async fn a_template_with_a_group_is_left_alone() {
+async fn template_with_scheduling_group_is_unchanged() {
     let (world, theirs) = (World::gang("true", sized(2, 2)), json!({"podGroupName": "theirs"}));
     world.server.lock().job["spec"]["template"]["spec"]["schedulingGroup"] = theirs.clone();
     world.settle().await.expect("reconcile");
@@ -98,7 +98,7 @@ async fn a_template_with_a_group_is_left_alone() {
 }
 
 #[tokio::test]
-async fn a_waiting_gang_follows_the_size_of_its_job_and_a_started_one_stays() {
+async fn gang_is_resized_with_its_job_only_until_started() {
     let steps = [
         ("", "2 [0, 1]"),
         ("size 3", "3 [0, 1, 2]"),
@@ -114,7 +114,7 @@ async fn a_waiting_gang_follows_the_size_of_its_job_and_a_started_one_stays() {
 }
 
 #[tokio::test]
-async fn what_is_left_of_a_resumed_job_starts_together_again() {
+async fn remaining_pods_of_resumed_job_start_as_a_gang() {
     let steps = [
         ("suspend 1", "none"),
         ("suspend 0", "3 [0, 1, 2]"),
@@ -126,7 +126,7 @@ async fn what_is_left_of_a_resumed_job_starts_together_again() {
 }
 
 #[tokio::test]
-async fn a_cache_that_still_shows_the_last_group_is_not_believed() {
+async fn previous_pod_group_in_stale_cache_is_not_used() {
     let world = World::gang("true", sized(2, 2));
     world.settle().await.expect("reconcile");
     world.tell("start");
@@ -142,13 +142,13 @@ async fn a_cache_that_still_shows_the_last_group_is_not_believed() {
 }
 
 #[tokio::test]
-async fn no_pod_waits_for_ever_when_the_annotation_comes_or_goes() {
+async fn adding_or_removing_gang_annotation_strands_no_pod() {
     check("false", sized(3, 9), &[("", "none"), ("gang true", "none"), ("ok 0;ok 1", "2 [3, 4]")]).await;
     check("true", sized(2, 2), &[("", "2 [0, 1]"), ("gang false", "1 [0, 1]"), ("suspend 1", "none")]).await;
 }
 
 #[tokio::test]
-async fn a_deleted_group_comes_back_and_that_of_another_owner_is_not_used() {
+async fn deleted_pod_group_is_recreated_and_foreign_one_is_not_used() {
     let world = World::gang("true", sized(2, 2));
     world.settle().await.expect("reconcile");
     world.server.lock().parts.clear();
@@ -162,7 +162,7 @@ async fn a_deleted_group_comes_back_and_that_of_another_owner_is_not_used() {
 
 /// The server of these tests refuses a pod whose group is not there.
 #[tokio::test]
-async fn a_change_of_leaders_leaves_one_group_with_all_pods() {
+async fn leader_change_leaves_one_pod_group_with_all_pods() {
     for (resized, fault, applied) in (0..40).map(|case| (case >= 20, case % 20 / 2, case % 2 == 1)) {
         let world = World::gang("true", sized(2, 2));
         if resized {
@@ -179,7 +179,7 @@ async fn a_change_of_leaders_leaves_one_group_with_all_pods() {
 }
 
 #[tokio::test]
-async fn names_and_owners_are_upstreams() {
+async fn names_and_owner_references_match_upstream() {
     let world = World::gang("true", sized(2, 2));
     world.settle().await.expect("reconcile");
     assert_eq!(groups::job_of(&world.jobs.groups.list()[0]), Some(Key::new("ns", "j")));
@@ -201,7 +201,7 @@ async fn names_and_owners_are_upstreams() {
 }
 
 #[test]
-fn every_name_of_a_job_gives_valid_names() {
+fn generated_names_are_valid_for_any_job_name() {
     for length in 1..=253 {
         let name = "a".repeat(2 - length % 2) + &".a".repeat((length - 1) / 2);
         let job: Job = serde_json::from_value(json!({"metadata": {"name": name, "uid": "u"}})).expect("job");

@@ -239,7 +239,7 @@ async fn check(spec: Value, steps: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn a_job_runs_as_many_pods_as_it_still_needs() {
+async fn job_runs_only_as_many_pods_as_completions_remain() {
     let complete = "[0 1 2] succeeded=3 SuccessCriteriaMet:CompletionsReached Complete:CompletionsReached";
     let steps = [
         ("", "[0 1] active=2"),
@@ -252,7 +252,7 @@ async fn a_job_runs_as_many_pods_as_it_still_needs() {
 }
 
 #[tokio::test]
-async fn without_a_number_of_completions_the_first_success_ends_the_work() {
+async fn job_without_completions_creates_no_pods_after_first_success() {
     let steps = [
         ("", "[0 1] active=2"),
         ("ok 1", "[0 1] active=1 succeeded=1"),
@@ -262,7 +262,7 @@ async fn without_a_number_of_completions_the_first_success_ends_the_work() {
 }
 
 #[tokio::test]
-async fn a_job_fails_after_too_many_failures_and_ends_its_pods() {
+async fn job_fails_at_backoff_limit_and_deletes_its_pods() {
     let steps = [
         ("", "[0 1] active=2"),
         ("fail 0", "[0 1 2] active=2 failed=1"),
@@ -273,7 +273,7 @@ async fn a_job_fails_after_too_many_failures_and_ends_its_pods() {
 }
 
 #[tokio::test]
-async fn a_suspended_job_has_no_pods_and_none_of_them_failed() {
+async fn suspend_deletes_pods_without_counting_failures() {
     let world = World::new(json!({"completions": 1, "suspend": true}));
     world.settle().await.expect("reconcile");
     assert_eq!(world.summary(), "[] Suspended:JobSuspended");
@@ -291,7 +291,7 @@ async fn a_suspended_job_has_no_pods_and_none_of_them_failed() {
 }
 
 #[tokio::test]
-async fn an_indexed_job_has_a_pod_for_each_index_and_can_be_resized() {
+async fn indexed_job_has_one_pod_per_index_and_can_be_resized() {
     let steps = [
         ("", "[0 1 2] active=3"),
         ("ok 1", "[0 1 2] active=2 succeeded=1 completedIndexes=1"),
@@ -304,7 +304,7 @@ async fn an_indexed_job_has_a_pod_for_each_index_and_can_be_resized() {
 }
 
 #[tokio::test]
-async fn indexes_fail_on_their_own() {
+async fn backoff_limit_per_index_fails_indexes_independently() {
     let spec = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3, "backoffLimitPerIndex": 1,
         "backoffLimit": i32::MAX});
     let steps = [
@@ -328,7 +328,7 @@ async fn indexes_fail_on_their_own() {
 }
 
 #[tokio::test]
-async fn policies_ignore_failures_or_end_the_job() {
+async fn policies_ignore_failures_or_finish_the_job() {
     let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
     let rules = json!({"rules": [rule("Ignore", 3), rule("FailJob", 4)]});
     let steps = [
@@ -347,7 +347,7 @@ async fn policies_ignore_failures_or_end_the_job() {
 }
 
 #[tokio::test]
-async fn a_deleted_pod_is_replaced_at_once_or_after_its_end() {
+async fn deleted_pod_is_replaced_according_to_pod_replacement_policy() {
     let steps = [("", "[0] active=1"), ("slow;delete j-0", "[-0 1] active=1 terminating=1 failed=1")];
     check(json!({"completions": 1, "podReplacementPolicy": "TerminatingOrFailed"}), &steps).await;
     let steps = [("", "[0] active=1"), ("slow;delete j-0", "[-0] terminating=1"), ("fail 0", "[1] active=1 failed=1")];
@@ -355,13 +355,13 @@ async fn a_deleted_pod_is_replaced_at_once_or_after_its_end() {
 }
 
 #[tokio::test]
-async fn a_job_that_is_deleted_lets_its_pods_go() {
+async fn terminating_job_removes_pod_finalizers() {
     let steps = [("", "[0 1] active=2"), ("end;delete j-0;delete j-1", "[] failed=2")];
     check(json!({"parallelism": 2, "completions": 2}), &steps).await;
 }
 
 #[tokio::test]
-async fn a_job_that_took_too_long_fails() {
+async fn job_fails_after_active_deadline() {
     let world = World::new(json!({"completions": 1, "activeDeadlineSeconds": 3600}));
     world.show();
     let again = world.reconcile().await.expect("reconcile");
@@ -372,7 +372,7 @@ async fn a_job_that_took_too_long_fails() {
 }
 
 #[tokio::test]
-async fn a_failed_pod_is_replaced_after_a_while() {
+async fn failed_pod_is_replaced_after_backoff() {
     let world = World::new(json!({"completions": 1}));
     world.settle().await.expect("reconcile");
     world.tell("fail 0");
@@ -387,7 +387,7 @@ async fn a_failed_pod_is_replaced_after_a_while() {
 
 /// Whichever write is the last of a leader, done or not: its successor counts every pod once.
 #[tokio::test]
-async fn a_change_of_leaders_neither_loses_nor_repeats_a_pod() {
+async fn leader_change_counts_each_pod_exactly_once() {
     for (spec, want) in [
         (json!({"parallelism": 3, "completions": 4}), "succeeded=2 failed=1"),
         (
@@ -412,7 +412,7 @@ async fn a_change_of_leaders_neither_loses_nor_repeats_a_pod() {
 }
 
 #[tokio::test]
-async fn nothing_is_decided_by_caches_that_are_behind() {
+async fn stale_caches_cause_no_action() {
     let world = World::new(json!({"parallelism": 2, "completions": 2}));
     world.show();
     world.reconcile().await.expect("reconcile");
@@ -425,7 +425,7 @@ async fn nothing_is_decided_by_caches_that_are_behind() {
 }
 
 #[tokio::test]
-async fn pods_without_a_job_are_let_go() {
+async fn orphaned_pods_lose_tracking_finalizer() {
     let world = World::new(json!({"completions": 1}));
     world.settle().await.expect("reconcile");
     let orphans = Orphans::over(world.jobs.owned.owners.clone(), world.jobs.owned.all.clone());
@@ -440,7 +440,7 @@ async fn pods_without_a_job_are_let_go() {
 }
 
 #[tokio::test]
-async fn a_job_that_another_controller_manages_is_left_alone() {
+async fn job_managed_by_another_controller_is_ignored() {
     check(json!({"managedBy": "example.com/queue"}), &[("", "[]")]).await;
     check(json!({"managedBy": "kubernetes.io/job-controller"}), &[("", "[0] active=1")]).await;
 }

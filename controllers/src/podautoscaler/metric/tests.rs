@@ -62,7 +62,7 @@ const SELECTOR: &str = "&LabelSelector{MatchLabels:map[string]string{q: a,},Matc
                         LabelSelectorRequirement{Key:k,Operator:In,Values:[x y],},},}";
 
 #[test]
-fn each_type_shows_what_it_measures() {
+fn each_metric_type_reports_its_current_value() {
     let half = json!({"type": "Utilization", "averageUtilization": 50});
     let shown = json!({"averageUtilization": 120, "averageValue": "1200m"});
     let name = "cpu resource utilization (percentage of request)";
@@ -92,7 +92,7 @@ fn each_type_shows_what_it_measures() {
 }
 
 #[test]
-fn refusals_have_the_texts_that_people_search_for() {
+fn metric_errors_have_well_known_messages() {
     let no = || Err("x".to_owned());
     let why = "failed to get cpu utilization: unable to get metrics for resource cpu: x";
     let summary = format!("failed to get cpu resource metric value: {why}");

@@ -42,7 +42,7 @@ fn policy(kind: &str, value: i32, seconds: i32) -> Value {
 }
 
 #[test]
-fn without_a_behavior_replicas_double_at_most_and_go_after_five_minutes() {
+fn default_behavior_at_most_doubles_and_scales_down_after_five_minutes() {
     check(3, json!(null), "want 5; want 100; want 4", "5:ReadyForNewScale 6:ScaleUpLimit 6:ScaleUpLimit");
     check(1, json!(null), "want 9", "4:ScaleUpLimit");
     check(60, json!(null), "want 200", "100:TooManyReplicas");
@@ -56,7 +56,7 @@ fn without_a_behavior_replicas_double_at_most_and_go_after_five_minutes() {
 }
 
 #[test]
-fn windows_take_the_nearest_recommendation() {
+fn stabilization_windows_pick_recommendation_closest_to_current() {
     let both = json!({"stabilizationWindowSeconds": 60, "policies": [{"type": "Percent", "value": 1000, "periodSeconds": 15}]});
     let both = rules(both.clone(), both);
     check(
@@ -74,7 +74,7 @@ fn windows_take_the_nearest_recommendation() {
 }
 
 #[test]
-fn policies_count_what_was_done_in_their_period() {
+fn scaling_policies_count_changes_within_their_period() {
     let at_once =
         json!({"stabilizationWindowSeconds": 0, "policies": [{"type": "Pods", "value": 3, "periodSeconds": 60}]});
     let pods = rules(policy("Pods", 4, 60), at_once);
@@ -95,7 +95,7 @@ fn policies_count_what_was_done_in_their_period() {
 }
 
 #[test]
-fn the_policy_is_chosen_by_its_change() {
+fn select_policy_chooses_by_size_of_change() {
     let chosen = |select: &str| {
         let list = json!([{"type": "Pods", "value": 4, "periodSeconds": 60}, {"type": "Percent", "value": 50, "periodSeconds": 60}]);
         let rules = json!({"selectPolicy": select, "policies": list, "stabilizationWindowSeconds": 0});
@@ -107,7 +107,7 @@ fn the_policy_is_chosen_by_its_change() {
 }
 
 #[test]
-fn memory_ends() {
+fn scaling_history_is_bounded() {
     let mut now = clock::now();
     let mut history = History::new(1, now);
     for _ in 0..1000 {

@@ -37,7 +37,7 @@ fn to(replicas: i32, reason: &str) -> Option<Resize> {
 }
 
 #[test]
-fn bounds_come_before_metrics() {
+fn min_and_max_replicas_take_precedence_over_metrics() {
     let nothing = || Ok(Vec::new());
     assert_eq!(settle(11, nothing()).0, to(10, "Current number of replicas above Spec.MaxReplicas"));
     assert_eq!(settle(1, nothing()).0, to(2, "Current number of replicas below Spec.MinReplicas"));
@@ -47,7 +47,7 @@ fn bounds_come_before_metrics() {
 }
 
 #[test]
-fn the_metric_that_asks_for_most_counts() {
+fn metric_with_highest_replica_count_wins() {
     let (resize, events, notes, _) = settle(4, Ok(vec![offer(3, "a"), offer(6, "b"), offer(5, "c")]));
     assert_eq!(resize, to(6, "b above target"));
     let want =
@@ -59,7 +59,7 @@ fn the_metric_that_asks_for_most_counts() {
 }
 
 #[test]
-fn with_a_silent_metric_replicas_are_only_added() {
+fn unavailable_metric_allows_only_scale_up() {
     let (resize, events, notes, status) = settle(4, Ok(vec![refusal(), offer(6, "b")]));
     assert_eq!((resize, notes), (to(6, "b above target"), vec!["FailedGetPodsMetric"]));
     assert!(events.starts_with("ScalingActive=True:ValidMetricFound"), "{events}");
@@ -73,7 +73,7 @@ fn with_a_silent_metric_replicas_are_only_added() {
 }
 
 #[test]
-fn a_condition_keeps_its_time_until_its_status_changes() {
+fn condition_keeps_transition_time_until_status_changes() {
     let autoscaler = HorizontalPodAutoscaler::default();
     let mut report = Report::new(&autoscaler, Timestamp::UNIX_EPOCH);
     report.condition(ABLE, true, "A", "a");
@@ -86,7 +86,7 @@ fn a_condition_keeps_its_time_until_its_status_changes() {
 }
 
 #[test]
-fn a_target_is_scaled_from_zero_only_if_the_autoscaler_scaled_it_there() {
+fn target_scales_from_zero_only_if_autoscaler_scaled_it_to_zero() {
     let spec = json!({"minReplicas": 0, "maxReplicas": 5, "scaleTargetRef": {"kind": "Deployment", "name": "web"}});
     let autoscaler: HorizontalPodAutoscaler =
         serde_json::from_value(json!({"metadata": {"generation": 3}, "spec": spec})).expect("autoscaler");

@@ -64,7 +64,7 @@ fn share(wanted: i32, words: &str, values: &[i64], percent: i32, tolerance: Tole
 }
 
 #[test]
-fn utilization_of_cpu() {
+fn replicas_follow_cpu_utilization() {
     for (wanted, words, values, target, want) in [
         (3, "a:1000 b:1000 c:1000", &[300, 500, 700][..], 30, (5, 50)),
         (5, "a:1000 b:1000 c:1000 d:1000 e:1000", &[100, 300, 500, 250, 250], 50, (3, 28)),
@@ -97,7 +97,7 @@ fn utilization_of_cpu() {
 }
 
 #[test]
-fn tolerances_hold_for_their_direction() {
+fn tolerances_apply_per_direction() {
     for (down, up, values, want) in [
         (0.0, 0.0, [909, 1010, 1111], 4),
         (0.1, 2.0, [1890, 1910, 1900], 3),
@@ -111,7 +111,7 @@ fn tolerances_hold_for_their_direction() {
 }
 
 #[test]
-fn what_cannot_be_compared_is_reported() {
+fn unusable_metrics_are_reported() {
     let fails = |words: &str, values: &[i64]| share(1, words, values, 100, USUAL).expect_err("refused");
     assert_eq!(fails("", &[100]), NO_PODS);
     assert_eq!(fails("z:1000", &[100]), "no metrics returned matched known pods");
@@ -120,7 +120,7 @@ fn what_cannot_be_compared_is_reported() {
 }
 
 #[test]
-fn plain_values_of_pods() {
+fn replicas_follow_average_pod_metric_value() {
     for (wanted, words, values, target, want) in [
         (3, "a:1 b:1 c:1", &[20000, 10000, 30000][..], 15000, (4, 20000)),
         // Only CPU metrics require pods to be ready.
@@ -136,7 +136,7 @@ fn plain_values_of_pods() {
 }
 
 #[test]
-fn values_of_the_whole() {
+fn replicas_follow_object_and_external_metric_values() {
     let tight = Tolerance { down: 0.1, up: 0.01 };
     for (wanted, words, usage, target, tolerance, want) in [
         (3, "a:1 b:1 c:1", 20000, 15000, USUAL, 4),
@@ -164,7 +164,7 @@ fn values_of_the_whole() {
 }
 
 #[test]
-fn cpu_counts_once_the_start_is_over() {
+fn cpu_samples_count_only_after_pod_initialization() {
     let settled = |started: i64, status: &str, changed: i64, measured: i64, window: i64| {
         let ready = json!([{"type": "Ready", "status": status, "lastTransitionTime": ago(changed).to_string()}]);
         let status = json!({"phase": "Running", "startTime": ago(started).to_string(), "conditions": ready});
@@ -180,7 +180,7 @@ fn cpu_counts_once_the_start_is_over() {
 }
 
 #[test]
-fn requests_of_pods_and_containers() {
+fn utilization_uses_pod_or_container_requests() {
     let of = |resources: Value, container: Option<&str>| {
         let one = |name: &str, cpu: &str| json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
         let mut sidecar = one("s", "10m");

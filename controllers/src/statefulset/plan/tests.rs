@@ -141,7 +141,7 @@ fn set_phase(pod: &mut Pod, phase: &str, ready: bool) {
 }
 
 #[test]
-fn pods_come_one_after_the_other_and_go_in_reverse() {
+fn pods_are_created_in_order_and_deleted_in_reverse() {
     let mut world = World::new(json!({}));
     assert_eq!(world.reconcile(), "+web-0:v1");
     assert_eq!(world.reconcile(), "", "the first is not ready");
@@ -154,7 +154,7 @@ fn pods_come_one_after_the_other_and_go_in_reverse() {
 }
 
 #[test]
-fn a_parallel_set_does_not_wait() {
+fn parallel_pod_management_does_not_wait() {
     let mut world = World::new(json!({"podManagementPolicy": "Parallel"}));
     assert_eq!(world.reconcile(), "+web-0:v1 +web-1:v1 +web-2:v1");
     world.spec().replicas = Some(0);
@@ -164,7 +164,7 @@ fn a_parallel_set_does_not_wait() {
 }
 
 #[test]
-fn a_large_spec_creates_fewer_pods_per_reconcile() {
+fn large_spec_creates_fewer_pods_per_reconcile() {
     let templates: Vec<Value> = (0..3000).map(|n| json!({"metadata": {"name": format!("data-{n}")}})).collect();
     let spec = json!({"podManagementPolicy": "Parallel", "replicas": 500, "volumeClaimTemplates": templates});
     let steps = World::new(spec).plan().steps.len();
@@ -172,7 +172,7 @@ fn a_large_spec_creates_fewer_pods_per_reconcile() {
 }
 
 #[test]
-fn ordinals_begin_where_the_set_says() {
+fn ordinals_begin_at_configured_start() {
     let mut world = World::new(json!({"replicas": 2, "ordinals": {"start": 5}}));
     assert_eq!(world.settle(), "+web-5:v1 +web-6:v1");
     world.spec().ordinals = None;
@@ -180,7 +180,7 @@ fn ordinals_begin_where_the_set_says() {
 }
 
 #[test]
-fn a_template_is_rolled_out_from_the_highest_ordinal_down() {
+fn rolling_update_proceeds_from_highest_ordinal_down() {
     let mut world = World::new(json!({}));
     world.settle();
     world.image("v2");
@@ -194,7 +194,7 @@ fn a_template_is_rolled_out_from_the_highest_ordinal_down() {
 }
 
 #[test]
-fn below_the_partition_everything_stays_as_it_was() {
+fn pods_below_partition_keep_current_revision() {
     let mut world = World::new(json!({}));
     world.settle();
     world.partition(2);
@@ -208,7 +208,7 @@ fn below_the_partition_everything_stays_as_it_was() {
 }
 
 #[test]
-fn several_pods_are_replaced_together_if_so_many_may_be_unavailable() {
+fn max_unavailable_replaces_several_pods_at_once() {
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 2}});
     let mut world = World::new(json!({"replicas": 4, "podManagementPolicy": "Parallel", "updateStrategy": rolling}));
     world.settle();
@@ -221,7 +221,7 @@ fn several_pods_are_replaced_together_if_so_many_may_be_unavailable() {
 }
 
 #[test]
-fn on_delete_only_what_people_delete_is_replaced() {
+fn on_delete_strategy_replaces_only_deleted_pods() {
     let mut world = World::new(json!({"updateStrategy": {"type": "OnDelete"}}));
     world.settle();
     world.image("v2");
@@ -231,7 +231,7 @@ fn on_delete_only_what_people_delete_is_replaced() {
 }
 
 #[test]
-fn a_broken_pod_stops_an_ordered_set_until_somebody_deletes_it() {
+fn broken_pod_blocks_ordered_statefulset_until_deleted() {
     let mut world = World::new(json!({}));
     world.settle();
     world.image("v2");
@@ -250,7 +250,7 @@ fn a_broken_pod_stops_an_ordered_set_until_somebody_deletes_it() {
 }
 
 #[test]
-fn the_highest_pod_goes_if_it_is_the_only_one_that_is_down() {
+fn scale_down_deletes_highest_pod_if_it_is_the_only_unhealthy_one() {
     let mut world = World::new(json!({}));
     world.settle();
     world.spec().replicas = Some(0);
@@ -263,7 +263,7 @@ fn the_highest_pod_goes_if_it_is_the_only_one_that_is_down() {
 }
 
 #[test]
-fn pods_that_ended_are_recreated_whatever_their_end() {
+fn succeeded_and_failed_pods_are_recreated() {
     let mut world = World::new(json!({}));
     world.settle();
     for phase in ["Failed", "Succeeded"] {
@@ -274,7 +274,7 @@ fn pods_that_ended_are_recreated_whatever_their_end() {
 }
 
 #[test]
-fn claims_are_made_before_their_pod_and_stay_after_it() {
+fn pvcs_are_created_before_their_pod_and_outlive_it() {
     let claims = json!([{"metadata": {"name": "data"}, "spec": {}}]);
     let mut world = World::new(json!({"replicas": 1, "volumeClaimTemplates": claims}));
     assert_eq!(world.settle(), "+data-web-0 +web-0:v1");
@@ -292,7 +292,7 @@ fn claims_are_made_before_their_pod_and_stay_after_it() {
 }
 
 #[test]
-fn a_pod_counts_once_it_was_ready_long_enough() {
+fn pod_is_available_after_min_ready_seconds() {
     let mut world = World::new(json!({"minReadySeconds": 7200}));
     assert_eq!(world.settle(), "+web-0:v1");
     assert_eq!((world.status().ready_replicas, world.status().available_replicas), (Some(1), Some(0)));
@@ -308,7 +308,7 @@ fn parallel_set(max_unavailable: i32) -> World {
 }
 
 #[test]
-fn parallel_set_rolls_back_from_a_broken_template() {
+fn parallel_statefulset_rolls_back_from_a_broken_template() {
     let mut world = parallel_set(1);
     world.image("v2");
     world.reconcile();
