@@ -84,3 +84,20 @@ pub mod persistent_volumes_plan {
     #[deprecated(note = "renamed to `PendingEvent`")]
     pub type Told = crate::persistent_volumes::plan::PendingEvent;
 }
+
+pub mod runtime {
+    use kube::Api;
+    use pintle_client::reflector::Reflected;
+
+    use crate::runtime::{ReconcileError, add_finalizer, remove_finalizer};
+
+    /// Adds `finalizer` to `object`.
+    pub async fn hold<K: Reflected>(stored: Api<K>, object: &K, finalizer: &str) -> Result<(), ReconcileError> {
+        add_finalizer(stored, object, finalizer).await
+    }
+
+    /// Removes `finalizer` from `object`.
+    pub async fn release<K: Reflected>(stored: Api<K>, object: &K, finalizer: &str) -> Result<(), ReconcileError> {
+        remove_finalizer(stored, object, finalizer).await
+    }
+}

@@ -24,8 +24,8 @@ use super::{patch, patch_status, preconditions, read_claim, record};
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, hold, is_already_exists, is_not_found, message,
-    release,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, add_finalizer, api, is_already_exists, is_not_found,
+    message, remove_finalizer,
 };
 
 pub const PROVISIONER: &str = claims::LOCAL_PROVISIONER;
@@ -346,7 +346,7 @@ impl Controller for Remover {
         if volume.metadata.deletion_timestamp.is_none() {
             match phase {
                 "Released" if is_for_once && is_held => return delete_released(&volume, lead).await,
-                "Released" if is_for_once => hold(stored, &*volume, FINALIZER).await?,
+                "Released" if is_for_once => add_finalizer(stored, &*volume, FINALIZER).await?,
                 _ => (),
             }
             return Ok(Outcome::Done);
@@ -360,7 +360,7 @@ impl Controller for Remover {
                 Some(_) => self.remove_directory(&volume, &key.name, lead).await?,
             }
         }
-        release(stored, &*volume, FINALIZER).await.map(|()| Outcome::Done)
+        remove_finalizer(stored, &*volume, FINALIZER).await.map(|()| Outcome::Done)
     }
 }
 

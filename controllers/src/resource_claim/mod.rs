@@ -23,7 +23,7 @@ use serde_json::json;
 use crate::runtime::pods::is_active;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_not_found,
-    is_terminating, release,
+    is_terminating, remove_finalizer,
 };
 
 /// Names that are tried for one claim. A second one is needed only if somebody else has taken the first.
@@ -217,7 +217,7 @@ impl Controller for Reservations {
             };
         }
         if plan.releases {
-            release(stored.clone(), &*claim, plan::FINALIZER).await?;
+            remove_finalizer(stored.clone(), &*claim, plan::FINALIZER).await?;
         }
         if plan.deletes {
             delete_same(&stored, &claim.metadata, DeleteParams::default())

@@ -9,14 +9,22 @@ use serde_json::json;
 
 use super::error::{ReconcileError, api, is_not_found};
 
-/// Puts `finalizer` on `object`.
-pub async fn hold<K: Reflected>(stored: Api<K>, object: &K, finalizer: &str) -> Result<(), ReconcileError> {
+/// Adds `finalizer` to `object`.
+pub(crate) async fn add_finalizer<K: Reflected>(
+    stored: Api<K>,
+    object: &K,
+    finalizer: &str,
+) -> Result<(), ReconcileError> {
     let before = object.meta().finalizers.iter().flatten().map(String::as_str);
     write(stored, object, before.chain([finalizer]).collect()).await
 }
 
-/// Takes `finalizer` off `object`.
-pub async fn release<K: Reflected>(stored: Api<K>, object: &K, finalizer: &str) -> Result<(), ReconcileError> {
+/// Removes `finalizer` from `object`.
+pub(crate) async fn remove_finalizer<K: Reflected>(
+    stored: Api<K>,
+    object: &K,
+    finalizer: &str,
+) -> Result<(), ReconcileError> {
     let before = object.meta().finalizers.iter().flatten().map(String::as_str);
     write(stored, object, before.filter(|name| *name != finalizer).collect()).await
 }

@@ -48,7 +48,7 @@ pub use error::{ReconcileError, api, is_already_exists, is_conflict, is_not_foun
 pub(crate) use error::{is_refused, is_terminating, message};
 pub(crate) use evict::evict;
 pub use expectations::Expectations;
-pub use finalizer::{hold, release};
+pub(crate) use finalizer::{add_finalizer, remove_finalizer};
 pub use intake::Intake;
 pub(crate) use isolate::isolate;
 pub use kinds::Kinds;
@@ -58,6 +58,7 @@ use resync::Turns;
 use subjects::Subjects;
 pub use written::Written;
 
+pub use crate::compat::runtime::{hold, release};
 use crate::limits;
 
 /// How often a key that waits for a quarantined object is checked again.

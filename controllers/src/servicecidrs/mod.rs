@@ -21,7 +21,8 @@ use serde_json::json;
 
 use crate::limits;
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, hold, is_not_found, pods, release,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, add_finalizer, api, is_not_found, pods,
+    remove_finalizer,
 };
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
@@ -122,7 +123,7 @@ impl Controller for ServiceRanges {
         let Some(deleted) = &range.metadata.deletion_timestamp else {
             if !held {
                 // The event of this write triggers another reconcile.
-                return hold(Api::all(lead.client.clone()), &*range, FINALIZER).await.map(|()| Outcome::Done);
+                return add_finalizer(Api::all(lead.client.clone()), &*range, FINALIZER).await.map(|()| Outcome::Done);
             }
             return write_conditions(&range, false, lead).await.map(|()| Outcome::Done);
         };
@@ -136,7 +137,7 @@ impl Controller for ServiceRanges {
         if !left.is_zero() {
             return Ok(Outcome::After(left));
         }
-        release(Api::all(lead.client.clone()), &*range, FINALIZER).await.map(|()| Outcome::Done)
+        remove_finalizer(Api::all(lead.client.clone()), &*range, FINALIZER).await.map(|()| Outcome::Done)
     }
 }
 

@@ -19,7 +19,9 @@ use pintle_client::{Key, SharedReflector};
 
 use self::plan::Need;
 pub(crate) use self::unused::UnusedClaims;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, hold, release};
+use crate::runtime::{
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, add_finalizer, api, remove_finalizer,
+};
 
 /// Protects PVCs that pods use.
 pub struct Claims {
@@ -50,7 +52,7 @@ impl Controller for Claims {
         match plan::need(&claim.metadata, plan::CLAIM) {
             Need::Nothing => return Ok(Outcome::Done),
             Need::Finalizer => {
-                return hold(namespaced(lead, key), &*claim, plan::CLAIM).await.map(|()| Outcome::Done);
+                return add_finalizer(namespaced(lead, key), &*claim, plan::CLAIM).await.map(|()| Outcome::Done);
             }
             Need::Release => (),
         }
@@ -62,7 +64,7 @@ impl Controller for Claims {
         if pods.items.iter().any(|Lenient(pod)| plan::uses(pod, key)) {
             return Ok(Outcome::After(plan::AGAIN));
         }
-        release(namespaced(lead, key), &*claim, plan::CLAIM).await.map(|()| Outcome::Done)
+        remove_finalizer(namespaced(lead, key), &*claim, plan::CLAIM).await.map(|()| Outcome::Done)
     }
 }
 
@@ -96,8 +98,8 @@ impl Controller for Volumes {
         let Some(volume) = self.volumes.get(key) else { return Ok(Outcome::Done) };
         let stored = Api::all(lead.client.clone());
         match plan::need(&volume.metadata, plan::VOLUME) {
-            Need::Finalizer => hold(stored, &*volume, plan::VOLUME).await?,
-            Need::Release if !plan::is_bound(&volume) => release(stored, &*volume, plan::VOLUME).await?,
+            Need::Finalizer => add_finalizer(stored, &*volume, plan::VOLUME).await?,
+            Need::Release if !plan::is_bound(&volume) => remove_finalizer(stored, &*volume, plan::VOLUME).await?,
             Need::Release | Need::Nothing => (),
         }
         Ok(Outcome::Done)
@@ -140,8 +142,8 @@ impl Controller for Classes {
         };
         let stored = Api::all(lead.client.clone());
         match plan::need(&class.metadata, plan::CLASS) {
-            Need::Finalizer => hold(stored, &*class, plan::CLASS).await?,
-            Need::Release if !is_used() => release(stored, &*class, plan::CLASS).await?,
+            Need::Finalizer => add_finalizer(stored, &*class, plan::CLASS).await?,
+            Need::Release if !is_used() => remove_finalizer(stored, &*class, plan::CLASS).await?,
             Need::Release | Need::Nothing => (),
         }
         Ok(Outcome::Done)

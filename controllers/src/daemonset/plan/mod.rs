@@ -77,12 +77,12 @@ impl<'a> View<'a> {
         let mut lost = Vec::new();
         for pod in input.pods {
             // A pod that is finished and being deleted waits only for other controllers.
-            if is_going(pod) && pods::is_finished(pod) {
+            if is_terminating(pod) && pods::is_finished(pod) {
                 continue;
             }
             match node_of(pod).map(|name| at.get(name)) {
                 Some(Some(at)) => nodes[*at].pods.push(pod),
-                Some(None) if !is_bound(pod) && !is_going(pod) => lost.push(pod),
+                Some(None) if !is_bound(pod) && !is_terminating(pod) => lost.push(pod),
                 _ => (),
             }
         }
@@ -111,7 +111,7 @@ impl<'a> View<'a> {
         let surges = share(self.input.spec, 1).0 > 0;
         let mut step = Step { delete: self.lost.iter().map(|pod| Arc::clone(pod)).collect(), ..Step::default() };
         for node in &self.nodes {
-            let staying = node.pods.iter().copied().filter(|pod| !is_going(pod));
+            let staying = node.pods.iter().copied().filter(|pod| !is_terminating(pod));
             if node.fit == Fit::Never {
                 step.delete.extend(staying.cloned());
                 continue;
@@ -228,7 +228,7 @@ fn label<'p>(pod: &'p Pod, key: &str) -> Option<&'p str> {
     pod.metadata.labels.as_ref()?.get(key).map(String::as_str)
 }
 
-fn is_going(pod: &Pod) -> bool {
+fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 

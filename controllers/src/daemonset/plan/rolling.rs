@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Fit, NodePods, View, is_going, share};
+use super::{Fit, NodePods, View, is_terminating, share};
 
 /// The one new and the one old pod that a node may have.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl<'a> View<'a> {
 
     fn pair(&self, node: &NodePods<'a>) -> Option<Pair<'a>> {
         let mut pair = Pair::default();
-        for pod in node.pods.iter().copied().filter(|pod| !is_going(pod)) {
+        for pod in node.pods.iter().copied().filter(|pod| !is_terminating(pod)) {
             let slot = if self.is_updated(pod) { &mut pair.new } else { &mut pair.old };
             if slot.replace(pod).is_some() {
                 return None;

@@ -116,7 +116,7 @@ impl<'a> Draft<'a> {
             let goes_on = match pods::phase(pod) {
                 // This includes Succeeded: the set did not ask the pod to end, its node ended it.
                 "Failed" | "Succeeded" => {
-                    if !is_going(pod) {
+                    if !is_terminating(pod) {
                         self.push(Vec::new(), pod, Act::Delete);
                     }
                     false
@@ -191,7 +191,7 @@ impl<'a> Draft<'a> {
             let claims = Holder { set, spec, pod, ordinal, condemned: true }.writes(false, self.input.claims);
             // An unavailable pod is deleted only if it is the lowest unavailable one.
             let may_go = !self.ordered || lowest_down.is_none_or(|lowest| lowest == ordinal) || self.is_up(pod);
-            let act = if blocked || is_going(pod) || !may_go { Act::Keep } else { Act::Delete };
+            let act = if blocked || is_terminating(pod) || !may_go { Act::Keep } else { Act::Delete };
             self.push(claims, pod, act);
             blocked = self.ordered;
         }
@@ -252,12 +252,12 @@ impl<'a> Draft<'a> {
     }
 
     fn is_outdated(&self, pod: &Pod) -> bool {
-        identity::revision(pod) != self.input.update.name && !is_going(pod)
+        identity::revision(pod) != self.input.update.name && !is_terminating(pod)
     }
 
     /// True if the pod is available and stays.
     fn is_up(&self, pod: &Pod) -> bool {
-        !is_going(pod) && pods::is_available(pod, self.input.spec.min_ready_seconds.unwrap_or(0), self.input.now)
+        !is_terminating(pod) && pods::is_available(pod, self.input.spec.min_ready_seconds.unwrap_or(0), self.input.now)
     }
 
     fn push(&mut self, claims: Vec<claims::Write>, pod: &Arc<Pod>, act: Act) {
@@ -275,7 +275,7 @@ fn wanted(spec: &StatefulSetSpec) -> i32 {
     spec.replicas.unwrap_or(1).max(0)
 }
 
-fn is_going(pod: &Pod) -> bool {
+fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
