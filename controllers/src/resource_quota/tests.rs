@@ -69,9 +69,11 @@ async fn quota_usage_is_written_with_resource_version_precondition() {
 
 #[tokio::test]
 async fn quota_is_requeued_for_end_of_pod_grace_period() {
-    let end = time_now().0.checked_add(jiff::SignedDuration::from_secs(20)).expect("time");
+    let start = time_now().0;
+    let end = start.checked_add(jiff::SignedDuration::from_secs(200)).expect("time");
     let deleted = json!({"name": "a", "deletionTimestamp": end, "deletionGracePeriodSeconds": 10});
     let (_, outcome) = counted(quota(json!({})), json!([{"metadata": deleted}])).await;
     let Ok(Outcome::After(pause)) = outcome else { panic!("{outcome:?}") };
-    assert!(pause > Duration::from_secs(25) && pause < Duration::from_secs(35), "{pause:?}");
+    let elapsed = crate::runtime::pods::since(time_now().0, start);
+    assert!(pause + elapsed > Duration::from_secs(205) && pause < Duration::from_secs(215), "{pause:?}");
 }

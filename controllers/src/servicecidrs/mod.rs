@@ -219,7 +219,8 @@ mod tests {
         let (_, needed) = look(going("2026-01-01T00:00:00Z")).await;
         assert_eq!(needed["status"]["conditions"][0]["reason"], "Terminating");
         ranges.addresses.remove(address("10.1.0.7", ALLOCATOR));
-        let (outcome, nothing) = look(going(&time_now().0.to_string())).await;
+        // The grace period of a future deletion cannot end during the test.
+        let (outcome, nothing) = look(going("2999-01-01T00:00:00Z")).await;
         assert!(matches!(outcome, Outcome::After(_)) && nothing.is_null(), "{outcome:?} {nothing}");
         let (_, free) = look(going("2026-01-01T00:00:00Z")).await;
         assert_eq!(free["metadata"]["finalizers"], json!(["x"]));

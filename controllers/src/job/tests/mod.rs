@@ -377,8 +377,10 @@ async fn failed_pod_is_replaced_after_backoff() {
     world.settle().await.expect("reconcile");
     world.tell("fail 0");
     let ended = "/status/containerStatuses/0/state/terminated/finishedAt";
+    // None of the backoff has passed while the failure is in the future, however slowly the test runs.
+    let future = pods::now().checked_add(jiff::SignedDuration::from_secs(3600)).expect("time");
     *world.server.lock().pods.get_mut(&0).and_then(|pod| pod.pointer_mut(ended)).expect("pod") =
-        json!(facts::stamp(pods::now()));
+        json!(facts::stamp(future));
     world.show();
     let again = world.reconcile().await.expect("reconcile");
     assert!(matches!(again, Outcome::After(wait) if wait > Duration::from_secs(5)), "{again:?}");
