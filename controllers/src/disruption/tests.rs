@@ -83,7 +83,7 @@ impl World {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn percentage_uses_scale_of_any_controller_kind() {
     let world = world();
     world.pod("a", Some("Widget"));
@@ -93,7 +93,7 @@ async fn percentage_uses_scale_of_any_controller_kind() {
     assert_eq!(world.settle(json!({"minAvailable": 3})).await, (vec![3, 3, 0], "InsufficientPods".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreadable_controller_scale_allows_no_disruptions() {
     let world = world();
     world.pod("a", Some("Gadget"));

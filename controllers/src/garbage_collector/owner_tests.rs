@@ -92,7 +92,7 @@ fn terminating(finalizer: &str) -> Value {
     json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [finalizer]})
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_response_about_the_owner_proves_its_absence() {
     let is_collected = async |response: Response| {
         let mut world = World::new(move |_| response.clone());
@@ -109,7 +109,7 @@ async fn only_a_response_about_the_owner_proves_its_absence() {
     assert!(!is_collected(failure(503, "ServiceUnavailable")).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replaced_version_keeps_dependents_until_the_owner_is_deleted() {
     let mut world = World::new(|_| not_served());
     world.apply(WIDGETS, "w", json!({}));
@@ -122,7 +122,7 @@ async fn replaced_version_keeps_dependents_until_the_owner_is_deleted() {
     assert_eq!(world.collect("data").await, DELETED);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn vanished_kind_loses_only_the_dependents_of_deleted_owners() {
     let mut world = World::new(|_| not_served());
     for (owner, dependent) in [("deleted", "data"), ("hidden", "kept")] {
@@ -137,7 +137,7 @@ async fn vanished_kind_loses_only_the_dependents_of_deleted_owners() {
     assert!(world.collect("kept").await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dangling_reference_to_an_unserved_version_deletes_nothing() {
     let mut world = World::new(|request| if request.contains("/v2/") { not_found("w") } else { not_served() });
     world.discover(Some("v2"));
@@ -146,7 +146,7 @@ async fn dangling_reference_to_an_unserved_version_deletes_nothing() {
     assert!(world.collect("data").await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cluster_scoped_object_outlives_a_namespaced_owner() {
     let mut world = World::new(|_| not_found("w"));
     world.apply(VOLUMES, "pv", owned_by_widget("w"));
@@ -160,7 +160,7 @@ async fn cluster_scoped_object_outlives_a_namespaced_owner() {
     assert!(world.collect("pv").await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn orphaning_waits_for_an_unserved_dependent_and_releases_the_others() {
     let mut world = World::new(|_| not_served());
     let owned = json!({"ownerReferences": [{"apiVersion": "v1", "kind": "Secret", "name": "owner", "uid": "owner"}]});
@@ -179,7 +179,7 @@ async fn orphaning_waits_for_an_unserved_dependent_and_releases_the_others() {
     assert_eq!(world.collect("owner").await, ["PATCH /api/v1/namespaces/ns/secrets/owner"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn owner_name_is_escaped() {
     let owner = (200, json!({"metadata": {"uid": "w?x"}}));
     let mut world = World::new(move |request| if request.ends_with("/w%3Fx") { owner.clone() } else { ok() });
@@ -188,7 +188,7 @@ async fn owner_name_is_escaped() {
     assert!(world.collect("data").await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn force_deleted_crd_keeps_the_dependents_of_its_objects() {
     let mut world = World::new(|_| not_served());
     world.apply(CRDS, "widgets.example.com", json!({}));
@@ -201,7 +201,7 @@ async fn force_deleted_crd_keeps_the_dependents_of_its_objects() {
     assert!(world.collect("data").await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn panic_is_confined_to_its_object() {
     let mut world = World::new(|request| not_found(request.rsplit('/').next().unwrap_or_default()));
     world.collector.departures.on_departure(|_, _| panic!("planted"));
@@ -214,7 +214,7 @@ async fn panic_is_confined_to_its_object() {
     assert_eq!(world.collect("data").await, DELETED);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dependent_that_is_listed_after_an_orphan_deletion_is_released() {
     let mut world = World::new(|_| not_found("w"));
     world.apply(WIDGETS, "w", terminating(graph::ORPHAN));
@@ -226,7 +226,7 @@ async fn dependent_that_is_listed_after_an_orphan_deletion_is_released() {
     assert_eq!(world.collect("data").await, ["PATCH /api/v1/namespaces/ns/secrets/data"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lowercase_owner_kind_is_resolved() {
     let mut world = World::new(|_| not_found("w"));
     let mut metadata = owned_by_widget("w");
@@ -236,7 +236,7 @@ async fn lowercase_owner_kind_is_resolved() {
     assert_eq!(world.collect("data").await, DELETED);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreground_deletion_also_deletes_dependents_that_do_not_block() {
     let mut world = World::new(|_| (200, json!({"metadata": {"name": "w", "uid": "w"}})));
     let mut dependent = owned_by_widget("w");

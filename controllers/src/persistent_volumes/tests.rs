@@ -39,7 +39,7 @@ async fn reclaim(volume: &Value, live_version: &'static str, has_claim: bool) ->
     api.take_writes()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn released_volume_is_deleted_only_if_unchanged_and_unbound() {
     let volume = local_volume("Released");
 
@@ -48,7 +48,7 @@ async fn released_volume_is_deleted_only_if_unchanged_and_unbound() {
     assert!(reclaim(&volume, "5", true).await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn directory_is_removed_only_if_the_volume_is_unchanged_and_unbound() {
     let mut volume = local_volume("Released");
     volume["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");

@@ -143,7 +143,7 @@ impl World {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn custom_resource_is_scaled_by_pod_utilization() {
     let world = world(2);
     // The version is none that is served; the kind is.
@@ -173,7 +173,7 @@ async fn new_leader_waits_for_stabilization_window_before_scaling_down() {
     assert_eq!(world.look("AbleToScale").await.0, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unserved_api_is_reported() {
     let world = world(2);
     world.autoscaler("a", "example.com/v1", json!({}));
@@ -193,7 +193,7 @@ async fn unserved_api_is_reported() {
     assert_eq!(world.look("AbleToScale").await, (2, "FailedGetScale".into(), why.into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn custom_and_external_metrics_are_requested_by_name() {
     let world = world(1);
     world.pods(&[10]);
@@ -240,7 +240,7 @@ async fn custom_and_external_metrics_are_requested_by_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pods_selected_by_two_autoscalers_are_ambiguous() {
     let world = world(1);
     world.pods(&[2000]);
@@ -269,7 +269,7 @@ async fn stalled_metrics_server_times_out_and_null_items_are_empty() {
     assert!(message.ends_with("no response within 10 s"), "{message}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_within_the_tolerance_changes_nothing() {
     // 120% of the request is 1.5 times the default target.
     for (tolerance, want) in [("0.1", 3), ("0.6", 2)] {
