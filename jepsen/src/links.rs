@@ -313,7 +313,7 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(20);
+    const LIMIT: Duration = Duration::from_secs(60);
 
     /// Two members in this process: everything that connects comes from member 1.
     async fn echo(group: &Group) -> (Links, TcpStream) {

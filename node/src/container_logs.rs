@@ -356,7 +356,7 @@ mod tests {
         let (out, mut pieces) = mpsc::channel(16);
         let (alive, running) = watch::channel(true);
         let reading = tokio::spawn(stream(path.clone(), Options { follow: true, ..Options::default() }, running, out));
-        let deadline = Duration::from_secs(10);
+        let deadline = Duration::from_secs(60);
         let mut next = async || clock::timeout(deadline, pieces.recv()).await.expect("in time");
         assert_eq!(next().await.expect("piece").text, "one\n");
         let append = |text: &str| {

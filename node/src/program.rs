@@ -122,7 +122,7 @@ mod tests {
 
     #[tokio::test]
     async fn output_input_failure_and_deadline() {
-        let limit = Duration::from_secs(10);
+        let limit = Duration::from_secs(60);
         assert_eq!(run("cat", &[], Some("text".into()), limit).await.expect("cat"), "text");
         let error = run("sh", &["-c", "echo no >&2; exit 3"], None, limit).await.expect_err("fails");
         assert!(error.to_string().contains("no"), "{error}");

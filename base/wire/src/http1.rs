@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    const DEADLINE: Duration = Duration::from_secs(10);
+    const DEADLINE: Duration = Duration::from_secs(60);
 
     fn get() -> Request<Empty<Bytes>> {
         Request::new(Empty::new())

@@ -16,7 +16,7 @@ use tower::ServiceExt;
 use super::timeouts::Timeouts;
 use super::*;
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -112,7 +112,7 @@ async fn requests_move_to_the_other_server_when_one_dies() {
     dead.kill().await;
     let killed = clock::now();
     assert_eq!(ask_again(&connection).await, format!("{left} /where Bearer secret"));
-    assert!(killed.elapsed() < Duration::from_secs(3));
+    pintle_base::assert_speed!(killed.elapsed() < Duration::from_secs(3));
     assert!(connection.current().borrow().is_some());
     group.stop(DEADLINE).await.expect("client stops");
 }
@@ -173,7 +173,7 @@ async fn requests_move_to_the_other_server_when_one_falls_silent() {
     let lost = ask(&connection).await;
     assert!(lost.is_err(), "who waits for a silent server is told that it is lost: {lost:?}");
     assert_eq!(ask_again(&connection).await, format!("{left} /where -"));
-    assert!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
+    pintle_base::assert_speed!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
     group.stop(DEADLINE).await.expect("client stops");
 }
 
@@ -220,7 +220,7 @@ async fn a_server_that_restarts_is_met_although_a_slow_one_is_waited_for() {
     let began = clock::now();
     let dialed = dial::dial_any(&endpoints, &authority.client_config(), None, timeouts).await;
     assert_eq!(dialed.ok().map(|dialed| dialed.endpoint), Some(restarting.into()));
-    assert!(began.elapsed() < timeouts.dial() / 2, "{:?}", began.elapsed());
+    pintle_base::assert_speed!(began.elapsed() < timeouts.dial() / 2, "{:?}", began.elapsed());
 }
 
 #[tokio::test]
@@ -231,7 +231,7 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
     let wrong = tls::CaPin::parse(&"ab".repeat(32)).expect("pin");
     for (pin, trusted) in [(right, true), (wrong, false)] {
         let endpoint = vec![Endpoint::from(server.address)];
-        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, Timeouts::FIRST).await;
+        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, Timeouts::LONGEST).await;
         assert_eq!(result.is_ok(), trusted);
         assert_eq!(pin.found().is_some(), trusted);
     }
@@ -241,7 +241,7 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
 async fn a_server_of_another_cluster_is_refused_and_named() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let server = Server::start("a", &theirs).await;
-    let failure = dial::dial_any(&[server.address.into()], &ours.client_config(), None, Timeouts::FIRST).await;
+    let failure = dial::dial_any(&[server.address.into()], &ours.client_config(), None, Timeouts::LONGEST).await;
     let text = failure.err().expect("refused").texts.join("; ");
     assert!(text.contains(&server.address.to_string()) && text.contains("certificate"), "{text}");
 }

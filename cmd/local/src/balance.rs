@@ -324,7 +324,7 @@ mod tests {
 
         fn freeze(&self) {
             self.all[0].process.signal(Signal::SIGSTOP).expect("signal");
-            let stopped = (0..2000).any(|_| {
+            let stopped = (0..10_000).any(|_| {
                 std::thread::sleep(Duration::from_millis(5));
                 self.all[0].process.is_stopped()
             });

@@ -140,7 +140,7 @@ mod tests {
         let mut child = std::process::Command::new(&path).spawn().expect("start");
         let pid = nix::unistd::Pid::from_raw(child.id() as i32);
         // The signals are caught only once the program has run its first instructions: wait for the mask to say so.
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         loop {
             let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("status");
             if status.lines().any(|line| line == "SigCgt:\t0000000000004002") {

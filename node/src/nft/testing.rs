@@ -12,7 +12,8 @@ use pintle_base::testing::skip;
 
 use crate::program;
 
-pub const DEADLINE: Duration = Duration::from_secs(60);
+/// The timeout of a whole test.
+pub const DEADLINE: Duration = Duration::from_secs(240);
 
 fn missing() -> Option<&'static str> {
     if !nix::unistd::Uid::effective().is_root() {

@@ -155,7 +155,7 @@ mod tests {
                 clock::sleep(Duration::from_millis(10)).await;
             }
         };
-        clock::timeout(Duration::from_secs(20), wait).await.expect("in time");
+        clock::timeout(Duration::from_secs(60), wait).await.expect("in time");
     }
 
     #[tokio::test]

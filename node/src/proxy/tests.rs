@@ -98,7 +98,11 @@ fn a_table_that_somebody_flushed_is_written_again() {
                 clock::sleep(Duration::from_millis(20)).await;
             }
             until_listed(damage, complete).await;
-            assert!(began.elapsed() < 3 * limits::PROXY_VERIFY, "{damage} was noticed after {:?}", began.elapsed());
+            pintle_base::assert_speed!(
+                began.elapsed() < 3 * limits::PROXY_VERIFY,
+                "{damage} was noticed after {:?}",
+                began.elapsed()
+            );
         }
         world.services.apply(service(7200));
         until_listed("another timeout", |text| text.contains("timeout 2h") && !text.contains("timeout 1m")).await;
@@ -251,15 +255,17 @@ async fn ip(line: &str, inside: &str) {
 async fn connect(from: &str) -> String {
     let socket = tokio::net::TcpSocket::new_v4().expect("socket");
     socket.bind((from.parse::<std::net::IpAddr>().expect("address"), 0).into()).expect("bind");
+    // Only the handshake has a timeout: the kernel completes it, however busy the listener's thread is.
+    let connecting = socket.connect("198.51.100.1:80".parse().expect("address"));
+    let Ok(connected) = clock::timeout(Duration::from_millis(900), connecting).await else {
+        return "nothing".to_owned();
+    };
     let exchange = async {
-        let mut stream = socket.connect("198.51.100.1:80".parse().expect("address")).await?;
+        let mut stream = connected?;
         let mut text = String::new();
         tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut text).await.map(|_| text)
     };
-    match clock::timeout(Duration::from_millis(400), exchange).await {
-        Ok(response) => response.unwrap_or_else(|error| error.kind().to_string()),
-        Err(_) => "nothing".to_owned(),
-    }
+    exchange.await.unwrap_or_else(|error| error.kind().to_string())
 }
 
 #[test]

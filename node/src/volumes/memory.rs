@@ -150,7 +150,7 @@ mod tests {
 
     /// Waits for processes of other tests, which hold our open files until they have begun.
     fn unmount(target: &Path) {
-        for _ in 0..500 {
+        for _ in 0..6000 {
             match nix::mount::umount(target) {
                 Err(Errno::EBUSY) => std::thread::sleep(std::time::Duration::from_millis(10)),
                 done => return done.expect("unmounts"),

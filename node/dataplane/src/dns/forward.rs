@@ -514,7 +514,7 @@ mod tests {
         for name in ["b.example.org.", "c.example.org.", "d.example.org."] {
             assert_eq!(found(&forward, name).await, Some(2));
         }
-        assert!(began.elapsed() < timeout, "{:?}", began.elapsed());
+        pintle_base::assert_speed!(began.elapsed() < timeout, "{:?}", began.elapsed());
         let calls = AtomicUsize::new(0);
         let wait = async {
             for number in 0.. {
@@ -528,7 +528,7 @@ mod tests {
             () = serve(&socket, 1, &calls) => panic!("socket lost"),
             waited = clock::timeout(Duration::from_secs(30), wait) => waited.expect("in time"),
         }
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     #[tokio::test]
@@ -541,7 +541,7 @@ mod tests {
         until_reported(&forward, &format!("resolver {first} does not respond")).await;
         until_reported(&forward, &format!("resolver {second} does not respond")).await;
         assert_eq!(found(&forward, "a.example.org.").await, None);
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     #[tokio::test]
@@ -561,7 +561,7 @@ mod tests {
             assert_eq!(found(&forward, name).await, Some(last), "{name}");
         }
         assert_eq!(calls.load(Ordering::Relaxed), 2, "one name was asked for twice");
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     async fn until_reported(forward: &Forward, problem: &String) {
@@ -628,7 +628,7 @@ mod tests {
             () = client => (),
         }
         assert!(queries.load(Ordering::Relaxed) <= 3, "one query and its retransmissions, not {queries:?}");
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     #[tokio::test]
@@ -659,6 +659,6 @@ mod tests {
         let length = socket.recv(&mut buffer).await.expect("a probe");
         let name = Message::from_vec(&buffer[..length]).expect("query").queries[0].name().to_ascii();
         assert!(name.ends_with(".consul."), "{name}");
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 }

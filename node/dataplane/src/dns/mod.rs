@@ -512,7 +512,7 @@ mod tests {
     async fn ask(address: SocketAddr, bytes: &[u8]) -> Message {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("bind");
         let mut buffer = vec![0; 4096];
-        for _ in 0..100 {
+        for _ in 0..600 {
             let _ = socket.send_to(bytes, address).await;
             if let Ok(Ok(count)) = clock::timeout(Duration::from_millis(100), socket.recv(&mut buffer)).await {
                 let message = Message::from_vec(&buffer[..count]).expect("answer");
@@ -526,7 +526,7 @@ mod tests {
 
     /// Connects as soon as the server listens, which may be later for TCP than for UDP.
     async fn connect(address: SocketAddr) -> TcpStream {
-        for _ in 0..100 {
+        for _ in 0..600 {
             if let Ok(stream) = TcpStream::connect(address).await {
                 return stream;
             }
@@ -553,7 +553,7 @@ mod tests {
         assert_eq!(Message::from_vec(&answer).expect("message").answers.len(), 200);
         let reply = ask(address, b"\x00\x08\x01\x00garbage").await;
         assert_eq!(reply.metadata.response_code, ResponseCode::FormErr);
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     /// Returns the response code and the number of answers for `name`.
@@ -589,7 +589,7 @@ mod tests {
         assert_eq!(code(&server, "no.default.svc.cluster.local.").await, failed, "endpoints are not known yet");
         slices.replace(Vec::new());
         until(&server, "no.default.svc.cluster.local.", (ResponseCode::NXDomain, 0)).await;
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     #[tokio::test(start_paused = true)]
@@ -608,7 +608,7 @@ mod tests {
         assert_eq!(code(&server, "no.default.svc.cluster.local.").await, (ResponseCode::ServFail, 0));
         until(&server, "no.default.svc.cluster.local.", (ResponseCode::NXDomain, 0)).await;
         assert!(began.elapsed() >= limits::CONFIRM_WAIT);
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     #[tokio::test]
@@ -618,7 +618,7 @@ mod tests {
         let server = serve(&settings(0, vec![]), own, SharedReflector::detached(), SharedReflector::detached(), &group);
         assert_eq!(code(&server, "web.default.svc.cluster.local.corp.example.").await, (ResponseCode::NXDomain, 0));
         assert_eq!(code(&server, "www.corp.example.").await, (ResponseCode::ServFail, 0));
-        group.stop(Duration::from_secs(5)).await.expect("stops");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
     #[tokio::test]

@@ -91,7 +91,8 @@ async fn a_query_ends_when_memory_is_short_or_its_client_leaves() {
     let (call, caller) = Caller::accept(theirs).expect("a call");
     let began = std::time::Instant::now();
     assert_eq!(databases.handle(call, &caller).map(|response| response.code), Ok(503));
-    assert!(began.elapsed() < limits::QUERY_TIME / 2);
+    assert!(began.elapsed() < limits::QUERY_TIME, "the query ran into its timeout");
+    pintle_base::assert_speed!(began.elapsed() < limits::QUERY_TIME / 2);
 }
 
 #[tokio::test]

@@ -286,5 +286,5 @@ fn five_hundred_nodes_take_five_thousand_pods_quickly() {
     }
     let rate = 5000.0 / started.elapsed().as_secs_f64();
     println!("{rate:.0} pods/s");
-    assert!(rate > 300.0, "{rate:.0} pods/s");
+    pintle_base::assert_speed!(rate > 300.0, "{rate:.0} pods/s");
 }

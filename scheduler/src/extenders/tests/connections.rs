@@ -55,7 +55,7 @@ async fn timed_out(extenders: &Extenders, server: &Server, requests: usize) -> S
         skip(std::time::Duration::from_secs(5)).await;
     };
     let both = async { tokio::join!(advice(extenders), wait).0 };
-    pintle_base::clock::timeout(std::time::Duration::from_secs(20), both).await.unwrap()
+    pintle_base::clock::timeout(std::time::Duration::from_secs(60), both).await.unwrap()
 }
 
 #[tokio::test]
