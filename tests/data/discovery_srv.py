@@ -44,7 +44,7 @@ def main(etcd: str, etcdctl: str) -> None:
         for name, port in PEER_PORTS.items()
     ]
     try:
-        listed, deadline = "", time.monotonic() + 60
+        listed, deadline = "", time.monotonic() + 180
         while not all(f", {name}, " in listed for name in PEER_PORTS) and time.monotonic() < deadline:
             listed = subprocess.run([etcdctl, "member", "list"], capture_output=True, text=True, check=False).stdout
         print(listed)

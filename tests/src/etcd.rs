@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::{Ran, free_ports, pintle, ran, tool, tools};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(120);
 /// The timeout of a command.
-const COMMAND_SECONDS: &str = "90";
+const COMMAND_SECONDS: &str = "300";
 
 /// Returns the directory of the real etcd and its tools, or the reason why they are missing. It is etcd 3.5, unless
 /// `PINTLE_ETCD_DIR` names another one.

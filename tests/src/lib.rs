@@ -15,13 +15,18 @@ use std::time::{Duration, Instant};
 
 use pintle_base::ports;
 use pintle_base::task::Group;
-use pintle_base::testing::skip;
+use pintle_base::testing::{asserts_speed, skip};
 use pintle_jepsen::writers::{self, Log};
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// The timeout of a command; one that exceeds it is killed and fails the test.
-const COMMAND_SECONDS: u64 = 90;
+const COMMAND_SECONDS: u64 = 300;
+
+/// The election timeouts of a [steady](Cluster::steady) cluster, like etcd's defaults.
+const STEADY_ELECTIONS: [(&str, &str); 2] = [("PINTLE_ELECTION_MIN_MS", "1000"), ("PINTLE_ELECTION_MAX_MS", "2000")];
+/// etcdctl's timeouts for a steady cluster or store. A later flag overrides them.
+const STEADY_ETCDCTL: [&str; 2] = ["--dial-timeout=20s", "--command-timeout=20s"];
 
 /// The binary under test: the one that `PINTLE_BINARY` names, as `scripts/test` sets it. Otherwise cargo builds it.
 pub fn pintle() -> PathBuf {
@@ -119,6 +124,7 @@ fn shorten(text: &str) -> String {
 pub struct Cluster {
     name: String,
     home: TempDir,
+    is_steady: bool,
 }
 
 impl Cluster {
@@ -133,13 +139,26 @@ impl Cluster {
     pub fn named(name: &str) -> Self {
         let home = home();
         // The name is part of interface and socket names, so each test process needs its own.
-        Self { name: format!("{name}-{}", std::process::id() % 100_000), home }
+        Self { name: format!("{name}-{}", std::process::id() % 100_000), home, is_steady: false }
+    }
+
+    /// Like [`Self::up`], for a [steady](Self::steady) cluster.
+    pub fn up_steady(name: &str, arguments: &[&str]) -> Self {
+        let cluster = Self::named(name).steady();
+        cluster.bring_up(arguments);
+        cluster
+    }
+
+    /// Uses timeouts with which a busy machine causes no election. A run that asserts speed keeps the defaults.
+    pub fn steady(mut self) -> Self {
+        self.is_steady = !asserts_speed();
+        self
     }
 
     /// Runs `cluster up`, to start or restart the cluster.
     #[track_caller]
     pub fn bring_up(&self, arguments: &[&str]) {
-        let up = self.pintle(&[&["cluster", "up", "--wait", "80"], arguments].concat());
+        let up = self.pintle(&[&["cluster", "up", "--wait", "240"], arguments].concat());
         assert_eq!(up.code, 0, "cluster up: {}\n{}", up.stderr, self.logs());
     }
 
@@ -155,6 +174,10 @@ impl Cluster {
             .env("PINTLE_CLUSTER_ISOLATED", "true")
             .env("HOME", self.home.path())
             .stdin(Stdio::null());
+        if self.is_steady {
+            // The servers inherit them from the command that starts them.
+            command.envs(STEADY_ELECTIONS);
+        }
         command
     }
 
@@ -196,10 +219,14 @@ impl Cluster {
         result(child.wait_with_output().expect("wait for kubectl"))
     }
 
-    /// Starts kubectl in the background; the caller stops it.
-    pub fn kubectl_background(&self, arguments: &[&str]) -> Child {
-        let mut command = self.command(&tool("sid", "kubectl"));
-        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("start kubectl")
+    /// Repeats an idempotent kubectl command until it succeeds, as a client must during a failover. Returns its output.
+    #[track_caller]
+    pub fn kubectl_retrying(&self, arguments: &[&str]) -> String {
+        self.until(&format!("kubectl {}", arguments.join(" ")), 120, || {
+            let ran = self.kubectl(arguments);
+            eprint!("{}", ran.stderr);
+            (ran.code == 0).then_some(ran.stdout)
+        })
     }
 
     /// Starts kubectl in the background, and captures its output.
@@ -233,6 +260,9 @@ impl Cluster {
         let mut command = self.command(&tool("sid", "etcdctl"));
         command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", endpoints.join(",")));
         command.arg(format!("--cacert={}", self.path("pki/ca.crt").display()));
+        if self.is_steady {
+            command.args(STEADY_ETCDCTL);
+        }
         if let Some((certificate, key)) = identity {
             command.arg(format!("--cert={}", certificate.display())).arg(format!("--key={}", key.display()));
         }
@@ -289,7 +319,7 @@ impl Cluster {
 
     /// Waits for a leader, and returns its name.
     pub fn leader(&self) -> String {
-        self.until("a leader", 20, || {
+        self.until("a leader", 60, || {
             let status = self.status();
             let servers = status["servers"].as_array()?.clone();
             let leader = servers.iter().find(|server| server["role"] == "leader")?;
@@ -314,7 +344,7 @@ impl Cluster {
     /// Waits until an object such as `service/web` has a value at a JSONPath, and returns it split at spaces.
     #[track_caller]
     pub fn fields(&self, object: &str, path: &str) -> Vec<String> {
-        self.until(&format!("{object} has {path}"), 40, || {
+        self.until(&format!("{object} has {path}"), 60, || {
             let text = self.kubectl(&["get", object, "-o", &format!("jsonpath={{{path}}}")]).stdout;
             (!text.is_empty()).then(|| text.split(' ').map(str::to_owned).collect())
         })
@@ -432,6 +462,11 @@ impl<'a> Background<'a> {
         String::from_utf8_lossy(&std::fs::read(self.output.path()).expect("read the output")).into_owned()
     }
 
+    /// Waits until the command has exited, and returns whether it succeeded.
+    pub fn succeeds(&mut self) -> bool {
+        self.child.wait().expect("wait for the command").success()
+    }
+
     /// Waits until the output contains `what`.
     #[track_caller]
     pub fn until_prints(&self, what: &str, seconds: u64) {
@@ -446,6 +481,9 @@ impl<'a> Background<'a> {
 
 impl Drop for Background<'_> {
     fn drop(&mut self) {
+        if matches!(self.child.try_wait(), Ok(Some(_))) {
+            return;
+        }
         // `timeout` forwards SIGTERM to the command. SIGKILL would leave the command running.
         let pid = i32::try_from(self.child.id()).expect("a pid");
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);

@@ -7,13 +7,16 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pintle_base::testing::asserts_speed;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{Ran, free_ports, home, pintle, ran, tool};
+use crate::{Ran, STEADY_ETCDCTL, free_ports, home, pintle, ran, tool};
 
 /// The timeout of every wait.
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(120);
+/// The election timeout of a [steady](Store::steady) store with several members.
+pub const STEADY_ELECTION: Duration = Duration::from_millis(2500);
 
 pub struct Store {
     pub home: TempDir,
@@ -22,6 +25,7 @@ pub struct Store {
     pub founders: usize,
     /// The binary to run: `pintle` invoked as `etcd`, unless a test replaces it with a real etcd.
     pub program: PathBuf,
+    is_steady: bool,
 }
 
 pub struct Member {
@@ -43,7 +47,7 @@ impl Store {
             child: None,
         });
         let members: Vec<Member> = members.collect();
-        Self { founders: members.len(), members, program: home.path().join("etcd"), home }
+        Self { founders: members.len(), members, program: home.path().join("etcd"), home, is_steady: false }
     }
 
     /// Creates a store with one initial member; the others are added later.
@@ -51,6 +55,12 @@ impl Store {
         let mut store = Self::new(members);
         store.founders = 1;
         store
+    }
+
+    /// Uses timeouts with which a busy machine causes no election. A run that asserts speed keeps the defaults.
+    pub fn steady(mut self) -> Self {
+        self.is_steady = !asserts_speed();
+        self
     }
 
     pub fn log(&self, at: usize) -> String {
@@ -90,8 +100,12 @@ impl Store {
             .append(true)
             .open(self.home.path().join(format!("m{at}.log")))
             .expect("open a log");
+        let mut flags = self.flags(at);
+        if self.is_steady && self.members.len() > 1 {
+            flags.push(format!("--election-timeout={}", STEADY_ELECTION.as_millis()));
+        }
         let child = Command::new(&self.program)
-            .args(self.flags(at))
+            .args(flags)
             .args(more)
             .env_remove("ETCD_NAME")
             .envs(variables.iter().copied())
@@ -168,7 +182,10 @@ impl Store {
         let endpoints: Vec<String> =
             members.iter().map(|at| format!("http://127.0.0.1:{}", self.members[*at].client)).collect();
         let mut command = Command::new("timeout");
-        command.args(["--kill-after=5", "30"]).arg(tool("sid", "etcdctl")).env("ETCDCTL_API", "3");
+        command.args(["--kill-after=5", "90"]).arg(tool("sid", "etcdctl")).env("ETCDCTL_API", "3");
+        if self.is_steady {
+            command.args(STEADY_ETCDCTL);
+        }
         ran(command.arg(format!("--endpoints={}", endpoints.join(","))).args(arguments))
     }
 
@@ -200,14 +217,23 @@ impl Store {
         serde_json::from_str(&text).expect("JSON")
     }
 
-    /// Returns the index of the leader.
+    /// Waits for a leader, and returns its index.
     pub fn leader(&self) -> usize {
+        let mut leader = None;
+        self.until("a leader", || {
+            leader = self.current_leader();
+            leader.is_some()
+        });
+        leader.expect("a leader")
+    }
+
+    fn current_leader(&self) -> Option<usize> {
         let status = self.json(&["endpoint", "status"]);
         let leads = |one: &Value| one["Status"]["leader"] == one["Status"]["header"]["member_id"];
-        let leader = status.as_array().expect("a list").iter().find(|one| leads(one)).expect("a leader");
+        let leader = status.as_array().expect("a list").iter().find(|one| leads(one))?;
         let endpoint = leader["Endpoint"].as_str().expect("an endpoint");
         let port = endpoint.rsplit(':').next().expect("a port");
-        self.members.iter().position(|member| member.client.to_string() == port).expect("one of ours")
+        Some(self.members.iter().position(|member| member.client.to_string() == port).expect("one of ours"))
     }
 }
 

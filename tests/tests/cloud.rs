@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn a_node_waits_for_its_cloud_and_keeps_what_the_cloud_says() {
-    let cluster = Cluster::up("cloud", &["--port", "0", "--servers", "1", "--agents", "0", "--runtime", "simulated"]);
+    let cluster =
+        Cluster::up_steady("cloud", &["--port", "0", "--servers", "1", "--agents", "0", "--runtime", "simulated"]);
     let settings = json!({
         "name": "vm", "runtime": "simulated", "node-ip": "10.0.0.7", "data-dir": cluster.path("vm"),
         "servers": [cluster.state()["servers"][0]["api"]], "token": cluster.pintle(&["token", "create"]).ok().trim(),
@@ -19,7 +20,7 @@ fn a_node_waits_for_its_cloud_and_keeps_what_the_cloud_says() {
         serde_json::from_str::<Value>(&cluster.kubectl(&["get", "node", "vm", "-o", "json"]).stdout).unwrap_or_default()
     };
     let agent = start();
-    let registered = cluster.until("the Node is ready but for the cloud", 30, || {
+    let registered = cluster.until("the Node is ready but for the cloud", 120, || {
         Some(node()).filter(|node| node["spec"]["taints"].as_array().is_some_and(|taints| taints.len() == 2))
     });
     assert_eq!(registered["spec"]["providerID"], "sky://vm");
@@ -37,8 +38,8 @@ fn a_node_waits_for_its_cloud_and_keeps_what_the_cloud_says() {
     cluster.kubectl(&["patch", "node", "vm", "--subresource=status", "--type=merge", "-p", &status]).ok();
     cluster.kubectl(&["taint", "node", "vm", "node.cloudprovider.kubernetes.io/uninitialized-"]).ok();
     let _agent = start();
-    cluster.kubectl(&["wait", "pod/first", "--for=condition=Ready", "--timeout=40s"]).ok();
-    let reported = cluster.until("the agent has reported", 30, || {
+    cluster.kubectl(&["wait", "pod/first", "--for=condition=Ready", "--timeout=240s"]).ok();
+    let reported = cluster.until("the agent has reported", 120, || {
         Some(node()).filter(|node| node["status"]["nodeInfo"]["osImage"] != "stale")
     });
     assert_eq!(reported["status"]["addresses"], addresses);

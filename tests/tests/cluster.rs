@@ -55,11 +55,11 @@ fn authority(cluster: &Cluster) -> Vec<u8> {
 
 #[test]
 fn a_removed_server_stops_also_after_a_restart() {
-    let cluster = Cluster::up("removed", &["--runtime", "simulated", "--agents", "0", "--port", "0"]);
+    let cluster = Cluster::up_steady("removed", &["--runtime", "simulated", "--agents", "0", "--port", "0"]);
     cluster
-        .until("the server is removed", 30, || (cluster.etcdctl(&["member", "remove", "3"]).code == 0).then_some(()));
+        .until("the server is removed", 120, || (cluster.etcdctl(&["member", "remove", "3"]).code == 0).then_some(()));
     for run in 1..=2 {
-        cluster.until("the server stops", 60, || cluster.pids().iter().all(|(name, _)| name != "s3").then_some(()));
+        cluster.until("the server stops", 120, || cluster.pids().iter().all(|(name, _)| name != "s3").then_some(()));
         assert_eq!(cluster.log("s3").matches("permanently removed").count(), run, "{}", cluster.log("s3"));
         cluster.pintle(&["cluster", "start", "s3"]).ok();
     }
@@ -68,7 +68,7 @@ fn a_removed_server_stops_also_after_a_restart() {
 
 #[test]
 fn a_cluster_is_repeated_broken_kept_resumed_and_removed() {
-    let cluster = Cluster::named("whole");
+    let cluster = Cluster::named("whole").steady();
     std::fs::write(cluster.kubeconfig(), OTHERS).expect("write a kubeconfig");
     let before = kubeconfig(&cluster);
     cluster.bring_up(&ARGUMENTS);
@@ -118,15 +118,16 @@ fn a_follower_is_frozen(cluster: &Cluster) {
     let (victim, leader, pids) = (follower(cluster), cluster.leader(), cluster.pids());
     let killed = cluster.pintle(&["cluster", "kill", &victim, "--signal", "STOP"]).ok();
     assert_eq!(killed, format!("{victim}\n"));
-    cluster.until("it counts as down", 10, || (role(cluster, &victim) == "down").then_some(()));
+    cluster.until("it counts as down", 60, || (role(cluster, &victim) == "down").then_some(()));
     assert_eq!(cluster.pids(), pids, "all processes are there");
-    cluster.pintle(&["cluster", "status"]).ok();
+    cluster.until("it is healthy", 60, || (cluster.pintle(&["cluster", "status"]).code == 0).then_some(()));
     cluster.kubectl(&["create", "configmap", "meanwhile"]).ok();
     let up = cluster.pintle(&["cluster", "up", "--wait", "3"]);
     fails(up, UNHEALTHY, "not Ready after 3 s");
     cluster.pintle(&["cluster", "kill", &victim, "--signal", "CONT"]).ok();
-    cluster.until("it follows again", 20, || (role(cluster, &victim) == "follower").then_some(()));
-    assert_eq!((cluster.leader(), cluster.pids()), (leader, pids));
+    cluster.until("it follows again", 60, || (role(cluster, &victim) == "follower").then_some(()));
+    assert_eq!(cluster.pids(), pids);
+    pintle_base::assert_speed!(cluster.leader() == leader, "{leader} no longer leads");
 }
 
 fn all_workers_are_ready(cluster: &Cluster) -> bool {
@@ -145,26 +146,27 @@ fn the_leader_is_frozen(cluster: &Cluster) {
     step("the leader is frozen: another leads, requests and workers move to it, and it follows once it is thawed");
     let frozen = cluster.leader();
     cluster.pintle(&["cluster", "kill", &frozen, "--signal", "STOP"]).ok();
-    cluster.until("another leads", 10, || {
+    cluster.until("another leads", 60, || {
         let servers = cluster.status()["servers"].clone();
         let leads = |server: &Value| server["role"] == "leader" && server["name"] != frozen.as_str();
         servers.as_array()?.iter().any(leads).then_some(())
     });
     let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "without-leader"}}).to_string();
-    cluster.until("a write is taken", 15, || {
+    cluster.until("a write is taken", 60, || {
         (cluster.kubectl_with(&["apply", "-f", "-"], &manifest).code == 0).then_some(())
     });
     // A connected node renews its Lease every 10 s. Waits twice, so that the heartbeats went through a live server.
     for _ in 0..2 {
         let before = renewals(cluster);
-        cluster.until("every worker gives a sign of life", 15, || {
+        cluster.until("every worker gives a sign of life", 60, || {
             let now = renewals(cluster);
             (now.len() == 2 && now.iter().zip(&before).all(|(now, before)| now != before)).then_some(())
         });
-        assert!(all_workers_are_ready(cluster), "{}", cluster.logs());
+        pintle_base::assert_speed!(all_workers_are_ready(cluster), "{}", cluster.logs());
+        cluster.until("all workers are ready", 60, || all_workers_are_ready(cluster).then_some(()));
     }
     cluster.pintle(&["cluster", "kill", &frozen, "--signal", "CONT"]).ok();
-    cluster.until("it follows", 20, || (role(cluster, &frozen) == "follower").then_some(()));
+    cluster.until("it follows", 60, || (role(cluster, &frozen) == "follower").then_some(()));
     assert_ne!(cluster.leader(), frozen);
 }
 
@@ -172,15 +174,15 @@ fn the_leader_is_asked_to_stop(cluster: &Cluster) {
     step("a leader that is asked to stop hands over first, and ends in good order");
     let (leader, before) = (cluster.leader(), cluster.pids());
     cluster.pintle(&["cluster", "kill", &leader, "--signal", "TERM"]).ok();
-    cluster.until("it ends", 15, || (cluster.pids().len() == before.len() - 1).then_some(()));
+    cluster.until("it ends", 60, || (cluster.pids().len() == before.len() - 1).then_some(()));
     let log = cluster.log(&leader);
     for text in ["handing leadership over", "server stopped"] {
         assert!(log.contains(text), "{text}: {log}");
     }
-    assert!(!log.contains("was not handed over"), "{log}");
+    pintle_base::assert_speed!(!log.contains("was not handed over"), "{log}");
     assert_ne!(cluster.leader(), leader);
     cluster.pintle(&["cluster", "start", &leader]).ok();
-    cluster.until("it follows", 20, || (role(cluster, &leader) == "follower").then_some(()));
+    cluster.until("it follows", 60, || (role(cluster, &leader) == "follower").then_some(()));
 }
 
 fn members_that_are_not_there(cluster: &Cluster) {
@@ -205,12 +207,12 @@ fn a_majority_is_missing(cluster: &Cluster) {
         assert_eq!(status.code, UNHEALTHY, "{status:?}");
         assert!(status.stdout.contains("s1"), "it is shown all the same: {status:?}");
     }
-    cluster.until("there is no leader", 10, || {
+    cluster.until("there is no leader", 60, || {
         let kill = cluster.pintle(&["cluster", "kill", "leader", "--signal", "CONT"]);
         (kill.code == UNHEALTHY && kill.stderr.contains("there is no leader now")).then_some(())
     });
     cluster.pintle(&["cluster", "start"]).ok();
-    cluster.until("it is healthy", 30, || (cluster.pintle(&["cluster", "status"]).code == 0).then_some(()));
+    cluster.until("it is healthy", 120, || (cluster.pintle(&["cluster", "status"]).code == 0).then_some(()));
 }
 
 fn kept_and_resumed(cluster: &Cluster) {
@@ -233,7 +235,7 @@ fn kept_and_resumed(cluster: &Cluster) {
 
 #[test]
 fn the_kubeconfig_that_is_printed_works() {
-    let cluster = Cluster::up("printed", &[&ARGUMENTS[..], &["--servers", "1", "--agents", "0"]].concat());
+    let cluster = Cluster::up_steady("printed", &[&ARGUMENTS[..], &["--servers", "1", "--agents", "0"]].concat());
     let list = |arguments: &[&str]| {
         let printed = cluster.pintle(&[&["kubeconfig"], arguments].concat()).ok();
         let file = cluster.file("printed.yaml", printed.as_bytes());
@@ -244,14 +246,14 @@ fn the_kubeconfig_that_is_printed_works() {
     assert!(stranger.contains("User \"jane\" cannot list resource \"namespaces\""), "{stranger}");
     let following =
         Background::start(&cluster, cluster.command(&pintle()).args(["cluster", "env", "--name", cluster.name()]));
-    following.until_prints("ETCDCTL_ENDPOINTS=https://127.0.0.1:", 10);
+    following.until_prints("ETCDCTL_ENDPOINTS=https://127.0.0.1:", 60);
 }
 
 /// Runs `pintle` with a home that is empty.
 fn alone(arguments: &[&str]) -> Ran {
     let home = tempfile::tempdir().expect("home");
     let ran = ran(Command::new("timeout")
-        .args(["--kill-after=5", "30"])
+        .args(["--kill-after=5", "120"])
         .arg(pintle())
         .args(arguments)
         .env("PINTLE_HOME", home.path())
@@ -325,7 +327,7 @@ fn real_containers_need_root() {
 #[test]
 fn up_warns_if_the_cluster_runs_another_binary() {
     let arguments = [&ARGUMENTS[..], &["--servers", "1", "--agents", "0"]].concat();
-    let cluster = Cluster::up("rebuilt", &arguments);
+    let cluster = Cluster::up_steady("rebuilt", &arguments);
     let up_with = |binary: &std::path::Path| {
         let mut command = cluster.command(binary);
         let up = pintle_tests::ran(command.args(["cluster", "up", "--name", cluster.name()]).args(&arguments));

@@ -106,10 +106,10 @@ fn a_device_has_one_user_at_a_time() {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
     let _entered = runtime.enter();
-    let cluster = Cluster::up("devices", &["--port", "0", "--servers", "1", "--agents", "1"]);
+    let cluster = Cluster::up_steady("devices", &["--port", "0", "--servers", "1", "--agents", "1"]);
     let directory = cluster.path("w1/data/device-plugins");
     // A node can be Ready before its agent serves plugins, and the agent removes older sockets when it begins to.
-    cluster.until("the agent serves plugins", 20, || directory.join("kubelet.sock").exists().then_some(()));
+    cluster.until("the agent serves plugins", 60, || directory.join("kubelet.sock").exists().then_some(()));
     let (devices, list) = watch::channel(vec![("a", true), ("b", true), ("c", false)]);
     let (_open, socket) = short(&directory, "probe.sock");
     let serve = || {
@@ -119,7 +119,7 @@ fn a_device_has_one_user_at_a_time() {
     };
     serve();
     let registered = || runtime.block_on(register(&directory)).ok();
-    cluster.until("the plugin is registered", 20, registered);
+    cluster.until("the plugin is registered", 60, registered);
 
     println!("step: the node counts its devices, and the scheduler keeps to them");
     let amounts = || {
@@ -127,7 +127,7 @@ fn a_device_has_one_user_at_a_time() {
         let status = &serde_json::from_str::<Value>(&node).expect("JSON")["status"];
         ["capacity", "allocatable"].map(|of| status[of][RESOURCE].as_str().unwrap_or_default().to_owned())
     };
-    cluster.until("the devices are counted", 20, || (amounts() == ["3", "2"]).then_some(()));
+    cluster.until("the devices are counted", 60, || (amounts() == ["3", "2"]).then_some(()));
     let pod = |name: &str| {
         let resources = json!({"limits": {RESOURCE: 1}});
         let script = "test -c /dev/probe && echo $PROBES && exec sleep 100000";
@@ -138,7 +138,7 @@ fn a_device_has_one_user_at_a_time() {
     };
     let has = |name: &str| {
         let mut before = String::new();
-        cluster.until(&format!("{name} has a device"), 40, || {
+        cluster.until(&format!("{name} has a device"), 120, || {
             let status = cluster.kubectl(&["get", "pod", name, "-o", "jsonpath={.status}"]).stdout;
             if status != before {
                 println!("{name}: {status}");
@@ -154,7 +154,7 @@ fn a_device_has_one_user_at_a_time() {
     given.sort();
     assert_eq!(given, ["a", "b"]);
     pod("three");
-    cluster.until("the third one waits", 20, || {
+    cluster.until("the third one waits", 60, || {
         let conditions =
             cluster.kubectl(&["get", "pod", "three", "-o", "jsonpath={.status.conditions[*].message}"]).ok();
         conditions.contains("Insufficient example.com/probe").then_some(())
@@ -165,13 +165,13 @@ fn a_device_has_one_user_at_a_time() {
     cluster.pintle(&["cluster", "kill", "w1"]).ok();
     cluster.pintle(&["cluster", "start", "w1"]).ok();
     // This is how a plugin learns of the restart.
-    cluster.until("the plugin's socket is removed", 30, || (!socket.exists()).then_some(()));
+    cluster.until("the plugin's socket is removed", 120, || (!socket.exists()).then_some(()));
     serve();
-    cluster.until("the plugin is registered again", 30, registered);
-    cluster.kubectl(&["delete", "pod", "two", "--timeout=60s"]).ok();
+    cluster.until("the plugin is registered again", 120, registered);
+    cluster.kubectl(&["delete", "pod", "two", "--timeout=240s"]).ok();
     assert_eq!(has("three"), had);
 
     println!("step: a device that fails is counted no more");
     devices.send_replace(vec![("a", false), ("b", true), ("c", false)]);
-    cluster.until("one is left", 20, || (amounts() == ["3", "1"]).then_some(()));
+    cluster.until("one is left", 60, || (amounts() == ["3", "1"]).then_some(()));
 }

@@ -15,7 +15,7 @@ struct Target {
 
 impl Target {
     fn up(name: &str) -> Self {
-        let cluster = Cluster::up(name, &["--port", "0", "--runtime", "simulated"]);
+        let cluster = Cluster::up_steady(name, &["--port", "0", "--runtime", "simulated"]);
         let status = cluster.status();
         let servers = status["servers"].as_array().expect("servers").iter();
         let servers = servers.map(|server| server["api"].as_str().expect("an address")).collect::<Vec<_>>().join(",");
@@ -53,7 +53,10 @@ impl Target {
     fn check(&self, output: &Ran, code: i32, text: &str) {
         let all = format!("{}{}", output.stdout, output.stderr);
         assert!(output.code == code && all.contains(text) && all.contains("Passed") == (code == 0), "{output:?}");
-        assert!(self.is_as_found(), "{output:?}");
+        // On a busy machine, a healthy server may miss the timeout of `cluster status`.
+        pintle_base::assert_speed!(self.is_as_found(), "{output:?}");
+        self.cluster
+            .until(&format!("the cluster is as found after {output:?}"), 60, || self.is_as_found().then_some(()));
     }
 }
 
@@ -64,7 +67,8 @@ fn a_drill_measures_the_failover_of_api_controllers_and_scheduler() {
     target.check(&output, 0, " and 3 faults; longest outages: API ");
     let verdict = std::fs::read_to_string(target.cluster.path("out/verdict.json")).expect("a verdict");
     let verdict = serde_json::from_str::<Value>(&verdict).expect("JSON")[0].take();
-    assert!(verdict["acknowledged_writes"].as_u64() > Some(100), "{verdict}");
+    assert!(verdict["acknowledged_writes"].as_u64() > Some(0), "{verdict}");
+    pintle_base::assert_speed!(verdict["acknowledged_writes"].as_u64() > Some(100), "{verdict}");
     let page = std::fs::read_to_string(target.cluster.path("out/report.html")).expect("a page");
     assert_eq!(page.matches("<rect class=\"area blue\"").count(), 3, "an outage bar for each part");
     for fault in verdict["faults"].as_array().expect("faults") {
@@ -90,7 +94,8 @@ fn a_drill_that_cannot_run_says_why_and_changes_nothing() {
     target.check(&ran(&mut target.drill("true", &["--yes"])), 3, "kill-server had no effect: ");
 
     cluster.pintle(&["cluster", "kill", "s2"]).ok();
-    cluster.until("the API works without s2", 30, || (cluster.kubectl(&["get", "namespaces"]).code == 0).then_some(()));
+    cluster
+        .until("the API works without s2", 120, || (cluster.kubectl(&["get", "namespaces"]).code == 0).then_some(()));
     let output = ran(&mut target.drill(&target.kill, &["--yes"]));
     assert!(output.code == 3 && output.stderr.contains("not healthy, so no fault was injected"), "{output:?}");
 }
@@ -106,6 +111,6 @@ fn a_drill_that_is_ended_in_a_fault_leaves_the_cluster_as_it_was() {
     let killed = target.cluster.path("killed");
     let kill = format!("{} && touch '{}'", target.kill_and_signal_the_drill("KILL"), killed.display());
     let _drill = Background::start(&target.cluster, &mut target.drill(&kill, &["--faults", "kill-server", "--yes"]));
-    target.cluster.until("the drill is killed", 60, || killed.exists().then_some(()));
-    target.cluster.until("the cluster is as it was found", 60, || target.is_as_found().then_some(()));
+    target.cluster.until("the drill is killed", 120, || killed.exists().then_some(()));
+    target.cluster.until("the cluster is as it was found", 120, || target.is_as_found().then_some(()));
 }

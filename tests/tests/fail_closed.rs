@@ -16,13 +16,13 @@ fn warnings(cluster: &Cluster, name: &str) -> String {
 }
 
 fn wait_for_warning(cluster: &Cluster, name: &str, text: &str) {
-    cluster.until(&format!("{name} has a Warning Event"), 60, || warnings(cluster, name).contains(text).then_some(()));
+    cluster.until(&format!("{name} has a Warning Event"), 120, || warnings(cluster, name).contains(text).then_some(()));
 }
 
 #[test]
 fn an_ingress_with_access_control_gets_a_warning_an_event_and_no_address() {
     const CLIENT_CA: &str = "nginx.ingress.kubernetes.io/auth-tls-secret";
-    let cluster = Cluster::up("closed-ing", &["--port", "0", "--servers", "1", "--agents", "0"]);
+    let cluster = Cluster::up_steady("closed-ing", &["--port", "0", "--servers", "1", "--agents", "0"]);
     let ingress = |name: &str, class: Option<&str>| {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
@@ -40,7 +40,7 @@ fn an_ingress_with_access_control_gets_a_warning_an_event_and_no_address() {
     // An address that an earlier release published is withdrawn.
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}).to_string();
     cluster.kubectl(&["patch", "ingress", "admin", "--subresource=status", "--type=merge", "-p", &status]).ok();
-    cluster.until("the address is withdrawn", 60, || {
+    cluster.until("the address is withdrawn", 120, || {
         let addresses = "jsonpath={.status.loadBalancer.ingress[*].ip}";
         cluster.kubectl(&["get", "ingress", "admin", "-o", addresses]).ok().is_empty().then_some(())
     });
@@ -48,7 +48,7 @@ fn an_ingress_with_access_control_gets_a_warning_an_event_and_no_address() {
 
 #[test]
 fn a_host_belongs_to_one_namespace_until_it_is_shared() {
-    let cluster = Cluster::up("owned-hosts", &["--port", "0", "--servers", "1", "--agents", "0"]);
+    let cluster = Cluster::up_steady("owned-hosts", &["--port", "0", "--servers", "1", "--agents", "0"]);
     cluster.kubectl(&["create", "namespace", "other"]).ok();
     let create = |namespace: &str, name: &str, rule: &str| {
         cluster.kubectl(&["create", "ingress", name, "-n", namespace, &format!("--rule={rule}=web:80")])
@@ -77,15 +77,16 @@ fn a_host_belongs_to_one_namespace_until_it_is_shared() {
     };
     assert!(policy("off").stderr.contains("must be one of Strict, Admission, Off"));
     policy("Off").ok();
-    cluster
-        .until("any host is admitted", 30, || (create("default", "second", "b.example.com/x").code == 0).then_some(()));
+    cluster.until("any host is admitted", 120, || {
+        (create("default", "second", "b.example.com/x").code == 0).then_some(())
+    });
     policy("Strict").ok();
     wait_for_warning(&cluster, "second", "another namespace has rules for host b.example.com");
 }
 
 #[test]
 fn a_broken_ingress_gets_warnings_and_events_that_name_the_cause() {
-    let cluster = Cluster::up("broken-ing", &["--port", "0", "--servers", "1", "--agents", "0"]);
+    let cluster = Cluster::up_steady("broken-ing", &["--port", "0", "--servers", "1", "--agents", "0"]);
     let annotation = "--annotation=nginx.ingress.kubernetes.io/proxy-body-size=8Mi";
     let created =
         cluster.kubectl(&["create", "ingress", "web", "--rule=a.example.com/*=web:8080,tls=cert", annotation]);
@@ -99,7 +100,7 @@ fn a_broken_ingress_gets_warnings_and_events_that_name_the_cause() {
 
 #[test]
 fn a_pvc_with_a_data_source_stays_pending_with_an_event() {
-    let cluster = Cluster::up("closed-pvc", &["--port", "0", "--servers", "1", "--agents", "0"]);
+    let cluster = Cluster::up_steady("closed-pvc", &["--port", "0", "--servers", "1", "--agents", "0"]);
     let pvc = |name: &str, class: &str, source: Value| {
         json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
@@ -112,7 +113,7 @@ fn a_pvc_with_a_data_source_stays_pending_with_an_event() {
         "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/empty"}},
     });
     apply(&cluster, &empty);
-    cluster.kubectl(&["wait", "pv/empty", "--for=jsonpath={.status.phase}=Available", "--timeout=60s"]).ok();
+    cluster.kubectl(&["wait", "pv/empty", "--for=jsonpath={.status.phase}=Available", "--timeout=240s"]).ok();
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "nightly"});
     for (name, class) in [("provisioned", "local"), ("static", "")] {
         apply(&cluster, &pvc(name, class, snapshot.clone()));
@@ -120,7 +121,7 @@ fn a_pvc_with_a_data_source_stays_pending_with_an_event() {
     }
     // The volume was free and did fit.
     apply(&cluster, &pvc("plain", "", Value::Null));
-    cluster.kubectl(&["wait", "pvc/plain", "--for=jsonpath={.status.phase}=Bound", "--timeout=60s"]).ok();
+    cluster.kubectl(&["wait", "pvc/plain", "--for=jsonpath={.status.phase}=Bound", "--timeout=240s"]).ok();
     let phases = cluster.kubectl(&["get", "pvc", "provisioned", "static", "-o", "jsonpath={.items[*].status.phase}"]);
     assert_eq!(phases.ok(), "Pending Pending");
 }

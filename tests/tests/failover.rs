@@ -1,7 +1,6 @@
 //! The leader is killed during a rollout while clients write: no acknowledged write is lost, no pod is lost or
 //! duplicated, and the watches of kubectl and of the agents resume.
 
-use std::process::Child;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use pintle_base::task::Group;
 use pintle_base::testing::skip;
 use pintle_client::SharedReflector;
 use pintle_client::reflector::Selection;
-use pintle_tests::{Cluster, can_run_containers, root};
+use pintle_tests::{Background, Cluster, can_run_containers, root};
 use serde_json::Value;
 
 /// Pods of the example, and how many more a rolling update may have at a time (25 %).
@@ -27,42 +26,47 @@ fn a_rollout_under_load_survives_its_leader() {
     if let Err(reason) = can_run_containers() {
         return skip(reason);
     }
-    let cluster = Cluster::up("failover", &["--port", "0"]);
+    let cluster = Cluster::up_steady("failover", &["--port", "0"]);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime");
     let group = runtime.block_on(async { Group::new("load") });
 
     let manifest = root().join("examples/web.yaml");
     cluster.kubectl(&["apply", "-f", manifest.to_str().expect("path")]).ok();
-    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
+    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=240s"]).ok();
     let _entered = runtime.enter();
     let most = most_pods(&cluster, &group);
     let log = cluster.write(CLIENTS, WRITES_PER_SECOND, &group);
-    cluster.until("clients write", 10, || (log.writes().len() > 50).then_some(()));
+    cluster.until("clients write", 60, || (log.writes().len() > 50).then_some(()));
 
-    // Two seconds per pod keep the rollout going while the leader dies.
-    let slowly = r#"{"spec":{"minReadySeconds":2,"template":{"metadata":{"annotations":{"version":"2"}}}}}"#;
-    cluster.kubectl(&["patch", "deployment", "web", "-p", slowly]).ok();
-    let watchers: Vec<Child> = (0..3).map(|_| rollout_status(&cluster)).collect();
-    // client-go relists after a watch that lasted less than a second. These have lasted two once a new pod is
-    // available.
-    cluster.until("the rollout is half done", 30, || (available(&cluster) > 0).then_some(()));
+    // No new pod becomes available, so the rollout cannot end before the leader is killed.
+    let held = r#"{"spec":{"minReadySeconds":590,"template":{"metadata":{"annotations":{"version":"2"}}}}}"#;
+    cluster.kubectl(&["patch", "deployment", "web", "-p", held]).ok();
+    let watchers: Vec<Background<'_>> = (0..3).map(|_| rollout_status(&cluster)).collect();
+    cluster.until("a new pod is ready", 120, || (new_pods(&cluster, "readyReplicas") > 0).then_some(()));
+    for watcher in &watchers {
+        watcher.until_prints("watch=true", 60);
+        watcher.until_prints("Waiting for deployment", 60);
+    }
+    // client-go relists after a watch that lasted less than a second.
+    std::thread::sleep(Duration::from_secs(2));
     let listed = [cluster.log("w1"), cluster.log("w2")].map(|log| log.matches("\"listing\"").count());
     assert!(listed.iter().all(|count| *count > 0), "agents tell when they list");
     let leader = cluster.leader();
     cluster.pintle(&["cluster", "kill", &leader]).ok();
     let at = log.writes().len();
-    assert!(available(&cluster) < PODS, "killed before the rollout was over");
+    assert!(new_pods(&cluster, "availableReplicas") < PODS, "killed before the rollout was over");
+    cluster.kubectl_retrying(&["patch", "deployment", "web", "-p", r#"{"spec":{"minReadySeconds":2}}"#]);
 
     watchers.into_iter().for_each(followed);
-    assert_eq!(available(&cluster), PODS);
-    cluster.until("clients write again", 20, || (log.writes().len() > at + 50).then_some(()));
-    runtime.block_on(group.stop(Duration::from_secs(10))).expect("the load ends");
+    assert_eq!(new_pods(&cluster, "availableReplicas"), PODS);
+    cluster.until("clients write again", 60, || (log.writes().len() > at + 50).then_some(()));
+    runtime.block_on(group.stop(Duration::from_secs(60))).expect("the load ends");
     let after = [cluster.log("w1"), cluster.log("w2")].map(|log| log.matches("\"listing\"").count());
     assert_eq!(listed, after, "agents resumed their watches without listing");
     assert!(most.load(Ordering::Relaxed) <= PODS + SURGE, "{} pods at a time", most.load(Ordering::Relaxed));
 
     cluster.pintle(&["cluster", "start", &leader]).ok();
-    cluster.until("four pods, none doubled", 40, || {
+    cluster.until("four pods, none doubled", 120, || {
         (cluster.kubectl(&["get", "pods", "-l", "app=web", "-o", "name"]).ok().lines().count() == PODS).then_some(())
     });
     let reader = Group::new("reader");
@@ -82,30 +86,28 @@ fn most_pods(cluster: &Cluster, group: &Group) -> Arc<AtomicUsize> {
         let alive = seen.list().iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).count();
         highest.fetch_max(alive, Ordering::Relaxed);
     });
-    handle.block_on(async { clock::timeout(Duration::from_secs(10), pods.ready()).await }).expect("pods are listed");
+    handle.block_on(async { clock::timeout(Duration::from_secs(60), pods.ready()).await }).expect("pods are listed");
     most
 }
 
-/// The available pods of the new template: those that have been ready for two seconds.
-fn available(cluster: &Cluster) -> usize {
-    let list = cluster.kubectl(&["get", "replicasets", "-l", "app=web", "-o", "json"]).ok();
+/// A count in the status of the new template's ReplicaSet.
+fn new_pods(cluster: &Cluster, field: &str) -> usize {
+    let list = cluster.kubectl_retrying(&["get", "replicasets", "-l", "app=web", "-o", "json"]);
     let list: Value = serde_json::from_str(&list).expect("replica sets are JSON");
     let new = |set: &&Value| set["spec"]["template"]["metadata"]["annotations"]["version"] == "2";
     let set = list["items"].as_array().into_iter().flatten().find(new);
-    set.and_then(|set| set["status"]["availableReplicas"].as_u64())
-        .map_or(0, |count| usize::try_from(count).expect("small"))
+    set.and_then(|set| set["status"][field].as_u64()).map_or(0, |count| usize::try_from(count).expect("small"))
 }
 
 /// Starts `kubectl rollout status`. The load balancer is round-robin, so one of three watches the leader.
-fn rollout_status(cluster: &Cluster) -> Child {
-    cluster.kubectl_background(&["rollout", "status", "deployment/web", "--timeout=80s", "-v=6"])
+fn rollout_status(cluster: &Cluster) -> Background<'_> {
+    cluster.kubectl_follow(&["rollout", "status", "deployment/web", "--timeout=240s", "-v=6"])
 }
 
 /// kubectl saw the end of the rollout and listed the Deployment at most once, at its start.
-fn followed(child: Child) {
-    let output = child.wait_with_output().expect("wait for kubectl");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+fn followed(mut watcher: Background<'_>) {
+    assert!(watcher.succeeds(), "{}", watcher.output());
+    let said = watcher.output();
     let about = said.lines().filter(|line| line.contains("fieldSelector=metadata.name%3Dweb"));
     let lists = about.filter(|line| line.contains("sendInitialEvents=true") || !line.contains("watch=true"));
     assert_eq!(lists.count(), 1, "one list, the watch goes on: {said}");
@@ -113,7 +115,7 @@ fn followed(child: Child) {
 
 #[test]
 fn extreme_objects_stop_neither_the_leader_nor_its_successor() {
-    let cluster = Cluster::up("extremes", &["--port", "0", "--runtime", "simulated", "--agents", "1"]);
+    let cluster = Cluster::up_steady("extremes", &["--port", "0", "--runtime", "simulated", "--agents", "1"]);
     let kubectl = |line: &str| cluster.kubectl(&line.split(' ').collect::<Vec<_>>()).ok();
     let image = "--image=pintle.local/busybox:1";
 
@@ -133,12 +135,12 @@ fn extreme_objects_stop_neither_the_leader_nor_its_successor() {
         let nodes = kubectl(&format!("get endpointslices -l kubernetes.io/service-name=kept {nodes}"));
         (nodes.split_whitespace().count() == count).then_some(())
     };
-    cluster.until("the Service follows its new selector", 60, || has_endpoints(1));
+    cluster.until("the Service follows its new selector", 120, || has_endpoints(1));
 
     let leader = cluster.leader();
     cluster.pintle(&["cluster", "kill", &leader]).ok();
     cluster.pintle(&["cluster", "start", &leader]).ok();
-    kubectl("scale deployment web --replicas=2");
-    cluster.until("the next leader creates and schedules a pod", 60, || has_endpoints(2));
+    cluster.kubectl_retrying(&["scale", "deployment", "web", "--replicas=2"]);
+    cluster.until("the next leader creates and schedules a pod", 120, || has_endpoints(2));
     assert_eq!(kubectl("get events --field-selector=reason=InternalError -o=name").trim(), "");
 }

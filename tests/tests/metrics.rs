@@ -83,7 +83,7 @@ fn get(store: &Store, at: usize, path: &str) -> String {
 
 /// A cluster that has done a little of everything.
 fn used(program: Option<&Path>) -> Store {
-    let mut store = Store::growing(2);
+    let mut store = Store::growing(2).steady();
     if let Some(program) = program {
         program.clone_into(&mut store.program);
     }

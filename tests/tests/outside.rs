@@ -13,8 +13,11 @@ fn check(scenario: &str) {
         return skip(reason);
     }
     let script = root().join("tests/outside/run");
-    let run =
-        ran(Command::new("timeout").args(["--kill-after=30", "900"]).arg(script).arg(scenario).env("PINTLE", pintle()));
+    let run = ran(Command::new("timeout")
+        .args(["--kill-after=30", "1800"])
+        .arg(script)
+        .arg(scenario)
+        .env("PINTLE", pintle()));
     if run.code == UNAVAILABLE {
         return skip(run.stderr.trim());
     }

@@ -42,19 +42,20 @@ fn nodes(cluster: &Cluster, app: &str) -> Vec<String> {
 
 #[test]
 fn a_plan_changes_nothing_and_comes_true() {
-    let cluster = Cluster::up("plan", &["--port", "0", "--servers", "1", "--agents", "2", "--runtime", "simulated"]);
+    let cluster =
+        Cluster::up_steady("plan", &["--port", "0", "--servers", "1", "--agents", "2", "--runtime", "simulated"]);
     let seats = json!({"status": {"capacity": {SEAT: "2"}}}).to_string();
     for node in ["w1", "w2"] {
         cluster.kubectl(&["patch", "node", node, "--subresource=status", "--type=merge", "-p", &seats]).ok();
         let offered = || cluster.kubectl(&["get", "node", node, "-o", "jsonpath={.status.allocatable}"]).ok();
-        cluster.until("the agent offers the seats to pods", 20, || offered().contains(SEAT).then_some(()));
+        cluster.until("the agent offers the seats to pods", 60, || offered().contains(SEAT).then_some(()));
     }
     let on = |node: &str| json!({"nodeSelector": {"kubernetes.io/hostname": node}});
     let low = deployment("default", "low", 2, on("w1"));
     cluster.kubectl_with(&["apply", "-f", "-"], &low.to_string()).ok();
     cluster.kubectl(&["create", "quota", "few", "--hard=pods=3"]).ok();
-    cluster.until("both run", 40, || (nodes(&cluster, "low") == ["w1", "w1"]).then_some(()));
-    cluster.until("both are counted", 40, || {
+    cluster.until("both run", 120, || (nodes(&cluster, "low") == ["w1", "w1"]).then_some(()));
+    cluster.until("both are counted", 120, || {
         (cluster.fields("resourcequota/few", ".status.used.pods") == ["2"]).then_some(())
     });
 
@@ -136,6 +137,6 @@ fn a_plan_changes_nothing_and_comes_true() {
     println!("step: it comes true");
     for (part, app, want) in [(0..2, "many", "w2"), (2..6, "rest", "w2"), (6..7, "high", "w1"), (0..1, "low", "w1")] {
         cluster.kubectl_with(&["apply", "-f", "-"], &manifests(&objects[part])).ok();
-        cluster.until(app, 40, || (nodes(&cluster, app) == [want]).then_some(()));
+        cluster.until(app, 120, || (nodes(&cluster, app) == [want]).then_some(()));
     }
 }

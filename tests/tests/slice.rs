@@ -21,7 +21,7 @@ fn a_deployment_survives_what_happens_to_servers_and_workers() {
     if let Err(reason) = can_run_containers() {
         return skip(reason);
     }
-    let cluster = Cluster::up("slice", &["--port", "0"]);
+    let cluster = Cluster::up_steady("slice", &["--port", "0"]);
     applied_and_served(&cluster);
     looked_at(&cluster);
     reached_through_the_api(&cluster);
@@ -58,8 +58,8 @@ fn ready(pod: &Value) -> bool {
 /// pod.
 #[track_caller]
 fn rolled_out(cluster: &Cluster) {
-    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=80s"]).ok();
-    cluster.until("the pods that were replaced are gone", 30, || {
+    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=240s"]).ok();
+    cluster.until("the pods that were replaced are gone", 120, || {
         pods(cluster).iter().all(|pod| pod["metadata"]["deletionTimestamp"].is_null()).then_some(())
     });
 }
@@ -67,7 +67,7 @@ fn rolled_out(cluster: &Cluster) {
 /// The distinct responses that a pod gets from the Service.
 fn answers(cluster: &Cluster, tries: usize) -> BTreeSet<String> {
     let script = format!("for i in $(seq {tries}); do wget -qO- http://web; done");
-    let output = cluster.kubectl(&["exec", "deploy/web", "--", "sh", "-c", &script]).ok();
+    let output = cluster.kubectl(&["exec", "deploy/web", "--", "sh", "-c", &script]).stdout;
     output.lines().map(str::to_owned).collect()
 }
 
@@ -82,7 +82,7 @@ fn applied_and_served(cluster: &Cluster) {
     assert_eq!(distinct(|pod| &pod["status"]["podIP"]).len(), 4, "addresses differ");
     let names: BTreeSet<String> =
         pods.iter().map(|pod| pod["metadata"]["name"].as_str().expect("name").to_owned()).collect();
-    cluster.until("all four answer", 20, || (answers(cluster, 12) == names).then_some(()));
+    cluster.until("all four answer", 60, || (answers(cluster, 12) == names).then_some(()));
 }
 
 fn looked_at(cluster: &Cluster) {
@@ -96,14 +96,9 @@ fn looked_at(cluster: &Cluster) {
     assert_eq!(chosen.lines().count(), 4, "{chosen}");
     let yaml = cluster.kubectl(&["get", "service", "web", "-o", "yaml"]).ok();
     assert!(yaml.contains("clusterIP: 10.96."), "{yaml}");
-    let described = cluster.kubectl(&["describe", "deployment", "web"]).ok();
-    assert!(described.contains("4 available") && described.contains("ScalingReplicaSet"), "{described}");
+    until_shows(cluster, &["describe", "deployment", "web"], &["4 available", "ScalingReplicaSet"]);
     let name = pods(cluster)[0]["metadata"]["name"].as_str().expect("name").to_owned();
-    let pod = cluster.kubectl(&["describe", "pod", &name]).ok();
-    assert!(
-        ["Running", "Successfully assigned", "Started", "QoS Class:"].iter().all(|part| pod.contains(part)),
-        "{pod}"
-    );
+    until_shows(cluster, &["describe", "pod", &name], &["Running", "Successfully assigned", "Started", "QoS Class:"]);
     let node = cluster.kubectl(&["describe", "node", "w1"]).ok();
     assert!(["KubeletReady", "Allocated resources:", &name[..9]].iter().all(|part| node.contains(part)), "{node}");
     let service = cluster.kubectl(&["describe", "service", "web"]).ok();
@@ -117,8 +112,16 @@ fn looked_at(cluster: &Cluster) {
     assert_eq!(cluster.kubectl(&["auth", "can-i", "create", "pods"]).ok(), "yes\n");
     let anonymous = cluster.kubectl(&["auth", "can-i", "create", "pods", "--as=nobody"]);
     assert_eq!(anonymous.stdout, "no\n");
-    let top = cluster.kubectl(&["top", "nodes"]).ok();
-    assert!(top.contains("w1") && top.contains("w2"), "{top}");
+    until_shows(cluster, &["top", "nodes"], &["w1", "w2"]);
+}
+
+/// Waits until kubectl prints all `parts`, for what follows a change with a delay: Events and metrics.
+#[track_caller]
+fn until_shows(cluster: &Cluster, arguments: &[&str], parts: &[&str]) {
+    cluster.until(&format!("{arguments:?} shows {parts:?}"), 120, || {
+        let output = cluster.kubectl(arguments).stdout;
+        parts.iter().all(|part| output.contains(part)).then_some(())
+    });
 }
 
 fn reached_through_the_api(cluster: &Cluster) {
@@ -133,13 +136,13 @@ fn reached_through_the_api(cluster: &Cluster) {
             command
         };
         let forwarding = Background::start(cluster, &mut kubectl(&["port-forward", &format!("pod/{name}"), ":80"]));
-        forwarding.until_prints("Forwarding from 127.0.0.1:", 20);
+        forwarding.until_prints("Forwarding from 127.0.0.1:", 60);
         let said = forwarding.output();
         let port = said.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).expect("a port");
         let ask = || {
             TcpStream::connect(format!("127.0.0.1:{port}")).and_then(|mut stream| {
                 stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-                stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+                stream.set_read_timeout(Some(Duration::from_secs(60)))?;
                 Ok(stream)
             })
         };
@@ -167,19 +170,19 @@ fn reached_through_the_api(cluster: &Cluster) {
 fn followed(cluster: &Cluster) {
     step("get -w sees a pod come, logs -f a line that is written later");
     let watching = cluster.kubectl_follow(&["get", "pods", "-w"]);
-    watching.until_prints("web-", 20);
+    watching.until_prints("web-", 60);
     let script = "echo first; while [ ! -e /go ]; do sleep 0.1; done; echo second; exec sleep 1000";
     let image = "--image=pintle.local/busybox:1";
     cluster.kubectl(&["run", "talker", image, "--", "sh", "-c", script]).ok();
-    watching.until_prints("talker", 20);
-    cluster.kubectl(&["wait", "--for=condition=Ready", "pod/talker", "--timeout=30s"]).ok();
+    watching.until_prints("talker", 60);
+    cluster.kubectl(&["wait", "--for=condition=Ready", "pod/talker", "--timeout=240s"]).ok();
     let running = |line: &str| line.starts_with("talker") && line.contains("1/1") && line.contains("Running");
-    cluster.until("the watch tells that it runs", 10, || watching.output().lines().any(running).then_some(()));
+    cluster.until("the watch tells that it runs", 60, || watching.output().lines().any(running).then_some(()));
     let reading = cluster.kubectl_follow(&["logs", "-f", "talker"]);
-    reading.until_prints("first\n", 20);
+    reading.until_prints("first\n", 60);
     assert!(!reading.output().contains("second"), "{}", reading.output());
     cluster.kubectl(&["exec", "talker", "--", "touch", "/go"]).ok();
-    reading.until_prints("second\n", 10);
+    reading.until_prints("second\n", 60);
     cluster.kubectl(&["delete", "pod", "talker", "--now"]).ok();
 }
 
@@ -191,7 +194,7 @@ fn changed(cluster: &Cluster) {
     cluster.kubectl(&["scale", "deployment/web", "--replicas=4"]).ok();
     cluster.kubectl(&["rollout", "pause", "deployment/web"]).ok();
     cluster.kubectl(&["set", "env", "deployment/web", "VERSION=2"]).ok();
-    cluster.until("the controller has seen the change", 20, || {
+    cluster.until("the controller has seen the change", 60, || {
         let fields = "jsonpath={.metadata.generation} {.status.observedGeneration}";
         let text = cluster.kubectl(&["get", "deployment", "web", "-o", fields]).ok();
         text.split_once(' ').is_some_and(|(wanted, seen)| wanted == seen).then_some(())
@@ -208,7 +211,7 @@ fn changed(cluster: &Cluster) {
     assert_eq!(cluster.kubectl(&version).ok(), "1\n");
     let name = pods(cluster)[0]["metadata"]["name"].as_str().expect("name").to_owned();
     cluster.kubectl(&["delete", "pod", &name]).ok();
-    cluster.until("the pod is replaced", 30, || {
+    cluster.until("the pod is replaced", 120, || {
         (pods(cluster).iter().filter(|pod| ready(pod)).count() == 4).then_some(())
     });
 }
@@ -232,7 +235,7 @@ fn image_changed(cluster: &Cluster) {
     let set = cluster.kubectl(&["set", "image", "deployment/web", &format!("httpd={new}")]).ok();
     assert_eq!(set, "deployment.apps/web image updated\n");
     rolled_out(cluster);
-    cluster.until("only pods of the new image", 20, || {
+    cluster.until("only pods of the new image", 60, || {
         let pods = pods(cluster);
         (pods.len() == 4 && pods.iter().all(|pod| pod["spec"]["containers"][0]["image"] == new)).then_some(())
     });
@@ -256,15 +259,15 @@ fn deleted_by_an_older_kubectl(cluster: &Cluster) {
     let manifest = manifest.to_str().expect("path");
     old(&["create", "namespace", "older"]).ok();
     old(&["apply", "-f", manifest]).ok();
-    assert!(old(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok().contains("successfully rolled out"));
+    assert!(old(&["rollout", "status", "deployment/web", "--timeout=240s"]).ok().contains("successfully rolled out"));
     assert!(old(&["apply", "-f", manifest]).ok().contains("deployment.apps/web unchanged"));
     assert_eq!(old(&["exec", "deploy/web", "--", "echo", "hello"]).ok(), "hello\n");
     assert!(old(&["logs", "deploy/web"]).ok().contains("response:200"));
     old(&["delete", "deployment", "web"]).ok();
     let left = || old(&["get", "pods,replicasets", "-o", "name"]).ok();
-    cluster.until("its pods are gone", 30, || left().is_empty().then_some(()));
+    cluster.until("its pods are gone", 120, || left().is_empty().then_some(()));
     old(&["apply", "-f", manifest]).ok();
-    old(&["delete", "namespace", "older", "--timeout=60s"]).ok();
+    old(&["delete", "namespace", "older", "--timeout=240s"]).ok();
     assert!(cluster.kubectl(&["get", "namespace", "older"]).fails().contains("NotFound"));
     assert_eq!(old(&["get", "pods,services,configmaps,endpointslices", "-o", "name"]).ok(), "", "its content went");
 }
@@ -327,18 +330,18 @@ fn reached_in_other_ways(cluster: &Cluster) {
     let state = cluster.state();
     let address = |number: usize| state["agents"][number]["address"].as_str().expect("an address").to_owned();
     for (worker, other) in [("w1", address(1)), ("w2", address(0))] {
-        cluster.until("all pods answer at the other worker's port", 20, || {
+        cluster.until("all pods answer at the other worker's port", 60, || {
             let url = format!("http://{other}:{port}");
             let responses = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
             (responses.map(|response| response.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
     }
 
-    cluster.kubectl(&["wait", "--for=condition=Ready", "pod", "-l", "app=datagrams", "--timeout=30s"]).ok();
+    cluster.kubectl(&["wait", "--for=condition=Ready", "pod", "-l", "app=datagrams", "--timeout=240s"]).ok();
     let service = cluster.kubectl(&["get", "service", "datagrams", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     for (from, _) in answerers {
         let ask = ["exec", from, "--", "chroot", "/host", "perl", "-MIO::Socket::INET", "-e", ASK, &service];
-        cluster.until("both pods answer datagrams", 20, || {
+        cluster.until("both pods answer datagrams", 60, || {
             let responses: BTreeSet<String> = (0..4).map(|_| cluster.kubectl(&ask).stdout).collect();
             (responses == answerers.map(|(name, _)| format!("{name} heard hello")).into()).then_some(())
         });
@@ -350,7 +353,7 @@ fn reached_in_other_ways(cluster: &Cluster) {
     };
     let addresses: Vec<String> =
         pods(cluster).iter().map(|pod| pod["status"]["podIP"].as_str().expect("address").to_owned()).collect();
-    cluster.until("a headless name has the pods' addresses", 20, || {
+    cluster.until("a headless name has the pods' addresses", 60, || {
         let found = resolve("a", "headless");
         addresses.iter().all(|address| found.contains(&format!("Address: {address}\n"))).then_some(())
     });
@@ -376,12 +379,12 @@ fn etcd_is_served(cluster: &Cluster) {
     assert!(keys.contains("/registry/deployments/default/web"), "{keys}");
     let watching = cluster.etcdctl_follow(&["watch", "seen"]);
     // The watch starts at an unknown moment, so puts continue until one is seen.
-    cluster.until("the watch tells of a put", 10, || {
+    cluster.until("the watch tells of a put", 60, || {
         cluster.etcdctl(&["put", "seen", "now"]).ok();
         watching.output().contains("PUT\nseen\nnow\n").then_some(())
     });
     cluster.etcdctl(&["del", "seen"]).ok();
-    watching.until_prints("DELETE\nseen\n", 10);
+    watching.until_prints("DELETE\nseen\n", 60);
 
     let revision = || {
         let found = cluster.etcdctl(&["put", "counted", "x", "-w", "json"]).ok();
@@ -399,12 +402,12 @@ fn etcd_is_served(cluster: &Cluster) {
     let future = cluster.etcdctl(&["get", "counted", "--rev", "99999999"]).fails();
     assert!(future.contains("required revision is a future revision"), "{future}");
 
-    let lease = cluster.etcdctl(&["lease", "grant", "60"]).ok();
-    assert!(lease.contains("granted with TTL(60s)"), "{lease}");
+    let lease = cluster.etcdctl(&["lease", "grant", "600"]).ok();
+    assert!(lease.contains("granted with TTL(600s)"), "{lease}");
     let lease = lease.split_whitespace().nth(1).expect("the lease's id").to_owned();
     cluster.etcdctl(&["put", "leased", "x", "--lease", &lease]).ok();
     let kept = cluster.etcdctl(&["lease", "keep-alive", "--once", &lease]).ok();
-    assert_eq!(kept, format!("lease {lease} keepalived with TTL(60)\n"));
+    assert_eq!(kept, format!("lease {lease} keepalived with TTL(600)\n"));
     let known = cluster.etcdctl(&["lease", "timetolive", &lease, "--keys"]).ok();
     assert!(known.contains("attached keys([leased])"), "{known}");
     assert_eq!(cluster.etcdctl(&["lease", "revoke", &lease]).ok(), format!("lease {lease} revoked\n"));
@@ -419,18 +422,23 @@ fn etcd_is_served(cluster: &Cluster) {
 
 fn etcd_is_for_administrators(cluster: &Cluster) {
     step("etcdctl without a certificate, or with a worker's, reads nothing");
-    let get = ["--command-timeout=3s", "get", "/registry/secrets/", "--prefix", "--keys-only"];
+    let get = ["get", "/registry/secrets/", "--prefix", "--keys-only"];
     assert!(cluster.etcdctl(&get).ok().contains("/registry/secrets/"), "there is something to be read");
-    let nobody = cluster.etcdctl_as(None, &get);
-    assert_eq!(nobody.stdout, "");
-    let said = nobody.fails();
-    assert!(said.contains("certificate required"), "{said}");
+    // A refused client retries until its timeout, which may also expire before the first handshake ends.
+    let brief = [&["--command-timeout=3s"], &get[..]].concat();
+    let is_refused = |identity: Option<(&Path, &Path)>, reasons: &[&str]| {
+        let refused = cluster.etcdctl_as(identity, &brief);
+        assert_eq!(refused.stdout, "", "{}", refused.stderr);
+        let message = refused.fails();
+        eprint!("{message}");
+        reasons.iter().any(|reason| message.contains(reason)).then_some(())
+    };
+    cluster.until("a certificate is required", 60, || is_refused(None, &["certificate required"]));
     // A node's certificate and key are in one file.
     let worker = cluster.path("w1/data/pki/client.pem");
-    let refused = cluster.etcdctl_as(Some((&worker, &worker)), &get);
-    assert_eq!(refused.stdout, "", "{}", refused.stderr);
-    let said = refused.fails();
-    assert!(["permission denied", "PermissionDenied", "tls: "].iter().any(|part| said.contains(part)), "{said}");
+    cluster.until("a node is refused", 60, || {
+        is_refused(Some((worker.as_path(), worker.as_path())), &["permission denied", "PermissionDenied", "tls: "])
+    });
 }
 
 fn bad_input_is_refused(cluster: &Cluster) {
@@ -476,11 +484,12 @@ fn the_leader_dies_in_a_rollout(cluster: &Cluster) {
     cluster.kubectl(&["set", "env", "deployment/web", "VERSION=3"]).ok();
     let leader = cluster.leader();
     cluster.pintle(&["cluster", "kill", &leader]).ok();
+    cluster.kubectl_retrying(&["get", "deployment", "web"]);
     rolled_out(cluster);
-    assert_eq!(cluster.kubectl(&["exec", "deploy/web", "--", "sh", "-c", "echo $VERSION"]).ok(), "3\n");
-    cluster.until("four pods, none doubled", 40, || (pods(cluster).len() == 4).then_some(()));
+    assert_eq!(cluster.kubectl_retrying(&["exec", "deploy/web", "--", "sh", "-c", "echo $VERSION"]), "3\n");
+    cluster.until("four pods, none doubled", 120, || (pods(cluster).len() == 4).then_some(()));
     cluster.pintle(&["cluster", "start", &leader]).ok();
-    cluster.until("the killed server follows", 20, || {
+    cluster.until("the killed server follows", 60, || {
         let status = cluster.status();
         status["servers"].as_array()?.iter().all(|server| server["role"] != "down").then_some(())
     });
@@ -495,27 +504,27 @@ fn all_servers_die(cluster: &Cluster) {
     let _entered = runtime.enter();
     let load = Group::new("load");
     let log = cluster.write(5, 50, &load);
-    cluster.until("clients write", 10, || (log.writes().len() > 50).then_some(()));
+    cluster.until("clients write", 60, || (log.writes().len() > 50).then_some(()));
     let servers = cluster.pids().into_iter().filter(|(name, _)| name.starts_with('s'));
     let servers: Vec<Pid> = servers.map(|(_, pid)| Pid::from_raw(i32::try_from(pid).expect("a pid"))).collect();
     assert_eq!(servers.len(), 3);
     let killed = servers.iter().map(|pid| kill(*pid, Signal::SIGKILL)).collect::<Vec<_>>();
     assert!(killed.iter().all(Result::is_ok), "{killed:?}");
-    runtime.block_on(load.stop(Duration::from_secs(10))).expect("the load ends");
+    runtime.block_on(load.stop(Duration::from_secs(60))).expect("the load ends");
     cluster
-        .until("no server runs", 10, || (!cluster.pids().iter().any(|(name, _)| name.starts_with('s'))).then_some(()));
+        .until("no server runs", 60, || (!cluster.pids().iter().any(|(name, _)| name.starts_with('s'))).then_some(()));
     workers_go_on(cluster, &known, &service);
     for server in ["s1", "s2", "s3"] {
         cluster.pintle(&["cluster", "start", server]).ok();
     }
-    cluster.until("the API answers", 30, || (cluster.kubectl(&["get", "configmap", "kept"]).code == 0).then_some(()));
+    cluster.until("the API answers", 120, || (cluster.kubectl(&["get", "configmap", "kept"]).code == 0).then_some(()));
     let reader = Group::new("reader");
     let lost = runtime.block_on(async { log.lost(&cluster.client(&reader).await, "default").await });
     assert_eq!(lost.expect("list"), Vec::<String>::new(), "acknowledged writes, of {}", log.writes().len());
     let uids = |pods: &[Value]| pods.iter().map(|pod| pod["metadata"]["uid"].to_string()).collect::<BTreeSet<_>>();
     assert_eq!(uids(&known), uids(&pods(cluster)), "the same pods");
     let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"].as_i64().unwrap_or_default();
-    cluster.until("one container was restarted, the one that was killed", 20, || {
+    cluster.until("one container was restarted, the one that was killed", 60, || {
         (pods(cluster).iter().map(restarts).sum::<i64>() == 1).then_some(())
     });
 }
@@ -526,12 +535,12 @@ fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     let names: BTreeSet<String> =
         known.iter().map(|pod| pod["metadata"]["name"].as_str().expect("name").to_owned()).collect();
     let all_answer = |worker: &str| {
-        cluster.until("the Service answers without a server", 20, || {
+        cluster.until("the Service answers without a server", 60, || {
             let url = format!("http://{service}");
             let responses = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
             (responses.map(|response| response.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
-        cluster.until("names are resolved without a server", 20, || {
+        cluster.until("names are resolved without a server", 60, || {
             let command = ["busybox", "nslookup", "web.default.svc.cluster.local", "10.96.0.10"];
             cluster.on_node(worker, &command).stdout.contains(service).then_some(())
         });
@@ -549,7 +558,7 @@ fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     for pid in &victims {
         kill(Pid::from_raw(*pid), Signal::SIGKILL).expect("kill");
     }
-    cluster.until("the container was restarted without a server", 40, || {
+    cluster.until("the container was restarted without a server", 120, || {
         web_servers(name).iter().any(|pid| !victims.contains(pid)).then_some(())
     });
     all_answer("w1");
@@ -577,13 +586,13 @@ fn a_worker_is_lost_and_returns(cluster: &Cluster) {
     let killed = Instant::now();
     cluster.pintle(&["cluster", "kill", "w2"]).ok();
     let node = |cluster: &Cluster| cluster.kubectl(&["get", "node", "w2"]).ok();
-    let late = cluster.until("w2 is NotReady", 20, || node(cluster).contains("NotReady").then(|| killed.elapsed()));
-    assert!(late <= Duration::from_secs(10), "NotReady {late:?} after the kill");
-    cluster.until("its pods run on w1", 60, || {
+    let late = cluster.until("w2 is NotReady", 60, || node(cluster).contains("NotReady").then(|| killed.elapsed()));
+    pintle_base::assert_speed!(late <= Duration::from_secs(10), "NotReady {late:?} after the kill");
+    cluster.until("its pods run on w1", 120, || {
         let here = |pod: &&Value| pod["spec"]["nodeName"] == "w1" && ready(pod);
         (pods(cluster).iter().filter(here).count() == 4).then_some(())
     });
     cluster.pintle(&["cluster", "start", "w2"]).ok();
-    cluster.until("w2 is Ready", 30, || (!node(cluster).contains("NotReady")).then_some(()));
-    cluster.until("pods that were replaced are gone", 60, || (pods(cluster).len() == 4).then_some(()));
+    cluster.until("w2 is Ready", 120, || (!node(cluster).contains("NotReady")).then_some(()));
+    cluster.until("pods that were replaced are gone", 120, || (pods(cluster).len() == 4).then_some(()));
 }

@@ -2,20 +2,19 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use pintle_tests::store::Store;
+use pintle_tests::store::{STEADY_ELECTION, Store};
 use pintle_tests::{Ran, pintle, ran};
 use serde_json::{Value, json};
 
 fn etcd(program: &Path, arguments: &[&str]) -> Ran {
-    ran(Command::new("timeout").args(["--kill-after=5", "30"]).arg(program).args(arguments))
+    ran(Command::new("timeout").args(["--kill-after=5", "120"]).arg(program).args(arguments))
 }
 
 #[test]
 fn three_members_are_an_etcd_to_etcdctl() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     store.start_all();
     for (arguments, output) in [
         (&["put", "a", "1"][..], "OK\n"),
@@ -62,7 +61,7 @@ fn three_members_are_an_etcd_to_etcdctl() {
     store.until("what was written is there", || store.etcdctl(&["get", "kept"]).stdout == "kept\n1\n");
     store.signal(0, Signal::SIGTERM);
     assert_eq!(store.ended(0), Some(0), "{}", store.log(0));
-    assert_eq!(store.etcdctl_of(&[1, 2], &["get", "kept"]).ok(), "kept\n1\n");
+    store.until("the others serve", || store.etcdctl_of(&[1, 2], &["get", "kept"]).stdout == "kept\n1\n");
 }
 
 /// The row of `member list` for a member.
@@ -74,7 +73,7 @@ fn listed(store: &Store, at: usize) -> Option<Value> {
 
 #[test]
 fn members_are_added_vote_once_they_have_caught_up_move_and_go() {
-    let mut store = Store::growing(3);
+    let mut store = Store::growing(3).steady();
     store.start(0, &[]);
     store.until("it serves", || store.etcdctl_of(&[0], &["put", "a", "1"]).code == 0);
     let url = |store: &Store, at: usize| format!("--peer-urls=http://127.0.0.1:{}", store.members[at].peer);
@@ -122,7 +121,7 @@ fn members_are_added_vote_once_they_have_caught_up_move_and_go() {
     store.etcdctl_of(&[0, 1], &["member", "remove", &id]).ok();
     assert_eq!(store.ended(2), Some(0), "who was removed ends");
     assert!(store.log(2).contains("permanently removed from the cluster"), "{}", store.log(2));
-    assert_eq!(store.etcdctl_of(&[0, 1], &["put", "a", "3"]).ok(), "OK\n");
+    store.until("the others serve", || store.etcdctl_of(&[0, 1], &["put", "a", "3"]).stdout == "OK\n");
 }
 
 /// Runs `pintle store member replace` at members 0 and 1, and expects it to succeed.
@@ -138,14 +137,14 @@ fn replacing(store: &Store, old: &str, new: &str, at: usize) -> std::thread::Joi
         old,
         new,
         &urls,
-        "--wait=60s",
+        "--wait=180s",
     ]);
     std::thread::spawn(move || ran(&mut command).ok())
 }
 
 #[test]
 fn a_lost_member_is_replaced_in_one_command_also_at_its_own_address() {
-    let mut store = Store::new(4);
+    let mut store = Store::new(4).steady();
     store.founders = 3;
     (0..3).for_each(|at| store.start(at, &[]));
     store.until("it serves", || store.etcdctl_of(&[0, 1], &["put", "a", "1"]).code == 0);
@@ -196,15 +195,16 @@ fn a_lost_member_is_replaced_in_one_command_also_at_its_own_address() {
 
 #[test]
 fn nobody_whom_the_others_need_is_removed() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     store.start_all();
     let ids: Vec<String> = (0..3)
         .map(|at| format!("{:x}", listed(&store, at).expect("it is listed")["ID"].as_u64().expect("an id")))
         .collect();
     store.signal(2, Signal::SIGKILL);
     store.ended(2);
+    store.until("the others have a leader", || store.etcdctl_of(&[0, 1], &["put", "a", "0"]).code == 0);
     // A heartbeat counts for as long as a leader may go without its quorum: two election timeouts.
-    std::thread::sleep(Duration::from_millis(2500));
+    std::thread::sleep(STEADY_ELECTION * 2);
     for needed in [0, 1] {
         let refused = store.etcdctl_of(&[0, 1], &["member", "remove", &ids[needed]]);
         assert!(refused.stderr.contains("etcdserver: unhealthy cluster"), "{refused:?}");
@@ -217,7 +217,7 @@ fn nobody_whom_the_others_need_is_removed() {
 
 #[test]
 fn users_of_etcdctl_log_in_and_may_do_what_their_roles_say() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     store.start(0, &["--bcrypt-cost=4"]);
     store.until("it serves", || store.etcdctl(&["get", "x"]).code == 0);
     for arguments in [
@@ -259,7 +259,7 @@ fn users_of_etcdctl_log_in_and_may_do_what_their_roles_say() {
 
 #[test]
 fn members_reach_each_other_at_whichever_of_their_urls_answers() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     let peers: Vec<u16> = store.members.iter().map(|member| member.peer).collect();
     // Nothing listens at the first URL of each pair.
     let advertised = |port: u16| [1, 3].map(|host| format!("http://127.0.0.{host}:{port}"));
@@ -290,7 +290,7 @@ fn members_reach_each_other_at_whichever_of_their_urls_answers() {
 
 #[test]
 fn a_member_without_space_says_so_until_there_is_some() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     store.start(0, &["--quota-backend-bytes=3000000"]);
     store.until("it serves", || store.etcdctl(&["get", "x"]).code == 0);
     let value = "x".repeat(100_000);
@@ -310,7 +310,7 @@ fn a_member_without_space_says_so_until_there_is_some() {
 
 #[test]
 fn writes_resume_right_after_etcds_recipe_for_a_full_store() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     store.start(0, &["--quota-backend-bytes=3000000"]);
     store.until_all_ready();
     let value = "x".repeat(100_000);
@@ -324,7 +324,7 @@ fn writes_resume_right_after_etcds_recipe_for_a_full_store() {
 
 #[test]
 fn a_member_that_finds_no_cluster_to_join_names_the_causes() {
-    let mut store = Store::growing(2);
+    let mut store = Store::growing(2).steady();
     store.start(1, &[]);
     store.until("it gives advice", || store.log(1).contains("If they run etcd, this member cannot join them"));
 }

@@ -67,7 +67,7 @@ fn restore_with(store: &Store, at: usize, file: &Path, more: &[&str]) -> String 
 
 #[test]
 fn a_snapshot_is_restored_into_a_new_cluster_of_three_that_can_grow() {
-    let mut before = Store::new(1);
+    let mut before = Store::new(1).steady();
     before.start_all();
     fill(&before, &[0]);
     let file = before.home.path().join("backup.db");
@@ -75,7 +75,7 @@ fn a_snapshot_is_restored_into_a_new_cluster_of_three_that_can_grow() {
     let (saved, at) = (contents(&before, &[0]), revision(&before, &[0]));
     let hash = before.json(&["endpoint", "hashkv"])[0]["HashKV"]["hash"].clone();
 
-    let mut after = Store::new(4);
+    let mut after = Store::new(4).steady();
     after.founders = 3;
     after.members.truncate(3);
     let output = restore(&after, &file);
@@ -98,7 +98,7 @@ fn a_snapshot_is_restored_into_a_new_cluster_of_three_that_can_grow() {
     assert_eq!(revision(&after, &[0]), at + 2);
 
     // A member that joins later gets the restored data, not only the log since then.
-    let mut grown = Store::new(1);
+    let mut grown = Store::new(1).steady();
     let mut new = grown.members.remove(0);
     new.name = "m3".to_owned();
     after.members.push(new);
@@ -131,7 +131,7 @@ fn etcds() -> Option<(PathBuf, PathBuf)> {
 #[test]
 fn etcd_restores_what_is_saved_here() {
     let Some((server, utility)) = etcds() else { return };
-    let mut before = Store::new(1);
+    let mut before = Store::new(1).steady();
     before.start_all();
     fill(&before, &[0]);
     let endpoint = format!("--endpoints=http://127.0.0.1:{}", before.members[0].client);
@@ -144,7 +144,7 @@ fn etcd_restores_what_is_saved_here() {
     let status: Value = serde_json::from_str(&status).expect("JSON");
     assert_eq!(status["revision"], at, "{status}");
 
-    let mut theirs = Store::new(1);
+    let mut theirs = Store::new(1).steady();
     theirs.program = server;
     let url = format!("http://127.0.0.1:{}", theirs.members[0].peer);
     tells(
@@ -171,7 +171,7 @@ fn etcd_restores_what_is_saved_here() {
 #[test]
 fn what_an_etcd_saved_is_restored_here() {
     let Some((server, _)) = etcds() else { return };
-    let mut theirs = Store::new(1);
+    let mut theirs = Store::new(1).steady();
     theirs.program = server;
     theirs.start(0, &[]);
     theirs.until("etcd serves", || theirs.etcdctl(&["get", "a"]).code == 0);
@@ -188,7 +188,7 @@ fn what_an_etcd_saved_is_restored_here() {
     };
     let saved = all(&theirs);
 
-    let mut ours = Store::new(1);
+    let mut ours = Store::new(1).steady();
     let output = restore(&ours, &file);
     assert!(output[0].contains("everybody has to log in again"), "{}", output[0]);
     ours.start_all();
@@ -201,7 +201,7 @@ fn what_an_etcd_saved_is_restored_here() {
 #[test]
 fn the_data_of_an_etcd_is_not_passed_over_and_taken_as_is_said() {
     let Some((server, _)) = etcds() else { return };
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let ours = std::mem::replace(&mut store.program, server);
     store.start(0, &[]);
     store.until("etcd serves", || store.etcdctl(&["get", "a"]).code == 0);
@@ -225,7 +225,7 @@ fn the_data_of_an_etcd_is_not_passed_over_and_taken_as_is_said() {
 /// Members with different data would give inconsistent responses, unnoticed for weeks.
 #[test]
 fn members_that_were_given_different_data_are_found() {
-    let mut before = Store::new(1);
+    let mut before = Store::new(1).steady();
     before.start_all();
     fill(&before, &[0]);
     let files = ["one.db", "other.db"].map(|name| before.home.path().join(name));
@@ -233,7 +233,7 @@ fn members_that_were_given_different_data_are_found() {
     before.etcdctl(&["put", "b", "2"]).ok();
     before.etcdctl(&["snapshot", "save", &text(&files[1])]).ok();
 
-    let mut after = Store::new(3);
+    let mut after = Store::new(3).steady();
     for (at, file) in [(0, 0), (1, 0), (2, 1)] {
         restore_with(&after, at, &files[file], &[]);
         // As earlier releases restored: with this file, the members would refuse each other.
@@ -251,7 +251,7 @@ fn members_that_were_given_different_data_are_found() {
 
 #[test]
 fn a_member_that_missed_a_restore_or_got_another_file_stops() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     store.start_all();
     fill(&store, &[0]);
     let files = ["backup.db", "later.db"].map(|name| store.home.path().join(name));
@@ -287,7 +287,7 @@ fn a_member_that_missed_a_restore_or_got_another_file_stops() {
 /// kubeadm founds a store with one member, whose flags go on naming only itself.
 #[test]
 fn a_founder_that_lost_its_disk_stops_and_joins_as_advised() {
-    let mut store = Store::growing(3);
+    let mut store = Store::growing(3).steady();
     store.start(0, &[]);
     store.until("it serves", || store.etcdctl_of(&[0], &["put", "a", "1"]).code == 0);
     for at in 1..3 {
@@ -319,7 +319,7 @@ fn a_founder_that_lost_its_disk_stops_and_joins_as_advised() {
 
 #[test]
 fn the_last_member_of_three_goes_on_alone_and_is_joined_by_new_ones() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     store.start_all();
     fill(&store, &[0]);
     store.until("the last one has everything", || store.etcdctl_of(&[2], &["get", "a"]).stdout == "a\n3\n");
@@ -354,7 +354,7 @@ fn the_last_member_of_three_goes_on_alone_and_is_joined_by_new_ones() {
 
 #[test]
 fn nothing_is_forced_where_no_member_is() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     store.start(0, &["--force-new-cluster"]);
     assert_eq!(store.ended(0), Some(1));
     assert!(store.log(0).contains("holds no member"), "{}", store.log(0));
@@ -368,7 +368,7 @@ const FORMATS: [(&str, u32); 1] = [("format-1", 2_882_284_541)];
 #[test]
 fn data_of_every_released_format_opens_whole() {
     for (format, hash) in FORMATS {
-        let mut store = Store::new(1);
+        let mut store = Store::new(1).steady();
         let (archive, data) =
             (pintle_tests::root().join(format!("tests/data/{format}.tar.gz")), store.home.path().join("m0"));
         std::fs::create_dir(&data).expect("make the data directory");

@@ -24,7 +24,7 @@ fn restart(store: &mut Store, at: usize, flags: &[&str]) {
 
 #[test]
 fn a_unix_socket_is_served_also_after_a_crash() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let socket = format!("unix://{}", store.home.path().join("store.sock").display());
     let flags = [format!("--listen-client-urls={socket}"), format!("--advertise-client-urls={socket}")];
     let flags = flags.each_ref().map(String::as_str);
@@ -41,7 +41,7 @@ fn the_wildcard_address_serves_both_families() {
     if let Err(error) = std::net::TcpListener::bind("[::1]:0") {
         return skip(format!("no IPv6 loopback: {error}"));
     }
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let port = store.members[0].client;
     store.start(0, &[&format!("--listen-client-urls=http://0.0.0.0:{port}")]);
     store.until_all_ready();
@@ -51,7 +51,7 @@ fn the_wildcard_address_serves_both_families() {
 
 #[test]
 fn a_member_with_data_ignores_the_flags_of_the_bootstrap() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     store.start_all();
     store.etcdctl(&["put", "a", "1"]).ok();
     restart(&mut store, 0, &["--initial-cluster-state=existing", "--initial-cluster="]);
@@ -71,7 +71,7 @@ fn three_members_find_each_other_in_dns() {
     }
     let store = Store::new(1);
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", "120"]).arg(root().join("scripts/lib/isolated")).arg("python3");
+    command.args(["--kill-after=5", "300"]).arg(root().join("scripts/lib/isolated")).arg("python3");
     command.arg(root().join("tests/data/discovery_srv.py")).arg(&store.program).arg(tool("sid", "etcdctl"));
     let members = ran(command.current_dir(store.home.path())).ok();
     for name in ["a", "b", "c"] {
@@ -81,7 +81,7 @@ fn three_members_find_each_other_in_dns() {
 
 #[test]
 fn a_request_of_ten_megabytes_is_replicated() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     (0..3).for_each(|at| store.start(at, &["--max-request-bytes=10485760"]));
     store.until_all_ready();
     let follower = (store.leader() + 1) % 3;
@@ -102,7 +102,7 @@ fn a_request_of_ten_megabytes_is_replicated() {
 
 #[test]
 fn a_standalone_store_is_restored_to_a_moment_between_its_backups() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let path = |name: &str| store.home.path().join(name).display().to_string();
     let (secret, backups, exported) = (path("secret"), path("backups"), path("exported.db"));
     std::fs::write(&secret, run(&["backup", "secret", "--new"]).ok()).expect("write the secret");
@@ -125,7 +125,7 @@ fn a_standalone_store_is_restored_to_a_moment_between_its_backups() {
     run(&["backup", "verify", &backups, &secret_flag]).ok();
     run(&["backup", "export", &backups, &exported, &secret_flag, "--to", moment.trim()]).ok();
 
-    let mut restored = Store::new(1);
+    let mut restored = Store::new(1).steady();
     let flags = restored.flags(0);
     let of_restore =
         ["--name=", "--data-dir=", "--initial-cluster=", "--initial-cluster-token=", "--initial-advertise"];
@@ -137,7 +137,7 @@ fn a_standalone_store_is_restored_to_a_moment_between_its_backups() {
 
 #[test]
 fn exit_runs_no_library_destructors_while_threads_may_use_rocksdb() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     // With this, the dynamic loader logs each library's constructors and destructors.
     store.start_with_env(0, &[], &[("LD_DEBUG", "files")]);
     store.until_all_ready();

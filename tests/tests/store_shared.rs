@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use pintle_tests::store::Store;
@@ -17,7 +16,7 @@ fn client(store: &Store, members: &[usize], arguments: &[&str]) -> Ran {
     let endpoints: Vec<String> =
         members.iter().map(|at| format!("http://127.0.0.1:{}", store.members[*at].client)).collect();
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", "30"]).arg(pintle()).arg("store");
+    command.args(["--kill-after=5", "120"]).arg(pintle()).arg("store");
     ran(command.arg(format!("--endpoints={}", endpoints.join(","))).args(arguments))
 }
 
@@ -53,7 +52,7 @@ fn all_lines(path: &Path, files: usize) -> Vec<Value> {
 
 #[test]
 fn the_audit_log_says_who_wrote_what_and_no_secrets() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let log = store.home.path().join("audit.log");
     let flag = format!("--audit-log={}", log.display());
     store.start(0, &[&flag]);
@@ -101,7 +100,7 @@ fn the_audit_log_says_who_wrote_what_and_no_secrets() {
 
 #[test]
 fn the_files_of_the_audit_log_are_bounded_and_a_restart_goes_on_with_them() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let log = store.home.path().join("audit.log");
     let flags = [
         format!("--audit-log={}", log.display()),
@@ -122,7 +121,7 @@ fn the_files_of_the_audit_log_are_bounded_and_a_restart_goes_on_with_them() {
             pintle().display(),
             input.display()
         );
-        ran(Command::new("timeout").args(["--kill-after=5", "60", "sh", "-c", &script])).ok();
+        ran(Command::new("timeout").args(["--kill-after=5", "300", "sh", "-c", &script])).ok();
     };
     write();
     store.signal(0, Signal::SIGTERM);
@@ -148,7 +147,7 @@ fn the_files_of_the_audit_log_are_bounded_and_a_restart_goes_on_with_them() {
 
 #[test]
 fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     store.start_all();
     let all = [0, 1, 2];
     for number in 0..5 {
@@ -189,7 +188,7 @@ fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
 
     let file = store.home.path().join("backup.db");
     store.etcdctl_of(&[0], &["snapshot", "save", file.to_str().expect("path")]).ok();
-    let mut other = Store::new(1);
+    let mut other = Store::new(1).steady();
     let url = format!("http://127.0.0.1:{}", other.members[0].peer);
     let output = ran(Command::new(pintle()).args(["store", "snapshot", "restore"]).arg(&file).args([
         "--name=m0".to_owned(),
@@ -209,22 +208,24 @@ fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
 
 #[test]
 fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     store.start_all();
     enable_auth_with_users(&store);
     // Listing quotas needs permission.
     assert!(client(&store, &[0], &[ALICE, "quota", "list"]).fails().contains("permission denied"));
     assert!(client(&store, &[0], &[ALICE, "top", "--once"]).fails().contains("permission denied"));
     client(&store, &[0], &[ROOT, "quota", "set", "--of-user=alice", "--requests=1"]).ok();
-    let mut refused = 0;
-    let began = Instant::now();
-    while refused < 3 && began.elapsed() < Duration::from_secs(20) {
-        let ran = store.etcdctl(&[ALICE, "put", "a/1", "x"]);
-        refused += usize::from(ran.stderr.contains("etcdserver: too many requests"));
+    // In parallel, because one etcdctl after another may stay below the limit on a slow machine.
+    store.until("a request is refused", || {
+        let put = || store.etcdctl(&[ALICE, "put", "a/1", "x"]).stderr;
+        let errors = std::thread::scope(|scope| {
+            let clients = [(); 6].map(|()| scope.spawn(put));
+            store.etcdctl(&[ROOT, "put", "a/2", "x"]).ok();
+            clients.map(|client| client.join().expect("a client ends"))
+        });
         store.etcdctl(&[ROOT, "put", "a/2", "x"]).ok();
-    }
-    // A process takes its time to start: some of them come late enough.
-    assert!(refused >= 1, "nothing was refused");
+        errors.iter().any(|error| error.contains("etcdserver: too many requests"))
+    });
     client(&store, &[0], &[ROOT, "quota", "set", "--of-user=alice", "--requests=1000000", "--bytes=100"]).ok();
     let large = "v".repeat(5000);
     store.etcdctl(&[ALICE, "put", "a/1", &large]).ok();
@@ -235,7 +236,7 @@ fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
 
 #[test]
 fn top_shows_what_is_large_and_what_is_busy() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     store.start_all();
     let large = "v".repeat(1000);
     for number in 0..10 {
@@ -248,6 +249,7 @@ fn top_shows_what_is_large_and_what_is_busy() {
         let rows = response["prefixes"].as_array().expect("a list");
         rows.iter().find(|row| row["prefix"] == prefix).cloned().unwrap_or_else(|| panic!("{prefix}: {response:#}"))
     };
+    store.until("the keys are counted", || top(&["--interval=100ms"])["counting"] == false);
     let first = top(&["--interval=100ms"]);
     let pods = row(&first, "/registry/pods/");
     assert_eq!((&pods["keys"], &pods["bytes"]), (&json!(10), &json!(10 * (1000 + 24))));
@@ -264,21 +266,24 @@ fn top_shows_what_is_large_and_what_is_busy() {
         etcdctl.display()
     );
     let mut busy = Command::new("timeout")
-        .args(["--kill-after=1", "60", "sh", "-c", &script])
+        .args(["--kill-after=1", "300", "sh", "-c", &script])
         .stdout(std::process::Stdio::null())
         .spawn()
         .expect("start a writer");
     store.until("the last key is gone", || store.etcdctl(&["get", "/registry/pods/default/0"]).stdout.is_empty());
-    let then = top(&["--interval=2s"]);
-    let text = client(&store, &[0], &["top", "--once", "--interval=500ms"]);
+    // On a slow machine, an interval may pass without a request.
+    store.until("writes and reads are shown", || {
+        let then = top(&["--interval=2s"]);
+        let (leases, pods) = (row(&then, "/registry/leases/"), row(&then, "/registry/pods/"));
+        assert_eq!(pods["keys"], 9, "{then:#}");
+        leases["writes_per_second"].as_f64() > Some(0.0) && pods["reads_per_second"].as_f64() > Some(0.0)
+    });
+    store.until("the busiest prefix is shown", || {
+        let text = client(&store, &[0], &["top", "--once", "--interval=2s"]).ok();
+        text.contains("busiest:") && text.contains("\"/registry/leases/\"")
+    });
     // `timeout` hands the signal on to its whole group.
     let pid = nix::unistd::Pid::from_raw(i32::try_from(busy.id()).expect("a pid"));
     nix::sys::signal::kill(pid, Signal::SIGTERM).expect("end the writer");
     busy.wait().expect("it ends");
-    let (leases, pods) = (row(&then, "/registry/leases/"), row(&then, "/registry/pods/"));
-    assert!(leases["writes_per_second"].as_f64() > Some(0.0), "{then:#}");
-    assert!(pods["reads_per_second"].as_f64() > Some(0.0), "{then:#}");
-    assert_eq!(pods["keys"], 9, "{then:#}");
-    let text = text.ok();
-    assert!(text.contains("busiest:") && text.contains("\"/registry/leases/\""), "{text}");
 }

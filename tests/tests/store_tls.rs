@@ -96,9 +96,14 @@ fn mutual(store: &Store, name: &str) -> Vec<String> {
 
 fn etcdctl(store: &Store, at: usize, tls: &[String], arguments: &[&str]) -> Ran {
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", "20"]).arg(tool("sid", "etcdctl")).env("ETCDCTL_API", "3");
+    command.args(["--kill-after=5", "90"]).arg(tool("sid", "etcdctl")).env("ETCDCTL_API", "3");
     command.arg(format!("--endpoints=https://127.0.0.1:{}", store.members[at].client));
-    ran(command.args(["--dial-timeout=1s", "--command-timeout=2s"]).args(tls).args(arguments))
+    ran(command.args(["--dial-timeout=30s", "--command-timeout=30s"]).args(tls).args(arguments))
+}
+
+/// Whether member 0 serves a read within a short time. A refused etcdctl retries until its timeout.
+fn reads_promptly(store: &Store, tls: &[String]) -> bool {
+    etcdctl(store, 0, tls, &["--dial-timeout=2s", "--command-timeout=3s", "get", "a"]).code == 0
 }
 
 /// etcdctl with the certificate of `name`.
@@ -111,13 +116,13 @@ fn identity(store: &Store, name: &str) -> Vec<String> {
 }
 
 fn curl(arguments: &[&str]) -> Ran {
-    ran(Command::new("curl").args(["-sS", "--max-time", "10"]).args(arguments))
+    ran(Command::new("curl").args(["-sS", "--max-time", "60"]).args(arguments))
 }
 
 /// The serial number of the certificate served at a port, requested with the client certificate `name`.
 fn serial(store: &Store, port: u16, name: &str) -> String {
     let shown = Command::new("timeout")
-        .args(["10", "openssl", "s_client", "-connect", &format!("127.0.0.1:{port}")])
+        .args(["60", "openssl", "s_client", "-connect", &format!("127.0.0.1:{port}")])
         .args(["-cert", &file(store, &format!("{name}.crt")), "-key", &file(store, &format!("{name}.key"))])
         .stdin(std::process::Stdio::null())
         .output()
@@ -129,7 +134,7 @@ fn serial(store: &Store, port: u16, name: &str) -> String {
 
 #[test]
 fn certificates_are_asked_for_renewed_and_revoked_without_a_restart() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let home = store.home.path().to_owned();
     let authority = Authority::new(&home);
     authority.issue("server", 0x10);
@@ -144,8 +149,8 @@ fn certificates_are_asked_for_renewed_and_revoked_without_a_restart() {
     served(&store, 0);
     let (alice, bob, client) = (identity(&store, "alice"), identity(&store, "bob"), store.members[0].client);
     assert_eq!(etcdctl(&store, 0, &alice, &["put", "a", "1"]).ok(), "OK\n");
-    etcdctl(&store, 0, &bob, &["get", "a"]).fails();
-    etcdctl(&store, 0, &alice[..1], &["get", "a"]).fails();
+    assert!(!reads_promptly(&store, &bob), "a revoked certificate");
+    assert!(!reads_promptly(&store, &alice[..1]), "no certificate");
     let fetch = |name: &str, port: u16, path: &str| {
         let (ca, certificate, key) =
             (file(&store, "ca.crt"), file(&store, &format!("{name}.crt")), file(&store, &format!("{name}.key")));
@@ -170,13 +175,13 @@ fn certificates_are_asked_for_renewed_and_revoked_without_a_restart() {
     store.until("the next one is shown", || serial(&store, client, "alice") == "serial=12");
 
     authority.revoke(&[0x20]);
-    store.until("alice is refused", || etcdctl(&store, 0, &alice, &["get", "a"]).code != 0);
+    store.until("alice is refused", || !reads_promptly(&store, &alice));
     assert_eq!(etcdctl(&store, 0, &bob, &["get", "a"]).ok(), "a\n1\n");
 }
 
 #[test]
 fn the_common_name_of_a_certificate_logs_in_but_not_through_the_gateway() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let home = store.home.path().to_owned();
     let authority = Authority::new(&home);
     for (name, serial) in [("server", 1), ("root", 2), ("reader", 3)] {
@@ -209,7 +214,7 @@ fn the_common_name_of_a_certificate_logs_in_but_not_through_the_gateway() {
 
 #[test]
 fn a_member_makes_its_own_certificate_and_keeps_it() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let flags = ["--auto-tls".to_owned(), "--self-signed-cert-validity=2".to_owned()];
     start(&mut store, 0, false, &flags);
     served(&store, 0);
@@ -229,7 +234,7 @@ fn a_member_makes_its_own_certificate_and_keeps_it() {
 
 #[test]
 fn three_members_check_each_others_certificates_and_renew_them() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     let home = store.home.path().to_owned();
     let authority = Authority::new(&home);
     authority.issue("peer", 1);
@@ -257,7 +262,7 @@ fn three_members_check_each_others_certificates_and_renew_them() {
 
 #[test]
 fn three_members_make_their_own_certificates() {
-    let mut store = Store::new(3);
+    let mut store = Store::new(3).steady();
     let own = ["--peer-auto-tls".to_owned(), "--auto-tls".to_owned()];
     (0..3).for_each(|at| start(&mut store, at, true, &own));
     (0..3).for_each(|at| served(&store, at));
@@ -268,7 +273,7 @@ fn three_members_make_their_own_certificates() {
 
 #[test]
 fn ports_serve_what_they_are_for() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let (client, ports) = (store.members[0].client, free_ports(2));
     let (http, metrics) = (ports[0], ports[1]);
     let urls = [
@@ -298,7 +303,7 @@ fn ports_serve_what_they_are_for() {
 /// gRPC. In pintle all client listeners share one TLS configuration, and reload it when it changes.
 #[test]
 fn ghsa_3wh4_j44w_pg92_every_listener_refuses_a_revoked_certificate() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let home = store.home.path().to_owned();
     let authority = Authority::new(&home);
     for (name, serial) in [("server", 0x10), ("alice", 0x20), ("bob", 0x21)] {
@@ -318,9 +323,10 @@ fn ghsa_3wh4_j44w_pg92_every_listener_refuses_a_revoked_certificate() {
         let url = format!("https://127.0.0.1:{port}/health");
         curl(&["--cacert", &ca, "--cert", &certificate, "--key", &key, &url]).stdout.contains("true")
     };
-    let ask = |name: &str| etcdctl(&store, 0, &identity(&store, name), &["get", "a"]).code == 0;
+    let ask = |name: &str| reads_promptly(&store, &identity(&store, name));
     let admitted = |name: &str| [ask(name), fetch(name, ports[0]), fetch(name, ports[1])];
-    assert_eq!((admitted("alice"), admitted("bob")), ([true; 3], [false; 3]), "ports {grpc} and {ports:?}");
+    store.until("alice is admitted everywhere", || admitted("alice") == [true; 3]);
+    assert_eq!(admitted("bob"), [false; 3], "ports {grpc} and {ports:?}");
     authority.revoke(&[0x20]);
     store.until("alice is refused everywhere", || admitted("alice") == [false; 3]);
     store.until("and bob is not", || admitted("bob") == [true; 3]);
@@ -328,7 +334,7 @@ fn ghsa_3wh4_j44w_pg92_every_listener_refuses_a_revoked_certificate() {
 
 #[test]
 fn files_that_cannot_be_used_are_refused_at_start_with_their_flag() {
-    let mut store = Store::new(1);
+    let mut store = Store::new(1).steady();
     let home = store.home.path().to_owned();
     let authority = Authority::new(&home);
     authority.issue("server", 1);

@@ -32,7 +32,7 @@ use step::Step;
 use system::Program;
 
 /// The timeout for a response or an event.
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(120);
 /// Operations per seed; then both systems start from empty.
 const STEPS: u64 = 6_250;
 const OPERATIONS: u64 = 50_000;

@@ -54,8 +54,9 @@ const PERMITTED: &[Permitted] = &[
         why: "a lease's remaining time is the clock's: it must be positive, and not above what was granted",
         lines: ALL,
         settle: |_, response| {
+            let longest_run = if pintle_base::testing::asserts_speed() { 60 } else { 3600 };
             if let Response::TimeToLive(response) = response
-                && (response.granted_ttl.saturating_sub(60)..=response.granted_ttl).contains(&response.ttl)
+                && (response.granted_ttl.saturating_sub(longest_run)..=response.granted_ttl).contains(&response.ttl)
                 && response.ttl > 0
             {
                 response.ttl = response.granted_ttl;

@@ -14,7 +14,7 @@ use pintle_tests::{KillOnDrop, Ran, free_ports, home, pintle, ran, tool};
 use serde_json::Value;
 use tempfile::TempDir;
 
-const DEADLINE: Duration = Duration::from_secs(90);
+const DEADLINE: Duration = Duration::from_secs(180);
 const FIRST_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// Upstream takes a file that begins with a brace for JSON.
@@ -184,7 +184,7 @@ impl Servers {
 
     pub fn command(&self, program: &Path, line: &str) -> Command {
         let mut command = self.bare(Path::new("timeout"));
-        command.args(["--kill-after=5", "180"]).arg(program).args(line.split_whitespace());
+        command.args(["--kill-after=5", "300"]).arg(program).args(line.split_whitespace());
         command
     }
 

@@ -14,6 +14,9 @@ fn sample(release: &str) -> Servers {
 fn upgraded(settings: &str) -> Servers {
     let servers = sample("db24b0b");
     servers.init("a", settings);
+    // An election would fail a command, so a busy machine must not cause one.
+    servers.edit('a', "election-min-ms: 400", "election-min-ms: 1000");
+    servers.edit('a', "election-max-ms: 800", "election-max-ms: 2000");
     servers.start("a");
     assert_eq!(servers.config_maps('a'), "old");
     servers
@@ -40,7 +43,10 @@ fn new_formats_wait_until_all_servers_are_upgraded_and_the_operator_confirms() {
     assert!("abc".chars().all(|name| release_may_open(&servers, name)));
 
     servers.start("c");
-    contains(&servers.at('b', "upgrade confirm").ok(), "is confirmed");
+    servers.until("the upgrade is confirmed", || {
+        let confirmed = servers.at('b', "upgrade confirm");
+        confirmed.code == 0 && confirmed.stdout.contains("is confirmed")
+    });
     contains(&servers.at('a', "upgrade confirm").ok(), "no unconfirmed upgrade");
     servers.until("the release is locked out", || !"abc".chars().any(|name| release_may_open(&servers, name)));
     servers.at('a', "rotate ca").ok();
