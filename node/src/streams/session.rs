@@ -34,7 +34,7 @@ use crate::{container_logs, limits};
 /// Retry delay after a server has refused the session because of this agent's version.
 const REFUSED_RETRY: Duration = Duration::from_secs(30);
 /// Longest wait for a connection, after which the pace of Lease renewals is reconsidered.
-const CONNECTION_WAIT: Duration = Duration::from_secs(5);
+const RENEWAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Client = NodeClient<Connection>;
 
@@ -481,7 +481,8 @@ async fn on_one_connection<S, T>(
     server: &mut watch::Receiver<Option<S>>,
     call: impl Future<Output = Result<T, tonic::Status>>,
 ) -> Result<T, tonic::Status> {
-    let connected = clock::timeout(CONNECTION_WAIT, server.wait_for(Option::is_some)).await.is_ok_and(|is| is.is_ok());
+    let connected =
+        clock::timeout(RENEWAL_CONNECT_TIMEOUT, server.wait_for(Option::is_some)).await.is_ok_and(|is| is.is_ok());
     if !connected {
         return Err(tonic::Status::unavailable("no server is reachable"));
     }
