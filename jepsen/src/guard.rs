@@ -7,7 +7,7 @@
 //! Always holds: a process is killed only if its id and start time both match the record.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, Write};
+use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use pintle_base::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::disks;
+use crate::shell::check_status;
 
 /// Directories of runs begin with this.
 const DIRECTORY: &str = "pintle-jepsen-";
@@ -65,24 +66,17 @@ impl Cure {
         shell
     }
 
-    /// Runs the command, and waits for it.
+    /// Runs the command, and waits for it. It stays in this process group, so that it can ask for a password.
     pub(crate) async fn run(&self) -> Result<()> {
         // A file, because a server that the command starts in the background would keep a pipe open.
-        let mut errors = tempfile::tempfile().context("create a temporary file")?;
+        let errors = tempfile::tempfile().context("create a temporary file")?;
         let mut shell = tokio::process::Command::from(self.shell());
         shell.stdout(Stdio::null()).stderr(errors.try_clone()?).kill_on_drop(true);
-        let Self { command, endpoint, .. } = self;
+        let name = format!("`{}` for {}", self.command, self.endpoint);
         let Ok(status) = clock::timeout(COMMAND_TIMEOUT, shell.status()).await else {
-            bail!("`{command}` for {endpoint} did not end within {} s", COMMAND_TIMEOUT.as_secs());
+            bail!("{name} did not end within {} s", COMMAND_TIMEOUT.as_secs());
         };
-        let status = status.context("run sh")?;
-        if !status.success() {
-            let mut output = Vec::new();
-            errors.rewind().and_then(|()| errors.read_to_end(&mut output)).context("read the command's errors")?;
-            let output = String::from_utf8_lossy(&output);
-            bail!("`{command}` for {endpoint} failed ({status}): {}", output.trim().lines().last().unwrap_or_default());
-        }
-        Ok(())
+        check_status(&name, status.context("run sh")?, errors)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Command lines for a POSIX shell, and commands that run to completion.
 
+use std::fs::File;
 use std::io::{Read, Seek};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -33,15 +34,22 @@ pub(crate) async fn output(command: &mut Command) -> Result<String> {
             None => clock::sleep(Duration::from_millis(10)).await,
         }
     };
-    let read = |mut file: std::fs::File| {
-        let mut bytes = Vec::new();
-        file.rewind().and_then(|()| file.read_to_end(&mut bytes))?;
-        anyhow::Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
-    };
+    check_status(&format!("`{line}`"), status, stderr)?;
+    read_output(stdout)
+}
+
+/// Turns the failure of the command `name` into an error with the last line of its standard error.
+pub(crate) fn check_status(name: &str, status: ExitStatus, stderr: File) -> Result<()> {
     if !status.success() {
-        bail!("`{line}` failed ({status}): {}", read(stderr)?.lines().last().unwrap_or_default());
+        bail!("{name} failed ({status}): {}", read_output(stderr)?.lines().last().unwrap_or_default());
     }
-    read(stdout)
+    Ok(())
+}
+
+fn read_output(mut file: File) -> Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind().and_then(|()| file.read_to_end(&mut bytes)).context("read the command's output")?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
 /// Returns a command for a store's binary. Inherited `ETCD*` variables would change its settings.
