@@ -137,8 +137,11 @@ fn group_mismatch(volume: &PersistentVolume, path: &Path, group: u32) -> io::Res
 
 fn apply_fs_group(pod: &Pod, path: &Path, group: u32) -> io::Result<()> {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
-    ownership::give(path, group, policy == Some("OnRootMismatch"))
+    let policy = match security.and_then(|security| security.fs_group_change_policy.as_deref()) {
+        Some("OnRootMismatch") => ownership::ChangePolicy::OnRootMismatch,
+        _ => ownership::ChangePolicy::Always,
+    };
+    ownership::set_group(path, group, policy)
 }
 
 /// Applies `mountOptions` to a bind mount. The kernel ignores flags when it creates one, so this takes a remount.

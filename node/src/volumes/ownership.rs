@@ -20,13 +20,26 @@ const SETGID: u32 = 0o2000;
 const FOR_DIRECTORIES: u32 = SETGID | 0o070;
 const FOR_FILES: u32 = 0o060;
 
+/// A pod's `fsGroupChangePolicy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChangePolicy {
+    Always,
+    /// Nothing is changed if the volume's root already has the group and the permissions.
+    OnRootMismatch,
+}
+
 /// Makes everything in `root` readable and writable by `group`. With `unless_right` (`OnRootMismatch`), does nothing if
 /// `root` itself already is.
 pub fn give(root: &Path, group: u32, unless_right: bool) -> io::Result<()> {
+    set_group(root, group, if unless_right { ChangePolicy::OnRootMismatch } else { ChangePolicy::Always })
+}
+
+/// Makes everything in `root` readable and writable by `group`.
+pub(crate) fn set_group(root: &Path, group: u32, policy: ChangePolicy) -> io::Result<()> {
     let root = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     let found = fstat(&root)?;
-    let is_right = found.st_gid == group && found.st_mode & FOR_DIRECTORIES == FOR_DIRECTORIES;
-    if unless_right && is_right {
+    let root_matches = found.st_gid == group && found.st_mode & FOR_DIRECTORIES == FOR_DIRECTORIES;
+    if policy == ChangePolicy::OnRootMismatch && root_matches {
         return Ok(());
     }
 
@@ -74,11 +87,11 @@ mod tests {
         fs::set_permissions(volume.join("deep/file"), fs::Permissions::from_mode(0o600)).expect("mode");
         std::os::unix::fs::symlink(&secret, volume.join("link")).expect("link");
         let group = fs::metadata(dir.path()).expect("there").gid();
-        give(&volume, group, false).expect("given");
+        set_group(&volume, group, ChangePolicy::Always).expect("given");
         assert_eq!((mode(&volume.join("deep/file")), mode(&secret)), (0o660, 0o600));
         assert_eq!(mode(&volume.join("deep")) & FOR_DIRECTORIES, FOR_DIRECTORIES);
         fs::set_permissions(volume.join("deep/file"), fs::Permissions::from_mode(0o600)).expect("mode");
-        give(&volume, group, true).expect("given");
+        set_group(&volume, group, ChangePolicy::OnRootMismatch).expect("given");
         assert_eq!(mode(&volume.join("deep/file")), 0o600, "the root is right already");
     }
 
@@ -99,7 +112,8 @@ mod tests {
                     fs::rename(volume.join(from), volume.join(to)).expect("renamed");
                 }
             });
-            let failures: Vec<_> = (0..3000).filter_map(|_| give(&volume, group, false).err()).collect();
+            let failures: Vec<_> =
+                (0..3000).filter_map(|_| set_group(&volume, group, ChangePolicy::Always).err()).collect();
             is_done.store(true, Ordering::Relaxed);
             failures
         });
