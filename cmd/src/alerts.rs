@@ -7,7 +7,7 @@ use pintle_common::admin_client::refused;
 use pintle_common::exit::Exit;
 use pintle_common::output::{Format, plain};
 use pintle_common::progress::periodic::during;
-use pintle_why::Refusal;
+use pintle_diagnose::Refusal;
 use serde::Serialize;
 use serde_json::Value;
 

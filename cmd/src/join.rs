@@ -18,9 +18,9 @@ use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::join_token::ServerToken;
 use pintle_common::{https, pki};
+use pintle_diagnose::Refusal;
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
-use pintle_why::Refusal;
 
 use crate::bundle::Bundle;
 use crate::init::{self, SERVICE_DIRECTORY};

@@ -372,7 +372,7 @@ fn run(cli: Cli) -> Result<()> {
             let format = cli.log_format.to_possible_value().map(|format| format!("--log-format={}", format.get_name()));
             block_on(server::run(*args, format.into_iter().chain([format!("--log-level={filter}")]).collect()))
         }
-        Command::Collector => pintle_records::run_child().context("the process for metrics and logs"),
+        Command::Collector => pintle_collector::run_child().context("the process for metrics and logs"),
         Command::Version { output } => version(output),
         Command::HelpExitCodes => {
             println!("{}", exit::TABLE);

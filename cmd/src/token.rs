@@ -12,8 +12,8 @@ use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
 use pintle_common::join_token::{FOR_SERVERS, SECRETS, TokenOptions, create_with, field, id_of, secret_path};
 use pintle_common::pki::{self, Authority};
+use pintle_diagnose::Refusal;
 use pintle_local::state::{DEFAULT, Layout};
-use pintle_why::Refusal;
 use serde_json::{Value, json};
 
 use crate::access::{Access, AccessArgs};

@@ -17,8 +17,8 @@ use pintle_api::tree;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_custom::Definition;
-use pintle_custom::conditions::{self, Taken};
+use pintle_crd::Definition;
+use pintle_crd::conditions::{self, Taken};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 

@@ -13,7 +13,7 @@ use pintle_api::status::Status;
 use pintle_api::tree;
 use pintle_base::error::Chain;
 use pintle_base::rng;
-use pintle_custom::{Definition, conversion};
+use pintle_crd::{Definition, conversion};
 use serde_json::Value;
 
 use super::{Registry, is_stored_form};

@@ -136,7 +136,7 @@ impl Registry {
             return vec![FieldError::required(&metadata_path("name"), "name or generateName is required")].into();
         }
         if is_crd(kind) {
-            return pintle_custom::validate::create(object).into();
+            return pintle_crd::validate::create(object).into();
         }
         let errors = validate::create(kind, object);
         match errors.first().and_then(|_| self.controller_of(object)) {

@@ -14,8 +14,8 @@ use pintle_api::kinds::Kind;
 use pintle_api::meta::format_time;
 use pintle_api::status::Status;
 use pintle_api::tree;
-use pintle_custom::Definition;
-use pintle_custom::ownership::Conversions;
+use pintle_crd::Definition;
+use pintle_crd::ownership::Conversions;
 use serde_json::Value;
 
 use super::finish::Encoded;

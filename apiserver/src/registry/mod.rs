@@ -303,10 +303,10 @@ fn check_identity(object: &Value, namespace: &str, name: &str) -> Result<(), Sta
 fn warnings_of(kind: &Kind, object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = warnings::of_write(kind, object, old);
     if crd::is_crd(kind) {
-        warnings.extend(pintle_custom::warnings::of_definition(object, old));
+        warnings.extend(pintle_crd::warnings::of_definition(object, old));
     }
     if kind.rules().is_some() {
-        warnings.extend(pintle_custom::warnings::of_object(object, old));
+        warnings.extend(pintle_crd::warnings::of_object(object, old));
     }
     warnings
 }

@@ -86,7 +86,7 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
         strategy::local_condition(object, now());
     }
     if is_crd(kind) {
-        pintle_custom::prepare_create(object);
+        pintle_crd::prepare_create(object);
     }
     if is_slice(kind) {
         strategy::stamp_taints(object, now());
@@ -143,7 +143,7 @@ pub fn before_update(kind: &Kind, subresource: &str, object: &mut Value, old: &V
             }
             strategy::prepare_for_update(kind, object, old);
             if is_crd(kind) {
-                pintle_custom::prepare_update(object, old);
+                pintle_crd::prepare_update(object, old);
             }
         }
         _ => strategy::prepare_for_subresource(kind, subresource, object, old),

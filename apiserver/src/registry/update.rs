@@ -357,8 +357,8 @@ fn check_version(kind: &Kind, name: &str, object: &Value, old: &Value) -> Result
 /// Runs the validation for the subresource that is written.
 fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> Verdict {
     match subresource {
-        "status" if is_crd(kind) => pintle_custom::validate::update_status(new, old).into(),
-        _ if is_crd(kind) => pintle_custom::validate::update(new, old).into(),
+        "status" if is_crd(kind) => pintle_crd::validate::update_status(new, old).into(),
+        _ if is_crd(kind) => pintle_crd::validate::update(new, old).into(),
         // `subresources::binding` validates bindings.
         "binding" => Verdict::default(),
         _ => validate::change(kind, subresource, new, old),

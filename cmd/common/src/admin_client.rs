@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use http::Method;
-use pintle_why::Refusal;
+use pintle_diagnose::Refusal;
 use serde_json::Value;
 
 use crate::exit::{self, Exit};

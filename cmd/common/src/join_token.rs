@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use http::Method;
 use pintle_api::tokens::bootstrap::SINGLE_USE;
 use pintle_base::clock;
-use pintle_why::Refusal;
+use pintle_diagnose::Refusal;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
 

@@ -15,8 +15,8 @@ use pintle_common::config::Runtime;
 use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
 use pintle_common::progress::{Output, Progress};
+use pintle_diagnose::Refusal;
 use pintle_node::API_READY_PATH;
-use pintle_why::Refusal;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::egress::Egress;

@@ -18,8 +18,8 @@ use kube::config::{Config, KubeConfigOptions};
 use pintle_base::clock;
 use pintle_common::exit::{self, Exit};
 use pintle_common::kube_access;
+use pintle_diagnose::{Refusal, Source};
 use pintle_local::state::Layout;
-use pintle_why::{Refusal, Source};
 use serde_json::Value;
 
 use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};

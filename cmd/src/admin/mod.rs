@@ -22,7 +22,7 @@ use pintle_common::admin_client::refused;
 use pintle_common::durations::parse as duration;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;
-use pintle_why::Refusal;
+use pintle_diagnose::Refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt;

@@ -19,7 +19,7 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::exit::{self, Exit};
 use pintle_dashboard::{API, PAGE};
-use pintle_why::Source;
+use pintle_diagnose::Source;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 

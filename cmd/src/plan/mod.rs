@@ -14,7 +14,7 @@ use http::Method;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::{Format, plain};
 use pintle_common::progress::periodic::Progress;
-use pintle_why::{Refusal, Source};
+use pintle_diagnose::{Refusal, Source};
 use serde::Serialize;
 use serde_json::Value;
 

@@ -15,10 +15,10 @@ use pintle_base::task::Group;
 use pintle_client::Reflectors;
 use pintle_common::output::plain;
 use pintle_common::progress::periodic::during;
+use pintle_diagnose::Source;
 use pintle_scheduler::config::Configuration;
 use pintle_scheduler::published;
 use pintle_scheduler::trial::Trial;
-use pintle_why::Source;
 use serde::Serialize;
 use serde_json::{Value, json};
 

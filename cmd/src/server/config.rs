@@ -173,7 +173,7 @@ impl ServerConfig {
         self.heartbeat_ms.unwrap_or(fitting.clamp(SHORTEST_DEFAULT_HEARTBEAT_MS, HEARTBEAT_MS))
     }
 
-    pub(super) fn records(&self) -> Result<pintle_records::Options> {
+    pub(super) fn records(&self) -> Result<pintle_collector::Options> {
         observability::options(self.records.as_ref(), self.alerts.as_ref())
     }
 

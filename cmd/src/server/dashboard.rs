@@ -21,10 +21,10 @@ use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::{Key, Reflectors};
 use pintle_dashboard::{API, Dashboard, Member, MemberState, Members, PAGE, Term, files};
+use pintle_diagnose::{Refusal, Source};
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use pintle_raft as raft;
 use pintle_store::Store;
-use pintle_why::{Refusal, Source};
 use serde_json::Value;
 use tower::ServiceExt;
 

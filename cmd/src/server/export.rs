@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use pintle_apiserver::webhook::Receiver;
-use pintle_records::Sink;
+use pintle_collector::Sink;
 use serde::{Deserialize, Serialize};
 
 use super::observability;
@@ -63,7 +63,7 @@ struct Exporter {
 }
 
 impl Export {
-    pub(super) fn exporters(&self, retention: &pintle_records::Options) -> Result<Exporters> {
+    pub(super) fn exporters(&self, retention: &pintle_collector::Options) -> Result<Exporters> {
         for name in self.labels.keys() {
             let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
                 && name.chars().all(|one| one.is_ascii_alphanumeric() || one == '_');
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_wrong_export_is_refused_without_its_password() {
-        let retention = pintle_records::Options { logs_bytes: 0, ..Default::default() };
+        let retention = pintle_collector::Options { logs_bytes: 0, ..Default::default() };
         for (text, words) in [
             ("metrics: {url: 'https://me:secret@host/'}", "export: metrics: url"),
             ("metrics: {url: 'http://host/secret', authorization-file: /dev/null}", "Bearer TOKEN"),

@@ -7,7 +7,7 @@ use pintle_apiserver::ApiServer;
 use pintle_apiserver::registry::Change;
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_records::Records;
+use pintle_collector::Records;
 use tokio::sync::mpsc;
 
 /// Each write syncs a file on the store's disk, so changes are gathered for this long, unless there are this many.

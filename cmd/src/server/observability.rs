@@ -21,11 +21,11 @@ use pintle_apiserver::types::{MASTERS, Request, Response};
 use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, memory};
 use pintle_base::clock;
+use pintle_collector::{APPLICATION_SERIES, Features, Sink};
+use pintle_collector::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
+use pintle_collector::{LEAST_MEMORY_BYTES, QUERY_PATHS, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
 use pintle_common::pki;
 use pintle_proto::etcdserverpb::AlarmType;
-use pintle_records::{APPLICATION_SERIES, Features, Sink};
-use pintle_records::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
-use pintle_records::{LEAST_MEMORY_BYTES, QUERY_PATHS, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
 use serde::{Deserialize, Serialize};
 
 use super::dashboard::Visitor;
@@ -174,14 +174,14 @@ impl Server {
     /// Probes a witness, which serves no HTTP paths. "Not found" signals to the alerts that it is up and follows a
     /// leader.
     async fn probe_witness(&self, name: &str) -> Result<Bytes, Status> {
-        match pintle_records::Server::takes_part(self, name).await {
+        match pintle_collector::Server::takes_part(self, name).await {
             true => Err(Status::no_such_path()),
             false => Err(Status::service_unavailable(format!("witness {name} is down or has no leader"))),
         }
     }
 }
 
-impl pintle_records::Server for Server {
+impl pintle_collector::Server for Server {
     fn name(&self) -> &str {
         &self.parts.me.name
     }
@@ -388,7 +388,7 @@ impl Routes {
     }
 }
 
-impl pintle_records::Visitor for Visitor {
+impl pintle_collector::Visitor for Visitor {
     fn may_get(&self, path: &str) -> bool {
         self.api.allows(&self.user, path)
     }

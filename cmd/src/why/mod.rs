@@ -10,7 +10,7 @@ use anyhow::Result;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::{Format, plain};
 use pintle_common::progress::periodic::during;
-use pintle_why::{Depth, Diagnosis, ObjectRef, Survey, Verdict};
+use pintle_diagnose::{Depth, Diagnosis, ObjectRef, Survey, Verdict};
 
 use crate::access::{Access, AccessArgs};
 
@@ -58,7 +58,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
         return Err(exit::with(Exit::Usage, "--nodes is for a pod, such as: pintle why pod/web-0 --nodes".to_owned()));
     }
     let depth = if args.no_connect { Depth::Passive } else { Depth::Active };
-    let explained = during("reading the cluster", pintle_why::diagnose(&access, &subject, depth)).await;
+    let explained = during("reading the cluster", pintle_diagnose::diagnose(&access, &subject, depth)).await;
     let explanation = explained.map_err(|refusal| match refusal.code {
         404 if !subject.namespace.is_empty() => {
             exit::with(Exit::NotFound, format!("the namespace {namespace} has no {subject}; name another with -n"))
@@ -95,7 +95,7 @@ async fn survey(args: &WhyArgs) -> Result<()> {
             return Err(exit::with(Exit::NotFound, format!("there is no {named}")));
         }
     }
-    let survey = during("reading the cluster", pintle_why::survey(&access, namespace)).await;
+    let survey = during("reading the cluster", pintle_diagnose::survey(&access, namespace)).await;
     args.output.print(&survey, || print_survey(&survey, namespace))?;
     end(survey.problems.is_empty())
 }

@@ -20,9 +20,9 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_client::SharedReflector;
+use pintle_diagnose::{Depth, ObjectRef};
 use pintle_kinds as _;
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use pintle_why::{Depth, ObjectRef};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ pub const PAGE: &str = "/ui";
 pub const API: &str = "/pintle/v1";
 
 /// The authenticated user of a request, with their access to the Kubernetes API.
-pub trait Visitor: pintle_why::Source {
+pub trait Visitor: pintle_diagnose::Source {
     /// Whether the user may `GET` this path of the Kubernetes API.
     fn may_get(&self, path: &str) -> bool;
     /// Whether the store's etcd port would admit the user.
@@ -146,7 +146,7 @@ impl Dashboard {
                 let subject = ObjectRef::new(&parameter("kind"), &parameter("namespace"), &parameter("name"))
                     .map_err(Status::bad_request)?;
                 let depth = if parameter("connect") == "true" { Depth::Active } else { Depth::Passive };
-                match pintle_why::diagnose(visitor, &subject, depth).await {
+                match pintle_diagnose::diagnose(visitor, &subject, depth).await {
                     Ok(explanation) => Ok(json!(explanation)),
                     Err(refusal) if refusal.code == 404 => {
                         Err(Status { message: refusal.message, ..Status::no_such_path() })

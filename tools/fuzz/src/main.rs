@@ -16,7 +16,7 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let name = std::env::var("PINTLE_FUZZ").unwrap_or_default();
     let all = || {
         let targets = pintle_raft::fuzzing::TARGETS.into_iter().chain(pintle_store::fuzzing::TARGETS);
-        targets.chain(pintle_cel::fuzzing::TARGETS).chain(pintle_custom::fuzzing::TARGETS).chain(pintle_fuzz::TARGETS)
+        targets.chain(pintle_cel::fuzzing::TARGETS).chain(pintle_crd::fuzzing::TARGETS).chain(pintle_fuzz::TARGETS)
     };
     if name == "list" {
         all().for_each(|(name, ..)| println!("{name}"));

@@ -299,7 +299,7 @@ async fn params_can_be_custom_resources() {
         "scope": "Cluster", "names": names, "versions": [{"name": "v1", "served": true, "storage": true,
             "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]},
         "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]}});
-    let custom = pintle_custom::Definition::parse(&definition).expect("a definition").kinds();
+    let custom = pintle_crd::Definition::parse(&definition).expect("a definition").kinds();
     let object =
         json!({"kind": "Crate", "apiVersion": "example.com/v1", "metadata": {"name": "one"}, "data": {"k": "v"}});
     let kept = || Kept { custom: custom.clone(), objects: vec![object.clone()] };

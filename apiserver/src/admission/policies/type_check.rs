@@ -7,7 +7,7 @@ use pintle_api::kinds::{Kind, Kinds, split_api_version};
 use pintle_api::openapi::{self, Grammar, components_of};
 use pintle_api::tree;
 use pintle_cel::{AdmissionVariables, CompileError, Environment, Schema};
-use pintle_custom::openapi::describe;
+use pintle_crd::openapi::describe;
 use serde_json::{Value, json};
 
 use super::policy::declared;

@@ -256,7 +256,7 @@ async fn custom_resources_are_sent_and_mutated_in_matched_version() {
     let definition = json!({"metadata": {"name": "crates.example.com"}, "spec": {"group": "example.com",
         "scope": "Namespaced", "names": names, "versions": [version("v1", true), version("v2", false)]},
         "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]}});
-    let kinds = pintle_custom::Definition::parse(&definition).expect("a definition").kinds();
+    let kinds = pintle_crd::Definition::parse(&definition).expect("a definition").kinds();
     let v2 = kinds.iter().find(|kind| kind.version() == "v2").expect("served");
     let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["v1"], "resources": ["*"]});
     let (user, object) = (

@@ -16,7 +16,7 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::{FieldError, Path, Status};
 use pintle_base::clock::{self, Instant};
 use pintle_base::rng;
-use pintle_custom::Definition;
+use pintle_crd::Definition;
 use tokio_util::sync::CancellationToken;
 
 use crate::endpoints::encode::Form;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pintle_api::kinds::Kind;
 use pintle_api::openapi::{self, Document, Grammar};
-use pintle_custom::openapi::describe;
+use pintle_crd::openapi::describe;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 

@@ -15,7 +15,7 @@ use pintle_api::kinds::{Kind, Kinds};
 use pintle_api::meta::Meta;
 use pintle_api::tree;
 use pintle_base::error::Chain;
-use pintle_custom::{Definition, conditions};
+use pintle_crd::{Definition, conditions};
 use serde_json::Value;
 
 use crate::storage::lister::GroupResource;

@@ -468,7 +468,7 @@ mod tests {
         let versions = ["v1", "v2", "v3"].map(version);
         let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {"group": "example.com",
             "names": {"plural": "things", "kind": "Thing"}, "versions": versions}});
-        let kinds = pintle_custom::Definition::parse(&definition).expect("a definition").kinds();
+        let kinds = pintle_crd::Definition::parse(&definition).expect("a definition").kinds();
         let rules: Vec<&Arc<dyn Rules>> = kinds.iter().filter_map(|kind| kind.rules()).collect();
         let slot = keys::slot(&kinds[0]).expect("stored");
         let object =
