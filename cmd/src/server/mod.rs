@@ -3,6 +3,7 @@
 
 mod acme;
 mod admin;
+#[path = "../../../cluster/src/api_address/mod.rs"]
 mod api_address;
 mod check;
 mod config;
