@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// What the binary is made of, relative to the workspace. An edit of a test suite or the manual is no new build.
-const SOURCES: [&str; 17] = [
+const SOURCES: [&str; 18] = [
     "Cargo.lock",
     "Cargo.toml",
     "api",
@@ -13,6 +13,7 @@ const SOURCES: [&str; 17] = [
     "backup",
     "base",
     "client",
+    "cluster",
     "cmd",
     "controllers",
     "node",

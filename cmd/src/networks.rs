@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
-use nix::sys::socket::SockaddrStorage;
 use pintle_api::family::{self, Family};
+use pintle_cluster::api_address::interfaces;
 use serde::{Deserialize, Serialize};
 
 /// Parses the pod and Service CIDRs into one pair per IP family.
@@ -69,19 +69,6 @@ pub(crate) fn default_address() -> Result<IpAddr> {
     usable.sort_by_key(IpAddr::is_ipv6);
     let routed = routed.ok().map(|source| source.ip()).filter(|source| usable.contains(source));
     routed.or(usable.first().copied()).context("this machine has no address that other machines can reach")
-}
-
-/// Every address of this machine, with its prefix length and the name of its interface.
-pub(crate) fn interfaces() -> Result<Vec<(String, IpNet)>> {
-    let ip = |address: Option<SockaddrStorage>| {
-        let address = address?;
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
-    };
-    let all = nix::ifaddrs::getifaddrs().context("list the machine's addresses")?;
-    Ok(all
-        .filter_map(|it| Some((it.interface_name, IpNet::with_netmask(ip(it.address)?, ip(it.netmask)?).ok()?)))
-        .collect())
 }
 
 /// The value of `node-ip`.

@@ -21,6 +21,7 @@ SECTIONS = {
     "PromQL": ["observability/metrics/src/promql", "observability/metrics/src/api"],
     "LogQL": ["observability/logs/src/logql"],
     "Store": ["store/src"],
+    "Servers and backups": ["cluster/src"],
 }
 HEAD = """<!-- Written by `make reference`; edit the doc comments in the limits.rs files instead. -->
 

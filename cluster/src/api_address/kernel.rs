@@ -1,11 +1,26 @@
-//! Adds an address to a network interface for a limited time, and announces it to the neighbours.
+//! Lists the machine's addresses, adds one to an interface for a limited time, and announces it to the neighbours.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket};
+use anyhow::Context;
+use ipnet::IpNet;
+use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, SockaddrStorage, sendto, socket};
 use pintle_netlink::address::{self, Lifetime, Options};
+
+/// Every address of this machine, with its prefix length and the name of its interface.
+pub fn interfaces() -> anyhow::Result<Vec<(String, IpNet)>> {
+    let ip = |address: Option<SockaddrStorage>| {
+        let address = address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
+    };
+    let all = nix::ifaddrs::getifaddrs().context("list the machine's addresses")?;
+    Ok(all
+        .filter_map(|it| Some((it.interface_name, IpNet::with_netmask(ip(it.address)?, ip(it.netmask)?).ok()?)))
+        .collect())
+}
 
 /// Adds `address` to the interface, or extends its life. The kernel removes it after `seconds`. Needs `CAP_NET_ADMIN`.
 ///

@@ -42,7 +42,7 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
     println!("{summary}");
     // Only as the cause of other problems: behind NAT, a working machine does not have its address either.
     if !problems.is_empty()
-        && let Ok(interfaces) = crate::networks::interfaces()
+        && let Ok(interfaces) = pintle_cluster::api_address::interfaces()
     {
         let own: Vec<_> = interfaces.iter().map(|(_, network)| network.addr()).collect();
         if let Some(problem) = address_change::problem(installed, &own) {

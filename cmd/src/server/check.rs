@@ -88,7 +88,7 @@ fn check_runnable(config: &ServerConfig) -> Result<()> {
             .with_context(|| format!("external-ip-ranges has {range:?}; write a network, such as 192.0.2.0/24"))?;
     }
     super::balancers(config)?;
-    super::api_address::check(config)?;
+    config.check_api_address()?;
     config.records()?;
     super::observability::memory_bytes(config.records.as_ref())?;
     crate::backup::Plan::of(config)?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::webhook::Receiver;
+use pintle_cluster::api_address;
 use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
 use pintle_common::exit::{self, Exit};
 use pintle_common::yaml;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
 use super::security::Security;
-use super::{api_address, check, observability};
+use super::{check, observability};
 use crate::backup::BackupConfig;
 use crate::units::{self, Amount};
 
@@ -225,7 +226,13 @@ impl ServerConfig {
         if address.is_some_and(|address| address.is_ipv6()) {
             self.listen_api.set_ip(Ipv6Addr::UNSPECIFIED.into());
         }
-        api_address::check(self).map_err(|error| exit::with(Exit::Usage, format!("{error:#}")))
+        self.check_api_address().map_err(|error| exit::with(Exit::Usage, format!("{error:#}")))
+    }
+
+    /// Refuses an `api-address` that can work on no machine.
+    pub(super) fn check_api_address(&self) -> Result<()> {
+        let Some(address) = self.api_address else { return Ok(()) };
+        api_address::plan::check(address, &self.members, self.listen_api.ip())
     }
 
     /// Returns this server's entry in `members`.

@@ -3,8 +3,6 @@
 
 mod acme;
 mod admin;
-#[path = "../../../cluster/src/api_address/mod.rs"]
-mod api_address;
 mod check;
 mod config;
 mod consensus;
@@ -35,6 +33,7 @@ use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
+use pintle_cluster::api_address;
 use pintle_collector::{Cluster, Records};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki::{self, Authority, LEAF_LIFETIME};

@@ -105,6 +105,21 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "pintle-cluster",
+        &[
+            "pintle-common",
+            "pintle-apiserver",
+            "pintle-node",
+            "pintle-store",
+            "pintle-raft",
+            "pintle-backup",
+            "pintle-api",
+            "pintle-proto",
+            "pintle-netlink",
+            "pintle-base",
+        ],
+    ),
+    (
         "pintle-etcdctl",
         &["pintle-common", "pintle-store", "pintle-client", "pintle-proto", "pintle-wire", "pintle-base"],
     ),
@@ -129,10 +144,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pintle-records",
             "pintle-backup",
             "pintle-common",
+            "pintle-cluster",
             "pintle-etcdctl",
             "pintle-local",
             "pintle-bench",
-            "pintle-netlink",
             "pintle-wire",
         ],
     ),
@@ -172,7 +187,16 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("rocksdb", &["pintle-raft", "pintle-store"]),
     (
         "anyhow",
-        &["pintle", "pintle-common", "pintle-etcdctl", "pintle-local", "pintle-bench", "pintle-tests", "pintle-jepsen"],
+        &[
+            "pintle",
+            "pintle-common",
+            "pintle-cluster",
+            "pintle-etcdctl",
+            "pintle-local",
+            "pintle-bench",
+            "pintle-tests",
+            "pintle-jepsen",
+        ],
     ),
 ];
 

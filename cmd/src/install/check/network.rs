@@ -10,7 +10,6 @@ use pintle_node::AgentOptions;
 
 use super::Outcome;
 use crate::install::systemd::Unit;
-use crate::networks;
 use crate::server::ServerConfig;
 
 const VXLAN_PORT: u16 = 4789;
@@ -57,7 +56,7 @@ pub(super) fn address(configured: &[IpAddr], node: Option<&AgentOptions>) -> Out
     let cluster =
         cluster.flat_map(|(flag, both)| family::parts(both).filter_map(move |cidr| Some((flag, cidr.parse().ok()?))));
     let cluster: Vec<_> = cluster.collect();
-    match networks::interfaces() {
+    match pintle_cluster::api_address::interfaces() {
         // Another network plugin has interfaces of its own within the pod network.
         Ok(interfaces) if node.is_some_and(|node| !node.network.own) => rate_address(configured, &interfaces, &[]),
         Ok(interfaces) => rate_address(configured, &interfaces, &cluster),

@@ -106,4 +106,9 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          streams
          agent",
     ),
+    (
+        "cluster",
+        "limits
+         api_address::plan api_address",
+    ),
 ];

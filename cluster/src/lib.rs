@@ -1,0 +1,11 @@
+//! Internal. The protocols by which the servers of a cluster manage themselves. `cmd` parses flags and wires them.
+//!
+//! Each protocol has a module `plan` with its decisions: values in, actions out, and no clock, random numbers, disk or
+//! network. The other files of its folder are the driver, which does the I/O. A `simulation` steps the plans of several
+//! servers in a seeded random order.
+#![doc(hidden)]
+
+pub mod api_address;
+mod limits;
+#[cfg(test)]
+mod simulation;
