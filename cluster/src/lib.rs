@@ -6,6 +6,10 @@
 #![doc(hidden)]
 
 pub mod api_address;
+pub mod backup;
+pub mod blocking;
+pub mod bundle;
+pub mod data_dir;
 mod limits;
 #[cfg(test)]
 mod simulation;

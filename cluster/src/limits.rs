@@ -13,3 +13,18 @@ pub(crate) const ADDRESS_TAKEOVER_INTERVAL: Duration = Duration::from_millis(250
 /// How often the leader announces `api-address` afterwards. During a partition, neighbours may have learned another
 /// holder.
 pub(crate) const ADDRESS_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often the backup schedule is checked. It follows the wall clock, which may jump.
+pub(crate) const BACKUP_SCHEDULE_CHECK: Duration = Duration::from_secs(600);
+/// The backoff after a failed backup, upload or recording of changes.
+pub(crate) const BACKUP_FIRST_RETRY: Duration = Duration::from_secs(1);
+pub(crate) const BACKUP_LONGEST_RETRY: Duration = Duration::from_secs(60);
+/// The longest that a recorded change waits for its segment.
+pub(crate) const SEGMENT_FLUSH_INTERVAL: Duration = Duration::from_secs(4);
+/// The size at which a segment of recorded changes is closed.
+pub(crate) const SEGMENT_BYTES: usize = 16 << 20;
+/// Without changes, an empty segment records the position this often, well within the 5 minutes of history that the
+/// store retains. A restarted server resumes from there.
+pub(crate) const SEGMENT_IDLE_INTERVAL: Duration = Duration::from_secs(120);
+/// The time after which expired segments are deleted again.
+pub(crate) const SEGMENT_PRUNE_INTERVAL: Duration = Duration::from_secs(3600);

@@ -12,6 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pintle_base::{clock, durable, text};
 use pintle_client::remote::tls::{self, CaPin};
+use pintle_cluster::bundle::Bundle;
+use pintle_cluster::data_dir;
 use pintle_common::admin_api::{self, JoinRequest, JoinResponse};
 use pintle_common::admin_client::refused;
 use pintle_common::config::MemberConfig;
@@ -22,10 +24,10 @@ use pintle_diagnose::Refusal;
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
-use crate::bundle::Bundle;
+use crate::bundle;
 use crate::init::{self, SERVICE_DIRECTORY};
 use crate::server::ServerConfig;
-use crate::{data_dir, member, networks};
+use crate::{member, networks};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A new token takes a moment to reach every server, and an election a moment to end.
@@ -125,7 +127,7 @@ impl NewServerArgs {
             return Err(usage(format!("--address {address} is not an address of this machine")));
         }
         let directory = std::path::absolute(&self.directory).context("find --directory")?;
-        bundle.config(&name, address, &directory, &self.data_dir()?)
+        bundle::config(bundle, &name, address, &directory, &self.data_dir()?)
     }
 }
 
@@ -177,7 +179,7 @@ impl Join {
         let has_config_file = existing.is_some();
         let mut config = existing.map_or_else(|| machine.config(&bundle), Ok)?;
         bundle.check_keys(&config.pki_dir)?;
-        bundle.check_settings(&config)?;
+        bundle::check_settings(&bundle, &config)?;
         let mut me = config.myself()?.clone();
         let is_member = has_config_file && members.iter().any(|member| (member.id, &member.name) == (me.id, &me.name));
         if witness && !me.witness {

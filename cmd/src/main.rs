@@ -10,7 +10,6 @@ mod alerts;
 mod backup;
 mod bundle;
 mod dashboard;
-mod data_dir;
 mod images;
 mod init;
 mod install;

@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::admin_api;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
@@ -19,7 +20,6 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use crate::access::{Access, AccessArgs};
-use crate::data_dir::Scratch;
 use crate::init::SERVICE_DIRECTORY;
 
 const LOG_BYTES: u64 = 20 << 20;

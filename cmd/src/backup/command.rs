@@ -6,6 +6,9 @@ use anyhow::{Context, Result};
 use http::Method;
 use jiff::Timestamp;
 use pintle_backup::name::BackupName;
+use pintle_cluster::backup::{file, listing};
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::admin_api::{self, BackupEntry, BackupList};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
@@ -13,10 +16,8 @@ use pintle_common::progress::{Output, Progress, megabytes};
 use serde_json::json;
 
 use super::source::{self, SourceArgs};
-use super::{blocking, file, history};
 use crate::access::AccessArgs;
 use crate::admin::{self, Admin};
-use crate::data_dir::Scratch;
 use crate::server::ServerConfig;
 
 #[derive(clap::Subcommand)]
@@ -61,7 +62,7 @@ pub(crate) async fn run(command: BackupCommand) -> Result<()> {
         BackupCommand::Save { file, access } => save(&Admin::open(&access).await?, file.as_deref()).await,
         BackupCommand::List { source, output, access, reading } => {
             let list = match source {
-                Some(location) => list(&[reading.source(&location)?.target]).await,
+                Some(location) => listing::list(&[reading.source(&location)?.target]).await,
                 None => Admin::open(&access).await?.get(admin_api::BACKUPS).await?,
             };
             print_list(&list, output)
@@ -99,23 +100,6 @@ async fn save(admin: &Admin, file: Option<&Path>) -> Result<()> {
     }
     println!("{}", saved.name);
     Ok(())
-}
-
-/// The backups in `targets`, oldest first.
-pub(crate) async fn list(targets: &[pintle_backup::Target]) -> BackupList {
-    let mut list = BackupList::default();
-    for target in targets {
-        let found = history::backups(target).await.inspect_err(|error| list.errors.push(format!("{error:#}")));
-        for (name, bytes) in found.into_iter().flatten() {
-            let name = name.to_string();
-            match list.backups.iter_mut().find(|known| known.name == name) {
-                Some(known) => known.targets.push(target.to_string()),
-                None => list.backups.push(BackupEntry { name, bytes, targets: vec![target.to_string()] }),
-            }
-        }
-    }
-    list.backups.sort_by(|one, other| one.name.cmp(&other.name));
-    list
 }
 
 fn print_list(list: &BackupList, output: Format) -> Result<()> {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pintle_backup::{Bucket, Credentials, Target};
 use pintle_base::text;
+use pintle_cluster::backup::{Owner, Settings};
 use pintle_common::pki;
 use serde::{Deserialize, Serialize};
 
+use crate::bundle;
 use crate::server::ServerConfig;
 use crate::units::{self, Amount};
 
@@ -59,6 +61,28 @@ pub(super) struct S3Config {
 }
 
 impl BackupConfig {
+    /// Validates the section, and applies the defaults.
+    pub(crate) fn settings(&self, data_dir: &Path) -> Result<Settings> {
+        let time = |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| units::time(key, it));
+        let interval = time("backup: interval", &self.interval, 12 * HOUR)?;
+        let history = time("backup: history", &self.history, if interval.is_zero() { interval } else { 24 * HOUR })?;
+        let size = self.history_size.as_ref().map(|size| units::size("backup: history-size", size, 64 << 20));
+        let history_bytes = size.transpose()?.unwrap_or(2 << 30);
+        let keep = self.keep.unwrap_or(10);
+        ensure!(keep > 0, "backup: keep is 0; to take no backups, set interval to 0");
+        ensure!(interval.is_zero() || interval.as_secs() >= 2, "backup: interval is less than 2s");
+        ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
+        Ok(Settings {
+            version: crate::VERSION,
+            directory: self.directory(data_dir),
+            bucket: self.s3.as_ref().map(S3Config::bucket).transpose().context("backup: s3")?,
+            interval,
+            keep,
+            history: if history_bytes == 0 { Duration::ZERO } else { history },
+            history_bytes,
+        })
+    }
+
     fn directory(&self, data_dir: &Path) -> PathBuf {
         self.directory.clone().unwrap_or_else(|| data_dir.join("backups"))
     }
@@ -88,87 +112,44 @@ impl S3Config {
     }
 }
 
-/// The validated `backup` settings, with defaults applied.
-pub(crate) struct Plan {
-    pub(crate) directory: PathBuf,
-    pub(crate) bucket: Option<Bucket>,
-    /// Zero: a backup is taken only on request.
-    pub(super) interval: Duration,
-    /// The number of backups to retain, per kind, server and target.
-    pub(super) keep: usize,
-    /// How far back a point-in-time restore reaches. Zero: no changes are recorded.
-    pub(crate) history: Duration,
-    pub(super) history_bytes: u64,
+/// The backup settings of a server.
+pub(crate) fn settings(config: &ServerConfig) -> Result<Settings> {
+    config.backup.clone().unwrap_or_default().settings(&config.data_dir)
 }
 
-impl Plan {
-    pub(crate) fn of(config: &ServerConfig) -> Result<Self> {
-        Self::new(&config.backup.clone().unwrap_or_default(), &config.data_dir)
-    }
+/// As [`Settings::local`], without reading the bucket's credentials.
+pub(crate) fn local_target(config: &ServerConfig) -> Target {
+    Target::Directory(config.backup.clone().unwrap_or_default().directory(&config.data_dir))
+}
 
-    pub(crate) fn new(given: &BackupConfig, data_dir: &Path) -> Result<Self> {
-        let time = |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| units::time(key, it));
-        let interval = time("backup: interval", &given.interval, 12 * HOUR)?;
-        let history = time("backup: history", &given.history, if interval.is_zero() { interval } else { 24 * HOUR })?;
-        let size = given.history_size.as_ref().map(|size| units::size("backup: history-size", size, 64 << 20));
-        let history_bytes = size.transpose()?.unwrap_or(2 << 30);
-        let keep = given.keep.unwrap_or(10);
-        ensure!(keep > 0, "backup: keep is 0; to take no backups, set interval to 0");
-        ensure!(interval.is_zero() || interval.as_secs() >= 2, "backup: interval is less than 2s");
-        ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
-        Ok(Self {
-            directory: given.directory(data_dir),
-            bucket: given.s3.as_ref().map(S3Config::bucket).transpose().context("backup: s3")?,
-            interval,
-            keep,
-            history: if history_bytes == 0 { Duration::ZERO } else { history },
-            history_bytes,
-        })
-    }
-
-    /// As [`Plan::local`], without reading the bucket's credentials.
-    pub(crate) fn local_of(config: &ServerConfig) -> Target {
-        Target::Directory(config.backup.clone().unwrap_or_default().directory(&config.data_dir))
-    }
-
-    pub(crate) fn is_scheduled(&self) -> bool {
-        !self.interval.is_zero()
-    }
-
-    pub(crate) fn local(&self) -> Target {
-        Target::Directory(self.directory.clone())
-    }
-
-    pub(crate) fn remote(&self) -> Option<Target> {
-        self.bucket.clone().map(|bucket| Target::S3(Box::new(bucket)))
-    }
-
-    /// Returns all targets, the local directory first.
-    pub(crate) fn targets(&self) -> Vec<Target> {
-        [self.local()].into_iter().chain(self.remote()).collect()
-    }
+/// The server as the owner of its backups.
+pub(crate) fn owner(config: &Arc<ServerConfig>) -> Owner {
+    let name = config.name.clone();
+    let pki_dir = config.pki_dir.clone();
+    let config = Arc::clone(config);
+    Owner::Server { name, pki_dir, bundle: Arc::new(move || bundle::collect(&config)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn plan(backup: &str) -> Result<Plan> {
-        Plan::of(&pintle_common::yaml::settings(&format!("backup: {{{backup}}}"))?)
+    fn parse(backup: &str) -> Result<Settings> {
+        settings(&pintle_common::yaml::settings(&format!("backup: {{{backup}}}"))?)
     }
 
     #[test]
     fn backups_are_on_by_default_and_settings_without_effect_are_refused() {
-        let default = plan("").expect("valid");
+        let default = parse("").expect("valid");
         assert_eq!((default.interval, default.history), (12 * HOUR, 24 * HOUR));
-        assert!(plan("interval: 0").expect("valid").history.is_zero());
+        assert!(parse("interval: 0").expect("valid").history.is_zero());
         for (backup, want) in [
             ("keep: 0", "set interval to 0"),
             ("interval: 12", "write a time such as"),
             ("interval: 0, history: 1h", "history needs scheduled backups"),
             ("s3: {url: 's3://b', credentials-file: /dev/null}", "backup: s3: "),
         ] {
-            let error = format!("{:#}", plan(backup).err().expect(backup));
+            let error = format!("{:#}", parse(backup).err().expect(backup));
             assert!(error.contains(want), "{error}");
         }
     }

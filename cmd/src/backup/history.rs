@@ -10,27 +10,11 @@ use jiff::Timestamp;
 use pintle_backup::changes::{self, Change};
 use pintle_backup::name::{BackupName, CHANGES_DIR, Kind, SegmentName};
 use pintle_backup::{Secret, Target, archive};
+use pintle_cluster::backup::listing::{backups, segments};
+use pintle_cluster::blocking::blocking;
 use pintle_common::exit::{self, Exit};
 
-use super::blocking;
-
 const PARALLEL_READS: usize = 8;
-
-/// The backups in `target` with their sizes, oldest first.
-pub(crate) async fn backups(target: &Target) -> Result<Vec<(BackupName, u64)>> {
-    let entries = target.list("").await.with_context(|| format!("list {target}"))?;
-    let mut found: Vec<_> =
-        entries.iter().filter_map(|entry| Some((BackupName::parse(&entry.name)?, entry.size))).collect();
-    found.sort();
-    Ok(found)
-}
-
-/// The change segments of one cluster, with their sizes.
-pub(crate) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
-    let entries = target.list(CHANGES_DIR).await.with_context(|| format!("list {target}"))?;
-    let parsed = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.size)));
-    Ok(parsed.filter(|(name, _)| name.origin.cluster == cluster).collect())
-}
 
 /// The highest revision in the change segments of `target`, or 0.
 pub(crate) async fn highest_revision(target: &Target) -> Result<i64> {

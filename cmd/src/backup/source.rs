@@ -9,14 +9,15 @@ use jiff::Timestamp;
 use pintle_backup::name::BackupName;
 use pintle_backup::{Secret, Target, archive};
 use pintle_base::text;
+use pintle_cluster::backup::file::{self, Manifest};
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
 use pintle_common::progress::{Progress, megabytes};
 
 use super::config::{DEFAULT_REGION, S3Config};
-use super::file::{self, Manifest};
-use super::{blocking, history};
-use crate::data_dir::Scratch;
+use super::history;
 
 const SECRET_VARIABLE: &str = "PINTLE_BACKUP_SECRET";
 

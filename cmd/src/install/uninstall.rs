@@ -95,7 +95,7 @@ fn delete_data(installed: &Installation) -> Result<Vec<PathBuf>> {
     for directory in &defaults {
         delete_directory(directory).with_context(|| format!("delete {}", directory.display()))?;
     }
-    let shared = config_path(crate::bundle::FILES_DIR);
+    let shared = config_path(pintle_cluster::bundle::FILES_DIR);
     delete_directory(&shared).with_context(|| format!("delete {}", shared.display()))?;
     for name in [JOIN_TOKEN, ADMIN_KUBECONFIG, AGENT_CONFIG, SERVER_CONFIG, "server.yaml.old"] {
         let path = config_path(name);

@@ -7,6 +7,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::name::Kind;
+use pintle_cluster::backup::{file, listing};
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::bundle::Bundle;
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::Progress;
 use pintle_raft as raft;
@@ -15,11 +19,7 @@ use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use super::destination::{Destination, Loaded};
 use super::point_in_time::Backup;
 use super::{RestoreArgs, replica};
-use crate::backup::file;
 use crate::backup::source::{self, Source};
-use crate::backup::{Plan, blocking, history};
-use crate::bundle::Bundle;
-use crate::data_dir::Scratch;
 use crate::member;
 
 struct Restore<'a> {
@@ -44,7 +44,7 @@ impl Restore<'_> {
                 return self.load_survivor(Path::new(location)).await;
             }
             (Some(location), _) => self.args.reading.source(location)?,
-            (None, Some(config)) => Source { target: Plan::of(config)?.local(), file: None },
+            (None, Some(config)) => Source { target: crate::backup::settings(config)?.local(), file: None },
             (None, None) => {
                 return Err(usage("this machine is no server yet; name a backup file, directory or bucket"));
             }
@@ -79,7 +79,7 @@ impl Restore<'_> {
     /// Going back in time must not bring a retired key back, and nodes have only the latest CA.
     async fn take_latest_keys(&self, backup: &Backup<'_>, bundle: &mut Bundle) -> Result<()> {
         let Backup { target, secret, manifest } = *backup;
-        let all = history::backups(target).await?.into_iter().map(|(name, _)| name);
+        let all = listing::backups(target).await?.into_iter().map(|(name, _)| name);
         let mut rotations = all.filter(|name| name.kind == Kind::Rotation && name.origin.cluster == manifest.cluster);
         let Some(latest) = rotations.rfind(|name| name.time >= manifest.taken) else { return Ok(()) };
         let source = Source { target: target.clone(), file: Some(latest.to_string()) };

@@ -11,6 +11,9 @@ use futures::future::join_all;
 use nix::fcntl::Flock;
 use pintle_backup::Target;
 use pintle_base::clock;
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::bundle::Bundle;
+use pintle_cluster::data_dir::{self, Scratch, Stamp};
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
@@ -19,9 +22,8 @@ use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
 use super::snapshot;
-use crate::backup::{Plan, blocking, history};
-use crate::bundle::Bundle;
-use crate::data_dir::{self, Scratch, Stamp};
+use crate::backup::{self, history};
+use crate::bundle;
 use crate::join::NewServerArgs;
 use crate::server::{self, ServerConfig};
 use crate::{init, member};
@@ -90,7 +92,7 @@ impl<'a> Destination<'a> {
             (existing, Some(bundle)) => {
                 let config = existing.clone().map_or_else(|| self.machine.config(bundle), Ok)?;
                 bundle.check_keys(&config.pki_dir)?;
-                bundle.check_settings(&config)?;
+                bundle::check_settings(bundle, &config)?;
                 (config, bundle.keys.clone())
             }
             (Some(config), None) => {
@@ -115,7 +117,7 @@ impl<'a> Destination<'a> {
         let (directory, bump) = (staged.clone(), snapshot::bump(contents.revision, recorded, clock::unix_seconds()));
         let restoring = blocking(move || snapshot::restore(&snapshot, &directory, cluster_id, me, bump));
         let restored = self.progress.during(&step, restoring).await?;
-        Stamp::new(&keys)?.write(&staged)?;
+        Stamp::new(crate::VERSION, &keys)?.write(&staged)?;
 
         let aside = data_dir::replace(&self.data_dir, &staged, || {
             let directory = std::path::absolute(&self.machine.directory)?;
@@ -140,7 +142,7 @@ impl<'a> Destination<'a> {
     /// In `source` and in this server's backup directory. An unreadable one must not prevent a restore.
     async fn highest_recorded_revision(&self, config: &ServerConfig, source: Option<Target>) -> i64 {
         let mut highest = 0;
-        for target in source.into_iter().chain([Plan::local_of(config)]) {
+        for target in source.into_iter().chain([backup::local_target(config)]) {
             match history::highest_revision(&target).await {
                 Ok(revision) => highest = highest.max(revision),
                 Err(error) => self.progress.note(&format!("warning: {error:#}")),

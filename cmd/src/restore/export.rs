@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
 
 use super::moment;
 use super::point_in_time::Backup;
 use crate::backup::source::{self, SourceArgs};
-use crate::data_dir::Scratch;
 use crate::server::ServerConfig;
 
 #[derive(clap::Args)]

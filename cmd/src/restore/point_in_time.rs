@@ -5,13 +5,15 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::{Secret, Target};
+use pintle_cluster::backup::file::Manifest;
+use pintle_cluster::backup::listing;
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::Progress;
 
 use super::replica;
-use crate::backup::file::Manifest;
-use crate::backup::{blocking, history};
-use crate::data_dir::Scratch;
+use crate::backup::history;
 
 /// A backup that has been unpacked.
 #[derive(Clone, Copy)]
@@ -33,7 +35,7 @@ impl Backup<'_> {
             }
         }
 
-        let omitted = match history::segments(self.target, self.manifest.cluster).await {
+        let omitted = match listing::segments(self.target, self.manifest.cluster).await {
             Ok(segments) => match segments.iter().map(|(name, _)| name.time).max() {
                 Some(newest) if newest > self.manifest.taken => format!("the changes recorded up to {newest:.0}"),
                 _ => return,

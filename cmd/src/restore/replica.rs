@@ -12,13 +12,13 @@ use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use pintle_apiserver::auth::authz::SERVERS;
 use pintle_base::task::Group;
+use pintle_cluster::blocking::blocking;
 use pintle_common::pki::{Authority, LEAF_LIFETIME};
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{Store, StoreOptions};
 
-use crate::backup::blocking;
 use crate::member;
 use crate::server::identity::Identity;
 

@@ -4,14 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use pintle_cluster::backup::SYSTEM_NAMESPACE;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
 use pintle_raft::offline::Founding;
 use pintle_raft::{LogId, Peer};
 use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
-
-use crate::backup::SYSTEM_NAMESPACE;
 
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
 /// The magic prefix of kube-apiserver's protobuf encoding.

@@ -91,7 +91,7 @@ fn check_runnable(config: &ServerConfig) -> Result<()> {
     config.check_api_address()?;
     config.records()?;
     super::observability::memory_bytes(config.records.as_ref())?;
-    crate::backup::Plan::of(config)?;
+    crate::backup::settings(config)?;
     config.webhook()?;
     config.exporters()?;
     super::observability::features(config)?;

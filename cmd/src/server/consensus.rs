@@ -11,6 +11,8 @@ use anyhow::Result;
 use futures::future::join_all;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::backup::before_upgrade;
+use pintle_cluster::data_dir::Stamp;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki;
@@ -20,8 +22,7 @@ use pintle_store::{AutoCompaction, Store, StoreOptions};
 
 use super::identity::Identity;
 use super::{ServerConfig, shared};
-use crate::data_dir::Stamp;
-use crate::{backup, member};
+use crate::{VERSION, backup, member};
 
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 /// A server that responds may not have heard of a new member yet.
@@ -43,10 +44,10 @@ pub(super) async fn start(
 ) -> Result<Option<(Store, raft::Handle)>> {
     let (me, peering, raft_dir) = (config.myself()?, identity.peering()?, config.data_dir.join(RAFT_DIR));
     let found = Stamp::read(&config.data_dir)?;
-    if let Some(conflict) = found.conflict() {
+    if let Some(conflict) = found.conflict(VERSION) {
         return Err(exit::with(Exit::Conflict, format!("data directory {}: {conflict}", config.data_dir.display())));
     }
-    let stamp = Stamp { format: found.format, ..Stamp::new(&identity.authority())? };
+    let stamp = Stamp { format: found.format, ..Stamp::new(VERSION, &identity.authority())? };
     let claimed = raft::claimed(&raft_dir).map_err(member::refused)?;
     let Start { cluster_id, peers, join } = match claimed {
         Some((cluster_id, _)) => {
@@ -67,7 +68,8 @@ pub(super) async fn start(
     };
     let (store, machine) = member::open(&config.data_dir.join(STATE_DIR), options)?;
     if claimed.is_some() && found.version != stamp.version && !me.witness {
-        backup::before_upgrade(config, &store, shared::read(&store).await?.cluster_id).await?;
+        let cluster = shared::read(&store).await?.cluster_id;
+        before_upgrade(&backup::owner(config), &backup::settings(config)?, &store, cluster).await?;
     }
     if found != stamp {
         stamp.write(&config.data_dir)?;

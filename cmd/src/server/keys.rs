@@ -14,6 +14,7 @@ use pintle_apiserver::ApiServer;
 use pintle_backup::{Secret, archive};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::blocking::blocking;
 use pintle_common::kubeconfig_file;
 use pintle_common::pki::rotation::{KeyKind, NewKey};
 use pintle_common::pki::{self, Authority};
@@ -21,7 +22,6 @@ use pintle_controllers::{KeyUpdates, csr};
 use serde::{Deserialize, Serialize};
 
 use super::Parts;
-use crate::backup::blocking;
 use crate::init::ADMIN_KUBECONFIG;
 
 const RETRY: Duration = Duration::from_secs(2);

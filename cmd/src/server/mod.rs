@@ -34,6 +34,8 @@ use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
 use pintle_cluster::api_address;
+use pintle_cluster::backup::Backups;
+use pintle_cluster::data_dir;
 use pintle_collector::{Cluster, Records};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
@@ -46,8 +48,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::backup::{Backups, Owner, Plan};
-use crate::{VERSION, data_dir, member, networks};
+use crate::{VERSION, backup, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
 pub(crate) use config::ServerConfig;
@@ -143,7 +144,7 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;
-    let backups = Backups::new(Owner::Server(Arc::clone(&config)), Plan::of(&config)?, store.clone(), server.clone());
+    let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
     let parts = Parts { config, me, identity, store, raft, shared, backups, encryption, clients };
 
     let serve = async {

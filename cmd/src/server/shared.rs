@@ -23,6 +23,7 @@ use pintle_apiserver::skew;
 use pintle_apiserver::storage::encryption::{Encryption, NO_KEY};
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_cluster::data_dir::FORMAT;
 use pintle_common::admin_api::BackupState;
 use pintle_common::exit::{self, Exit};
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -37,7 +38,6 @@ use tokio::sync::watch;
 
 use super::keys::{KeyState, Rotation};
 use super::{Parts, ServerConfig};
-use crate::data_dir::FORMAT;
 
 const PREFIX: &str = "/pintle/cluster/";
 const PREFIX_END: &str = "/pintle/cluster0";

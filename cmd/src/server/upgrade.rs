@@ -13,12 +13,12 @@ use anyhow::Result;
 use pintle_api::status::Status;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::data_dir::{FORMAT, Stamp};
 
 use super::Parts;
 use super::admin::{conflict, no_quorum};
 use super::shared::{FORMAT_KEY, PROBE, View};
-use crate::backup::blocking;
-use crate::data_dir::{FORMAT, Stamp};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use pintle_base::task::Group;
 use pintle_base::{clock, text};
+use pintle_cluster::backup::{self, Backups, Owner};
 use pintle_raft as raft;
 use pintle_store::Store;
 use prometheus::IntGauge;
 use serde_json::{Value, json};
 
 use super::flags::{self, FlagValues, Kind};
-use crate::backup::{BackupConfig, Backups, Owner, Plan};
+use crate::backup::BackupConfig;
 
 const SECRET_FLAG: &str = "backup-secret-file";
 
@@ -22,7 +23,7 @@ pub struct Settings {
 }
 
 /// Settings whose files have been read.
-pub(super) struct Prepared(Owner, Plan);
+pub(super) struct Prepared(Owner, backup::Settings);
 
 impl Settings {
     /// Returns `None` if backups are off. Each flag is the key of a server's `backup` section with the same name.
@@ -54,12 +55,12 @@ impl Settings {
     pub(super) fn prepare(&self, name: &str, data_dir: &Path) -> Result<Prepared> {
         let failed = || format!("--{SECRET_FLAG}={}", self.secret_file.display());
         let secret = text::read(&self.secret_file).with_context(failed)?.parse().with_context(failed)?;
-        let plan = Plan::new(&self.config, data_dir)?;
+        let settings = self.config.settings(data_dir)?;
         ensure!(
-            plan.is_scheduled(),
+            settings.is_scheduled(),
             "--backup-interval=0 takes no backups; to turn them off, remove the --backup- flags"
         );
-        Ok(Prepared(Owner::Store { name: name.to_owned(), secret }, plan))
+        Ok(Prepared(Owner::Store { name: name.to_owned(), secret }, settings))
     }
 }
 

@@ -15,6 +15,8 @@ use anyhow::{Context, Result};
 use ipnet::IpNet;
 use pintle_apiserver::storage::encryption::Encryption;
 use pintle_base::task::Group;
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::bundle::Bundle;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;
 use serde_json::json;
@@ -22,8 +24,7 @@ use serde_json::json;
 use self::objects::{Converted, Networks};
 use super::destination::{Destination, Loaded};
 use super::replica;
-use crate::backup::blocking;
-use crate::bundle::Bundle;
+use crate::bundle;
 use crate::join::NewServerArgs;
 use crate::networks;
 use crate::server::ServerConfig;
@@ -62,7 +63,7 @@ pub(crate) struct ImportArgs {
 
 pub(crate) async fn run(args: ImportArgs) -> Result<()> {
     if args.dry_run {
-        let scratch = crate::data_dir::Scratch::temporary()?;
+        let scratch = pintle_cluster::data_dir::Scratch::temporary()?;
         return read(&args, &scratch.join("pki")).await.map(drop);
     }
     let destination = Destination::open(&args.machine, None).await?;
@@ -120,7 +121,7 @@ async fn read(args: &ImportArgs, pki_dir: &Path) -> Result<(Bundle, Converted)> 
     check_networks(&config, &converted.networks)
         .map_err(|error| exit::with(Exit::Usage, plain(&format!("{error:#}"))))?;
     config.shared_settings().iter().for_each(|(key, value)| println!("{key}: {}", plain(value)));
-    Ok((Bundle::collect(&config)?, converted))
+    Ok((bundle::collect(&config)?, converted))
 }
 
 fn report(converted: &Converted) {

@@ -6,11 +6,11 @@ use axum::body::Body;
 use pintle_api::status::Status;
 use pintle_apiserver::types::Response;
 use pintle_backup::name::BackupName;
+use pintle_cluster::backup::listing;
 use pintle_common::admin_api::BackupList;
 use tokio_util::io::ReaderStream;
 
 use super::{Routes, internal, not_found, streamed};
-use crate::backup;
 
 impl Routes {
     pub(super) fn save_backup(&self) -> Response {
@@ -19,14 +19,14 @@ impl Routes {
     }
 
     pub(super) async fn list_backups(&self) -> BackupList {
-        backup::command::list(&self.parts.backups.plan.targets()).await
+        listing::list(&self.parts.backups.settings.targets()).await
     }
 
     pub(super) async fn download_backup(&self, name: &str) -> Result<Response, Status> {
         let missing = || not_found(format!("server {} has no backup {name:?}", self.parts.me.name));
         // Only a valid backup name is known to stay within the directory.
         let name = BackupName::parse(name).ok_or_else(missing)?;
-        let file = tokio::fs::File::open(self.parts.backups.plan.directory.join(name.to_string())).await;
+        let file = tokio::fs::File::open(self.parts.backups.settings.directory.join(name.to_string())).await;
         let pieces = ReaderStream::with_capacity(file.map_err(|_| missing())?, 256 << 10);
         Ok(streamed("application/octet-stream", Body::from_stream(pieces)))
     }

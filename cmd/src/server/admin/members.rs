@@ -11,6 +11,8 @@ use pintle_api::{kinds, names};
 use pintle_apiserver::storage::watch_cache::Object;
 use pintle_apiserver::{UserInfo, skew};
 use pintle_base::{clock, rng};
+use pintle_cluster::bundle::Bundle;
+use pintle_cluster::data_dir::FORMAT;
 use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki;
@@ -18,8 +20,7 @@ use pintle_raft::{ChangeError, PeerStatus};
 
 use super::rotation::agent_version;
 use super::{Routes, conflict, internal, no_quorum, not_found};
-use crate::bundle::Bundle;
-use crate::data_dir::FORMAT;
+use crate::bundle;
 use crate::server::config::SHARED_SETTINGS;
 use crate::server::shared::SETTINGS;
 use crate::server::{ServerConfig, check, upgrade};
@@ -96,7 +97,7 @@ impl Routes {
             )));
         }
         // Collect the bundle first, so that no member is added that cannot get its files.
-        let mut bundle = Bundle::collect(&self.parts.config).map_err(internal)?;
+        let mut bundle = bundle::collect(&self.parts.config).map_err(internal)?;
         let mut members = self.current_members().await?;
         tracing::info!(to = user.name, "handing out the keys of the cluster, for a join");
         if let Some(member) = request.member {
@@ -113,7 +114,7 @@ impl Routes {
             );
             members = self.current_members().await?;
             // A rotation waits for the new member only from now on.
-            bundle = Bundle::collect(&self.parts.config).map_err(internal)?;
+            bundle = bundle::collect(&self.parts.config).map_err(internal)?;
         }
         Ok(JoinResponse {
             bundle,

@@ -108,7 +108,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "cluster",
-        "limits
-         api_address::plan api_address",
+        "blocking bundle data_dir limits
+         api_address::plan api_address
+         backup::plan backup::settings backup::listing backup::owner backup::file backup::service+backup::shipper backup",
     ),
 ];

@@ -19,14 +19,15 @@ use pintle_apiserver::storage::keys;
 use pintle_apiserver::storage::watch_cache::Object;
 use pintle_apiserver::types::Response;
 use pintle_backup::Target;
+use pintle_cluster::blocking::blocking;
+use pintle_cluster::data_dir::Scratch;
 use pintle_common::admin_api::{Action, NamespaceRestore, RestoreReport, RestoredObject};
 use pintle_common::admin_client::segment;
 use serde_json::{Value, json};
 
 use self::plan::Old;
 use super::Routes;
-use crate::backup::{self, history, source};
-use crate::data_dir::Scratch;
+use crate::backup::{history, source};
 
 impl Routes {
     pub(super) fn restore_namespace(
@@ -50,12 +51,12 @@ impl Routes {
 
     /// The objects of the namespace at `time`, in the order of their creation, and a report of undecodable ones.
     async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<(Vec<Old>, Vec<RestoredObject>)> {
-        let plan = &self.parts.backups.plan;
-        ensure!(!plan.history.is_zero(), "this server records no changes (backup: history is 0)");
+        let settings = &self.parts.backups.settings;
+        ensure!(!settings.history.is_zero(), "this server records no changes (backup: history is 0)");
         self.parts.backups.wait_until_recorded(time).await?;
-        let mut stored = self.stored_values(&plan.local(), namespace, time).await;
+        let mut stored = self.stored_values(&settings.local(), namespace, time).await;
         // The bucket also has the changes that the other servers recorded while this one was down.
-        if let (Err(_), Some(remote)) = (&stored, plan.remote()) {
+        if let (Err(_), Some(remote)) = (&stored, settings.remote()) {
             stored = self.stored_values(&remote, namespace, time).await;
         }
         let mut objects = Vec::new();
@@ -93,7 +94,7 @@ impl Routes {
             (target.fetch(&name, &scratch.join("download"), &|_| ()).await?, scratch.join("snapshot"));
         source::unpack(&name, file, secret.clone(), snapshot.clone()).await?;
         let owned = namespace.to_owned();
-        let (mut values, revision) = backup::blocking(move || {
+        let (mut values, revision) = blocking(move || {
             let mut values = BTreeMap::new();
             let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
                 if belongs_to(&owned, &key) {

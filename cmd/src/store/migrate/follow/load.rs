@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use pintle_base::clock;
+use pintle_cluster::data_dir::Scratch;
 use pintle_etcdctl::go;
 use pintle_proto::store_v1::ImportChanges;
 use pintle_proto::store_v1::import_step::Step;
@@ -14,7 +15,6 @@ use tokio::sync::mpsc;
 use super::POLL_INTERVAL;
 use super::events::STEP_BYTES;
 use super::session::{Error, Session};
-use crate::data_dir::Scratch;
 
 struct Snapshot {
     contents: Arc<ImportSource>,

@@ -17,7 +17,8 @@ use pintle_store::Store;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::Owner;
+use super::owner::Owner;
+use super::settings::Settings;
 use crate::bundle::Bundle;
 
 /// Free space that backups leave to the store.
@@ -27,17 +28,17 @@ const SPACE_CHECK_BYTES: usize = 8 << 20;
 /// The metadata that a backup holds beside the snapshot.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// The version of pintle that took the backup.
-    pub(crate) version: String,
-    pub(crate) server: String,
-    pub(crate) taken: Timestamp,
+    pub version: String,
+    pub server: String,
+    pub taken: Timestamp,
     /// Raft's cluster id, and the one in file names.
-    pub(crate) raft_cluster_id: u64,
-    pub(crate) cluster: u32,
+    pub raft_cluster_id: u64,
+    pub cluster: u32,
     /// `None` for a standalone store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) bundle: Option<Bundle>,
+    pub bundle: Option<Bundle>,
 }
 
 /// A backup that was written and verified.
@@ -50,13 +51,14 @@ pub(super) struct Saved {
 pub(super) fn save_backup(
     owner: &Owner,
     store: &Store,
-    directory: &Path,
+    settings: &Settings,
     (kind, origin): (Kind, Origin),
     stop: CancellationToken,
 ) -> Result<Saved> {
+    let directory = settings.directory.as_path();
     let secret = owner.secret()?;
     let manifest = Manifest {
-        version: crate::VERSION.to_owned(),
+        version: settings.version.to_owned(),
         server: owner.name().to_owned(),
         taken: Timestamp::now(),
         raft_cluster_id: store.options().cluster_id,
@@ -95,14 +97,14 @@ pub(super) fn save_segment(directory: &Path, name: &SegmentName, secret: &Secret
 }
 
 /// Whether `file` is a backup, and not a plain snapshot of the store.
-pub(crate) fn is_backup(file: &Path) -> Result<bool> {
+pub fn is_backup(file: &Path) -> Result<bool> {
     let mut beginning = Vec::new();
     let read = File::open(file).and_then(|file| file.take(32).read_to_end(&mut beginning));
     read.map(|_| archive::is_backup(&beginning)).with_context(|| format!("read {}", file.display()))
 }
 
 /// Decrypts the backup `file`, and writes its snapshot to `snapshot`.
-pub(crate) fn unpack(file: &Path, secret: &Secret, snapshot: &Path) -> Result<Manifest> {
+pub fn unpack(file: &Path, secret: &Secret, snapshot: &Path) -> Result<Manifest> {
     let (manifest, mut payload) = archive::Reader::new(BufReader::new(File::open(file)?), secret)?;
     let mut sink = Partial::at(snapshot.with_extension("partial"), CancellationToken::new())?;
     io::copy(&mut BufReader::with_capacity(1 << 20, &mut payload), &mut sink)?;
@@ -111,7 +113,7 @@ pub(crate) fn unpack(file: &Path, secret: &Secret, snapshot: &Path) -> Result<Ma
 }
 
 /// Reads only the beginning of the backup `file`.
-pub(crate) fn manifest(file: &Path, secret: &Secret) -> Result<Manifest> {
+pub fn manifest(file: &Path, secret: &Secret) -> Result<Manifest> {
     decode(&archive::Reader::new(BufReader::new(File::open(file)?), secret)?.0)
 }
 

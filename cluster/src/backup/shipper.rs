@@ -4,7 +4,6 @@
 //! so it never delays a write; if it falls behind compaction, it starts over with a new backup.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use jiff::Timestamp;
@@ -14,16 +13,11 @@ use pintle_base::clock;
 use pintle_store::{WatchError, WatchOptions};
 use tokio::sync::oneshot;
 
+use super::plan::{self, Budget, Upkeep};
 use super::service::{Backups, Job, retries};
-use super::{blocking, file, history};
-
-/// The longest that a change waits for its segment.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(4);
-const SEGMENT_BYTES: usize = 16 << 20;
-/// Without changes, an empty segment records the position this often, well within the 5 minutes of history that the
-/// store retains. A restarted server resumes from there.
-const IDLE_INTERVAL: Duration = Duration::from_secs(120);
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+use super::{file, listing};
+use crate::blocking::blocking;
+use crate::limits;
 
 /// Runs forever. `started` is sent once there is a backup to continue from, or the first attempt has failed.
 pub(super) async fn run(backups: Arc<Backups>, started: oneshot::Sender<()>) {
@@ -47,30 +41,31 @@ struct Shipper<'a> {
     secret: Secret,
     /// The last revision in a segment.
     written: i64,
-    bytes_since_backup: u64,
-    bytes_since_prune: u64,
-    next_prune: clock::Instant,
+    budget: Budget,
+    began: clock::Instant,
 }
 
 impl<'a> Shipper<'a> {
     /// Resumes after this server's last segment, if the store still has the revisions that follow it.
     async fn resume(backups: &'a Arc<Backups>) -> Result<Self> {
-        let (local, store) = (backups.plan.local(), &backups.store);
+        let (local, store) = (backups.settings.local(), &backups.store);
         ensure!(!store.is_loading(), "the store is loading the snapshot of a migration");
         let secret = backups.owner.secret()?;
-        let mut segments = history::segments(&local, backups.origin().cluster).await?;
+        let mut segments = listing::segments(&local, backups.origin().cluster).await?;
         segments.retain(|(name, _)| name.origin == backups.origin());
-        let last_backup = backups.own_backups(&local).await?.into_iter().map(|name| name.time).max();
-        let later = segments.iter().filter(|(name, _)| Some(name.time) > last_backup);
-        let bytes_since_backup = later.map(|(_, bytes)| bytes).sum();
-        let written = segments.iter().map(|(name, _)| name.last).max().unwrap_or(-1);
-        let mut shipper =
-            Self { backups, secret, written, bytes_since_backup, bytes_since_prune: 0, next_prune: clock::now() };
-        if last_backup.is_none() || !(store.compact_revision()..=store.revision()).contains(&written) {
-            let revision = backups.save_scheduled().await?;
-            (shipper.written, shipper.bytes_since_backup) = (revision, 0);
+        let own = backups.own_backups(&local).await?;
+
+        let position = plan::resume(&segments, &own, store.compact_revision()..=store.revision());
+        let (written, bytes_since_backup) = match position {
+            Some(position) => (position.revision, position.bytes_since_backup),
+            None => (backups.save_scheduled().await?, 0),
+        };
+
+        let budget = Budget::new(backups.settings.history_bytes, bytes_since_backup);
+        let mut shipper = Self { backups, secret, written, budget, began: clock::now() };
+        if position.is_none() {
             // A segment of no revisions, which only records the position.
-            shipper.flush(Vec::new(), revision).await?;
+            shipper.flush(Vec::new(), written).await?;
         }
         Ok(shipper)
     }
@@ -99,33 +94,24 @@ impl<'a> Shipper<'a> {
 
     async fn flush(&mut self, payload: Vec<u8>, revision: i64) -> Result<()> {
         let name = SegmentName::new(Timestamp::now(), self.written + 1, revision, self.backups.origin());
-        let (directory, secret, text) = (self.backups.plan.directory.clone(), self.secret.clone(), name.to_string());
+        let (directory, secret, text) =
+            (self.backups.settings.directory.clone(), self.secret.clone(), name.to_string());
         let bytes = blocking(move || file::save_segment(&directory, &name, &secret, &payload)).await?;
         self.backups.upload_later(text);
         self.written = revision;
-        self.bytes_since_backup += bytes;
-        self.bytes_since_prune += bytes;
+        self.budget.record(bytes);
         Ok(())
     }
 
     /// Prunes segments in the background, so that the next changes do not wait.
     fn keep_within_limits(&mut self) {
-        let limit = self.backups.plan.history_bytes;
-        // The segments since the last backup must never be the ones that are pruned for their size.
-        let needs_backup = self.bytes_since_backup > limit / 2;
-        if !needs_backup && self.bytes_since_prune < limit / 10 && clock::now() < self.next_prune {
-            return;
-        }
-        (self.bytes_since_prune, self.next_prune) = (0, clock::now() + PRUNE_INTERVAL);
-        if needs_backup {
-            self.bytes_since_backup = 0;
-        }
+        let Some(Upkeep { needs_backup }) = self.budget.upkeep(self.began.elapsed()) else { return };
         let backups = Arc::clone(self.backups);
         self.backups.group.spawn_until_stopped("backup-pruning", async move {
             if needs_backup {
                 backups.report(Job::Backup, backups.save_scheduled().await.as_ref().err());
             }
-            for target in backups.plan.targets() {
+            for target in backups.settings.targets() {
                 if let Err(error) = prune(&backups, &target).await {
                     tracing::warn!(error = format!("{error:#}"), %target, "expired changes are not deleted");
                 }
@@ -142,8 +128,8 @@ async fn collect(
     backups: &Backups,
 ) -> Result<(Vec<u8>, i64), WatchError> {
     let (mut payload, mut revision) = (Vec::new(), written);
-    let mut deadline = clock::now() + IDLE_INTERVAL;
-    while payload.len() < SEGMENT_BYTES && (revision == written || clock::now() < deadline) {
+    let mut deadline = clock::now() + limits::SEGMENT_IDLE_INTERVAL;
+    while payload.len() < limits::SEGMENT_BYTES && (revision == written || clock::now() < deadline) {
         if payload.is_empty() {
             backups.recorded.send_replace(revision);
         }
@@ -154,7 +140,7 @@ async fn collect(
         let millis = Timestamp::now().as_millisecond();
         for change in batch.events.iter().filter_map(|event| backups.owner.recorded(event, millis)) {
             change.encode(&mut payload);
-            deadline = deadline.min(clock::now() + FLUSH_INTERVAL);
+            deadline = deadline.min(clock::now() + limits::SEGMENT_FLUSH_INTERVAL);
         }
         revision = revision.max(batch.revision);
     }
@@ -163,14 +149,10 @@ async fn collect(
 
 /// Keeps the segments since the last backup that is older than the history.
 async fn prune(backups: &Backups, target: &Target) -> Result<()> {
-    let horizon = Timestamp::now().checked_sub(backups.plan.history).unwrap_or(Timestamp::MIN);
-    let mut own = backups.own_backups(target).await?;
-    own.sort();
-    let base = own.iter().rev().find(|name| name.time <= horizon).or(own.first());
-    // A backup is named by its end; the changes that were made while it was written are older than its name.
-    let since = base.and_then(|name| name.time.checked_sub(PRUNE_INTERVAL).ok()).unwrap_or(Timestamp::MIN);
-    let segments = history::segments(target, backups.origin().cluster).await?;
-    for name in retention::expired_segments(&segments, &backups.origin(), since, backups.plan.history_bytes) {
+    let now = Timestamp::now();
+    let since = plan::needed_since(backups.own_backups(target).await?, now, backups.settings.history);
+    let segments = listing::segments(target, backups.origin().cluster).await?;
+    for name in retention::expired_segments(&segments, &backups.origin(), since, backups.settings.history_bytes) {
         target.delete(&name.to_string()).await?;
     }
     Ok(())

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The newest cluster format that this version knows; `server/upgrade` lists them.
-pub(crate) const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 2;
 
 const STAMP: &str = "server.json";
 const JOURNAL: &str = "restore-incomplete";
@@ -28,23 +28,23 @@ const MEMBER_FILES: [&str; 3] = [STAMP, STATE_DIR, RAFT_DIR];
 /// Records the version and cluster that last used the directory. Releases up to `db24b0b` wrote none.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct Stamp {
-    pub(crate) version: String,
+pub struct Stamp {
+    pub version: String,
     /// See [`Authority::lineage`]. They tie the directory to its cluster.
-    pub(crate) ca_keys: Vec<String>,
+    pub ca_keys: Vec<String>,
     /// The confirmed format, once this server has seen it.
-    pub(crate) format: u32,
+    pub format: u32,
 }
 
 impl Stamp {
-    /// Returns the stamp of the running version.
-    pub(crate) fn new(keys: &Authority) -> Result<Self> {
-        Ok(Self { version: crate::VERSION.to_owned(), ca_keys: keys.lineage()?, format: 0 })
+    /// Returns the stamp of a server that runs `version`.
+    pub fn new(version: &str, keys: &Authority) -> Result<Self> {
+        Ok(Self { version: version.to_owned(), ca_keys: keys.lineage()?, format: 0 })
     }
 
-    /// Returns the reason why this version must not open the directory, if there is one.
-    pub(crate) fn conflict(&self) -> Option<String> {
-        let (last, own) = (&self.version, crate::VERSION);
+    /// Returns the reason why the version `own` must not open the directory, if there is one.
+    pub fn conflict(&self, own: &str) -> Option<String> {
+        let last = &self.version;
         if self.format > FORMAT {
             Some(format!("the upgrade to {last} is confirmed, so {own} cannot run on it; install {last} or later"))
         } else if !skew::servers_agree(last, own) {
@@ -54,11 +54,11 @@ impl Stamp {
         }
     }
 
-    pub(crate) fn read(data_dir: &Path) -> Result<Self> {
+    pub fn read(data_dir: &Path) -> Result<Self> {
         read_json(&data_dir.join(STAMP)).map(Option::unwrap_or_default)
     }
 
-    pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
+    pub fn write(&self, data_dir: &Path) -> Result<()> {
         write_json(&data_dir.join(STAMP), self)
     }
 }
@@ -90,17 +90,13 @@ impl Journal {
 }
 
 /// Moves the member's data into a subdirectory, and returns that if there was any. The caller holds the lock.
-pub(crate) fn set_aside(data_dir: &Path) -> Result<Option<PathBuf>> {
+pub fn set_aside(data_dir: &Path) -> Result<Option<PathBuf>> {
     Journal::new(data_dir).move_aside(data_dir)
 }
 
 /// Replaces the member's data with that in `staged`. `configure` runs first, while no server can start. Returns where
 /// the old data is. The caller holds the lock.
-pub(crate) fn replace(
-    data_dir: &Path,
-    staged: &Path,
-    configure: impl FnOnce() -> Result<()>,
-) -> Result<Option<PathBuf>> {
+pub fn replace(data_dir: &Path, staged: &Path, configure: impl FnOnce() -> Result<()>) -> Result<Option<PathBuf>> {
     let journal = Journal::new(data_dir);
     write_json(&data_dir.join(JOURNAL), &journal)?;
     configure()?;
@@ -113,7 +109,7 @@ pub(crate) fn replace(
 
 /// Puts back what an interrupted [`replace`] has moved. The journal stays until a restore completes: the configuration
 /// may be that of the restored server already.
-pub(crate) fn undo_incomplete_restore(data_dir: &Path) -> Result<()> {
+pub fn undo_incomplete_restore(data_dir: &Path) -> Result<()> {
     let Some(journal) = read_json::<Journal>(&data_dir.join(JOURNAL))? else { return Ok(()) };
     let aside = data_dir.join(&journal.aside);
     for name in MEMBER_FILES {
@@ -132,7 +128,7 @@ pub(crate) fn undo_incomplete_restore(data_dir: &Path) -> Result<()> {
     }
 }
 
-pub(crate) fn refuse_incomplete_restore(data_dir: &Path) -> Result<()> {
+pub fn refuse_incomplete_restore(data_dir: &Path) -> Result<()> {
     if !data_dir.join(JOURNAL).exists() {
         return Ok(());
     }
@@ -141,21 +137,21 @@ pub(crate) fn refuse_incomplete_restore(data_dir: &Path) -> Result<()> {
 }
 
 /// A private directory for temporary files, removed when dropped. One that a killed process left is emptied first.
-pub(crate) struct Scratch(PathBuf);
+pub struct Scratch(PathBuf);
 
 impl Scratch {
-    pub(crate) fn new(path: PathBuf) -> Result<Self> {
+    pub fn new(path: PathBuf) -> Result<Self> {
         remove(&path)?;
         pki::private_directory(&path)?;
         Ok(Self(path))
     }
 
     /// Creates one in the system's temporary directory, under an unpredictable name.
-    pub(crate) fn temporary() -> Result<Self> {
+    pub fn temporary() -> Result<Self> {
         Self::new(std::env::temp_dir().join(format!("pintle-{}", pintle_base::rng::uuid())))
     }
 
-    pub(crate) fn join(&self, name: &str) -> PathBuf {
+    pub fn join(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 }
@@ -197,6 +193,8 @@ fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
 mod tests {
     use super::*;
 
+    const VERSION: &str = "0.2.0";
+
     fn fill(directory: &Path, names: &[&str], content: &str) {
         fs::create_dir_all(directory).expect("create");
         names.iter().for_each(|name| fs::write(directory.join(name), content).expect("write"));
@@ -209,9 +207,9 @@ mod tests {
     #[test]
     fn a_later_format_and_a_skipped_minor_version_are_refused() {
         let stamp =
-            |version: &str, format| Stamp { version: version.to_owned(), format, ..Stamp::default() }.conflict();
-        assert_eq!((stamp("", 0), stamp(crate::VERSION, FORMAT)), (None, None));
-        assert!(stamp(crate::VERSION, FORMAT + 1).is_some_and(|text| text.contains("is confirmed")));
+            |version: &str, format| Stamp { version: version.to_owned(), format, ..Stamp::default() }.conflict(VERSION);
+        assert_eq!((stamp("", 0), stamp(VERSION, FORMAT)), (None, None));
+        assert!(stamp(VERSION, FORMAT + 1).is_some_and(|text| text.contains("is confirmed")));
         assert!(stamp("0.999.0", FORMAT).is_some_and(|text| text.contains("one minor version at a time")));
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use jiff::Timestamp;
-use pintle_backup::name::{BackupName, CHANGES_DIR, Kind, Origin, SegmentName};
+use pintle_backup::name::{BackupName, CHANGES_DIR, Kind, Origin};
 use pintle_backup::{Bucket, Target, retention};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
@@ -25,18 +25,17 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::file::{self, Saved};
-use super::{Owner, Plan, SYSTEM_NAMESPACE, blocking, history, shipper};
-use crate::server::ServerConfig;
+use super::owner::{Owner, SYSTEM_NAMESPACE};
+use super::settings::Settings;
+use super::{listing, plan, shipper};
+use crate::blocking::blocking;
+use crate::limits;
 
-/// The schedule follows the wall clock, which may jump, so it is rechecked this often.
-const SCHEDULE_CHECK: Duration = Duration::from_secs(600);
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(crate) struct Backups {
-    pub(crate) plan: Plan,
+pub struct Backups {
+    pub settings: Settings,
     pub(super) owner: Owner,
     pub(super) store: Store,
     pub(super) group: Group,
@@ -62,9 +61,9 @@ pub(super) enum Job {
 }
 
 impl Backups {
-    pub(crate) fn new(owner: Owner, plan: Plan, store: Store, group: Group) -> Arc<Self> {
+    pub fn new(owner: Owner, settings: Settings, store: Store, group: Group) -> Arc<Self> {
         Arc::new(Self {
-            plan,
+            settings,
             owner,
             store,
             group,
@@ -78,12 +77,12 @@ impl Backups {
         })
     }
 
-    pub(crate) fn start(self: &Arc<Self>, cluster: u32) {
+    pub fn start(self: &Arc<Self>, cluster: u32) {
         self.cluster.send_replace(cluster);
-        if !self.plan.interval.is_zero() {
+        if !self.settings.interval.is_zero() {
             self.group.spawn_until_stopped("backup-schedule", Arc::clone(self).run_schedule());
         }
-        if let Some(bucket) = self.plan.bucket.clone() {
+        if let Some(bucket) = self.settings.bucket.clone() {
             self.group.spawn_until_stopped("backup-upload", Arc::clone(self).run_uploads(bucket));
         }
     }
@@ -96,25 +95,25 @@ impl Backups {
         Ok(())
     }
 
-    pub(crate) fn state(&self) -> watch::Receiver<BackupState> {
+    pub fn state(&self) -> watch::Receiver<BackupState> {
         self.state.subscribe()
     }
 
     /// Backups that reached all targets since this server started.
-    pub(crate) fn saved(&self) -> u64 {
+    pub fn saved(&self) -> u64 {
         self.saved.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn origin(&self) -> Origin {
+    pub fn origin(&self) -> Origin {
         Origin::new(*self.cluster.borrow(), self.owner.name())
     }
 
     /// Waits until the changes up to `time`, which has passed, are in segments.
-    pub(crate) async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
+    pub async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
         self.wait_until_started().await?;
-        // An earlier time can be restored even if recording currently fails. Segment names are rounded up to a second.
-        let segments = history::segments(&self.plan.local(), self.origin().cluster).await?;
-        if segments.iter().any(|(name, _)| name.time.as_second() > time.as_second() + 1) {
+        // An earlier time can be restored even if recording currently fails.
+        let segments = listing::segments(&self.settings.local(), self.origin().cluster).await?;
+        if plan::is_recorded(&segments, time) {
             return Ok(());
         }
         let (revision, mut recorded) = (self.store.read_barrier().await?, self.recorded.subscribe());
@@ -127,14 +126,14 @@ impl Backups {
     }
 
     /// Takes a backup on request, and waits for its upload.
-    pub(crate) async fn save_now(&self) -> Result<BackupEntry> {
+    pub async fn save_now(&self) -> Result<BackupEntry> {
         self.wait_until_started().await?;
         let Saved { name, bytes, .. } = self.save(Kind::Manual).await?;
-        let mut targets = vec![self.plan.local().to_string()];
-        if let Some(bucket) = &self.plan.bucket {
+        let mut targets = vec![self.settings.local().to_string()];
+        if let Some(bucket) = &self.settings.bucket {
             let uploaded = self.upload(bucket, &name.to_string()).await;
             uploaded.inspect_err(|_| self.upload_later(name.to_string())).with_context(|| {
-                format!("{name} is saved in {}, and the server will retry the upload", self.plan.local())
+                format!("{name} is saved in {}, and the server will retry the upload", self.settings.local())
             })?;
             targets.push(bucket.to_string());
         }
@@ -142,8 +141,8 @@ impl Backups {
     }
 
     /// Takes a backup after the keys have changed, unless backups are off.
-    pub(crate) async fn save_keys(&self) -> Result<()> {
-        if !self.plan.interval.is_zero() {
+    pub async fn save_keys(&self) -> Result<()> {
+        if !self.settings.interval.is_zero() {
             self.upload_later(self.save(Kind::Rotation).await?.name.to_string());
         }
         Ok(())
@@ -160,9 +159,9 @@ impl Backups {
         let _writing = self.writing.lock().await;
         self.store.read_barrier().await.context("no backup is taken without a quorum")?;
         self.wait_until_restorable().await?;
-        let saved = write(&self.owner, &self.store, &self.plan, (kind, self.origin()), self.group.token()).await?;
+        let saved = write(&self.owner, &self.store, &self.settings, (kind, self.origin()), self.group.token()).await?;
         self.state.send_modify(|state| state.last = Some(saved.name.time));
-        if self.plan.bucket.is_none() {
+        if self.settings.bucket.is_none() {
             self.saved.fetch_add(1, Ordering::Relaxed);
         }
         Ok(saved)
@@ -212,7 +211,7 @@ impl Backups {
     }
 
     async fn run_schedule(self: Arc<Self>) {
-        if !self.plan.history.is_zero() {
+        if !self.settings.history.is_zero() {
             // Recording takes a backup first if it has none to continue from; the schedule must not take a second one.
             let (started, has_started) = tokio::sync::oneshot::channel();
             self.group.spawn_until_stopped("backup-changes", shipper::run(Arc::clone(&self), started));
@@ -225,48 +224,33 @@ impl Backups {
             let outcome = self.save_if_due().await;
             self.report(Job::Backup, outcome.as_ref().err());
             let pause = outcome.inspect(|_| backoff.reset()).unwrap_or_else(|_| backoff.next_delay());
-            clock::sleep(pause.min(SCHEDULE_CHECK)).await;
+            clock::sleep(pause.min(limits::BACKUP_SCHEDULE_CHECK)).await;
         }
     }
 
     /// Takes a scheduled backup if one is due, and returns the time until the next.
     async fn save_if_due(&self) -> Result<Duration> {
-        let own = self.own_backups(&self.plan.local()).await?;
-        let (now, last) = (Timestamp::now(), own.iter().map(|name| name.time).max());
+        let own = self.own_backups(&self.settings.local()).await?;
+        let now = Timestamp::now();
+        let last = own.iter().map(|name| name.time).max();
         self.state.send_if_modified(|state| std::mem::replace(&mut state.last, last) != last);
-        // A backup dated in the future was taken with a wrong clock, and must not hold up the schedule.
-        let scheduled = own.iter().filter(|name| name.kind == Kind::Scheduled);
-        match scheduled.map(|name| now.duration_since(name.time).unsigned_abs()).min() {
-            Some(age) if age < self.plan.interval && !self.was_upgraded_since_backup(now).await? => {
-                Ok(self.plan.interval - age)
+
+        if let Some(pause) = plan::time_until_due(&own, now, self.settings.interval) {
+            let all = listing::backups(&self.settings.local()).await?;
+            if !plan::was_upgraded_since_backup(&all, &self.origin(), now) {
+                return Ok(pause);
             }
-            _ => self.save_scheduled().await.map(|_| self.plan.interval),
         }
-    }
-
-    /// Whether no scheduled backup follows the last upgrade. One is then due, because [`before_upgrade`] runs before the
-    /// Raft log is replayed, and so lacks the latest writes after a crash.
-    async fn was_upgraded_since_backup(&self, now: Timestamp) -> Result<bool> {
-        let origin = self.origin();
-        let mut own = history::backups(&self.plan.local()).await?;
-        // The cluster's id may be among those writes.
-        own.retain(|(name, _)| {
-            name.origin.server == origin.server && [0, origin.cluster].contains(&name.origin.cluster)
-        });
-        // Names are rounded up to a second. A much later one was given with a wrong clock.
-        own.retain(|(name, _)| name.time.duration_since(now) < jiff::SignedDuration::from_mins(1));
-
-        let newest = |kind| own.iter().filter(|(name, _)| name.kind == kind).map(|(name, _)| name.time).max();
-        Ok(newest(Kind::Upgrade) > newest(Kind::Scheduled))
+        self.save_scheduled().await.map(|_| self.settings.interval)
     }
 
     pub(super) async fn own_backups(&self, target: &Target) -> Result<Vec<BackupName>> {
-        let all = history::backups(target).await?.into_iter().map(|(name, _)| name);
+        let all = listing::backups(target).await?.into_iter().map(|(name, _)| name);
         Ok(all.filter(|name| name.origin == self.origin()).collect())
     }
 
     pub(super) fn upload_later(&self, name: String) {
-        if self.plan.bucket.is_some() {
+        if self.settings.bucket.is_some() {
             self.pending.lock().insert(name);
             self.has_pending.notify_one();
         }
@@ -295,17 +279,14 @@ impl Backups {
 
     /// Queues the local files that the bucket lacks: left by an earlier process, or written before there was a bucket.
     async fn find_missing(&self, bucket: &Bucket) -> Result<()> {
-        let is_own = |name: &str| {
-            let backup = BackupName::parse(name).map(|name| name.origin);
-            let origin = backup.or_else(|| SegmentName::parse(name).map(|name| name.origin));
-            origin.is_some_and(|origin| origin == self.origin() || origin == Origin::new(0, self.owner.name()))
-        };
         let remote = Target::S3(Box::new(bucket.clone()));
         for directory in ["", CHANGES_DIR] {
             let present = remote.list(directory).await.with_context(|| format!("list {bucket}"))?;
             let present: BTreeSet<String> = present.into_iter().map(|entry| entry.name).collect();
-            let local = self.plan.local().list(directory).await?.into_iter().map(|entry| entry.name);
-            self.pending.lock().extend(local.filter(|name| is_own(name) && !present.contains(name)));
+            let local = self.settings.local().list(directory).await?.into_iter().map(|entry| entry.name);
+            self.pending
+                .lock()
+                .extend(local.filter(|name| plan::is_own_file(name, &self.origin()) && !present.contains(name)));
         }
         Ok(())
     }
@@ -314,7 +295,7 @@ impl Backups {
         loop {
             let Some(name) = self.pending.lock().first().cloned() else { return Ok(()) };
             // It may have been pruned while the bucket was unreachable.
-            if self.plan.directory.join(&name).exists() {
+            if self.settings.directory.join(&name).exists() {
                 self.upload(bucket, &name).await?;
             }
             self.pending.lock().remove(&name);
@@ -324,32 +305,31 @@ impl Backups {
     async fn upload(&self, bucket: &Bucket, name: &str) -> Result<()> {
         let failed = || format!("upload to {bucket}");
         let Some(backup) = BackupName::parse(name) else {
-            return match self.plan.local().read(name).await {
+            return match self.settings.local().read(name).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                 content => bucket.put(name, content?).await.with_context(failed),
             };
         };
-        bucket.upload_verified(name, &self.plan.directory.join(name)).await.with_context(failed)?;
+        bucket.upload_verified(name, &self.settings.directory.join(name)).await.with_context(failed)?;
         tracing::info!(name, %bucket, "uploaded a backup");
         self.saved.fetch_add(1, Ordering::Relaxed);
-        prune(&Target::S3(Box::new(bucket.clone())), &backup, self.plan.keep).await;
+        prune(&Target::S3(Box::new(bucket.clone())), &backup, self.settings.keep).await;
         Ok(())
     }
 }
 
 pub(super) fn retries() -> Backoff {
-    Backoff::new(FIRST_RETRY, LONGEST_RETRY)
+    Backoff::new(limits::BACKUP_FIRST_RETRY, limits::BACKUP_LONGEST_RETRY)
 }
 
 /// Saves the data as an older version left it, before Raft runs.
-pub(crate) async fn before_upgrade(config: &Arc<ServerConfig>, store: &Store, cluster: u32) -> Result<()> {
-    let plan = Plan::of(config)?;
-    if plan.interval.is_zero() {
+pub async fn before_upgrade(owner: &Owner, settings: &Settings, store: &Store, cluster: u32) -> Result<()> {
+    if !settings.is_scheduled() {
         tracing::warn!("this version starts without a backup of the old one's data, since backup: interval is 0");
         return Ok(());
     }
-    let name = (Kind::Upgrade, Origin::new(cluster, &config.name));
-    write(&Owner::Server(Arc::clone(config)), store, &plan, name, CancellationToken::new()).await.map(drop).context(
+    let name = (Kind::Upgrade, Origin::new(cluster, owner.name()));
+    write(owner, store, settings, name, CancellationToken::new()).await.map(drop).context(
         "a new version takes a backup before it first writes; fix the cause, or turn backups off with `backup: {interval: 0}`",
     )
 }
@@ -358,21 +338,27 @@ pub(crate) async fn before_upgrade(config: &Arc<ServerConfig>, store: &Store, cl
 async fn write(
     owner: &Owner,
     store: &Store,
-    plan: &Plan,
+    settings: &Settings,
     name: (Kind, Origin),
     stop: CancellationToken,
 ) -> Result<Saved> {
-    let (owner, store, directory, began) = (owner.clone(), store.clone(), plan.directory.clone(), clock::now());
-    let saved = blocking(move || file::save_backup(&owner, &store, &directory, name, stop)).await?;
+    let began = clock::now();
+    let save = {
+        let owner = owner.clone();
+        let store = store.clone();
+        let settings = settings.clone();
+        move || file::save_backup(&owner, &store, &settings, name, stop)
+    };
+    let saved = blocking(save).await?;
     tracing::info!(name = %saved.name, saved.revision, saved.bytes, took = ?began.elapsed(), "saved a backup");
-    prune(&plan.local(), &saved.name, plan.keep).await;
+    prune(&settings.local(), &saved.name, settings.keep).await;
     Ok(saved)
 }
 
 /// Deletes expired backups. A failure does not fail the backup, because a bucket may forbid deleting.
 async fn prune(target: &Target, latest: &BackupName, keep: usize) {
     let pruned = async {
-        let all: Vec<BackupName> = history::backups(target).await?.into_iter().map(|(name, _)| name).collect();
+        let all: Vec<BackupName> = listing::backups(target).await?.into_iter().map(|(name, _)| name).collect();
         for name in retention::expired_backups(&all, latest, keep) {
             target.delete(&name.to_string()).await?;
         }

@@ -1,5 +1,6 @@
 //! What differs between the backups of a Kubernetes server and those of a standalone store's member.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -10,29 +11,38 @@ use pintle_proto::mvccpb::Event;
 use pintle_proto::mvccpb::event::EventType;
 
 use crate::bundle::Bundle;
-use crate::server::ServerConfig;
+
+/// The key by which the data of a Kubernetes cluster is told from that of a store alone.
+pub const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 
 #[derive(Clone)]
-pub(crate) enum Owner {
-    Server(Arc<ServerConfig>),
-    Store { name: String, secret: Secret },
+pub enum Owner {
+    Server {
+        name: String,
+        pki_dir: PathBuf,
+        /// Reads the current keys, and the files that the settings name. Blocks.
+        bundle: Arc<dyn Fn() -> Result<Bundle> + Send + Sync>,
+    },
+    Store {
+        name: String,
+        secret: Secret,
+    },
 }
 
 impl Owner {
     pub(super) fn is_server(&self) -> bool {
-        matches!(self, Self::Server(_))
+        matches!(self, Self::Server { .. })
     }
 
     pub(super) fn name(&self) -> &str {
         match self {
-            Self::Server(config) => &config.name,
-            Self::Store { name, .. } => name,
+            Self::Server { name, .. } | Self::Store { name, .. } => name,
         }
     }
 
     pub(super) fn secret(&self) -> Result<Secret> {
         match self {
-            Self::Server(config) => Authority::load(&config.pki_dir)?.backup_secret(),
+            Self::Server { pki_dir, .. } => Authority::load(pki_dir)?.backup_secret(),
             Self::Store { secret, .. } => Ok(secret.clone()),
         }
     }
@@ -40,7 +50,7 @@ impl Owner {
     /// The keys and settings that a restore needs beside the data.
     pub(super) fn bundle(&self) -> Result<Option<Bundle>> {
         match self {
-            Self::Server(config) => Bundle::collect(config).map(Some),
+            Self::Server { bundle, .. } => bundle().map(Some),
             Self::Store { .. } => Ok(None),
         }
     }

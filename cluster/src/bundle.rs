@@ -1,0 +1,100 @@
+//! The server bundle: the cluster's keys, the settings that all servers share, and the files that those settings refer
+//! to. A joining server receives it, and a backup contains it.
+//!
+//! Invariants: the keys of another cluster are never overwritten, and no path in a bundle decides where a file goes.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use pintle_base::{durable, text};
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::{self, Authority};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The subdirectory, next to `server.yaml`, for the files that the settings refer to.
+pub const FILES_DIR: &str = "shared";
+
+pub const ENCRYPTION: &str = "/security/encryption-provider-config";
+/// JSON pointers to the settings that name a file to read.
+pub const FILE_SETTINGS: [&str; 11] = [
+    ENCRYPTION,
+    "/security/audit-policy-file",
+    "/security/audit-webhook-config-file",
+    "/security/authentication-config",
+    "/security/authentication-token-webhook-config-file",
+    "/security/oidc-ca-file",
+    "/scheduler-config",
+    "/acme/ca-file",
+    "/alerts/ca-file",
+    "/backup/s3/ca-file",
+    "/backup/s3/credentials-file",
+];
+
+/// Holds private keys, so it has no `Debug`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Bundle {
+    #[serde(flatten)]
+    pub keys: Authority,
+    pub settings: Value,
+    /// File contents, keyed by entry of [`FILE_SETTINGS`].
+    pub files: BTreeMap<String, String>,
+    /// The API, etcd client and peer ports. A new server uses the same ones.
+    pub ports: [u16; 3],
+    pub listens_on_all_addresses: bool,
+}
+
+impl Bundle {
+    /// Refuses a `pki_dir` that holds the keys of another cluster.
+    pub fn check_keys(&self, pki_dir: &Path) -> Result<()> {
+        let read = |name: &str| {
+            let path = pki_dir.join(name);
+            path.exists().then(|| text::read(&path).with_context(|| format!("read {}", path.display()))).transpose()
+        };
+        let is_same = match read("ca.crt")? {
+            Some(certificate) => {
+                // Either side may have rotated its CA since.
+                self.keys.knows_ca(&certificate)?
+                    || Authority::load(pki_dir).is_ok_and(|own| own.knows_ca(&self.keys.certificate).unwrap_or(false))
+            }
+            None => read("ca.key")?.is_none_or(|key| key == self.keys.key),
+        };
+        if is_same {
+            return Ok(());
+        }
+        let text = format!(
+            "{} holds the keys of another cluster; if that one is no longer needed, move away this directory, \
+             server.yaml and admin.kubeconfig, then run this command again",
+            pki_dir.display()
+        );
+        Err(exit::with(Exit::Conflict, text))
+    }
+
+    /// Writes the keys, unless `pki_dir` has them or later ones.
+    pub fn write_keys(&self, pki_dir: &Path) -> Result<()> {
+        self.keys.install(pki_dir, |own| own.serial >= self.keys.keyring.serial)
+    }
+
+    /// As [`Self::write_keys`], for a new member. It takes the cluster's keys even if a restore has set those back.
+    pub fn adopt_keys(&self, pki_dir: &Path) -> Result<()> {
+        self.keys.install(pki_dir, |own| own.serial == 0 && self.keys.keyring.serial == 0)
+    }
+
+    /// Writes the files that a new server's configuration names.
+    pub fn write_files(&self, directory: &Path) -> Result<()> {
+        for (setting, content) in FILE_SETTINGS.iter().filter_map(|setting| Some((setting, self.files.get(*setting)?)))
+        {
+            pki::private_directory(&directory.join(FILES_DIR))?;
+            let path = file_path(directory, setting);
+            durable::replace_private(&path, content.as_bytes()).with_context(|| format!("write {}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Where a new server, whose `server.yaml` is in `directory`, has the file of `setting`.
+pub fn file_path(directory: &Path, setting: &str) -> PathBuf {
+    directory.join(FILES_DIR).join(setting.trim_start_matches("/security").trim_start_matches('/').replace('/', "-"))
+}
