@@ -15,6 +15,7 @@ mod manifests;
 mod membership;
 mod observability;
 mod security;
+#[path = "../../../cluster/src/shared.rs"]
 mod shared;
 mod upgrade;
 mod warm_up;
