@@ -16,7 +16,7 @@ use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The newest cluster format that this version knows; `server/upgrade` lists them.
+/// The newest cluster format that this version knows; [`crate::upgrade`] lists them.
 pub const FORMAT: u32 = 2;
 
 const STAMP: &str = "server.json";

@@ -10,6 +10,14 @@ pub mod backup;
 pub mod blocking;
 pub mod bundle;
 pub mod data_dir;
+pub mod errors;
+pub mod identity;
 mod limits;
+pub mod parts;
+pub mod record;
+pub mod settings;
+pub mod shared;
 #[cfg(test)]
 mod simulation;
+pub mod upgrade;
+pub mod view;

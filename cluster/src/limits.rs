@@ -28,3 +28,10 @@ pub(crate) const SEGMENT_BYTES: usize = 16 << 20;
 pub(crate) const SEGMENT_IDLE_INTERVAL: Duration = Duration::from_secs(120);
 /// The time after which expired segments are deleted again.
 pub(crate) const SEGMENT_PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// How often a server compares its record with the stored one. Encryption keys may be reloaded at any time.
+pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the confirmation of an upgrade waits for all servers to show that they run the new release.
+pub(crate) const UPGRADE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after an automatic confirmation has failed.
+pub(crate) const UPGRADE_CONFIRM_RETRY: Duration = Duration::from_secs(60);

@@ -13,6 +13,7 @@ use futures::{TryStreamExt, stream};
 use pintle_apiserver::auth::authz::SERVERS;
 use pintle_base::task::Group;
 use pintle_cluster::blocking::blocking;
+use pintle_cluster::identity::Identity;
 use pintle_common::pki::{Authority, LEAF_LIFETIME};
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use pintle_raft as raft;
@@ -20,7 +21,6 @@ use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{Store, StoreOptions};
 
 use crate::member;
-use crate::server::identity::Identity;
 
 const NAME: &str = "restore";
 const PARALLEL_WRITES: usize = 64;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::webhook::Receiver;
 use pintle_cluster::api_address;
+use pintle_cluster::settings::Settings;
 use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
 use pintle_common::exit::{self, Exit};
 use pintle_common::yaml;
@@ -205,6 +206,21 @@ impl ServerConfig {
     pub(crate) fn shared_settings(&self) -> BTreeMap<String, String> {
         let values = [&self.service_cidr, &self.cluster_cidr, &self.cluster_domain];
         SHARED_SETTINGS.iter().zip(values).map(|(key, value)| ((*key).to_owned(), value.replace(' ', ""))).collect()
+    }
+
+    /// The settings of the protocols between the servers.
+    pub(super) fn cluster_settings(&self) -> Result<Settings> {
+        Ok(Settings {
+            version: crate::VERSION,
+            me: self.myself()?.clone(),
+            members: self.members.clone(),
+            join: self.join,
+            data_dir: self.data_dir.clone(),
+            pki_dir: self.pki_dir.clone(),
+            api_address: self.api_address,
+            shared: self.shared_settings(),
+            confirm_upgrade_after: self.confirm_upgrade_after()?,
+        })
     }
 
     /// The API addresses of the listed servers, this one's first.

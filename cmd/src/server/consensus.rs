@@ -13,6 +13,8 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_cluster::backup::before_upgrade;
 use pintle_cluster::data_dir::Stamp;
+use pintle_cluster::identity::Identity;
+use pintle_cluster::shared;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki;
@@ -20,8 +22,7 @@ use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{AutoCompaction, Store, StoreOptions};
 
-use super::identity::Identity;
-use super::{ServerConfig, shared};
+use super::ServerConfig;
 use crate::{VERSION, backup, member};
 
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);

@@ -20,6 +20,7 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::{Key, Reflectors};
+use pintle_cluster::identity::Identity;
 use pintle_dashboard::{API, Dashboard, Member, MemberState, Members, PAGE, Term, files};
 use pintle_diagnose::{Refusal, Source};
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -27,8 +28,6 @@ use pintle_raft as raft;
 use pintle_store::Store;
 use serde_json::Value;
 use tower::ServiceExt;
-
-use super::identity::Identity;
 
 /// The number of leader changes that a server remembers.
 const TERMS: usize = 200;

@@ -15,80 +15,42 @@ use pintle_backup::{Secret, archive};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_cluster::blocking::blocking;
+use pintle_cluster::parts::Parts;
+use pintle_cluster::view::{KeyState, Phase, Rotation};
 use pintle_common::kubeconfig_file;
 use pintle_common::pki::rotation::{KeyKind, NewKey};
 use pintle_common::pki::{self, Authority};
 use pintle_controllers::{KeyUpdates, csr};
-use serde::{Deserialize, Serialize};
 
-use super::Parts;
 use crate::init::ADMIN_KUBECONFIG;
 
 const RETRY: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Phase {
-    Add,
-    Use,
-    Retire,
+/// Generates a key, and returns the first phase of the rotation to it.
+pub(super) fn begin(kind: KeyKind, serial: u64, current: &Authority) -> Result<Rotation> {
+    let new = NewKey::generate(kind, current)?;
+    let mut writer = archive::Writer::new(Vec::new(), &sealing_secret(current)?, &[])?;
+    writer.write_all(&serde_json::to_vec(&new)?)?;
+    let sealed = BASE64_STANDARD.encode(writer.finish()?);
+    Ok(Rotation { kind, id: new.id()?, phase: Phase::Add, serial, sealed, is_finished: false })
 }
 
-/// The running or last rotation, as the store has it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct Rotation {
-    pub(super) kind: KeyKind,
-    /// The id of the new key, which also identifies this rotation.
-    pub(super) id: String,
-    pub(super) phase: Phase,
-    /// The keyring's serial once the phase is applied.
-    pub(super) serial: u64,
-    /// The new key, encrypted under the CA key. Empty after the first phase.
-    sealed: String,
-    pub(super) is_finished: bool,
+fn apply(rotation: &Rotation, keys: &mut Authority, replaceable: Vec<String>) -> Result<()> {
+    match rotation.phase {
+        Phase::Add => keys.add_key(unseal(rotation, keys).context("decrypt the new key with ca.key")?, replaceable),
+        Phase::Use => keys.use_key(rotation.kind, &rotation.id),
+        Phase::Retire => keys.retire_others(rotation.kind, &rotation.id),
+    }
 }
 
-impl Rotation {
-    pub(super) fn begin(kind: KeyKind, serial: u64, current: &Authority) -> Result<Self> {
-        let new = NewKey::generate(kind, current)?;
-        let mut writer = archive::Writer::new(Vec::new(), &sealing_secret(current)?, &[])?;
-        writer.write_all(&serde_json::to_vec(&new)?)?;
-        let sealed = BASE64_STANDARD.encode(writer.finish()?);
-        Ok(Self { kind, id: new.id()?, phase: Phase::Add, serial, sealed, is_finished: false })
-    }
-
-    pub(super) fn in_phase(&self, phase: Phase) -> Self {
-        Self { phase, serial: self.serial + 1, sealed: String::new(), ..self.clone() }
-    }
-
-    fn apply(&self, keys: &mut Authority, replaceable: Vec<String>) -> Result<()> {
-        match self.phase {
-            Phase::Add => keys.add_key(self.unseal(keys).context("decrypt the new key with ca.key")?, replaceable),
-            Phase::Use => keys.use_key(self.kind, &self.id),
-            Phase::Retire => keys.retire_others(self.kind, &self.id),
-        }
-    }
-
-    fn unseal(&self, keys: &Authority) -> Result<NewKey> {
-        let sealed = BASE64_STANDARD.decode(&self.sealed)?;
-        let (_, payload) = archive::Reader::new(&sealed[..], &sealing_secret(keys)?)?;
-        Ok(serde_json::from_reader(payload)?)
-    }
+fn unseal(rotation: &Rotation, keys: &Authority) -> Result<NewKey> {
+    let sealed = BASE64_STANDARD.decode(&rotation.sealed)?;
+    let (_, payload) = archive::Reader::new(&sealed[..], &sealing_secret(keys)?)?;
+    Ok(serde_json::from_reader(payload)?)
 }
 
 fn sealing_secret(keys: &Authority) -> Result<Secret> {
     Ok(Secret::derive(&[b"rotation", &keys.key_material()?[..]].concat()))
-}
-
-/// A server's progress in a rotation, published in its record.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct KeyState {
-    /// The acknowledged serial.
-    pub(super) serial: u64,
-    /// Why the next phase fails here.
-    pub(super) error: Option<String>,
 }
 
 /// The components that hold keys on a server that serves the API.
@@ -103,7 +65,7 @@ pub(super) fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
     let (view, loaded) = (parts.shared.view(), parts.identity.authority().keyring.serial);
     // The server may have crashed after writing the files but before taking the backup.
     let serial = match view.rotation.as_ref().filter(|rotation| !rotation.is_finished) {
-        Some(_) => view.servers.get(&parts.me.id).map_or(0, |record| record.keys.serial).min(loaded),
+        Some(_) => view.servers.get(&parts.settings.me.id).map_or(0, |record| record.keys.serial).min(loaded),
         None => loaded,
     };
     parts.shared.describe(|record| record.keys = KeyState { serial, error: None });
@@ -135,9 +97,9 @@ pub(super) fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
 
 /// Returns the serial to acknowledge.
 async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) -> Result<u64> {
-    let (config, phase) = (Arc::clone(&parts.config), rotation.clone());
+    let (settings, phase) = (Arc::clone(&parts.settings), rotation.clone());
     let replaceable = parts.encryption.replaceable_keys().unwrap_or_default();
-    let update = move || Authority::update(&config.pki_dir, phase.serial, |keys| phase.apply(keys, replaceable));
+    let update = move || Authority::update(&settings.pki_dir, phase.serial, |keys| apply(&phase, keys, replaceable));
     let keys = blocking(update).await?;
     let serial = keys.keyring.serial;
     if keys != *parts.identity.authority() {
@@ -153,7 +115,7 @@ async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) ->
         }
     }
     // The changes that follow may need the new key, and only a backup holds keys.
-    if !parts.me.witness {
+    if !parts.settings.me.witness {
         parts.backups.save_keys().await.context("take a backup with the new keys")?;
     }
     Ok(serial)
@@ -181,7 +143,7 @@ pub(super) fn token_keys(keys: &Authority) -> Result<jwt::Keys> {
 
 /// The file that `pintle init` writes beside the key directory. A revoked certificate stays as it is.
 fn renew_kubeconfig(parts: &Parts) -> Result<()> {
-    let (path, keys) = (parts.config.pki_dir.with_file_name(ADMIN_KUBECONFIG), parts.identity.authority());
+    let (path, keys) = (parts.settings.pki_dir.with_file_name(ADMIN_KUBECONFIG), parts.identity.authority());
     kubeconfig_file::replace_credentials(&path, &keys.certificate, &keys.certificate, |certificate| {
         let is_old = pki::issuer_position(&keys.certificate, certificate).is_some_and(|position| position > 0);
         (is_old && !parts.clients.is_revoked(certificate)).then(|| keys.reissue(certificate)).transpose()

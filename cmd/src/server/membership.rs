@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::parts::Parts;
+use pintle_cluster::settings::Settings;
 use pintle_raft as raft;
-
-use super::{Parts, ServerConfig};
 
 /// Pause between attempts to change the membership, which takes one change at a time.
 const RETRY: Duration = Duration::from_secs(1);
@@ -16,8 +16,8 @@ const PROMOTION_RETRY: Duration = Duration::from_millis(250);
 
 /// Starts the tasks that need no quorum. A server whose address has changed finds the leader only through them.
 pub(super) fn start(parts: &Parts, group: &Group) {
-    group.spawn_until_stopped("addresses", publish_addresses(parts.raft.clone(), parts.me.to_peer()));
-    if parts.me.witness {
+    group.spawn_until_stopped("addresses", publish_addresses(parts.raft.clone(), parts.settings.me.to_peer()));
+    if parts.settings.me.witness {
         group.spawn_until_stopped("witness", hand_over_leadership(parts.raft.clone()));
     }
 }
@@ -25,9 +25,9 @@ pub(super) fn start(parts: &Parts, group: &Group) {
 /// Promotes this server from learner to voter. It requests that itself, so a server that never starts, or is refused,
 /// never counts towards the quorum.
 pub(super) fn start_voting(parts: &Parts, group: &Group) {
-    let (handle, config) = (parts.raft.clone(), Arc::clone(&parts.config));
+    let (handle, settings) = (parts.raft.clone(), Arc::clone(&parts.settings));
     group.spawn_until_stopped("promotion", async move {
-        warn_of_non_members(&config, &handle.status());
+        warn_of_non_members(&settings, &handle.status());
         loop {
             let status = handle.status();
             if status.voters().any(|voter| voter.id == status.id) {
@@ -46,8 +46,8 @@ pub(super) fn start_voting(parts: &Parts, group: &Group) {
 
 /// Warns about listed servers that are not members. A joined server is exempt: its `members` list only serves
 /// discovery, and is expected to go stale.
-fn warn_of_non_members(config: &ServerConfig, status: &raft::Status) {
-    for member in config.members.iter().filter(|member| !config.join && status.peer(member.id).is_none()) {
+fn warn_of_non_members(settings: &Settings, status: &raft::Status) {
+    for member in settings.members.iter().filter(|member| !settings.join && status.peer(member.id).is_none()) {
         tracing::warn!(
             name = member.name,
             id = member.id,

@@ -9,15 +9,11 @@ mod consensus;
 mod dashboard;
 pub(crate) mod export;
 mod history;
-pub(crate) mod identity;
 mod keys;
 mod manifests;
 mod membership;
 mod observability;
 mod security;
-#[path = "../../../cluster/src/shared.rs"]
-mod shared;
-mod upgrade;
 mod warm_up;
 
 use std::net::SocketAddr;
@@ -29,7 +25,6 @@ use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::auth::audit::Sink;
 use pintle_apiserver::auth::authz::SERVERS;
 use pintle_apiserver::endpoints::edge::{ClientCertificates, Tls};
-use pintle_apiserver::storage::encryption::Encryption;
 use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
@@ -37,6 +32,10 @@ use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
 use pintle_cluster::api_address;
 use pintle_cluster::backup::Backups;
 use pintle_cluster::data_dir;
+use pintle_cluster::identity::Identity;
+use pintle_cluster::parts::Parts;
+use pintle_cluster::shared::Shared;
+use pintle_cluster::{record, upgrade};
 use pintle_collector::{Cluster, Records};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
@@ -53,10 +52,8 @@ use crate::{VERSION, backup, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
 pub(crate) use config::ServerConfig;
-use identity::Identity;
 use keys::KeyUsers;
 use security::{Guards, Security};
-use shared::Shared;
 
 /// Prefix length of each node's block of the pod network.
 const NODE_BLOCK: u8 = 24;
@@ -121,6 +118,7 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let config = Arc::new(args.config()?);
     let me = config.myself()?.clone();
     config.check()?;
+    let settings = Arc::new(config.cluster_settings()?);
     let api_address = config.api_address.filter(|_| !me.witness);
     api_address.map_or(Ok(()), api_address::check_machine)?;
     let _in_use = member::claim(&config.data_dir)?;
@@ -146,26 +144,26 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
-    let parts = Parts { config, me, identity, store, raft, shared, backups, encryption, clients };
+    let parts = Parts { settings, identity, store, raft, shared, backups, encryption, clients };
 
     let serve = async {
         // A server whose settings are known to match the cluster's serves cached reads while there is no quorum.
-        let is_trusted = parts.shared.is_trusted(&parts.config, &parts.encryption);
-        let verify = parts.shared.verify(&parts.config, &parts.encryption);
+        let is_trusted = parts.shared.is_trusted(&parts.settings, &parts.encryption);
+        let verify = parts.shared.verify(&parts.settings, &parts.encryption);
         let verify_later = match is_trusted {
             true => Some(verify),
             false => verify.await.map(|()| None)?,
         };
         let mut key_users = None;
         if let Some(listener) = api_listener {
-            if parts.config.security.audit_policy_file.is_some() {
+            if config.security.audit_policy_file.is_some() {
                 records.open_audit_spool();
             }
-            let api = start_api(&parts, guards, listener, &server)?;
-            key_users = Some(KeyUsers { controllers: start_services(&parts, &api, &records, &server)?, api });
+            let api = start_api(&config, &parts, guards, listener, &server)?;
+            key_users = Some(KeyUsers { controllers: start_services(&config, &parts, &api, &records, &server)?, api });
         }
-        let ServerConfig { name, listen_api: api, listen_client: client, listen_peer: peer, .. } = &*parts.config;
-        tracing::info!(name, %api, %client, %peer, witness = parts.me.witness, version = VERSION, "server runs");
+        let ServerConfig { name, listen_api: api, listen_client: client, listen_peer: peer, .. } = &*config;
+        tracing::info!(name, %api, %client, %peer, witness = me.witness, version = VERSION, "server runs");
         membership::start(&parts, &server);
         if let Some(verify) = verify_later {
             verify.await?;
@@ -174,12 +172,13 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
             api_address::start(address, &parts.raft, &server);
         }
         membership::start_voting(&parts, &server);
-        if !parts.me.witness {
+        if !me.witness {
             parts.backups.start(parts.shared.cluster_id());
         }
         keys::start(&parts, key_users, &server);
-        shared::start_publishing(&parts, &server);
-        upgrade::start(&parts, &server)
+        record::start_publishing(&parts, &server);
+        upgrade::start(&parts, &server);
+        anyhow::Ok(())
     };
     let mut end = std::pin::pin!(member::run_to_end(&parts.store, &parts.raft, &server, &consensus, vec![front]));
     let served = tokio::select! {
@@ -193,23 +192,15 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     served.and(end.await)
 }
 
-/// The components that the tasks and routes of a running server share.
-#[derive(Clone)]
-struct Parts {
-    config: Arc<ServerConfig>,
-    me: MemberConfig,
-    identity: Identity,
-    store: Store,
-    raft: raft::Handle,
-    shared: Arc<Shared>,
-    backups: Arc<Backups>,
-    encryption: Encryption,
-    clients: ClientCertificates,
-}
-
 /// Starts everything that runs on top of the API server.
-fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<KeyUpdates> {
-    let Parts { config, identity, store, raft, .. } = parts;
+fn start_services(
+    config: &Arc<ServerConfig>,
+    parts: &Parts,
+    api: &ApiServer,
+    records: &Arc<Records>,
+    group: &Group,
+) -> Result<KeyUpdates> {
+    let Parts { identity, store, raft, .. } = parts;
     let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, group)?;
     warm_up::start(api, raft, reflectors.clone(), gate.clone(), group);
     let myself = observability::Server {
@@ -225,7 +216,7 @@ fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group:
     records.start(&cluster, group);
     history::start(api, records, group);
     observability::mount(api, records, &cluster, config.webhook()?.is_some());
-    admin::mount(api, parts, group);
+    admin::mount(api, config, parts, group);
     dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
     if let Some(directory) = config.manifests_dir.clone() {
         let client = Clients::in_process(api.local(component("system:pintle:manifests"))).unfenced();
@@ -285,8 +276,15 @@ fn start_etcd_listener(
     Ok(member::serve_clients(store, listener, Some(tls), group))
 }
 
-fn start_api(parts: &Parts, guards: Guards, listener: TcpListener, group: &Group) -> Result<ApiServer> {
-    let Parts { config, me, identity, store, clients, .. } = parts;
+fn start_api(
+    config: &ServerConfig,
+    parts: &Parts,
+    guards: Guards,
+    listener: TcpListener,
+    group: &Group,
+) -> Result<ApiServer> {
+    let Parts { identity, store, clients, .. } = parts;
+    let me = &parts.settings.me;
     let (issuer, authority) = (issuer(config), identity.authority());
     let status = parts.raft.clone();
     let peers = move || {

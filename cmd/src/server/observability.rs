@@ -21,6 +21,7 @@ use pintle_apiserver::types::{MASTERS, Request, Response};
 use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, memory};
 use pintle_base::clock;
+use pintle_cluster::parts::Parts;
 use pintle_collector::{APPLICATION_SERIES, Features, Sink};
 use pintle_collector::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
 use pintle_collector::{LEAST_MEMORY_BYTES, QUERY_PATHS, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
@@ -28,9 +29,9 @@ use pintle_common::pki;
 use pintle_proto::etcdserverpb::AlarmType;
 use serde::{Deserialize, Serialize};
 
+use super::ServerConfig;
 use super::dashboard::Visitor;
 use super::export::Exporters;
-use super::{Parts, ServerConfig};
 use crate::units::{self, Amount};
 
 /// Seconds before expiry at which an alert fires for the cluster's CA, and for a certificate that the server should
@@ -183,7 +184,7 @@ impl Server {
 
 impl pintle_collector::Server for Server {
     fn name(&self) -> &str {
-        &self.parts.me.name
+        &self.parts.settings.me.name
     }
 
     fn members(&self) -> Vec<Member> {
@@ -264,7 +265,11 @@ impl pintle_collector::Server for Server {
         });
         let own = [
             (&self.parts.identity.authority().certificate, AUTHORITY_NOTICE, "the cluster's authority".to_owned()),
-            (&self.parts.identity.leaf().certificate, LEAF_NOTICE, format!("the server {}", self.parts.me.name)),
+            (
+                &self.parts.identity.leaf().certificate,
+                LEAF_NOTICE,
+                format!("the server {}", self.parts.settings.me.name),
+            ),
         ]
         .map(|(pem, notice, of)| pki::end(pem).filter(|ends| ends - now < notice).map(|ends| Certificate { ends, of }));
         let users = self.api.expiring_certificates().into_iter();

@@ -7,10 +7,11 @@ use pintle_api::status::Status;
 use pintle_apiserver::types::Response;
 use pintle_backup::name::BackupName;
 use pintle_cluster::backup::listing;
+use pintle_cluster::errors::{internal, not_found};
 use pintle_common::admin_api::BackupList;
 use tokio_util::io::ReaderStream;
 
-use super::{Routes, internal, not_found, streamed};
+use super::{Routes, streamed};
 
 impl Routes {
     pub(super) fn save_backup(&self) -> Response {
@@ -23,7 +24,7 @@ impl Routes {
     }
 
     pub(super) async fn download_backup(&self, name: &str) -> Result<Response, Status> {
-        let missing = || not_found(format!("server {} has no backup {name:?}", self.parts.me.name));
+        let missing = || not_found(format!("server {} has no backup {name:?}", self.parts.settings.me.name));
         // Only a valid backup name is known to stay within the directory.
         let name = BackupName::parse(name).ok_or_else(missing)?;
         let file = tokio::fs::File::open(self.parts.backups.settings.directory.join(name.to_string())).await;

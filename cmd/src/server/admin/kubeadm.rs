@@ -8,11 +8,12 @@ use http::Method;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
 use pintle_apiserver::skew::GIT_VERSION;
+use pintle_cluster::errors::internal;
 use pintle_common::pki;
 use serde_json::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Routes, internal};
+use super::Routes;
 use crate::networks;
 use crate::server::ServerConfig;
 
@@ -22,8 +23,8 @@ const JOINING: &str = "system:bootstrappers";
 impl Routes {
     /// Returns the arguments of `kubeadm join`, without the token.
     pub(super) async fn prepare_kubeadm(&self, user: &UserInfo) -> Result<Vec<String>, Status> {
-        let endpoint = self.parts.config.public_api().map_err(internal)?;
-        for (collection, object) in objects(&self.parts.config, &endpoint).map_err(internal)? {
+        let endpoint = self.config.public_api().map_err(internal)?;
+        for (collection, object) in objects(&self.config, &endpoint).map_err(internal)? {
             match self.call(user, Method::POST, &collection, &object).await {
                 Err(status) if status.code != 409 => return Err(status),
                 _ => (),

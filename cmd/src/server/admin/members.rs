@@ -13,17 +13,19 @@ use pintle_apiserver::{UserInfo, skew};
 use pintle_base::{clock, rng};
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::FORMAT;
+use pintle_cluster::errors::{conflict, internal, no_quorum, not_found};
+use pintle_cluster::upgrade;
+use pintle_cluster::view::SETTINGS;
 use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki;
 use pintle_raft::{ChangeError, PeerStatus};
 
+use super::Routes;
 use super::rotation::agent_version;
-use super::{Routes, conflict, internal, no_quorum, not_found};
 use crate::bundle;
 use crate::server::config::SHARED_SETTINGS;
-use crate::server::shared::SETTINGS;
-use crate::server::{ServerConfig, check, upgrade};
+use crate::server::{ServerConfig, check};
 
 /// Certificates are backdated by an hour; tokens and leases tolerate less.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
@@ -56,7 +58,7 @@ impl Routes {
         let mut members = join_all(parts.raft.members().into_iter().map(member)).await;
         members.sort_by(|one, other| one.member.name.cmp(&other.member.name));
         ClusterStatus {
-            server: parts.me.name.clone(),
+            server: parts.settings.me.name.clone(),
             members,
             term: raft.term,
             settings: view.settings.clone(),
@@ -97,14 +99,14 @@ impl Routes {
             )));
         }
         // Collect the bundle first, so that no member is added that cannot get its files.
-        let mut bundle = bundle::collect(&self.parts.config).map_err(internal)?;
+        let mut bundle = bundle::collect(&self.config).map_err(internal)?;
         let mut members = self.current_members().await?;
         tracing::info!(to = user.name, "handing out the keys of the cluster, for a join");
         if let Some(member) = request.member {
             if member.witness {
-                upgrade::require_confirmed(&self.parts.shared.view(), "a witness")?;
+                upgrade::plan::require_confirmed(&self.parts.shared.view(), "a witness")?;
             }
-            let member = admit(&self.parts.config, &members, member)?;
+            let member = admit(&self.config, &members, member)?;
             self.parts.raft.add_learner(member.to_peer()).await.map_err(|error| refused(&error, &member.name))?;
             tracing::info!(
                 name = member.name,
@@ -114,7 +116,7 @@ impl Routes {
             );
             members = self.current_members().await?;
             // A rotation waits for the new member only from now on.
-            bundle = bundle::collect(&self.parts.config).map_err(internal)?;
+            bundle = bundle::collect(&self.config).map_err(internal)?;
         }
         Ok(JoinResponse {
             bundle,
@@ -159,7 +161,7 @@ impl Routes {
         if let Some(key) = changes.keys().find(|key| !SHARED_SETTINGS.contains(&key.as_str())) {
             return Err(Status::bad_request(format!("{key:?} is not one of {}", SHARED_SETTINGS.join(", "))));
         }
-        let mut changed = serde_json::to_value(&*self.parts.config).map_err(Status::internal)?;
+        let mut changed = serde_json::to_value(&*self.config).map_err(Status::internal)?;
         let stored = self.parts.shared.view().settings.clone().into_iter();
         for (key, value) in stored.filter(|(key, _)| SHARED_SETTINGS.contains(&key.as_str())).chain(changes.clone()) {
             changed[key] = value.into();

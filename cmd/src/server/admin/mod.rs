@@ -29,6 +29,8 @@ use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::{ApiServer, RequestInfo, UserInfo};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::parts::Parts;
+use pintle_cluster::upgrade;
 use pintle_common::admin_api::{self, JobOutcome};
 use pintle_common::admin_client::segment;
 use serde::Serialize;
@@ -37,7 +39,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tower::ServiceExt;
 
-use super::{Parts, upgrade};
+use super::ServerConfig;
 
 const REQUEST_BYTES: usize = 64 << 10;
 /// The size limit of a Kubernetes API response: one object, or the bindings of all users.
@@ -46,6 +48,7 @@ const PAGE_OBJECTS: usize = 500;
 const JOB_KEEPALIVE: Duration = Duration::from_secs(10);
 
 struct Routes {
+    config: Arc<ServerConfig>,
     parts: Parts,
     api: ApiServer,
     group: Group,
@@ -54,8 +57,14 @@ struct Routes {
 }
 
 /// To be called before the dashboard's mount, which takes everything else below `/pintle/v1`.
-pub(super) fn mount(api: &ApiServer, parts: &Parts, group: &Group) {
-    let routes = Routes { parts: parts.clone(), api: api.clone(), group: group.clone(), restoring: Default::default() };
+pub(super) fn mount(api: &ApiServer, config: &Arc<ServerConfig>, parts: &Parts, group: &Group) {
+    let routes = Routes {
+        config: Arc::clone(config),
+        parts: parts.clone(),
+        api: api.clone(),
+        group: group.clone(),
+        restoring: Default::default(),
+    };
     let routes = Arc::new(routes);
     let serve = move |request: Request| -> BoxFuture<'static, Response> {
         let routes = Arc::clone(&routes);
@@ -177,20 +186,4 @@ async fn decode<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
 
 fn forbidden(message: String) -> Status {
     Status { code: 403, reason: Reason::Forbidden, ..Status::bad_request(message) }
-}
-
-fn not_found(message: String) -> Status {
-    Status { code: 404, reason: Reason::NotFound, ..Status::bad_request(message) }
-}
-
-pub(super) fn conflict(message: String) -> Status {
-    Status { code: 409, reason: Reason::Conflict, ..Status::bad_request(message) }
-}
-
-fn internal(error: anyhow::Error) -> Status {
-    Status::internal(format!("{error:#}"))
-}
-
-pub(super) fn no_quorum(error: impl std::fmt::Display) -> Status {
-    Status::service_unavailable(format!("the servers have no quorum ({error}); see `pintle status`"))
 }

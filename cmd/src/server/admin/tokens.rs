@@ -9,12 +9,13 @@ use http::Method;
 use pintle_api::status::Status;
 use pintle_api::tokens::bootstrap::USER_PREFIX;
 use pintle_apiserver::UserInfo;
+use pintle_cluster::errors::internal;
 use pintle_common::admin_api::Lifetime;
 use pintle_common::join_token::{self, ServerToken};
 use ring::hmac;
 use serde_json::Value;
 
-use super::{Routes, forbidden, internal};
+use super::{Routes, forbidden};
 
 impl Routes {
     pub(super) async fn create_token(&self, lifetime: Lifetime) -> Result<String, Status> {

@@ -9,14 +9,15 @@ use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
 use pintle_base::clock;
+use pintle_cluster::errors::{internal, no_quorum, not_found};
+use pintle_cluster::upgrade;
+use pintle_cluster::view::{RENEW_UNTIL, REVOKED};
 use pintle_common::admin_api::{Credentials, Lifetime, NewUser, UserEntry};
 use pintle_common::admin_client::segment;
 use pintle_common::pki::{Leaf, Subject};
 use serde_json::{Value, json};
 
-use super::{Routes, internal, no_quorum, not_found};
-use crate::server::shared::{RENEW_UNTIL, REVOKED};
-use crate::server::upgrade;
+use super::Routes;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// On the bindings that `user add` has created.
@@ -67,7 +68,7 @@ impl Routes {
 
     pub(super) async fn revoke_user(&self, name: &str) -> Result<(), Status> {
         check_name(name)?;
-        upgrade::require_confirmed(&*self.parts.shared.current().await.map_err(no_quorum)?, "revoking a user")?;
+        upgrade::plan::require_confirmed(&*self.parts.shared.current().await.map_err(no_quorum)?, "revoking a user")?;
         self.parts
             .shared
             .put(&format!("{REVOKED}{name}"), clock::unix_millis().to_string())

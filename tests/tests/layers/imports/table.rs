@@ -108,8 +108,13 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "cluster",
-        "blocking bundle data_dir limits
+        "blocking bundle data_dir errors identity limits settings
+         view
+         shared
          api_address::plan api_address
-         backup::plan backup::settings backup::listing backup::owner backup::file backup::service+backup::shipper backup",
+         backup::plan backup::settings backup::listing backup::owner backup::file backup::service+backup::shipper backup
+         parts
+         record
+         upgrade::plan upgrade",
     ),
 ];

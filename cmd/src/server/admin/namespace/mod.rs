@@ -89,7 +89,7 @@ impl Routes {
     async fn stored_values(&self, target: &Target, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
         let (cluster, secret) = (self.parts.backups.origin().cluster, self.parts.identity.authority().backup_secret()?);
         let name = history::choose(target, time, Some(cluster)).await?.to_string();
-        let scratch = Scratch::new(self.parts.config.data_dir.join("restore"))?;
+        let scratch = Scratch::new(self.config.data_dir.join("restore"))?;
         let (file, snapshot) =
             (target.fetch(&name, &scratch.join("download"), &|_| ()).await?, scratch.join("snapshot"));
         source::unpack(&name, file, secret.clone(), snapshot.clone()).await?;

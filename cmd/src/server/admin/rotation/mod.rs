@@ -12,15 +12,16 @@ mod objects;
 
 use pintle_api::status::Status;
 use pintle_apiserver::types::PeerCerts;
+use pintle_cluster::errors::{conflict, internal, no_quorum};
+use pintle_cluster::upgrade;
+use pintle_cluster::view::{Phase, Rotation, View};
 use pintle_common::admin_api::{ClusterStatus, Credentials, RotationRequest, RotationState, RotationStep};
 use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Leaf};
 
 pub(super) use self::nodes::agent_version;
-use super::{Routes, conflict, internal, no_quorum};
-use crate::server::keys::{Phase, Rotation};
-use crate::server::shared::View;
-use crate::server::upgrade;
+use super::Routes;
+use crate::server::keys;
 
 /// A server counts as down after this many failed probes in a row. A busy one may miss a single probe.
 const FAILURE_THRESHOLD: usize = 3;
@@ -53,7 +54,7 @@ impl Routes {
 
     /// Refuses a rotation that could not finish.
     async fn begin_rotation(&self, view: &View, request: &RotationRequest) -> Result<RotationState, Status> {
-        upgrade::require_confirmed(view, "a key rotation")?;
+        upgrade::plan::require_confirmed(view, "a key rotation")?;
         let mut status = self.status().await;
         let mut down: Vec<String> = unresponsive(&status).collect();
         for _ in 1..FAILURE_THRESHOLD {
@@ -81,8 +82,7 @@ impl Routes {
         let acknowledged = view.servers.values().map(|record| record.keys.serial);
         let serial =
             acknowledged.chain(view.rotation.as_ref().map(|last| last.serial)).fold(keys.keyring.serial, u64::max);
-        let rotation =
-            Rotation::begin(request.kind, serial + 1, &keys).map_err(|error| conflict(format!("{error:#}")))?;
+        let rotation = keys::begin(request.kind, serial + 1, &keys).map_err(|error| conflict(format!("{error:#}")))?;
         tracing::info!(key = %request.kind, "starting a key rotation");
         self.store_rotation(view, &rotation).await
     }

@@ -4,14 +4,15 @@ use futures::future::try_join_all;
 use http::Method;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
+use pintle_cluster::errors::conflict;
+use pintle_cluster::view::{Phase, Rotation};
 use pintle_common::admin_api::{RotationState, RotationStep};
 use pintle_common::admin_client::segment;
 use pintle_node::join::rotation::{COMPLETED, REQUESTED};
 use serde_json::{Value, json};
 
-use super::super::{Routes, conflict};
+use super::super::Routes;
 use crate::admin::summarize;
-use crate::server::keys::{Phase, Rotation};
 
 const NODES: &str = "/api/v1/nodes";
 /// Nodes that renew at the same time. Each reconnects, and requests a token for each of its pods.

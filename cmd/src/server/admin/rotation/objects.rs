@@ -10,14 +10,16 @@ use pintle_api::status::Status;
 use pintle_api::tokens::legacy::{SECRET_TYPE, TOKEN};
 use pintle_apiserver::UserInfo;
 use pintle_base::clock;
+use pintle_cluster::errors::{internal, no_quorum};
+use pintle_cluster::shared;
 use pintle_common::admin_api::{RotationState, RotationStep};
 use pintle_common::admin_client::segment;
 use pintle_proto::etcdserverpb::{PutRequest, RangeRequest};
 use pintle_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
-use super::super::{Routes, internal, no_quorum};
-use crate::server::{keys, shared};
+use super::super::Routes;
+use crate::server::keys;
 
 const OBJECTS: Bytes = Bytes::from_static(b"/registry/");
 const OBJECTS_END: Bytes = Bytes::from_static(b"/registry0");

@@ -78,12 +78,12 @@ impl Identity {
     }
 
     /// Returns the cluster's current keys.
-    pub(crate) fn authority(&self) -> Arc<Authority> {
+    pub fn authority(&self) -> Arc<Authority> {
         Arc::clone(&self.leaf.held.lock().authority)
     }
 
     /// Switches to rotated keys, and to a certificate issued from them, for all new connections.
-    pub(super) fn replace(&self, authority: Authority) -> Result<()> {
+    pub fn replace(&self, authority: Authority) -> Result<()> {
         self.leaf.issue(Arc::new(authority)).map(|held| *self.leaf.held.lock() = held)
     }
 
@@ -113,14 +113,14 @@ impl Identity {
     }
 
     /// Mutual TLS for Raft's transport.
-    pub(crate) fn peering(&self) -> Result<pintle_raft::Peering> {
+    pub fn peering(&self) -> Result<pintle_raft::Peering> {
         let server = self.current(|authority, leaf| authority.server_config(leaf, &["h2"]))?;
         let client = self.current(|authority, leaf| authority.client_config(leaf, &["h2"]))?;
         Ok(pintle_raft::Tls { server, client }.into())
     }
 
     /// etcd's `Maintenance.Status` of the server with this client address; `None` if it does not respond in time.
-    pub(crate) async fn member_status(&self, client_address: &str) -> Option<StatusResponse> {
+    pub async fn member_status(&self, client_address: &str) -> Option<StatusResponse> {
         let (authority, leaf) = self.credentials();
         let https = Https::new(&authority, &leaf).ok()?;
         clock::timeout(STATUS_TIMEOUT, https.member_status_at(client_address)).await.ok()?.ok()

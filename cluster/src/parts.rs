@@ -1,0 +1,26 @@
+//! The components of a running server that the drivers use.
+
+use std::sync::Arc;
+
+use pintle_apiserver::endpoints::edge::ClientCertificates;
+use pintle_apiserver::storage::encryption::Encryption;
+use pintle_raft as raft;
+use pintle_store::Store;
+
+use crate::backup::Backups;
+use crate::identity::Identity;
+use crate::settings::Settings;
+use crate::shared::Shared;
+
+/// The components that the tasks and routes of a running server share.
+#[derive(Clone)]
+pub struct Parts {
+    pub settings: Arc<Settings>,
+    pub identity: Identity,
+    pub store: Store,
+    pub raft: raft::Handle,
+    pub shared: Arc<Shared>,
+    pub backups: Arc<Backups>,
+    pub encryption: Encryption,
+    pub clients: ClientCertificates,
+}

@@ -1,0 +1,242 @@
+//! The state that the servers of a cluster share through the store, below `/pintle/cluster/`:
+//!
+//! | key | value |
+//! |---|---|
+//! | `id` | a random number that names the cluster's backups |
+//! | `settings/KEY` | a setting that must be the same on all servers |
+//! | `servers/ID` | a [`ServerRecord`] |
+//! | `revoked/USER` | the time up to which the user's certificates are revoked |
+//! | `renew-until` | the time until which nodes may renew expired certificates |
+//! | `rotation` | the running or last [`Rotation`] |
+//! | `format`, `probe` | the confirmed format, and a nonce that servers repeat in their records before it rises |
+//!
+//! This module does no I/O. Invariant: no key or secret is stored here in plain text.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use pintle_apiserver::endpoints::edge::CertificatePolicy;
+use pintle_apiserver::skew;
+use pintle_apiserver::storage::encryption::NO_KEY;
+use pintle_common::admin_api::BackupState;
+use pintle_common::pki::rotation::KeyKind;
+use pintle_raft as raft;
+use serde::{Deserialize, Serialize};
+
+use crate::data_dir::FORMAT;
+use crate::settings::Settings;
+
+pub(crate) const ID: &str = "id";
+pub const SETTINGS: &str = "settings/";
+pub(crate) const SERVERS: &str = "servers/";
+pub const REVOKED: &str = "revoked/";
+pub const RENEW_UNTIL: &str = "renew-until";
+pub(crate) const ROTATION: &str = "rotation";
+pub(crate) const FORMAT_KEY: &str = "format";
+pub(crate) const PROBE: &str = "probe";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    Add,
+    Use,
+    Retire,
+}
+
+/// The running or last rotation, as the store has it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Rotation {
+    pub kind: KeyKind,
+    /// The id of the new key, which also identifies this rotation.
+    pub id: String,
+    pub phase: Phase,
+    /// The keyring's serial once the phase is applied.
+    pub serial: u64,
+    /// The new key, encrypted under the CA key. Empty after the first phase.
+    pub sealed: String,
+    pub is_finished: bool,
+}
+
+impl Rotation {
+    pub fn in_phase(&self, phase: Phase) -> Self {
+        Self { phase, serial: self.serial + 1, sealed: String::new(), ..self.clone() }
+    }
+}
+
+/// A server's progress in a rotation, published in its record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeyState {
+    /// The acknowledged serial.
+    pub serial: u64,
+    /// Why the next phase fails here.
+    pub error: Option<String>,
+}
+
+/// The status that a server publishes about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct ServerRecord {
+    pub version: String,
+    /// Fingerprints; the first key signs or encrypts. Both are empty for a witness.
+    pub service_account_keys: Vec<String>,
+    pub encryption_keys: Vec<String>,
+    pub api_address: Option<IpAddr>,
+    pub backup: BackupState,
+    pub keys: KeyState,
+    /// The newest format that it supports, and the last probe that it has seen.
+    pub format: u32,
+    pub probe: String,
+    /// Whether it has run for its `confirm-upgrade-after`.
+    pub is_settled: bool,
+}
+
+/// A decoded snapshot of all shared keys.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// 0 until the first server has chosen it.
+    pub cluster_id: u32,
+    pub settings: BTreeMap<String, String>,
+    pub servers: BTreeMap<u64, ServerRecord>,
+    pub policy: CertificatePolicy,
+    pub rotation: Option<Rotation>,
+    /// The mod revision of the key `rotation`; 0 if there is none.
+    pub rotation_revision: i64,
+    /// 0 in a cluster that is older than formats.
+    pub format: u32,
+    pub probe: String,
+    pub revision: i64,
+}
+
+impl View {
+    /// Decodes one entry. Unknown keys are ignored, because a newer version may have written them.
+    pub(crate) fn insert(&mut self, key: &str, value: &str) -> Option<()> {
+        if let Some(setting) = key.strip_prefix(SETTINGS) {
+            self.settings.insert(setting.to_owned(), value.to_owned());
+        } else if let Some(id) = key.strip_prefix(SERVERS) {
+            self.servers.insert(id.parse().ok()?, serde_json::from_str(value).ok()?);
+        } else if let Some(user) = key.strip_prefix(REVOKED) {
+            self.policy.revoked.insert(user.to_owned(), value.parse().unwrap_or(u64::MAX));
+        } else if key == RENEW_UNTIL {
+            self.policy.renew_expired_until = value.parse().ok()?;
+        } else if key == ROTATION {
+            self.rotation = Some(serde_json::from_str(value).ok()?);
+        } else if key == FORMAT_KEY {
+            self.format = value.parse().ok()?;
+        } else if key == PROBE {
+            value.clone_into(&mut self.probe);
+        } else if key == ID {
+            self.cluster_id = value.parse().ok()?;
+        }
+        Some(())
+    }
+
+    /// The records of the current members, by name.
+    fn records<'a>(&'a self, status: &'a raft::Status) -> impl Iterator<Item = (&'a str, &'a ServerRecord)> + Clone {
+        status.peers.iter().filter_map(|member| Some((member.peer.name.as_str(), self.servers.get(&member.peer.id)?)))
+    }
+
+    /// Returns the reason why a server with this configuration must not run, if there is one.
+    pub fn disagreement(
+        &self,
+        settings: &Settings,
+        encryption_keys: &[String],
+        status: &raft::Status,
+    ) -> Option<String> {
+        let name = &settings.me.name;
+        let version = settings.version;
+        if self.format > FORMAT {
+            return Some(format!("the cluster's upgrade is confirmed, and {version} on {name} is too old; upgrade it"));
+        }
+        let mut others = self.records(status).filter(|(other, _)| other != name);
+        if let Some((other, record)) = others.find(|(_, record)| !skew::servers_agree(&record.version, version)) {
+            return Some(format!(
+                "server {name} has version {version}, and {other} has {}; servers may be one minor version apart",
+                record.version
+            ));
+        }
+        for (key, own) in &settings.shared {
+            if let Some(stored) = self.settings.get(key).filter(|stored| *stored != own) {
+                return Some(format!(
+                    "server {name} has {key} {own}, and the cluster has {stored}; correct its configuration. To change \
+                     the setting for the cluster, first run `pintle member settings {key}={own}`"
+                ));
+            }
+        }
+        let is_witness = settings.me.witness;
+        let encrypts = |record: &ServerRecord| record.encryption_keys.first().is_some_and(|key| key != NO_KEY);
+        let (other, _) = self.records(status).find(|(other, record)| other != name && encrypts(record))?;
+        (!is_witness && encryption_keys == [NO_KEY]).then(|| {
+            format!(
+                "server {name} has no encryption keys and would store Secrets in plain text, while {other} encrypts \
+                 them; give it the same encryption-provider-config"
+            )
+        })
+    }
+
+    /// Keys that one server writes with, and that another cannot read. The steps of a rotation cause none.
+    pub fn key_conflicts(&self, status: &raft::Status) -> Vec<String> {
+        let mut conflicts = Vec::new();
+        for (writer, written) in self.records(status) {
+            for (reader, read) in self.records(status) {
+                let kinds = [
+                    ("service account", &written.service_account_keys, &read.service_account_keys),
+                    ("encryption", &written.encryption_keys, &read.encryption_keys),
+                ];
+                for (kind, written, read) in kinds {
+                    if !read.is_empty() && written.first().is_some_and(|key| !read.contains(key)) {
+                        conflicts.push(format!("{reader} lacks the {kind} key that {writer} uses"));
+                    }
+                }
+            }
+        }
+        conflicts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pintle_common::config::MemberConfig;
+
+    use super::*;
+
+    /// Servers `a`, `b`, … with these encryption keys.
+    fn cluster(keys: &[&[&str]]) -> (View, raft::Status) {
+        let (mut view, mut peers) = (View::default(), Vec::new());
+        for ((id, name), keys) in (1..).zip('a'..).zip(keys) {
+            let encryption_keys = keys.iter().map(|key| (*key).to_owned()).collect();
+            view.servers.insert(id, ServerRecord { encryption_keys, ..ServerRecord::default() });
+            let peer = raft::Peer { id, name: name.to_string(), ..raft::Peer::default() };
+            peers.push(raft::PeerStatus { peer, voter: true });
+        }
+        (view, raft::Status { peers: Arc::new(peers), ..raft::Status::default() })
+    }
+
+    #[test]
+    fn the_steps_of_a_key_rotation_are_no_conflict() {
+        let steps: [&[&str]; 6] = [&[NO_KEY], &[NO_KEY, "1"], &["1", NO_KEY], &["1", "2"], &["2", "1"], &["2"]];
+        for pair in steps.windows(2) {
+            let (view, status) = cluster(&[pair[0], pair[1], &[]]);
+            assert_eq!(view.key_conflicts(&status), [""; 0], "{pair:?}");
+        }
+        let (view, status) = cluster(&[&["1"], &["2", "1"]]);
+        assert_eq!(view.key_conflicts(&status), ["a lacks the encryption key that b uses"]);
+    }
+
+    #[test]
+    fn a_server_is_refused_for_another_network_or_for_missing_encryption() {
+        let me = MemberConfig { name: "a".to_owned(), ..MemberConfig::default() };
+        let shared = BTreeMap::from([("service-cidr".to_owned(), "10.96.0.0/16".to_owned())]);
+        let settings = Settings { me, shared, ..Settings::default() };
+        let (mut view, status) = cluster(&[&[NO_KEY], &["1"]]);
+        let refusal =
+            |view: &View, key: &str| view.disagreement(&settings, &[key.to_owned()], &status).unwrap_or_default();
+        assert!(refusal(&view, NO_KEY).contains("in plain text, while b encrypts"));
+        assert_eq!(refusal(&view, "2"), "", "different keys raise an alert");
+        view.settings.insert("service-cidr".to_owned(), "10.43.0.0/16".to_owned());
+        assert!(refusal(&view, "1").starts_with("server a has service-cidr 10.96.0.0/16, and the cluster has 10.43"));
+    }
+}
