@@ -8,6 +8,7 @@ mod backups;
 mod kubeadm;
 mod members;
 mod namespace;
+#[path = "../../../../cluster/src/rotation/mod.rs"]
 mod rotation;
 mod tokens;
 mod users;
