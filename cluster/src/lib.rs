@@ -9,12 +9,14 @@ pub mod api_address;
 pub mod backup;
 pub mod blocking;
 pub mod bundle;
+pub mod coordinator;
 pub mod data_dir;
 pub mod errors;
 pub mod identity;
 mod limits;
 pub mod parts;
 pub mod record;
+pub mod rotation;
 pub mod settings;
 pub mod shared;
 #[cfg(test)]

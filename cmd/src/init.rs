@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use pintle_base::durable;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
+pub(crate) use pintle_common::kubeconfig_file::ADMIN_KUBECONFIG;
 use pintle_common::kubeconfig_file::{self, Access};
 use pintle_common::pki::{self, Authority, Subject};
 
@@ -18,8 +19,6 @@ use crate::server::ServerConfig;
 
 /// The configuration directory of the packaged systemd services.
 pub const SERVICE_DIRECTORY: &str = "/etc/pintle";
-
-pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 
 pub(crate) const ADMINISTRATOR: &str = "pintle-admin";
 

@@ -10,16 +10,16 @@ use pintle_api::status::Status;
 use pintle_api::tokens::legacy::{SECRET_TYPE, TOKEN};
 use pintle_apiserver::UserInfo;
 use pintle_base::clock;
-use pintle_cluster::errors::{internal, no_quorum};
-use pintle_cluster::shared;
 use pintle_common::admin_api::{RotationState, RotationStep};
 use pintle_common::admin_client::segment;
 use pintle_proto::etcdserverpb::{PutRequest, RangeRequest};
 use pintle_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
-use super::super::Routes;
-use crate::server::keys;
+use super::keys;
+use crate::coordinator::Coordinator;
+use crate::errors::{internal, no_quorum};
+use crate::shared;
 
 const OBJECTS: Bytes = Bytes::from_static(b"/registry/");
 const OBJECTS_END: Bytes = Bytes::from_static(b"/registry0");
@@ -28,7 +28,7 @@ const PARALLEL_WRITES: usize = 16;
 /// The work of one request, between two reports of progress.
 const SLICE: Duration = Duration::from_secs(1);
 
-impl Routes {
+impl Coordinator {
     /// Re-encrypts objects from `cursor`, a key in hex. The response's cursor is empty at the end.
     pub(super) async fn reencrypt(&self, cursor: &str) -> Result<RotationState, Status> {
         let cursor = hex::decode(cursor).map_err(|_| Status::bad_request("the cursor is not hexadecimal"))?;

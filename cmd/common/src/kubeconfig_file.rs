@@ -21,6 +21,10 @@ use crate::config::MemberConfig;
 use crate::pki::{self, Leaf, write_private_for};
 use crate::yaml;
 
+/// Internal. The kubeconfig that `pintle init` writes beside the key directory.
+#[doc(hidden)]
+pub const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
+
 /// The address and credentials with which one user reaches a cluster.
 pub struct Access<'a> {
     /// Name of context, cluster and user: `pintle-<cluster>`.

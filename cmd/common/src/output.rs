@@ -30,3 +30,12 @@ pub fn plain(text: &str) -> String {
     let steers = |one: char| one.is_control() || matches!(one, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.chars().map(|one| if steers(one) { one.escape_default().collect() } else { String::from(one) }).collect()
 }
+
+/// Internal. Lists the first three of `names` and counts the rest.
+#[doc(hidden)]
+pub fn summarize(names: &[String]) -> String {
+    match names.split_at_checked(3) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

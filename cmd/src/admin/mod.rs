@@ -108,14 +108,6 @@ impl Admin {
     }
 }
 
-/// Lists the first three of `names` and counts the rest.
-pub(crate) fn summarize(names: &[String]) -> String {
-    match names.split_at_checked(3) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
-}
-
 /// Columns as wide as their content. Cells may come from a server, so they are escaped.
 pub(crate) fn print_table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) {
     let rows: Vec<[String; N]> =

@@ -1,5 +1,5 @@
 //! `pintle rotate`: asks the servers for the next step of a rotation until it is finished, and shows the progress.
-//! `server/admin/rotation` decides the steps.
+//! [`pintle_cluster::rotation::plan`] decides the steps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,16 +7,17 @@ use std::time::Duration;
 use anyhow::Result;
 use http::Method;
 use pintle_base::clock::{self, Instant};
+use pintle_cluster::rotation::plan;
 use pintle_common::admin_api::{self, Credentials, RotationRequest, RotationState, RotationStep};
 use pintle_common::exit::{self, Exit};
 use pintle_common::kubeconfig_file;
-use pintle_common::output::plain;
+use pintle_common::output::{plain, summarize};
 use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Leaf};
 use pintle_common::progress::{Output, Progress, Step};
 use serde_json::json;
 
-use super::{Admin, duration, summarize};
+use super::{Admin, duration};
 use crate::access::AccessArgs;
 use crate::init;
 
@@ -99,8 +100,7 @@ async fn drive(args: &RotateArgs, view: &mut View) -> Result<Outcome> {
         if view.show(&state) {
             progressed = Instant::now();
         }
-        request.may_retire &= request.id == state.id;
-        (request.id, request.cursor) = (state.id, state.cursor);
+        plan::follow_up(&mut request, &state);
         if state.step == RotationStep::Finished {
             return Ok(Outcome::Finished);
         } else if state.is_ready_to_retire {

@@ -9,7 +9,6 @@ mod consensus;
 mod dashboard;
 pub(crate) mod export;
 mod history;
-mod keys;
 mod manifests;
 mod membership;
 mod observability;
@@ -34,14 +33,16 @@ use pintle_cluster::backup::Backups;
 use pintle_cluster::data_dir;
 use pintle_cluster::identity::Identity;
 use pintle_cluster::parts::Parts;
+use pintle_cluster::rotation::follower::{self, KeyUsers};
+use pintle_cluster::rotation::keys::token_keys;
 use pintle_cluster::shared::Shared;
 use pintle_cluster::{record, upgrade};
 use pintle_collector::{Cluster, Records};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
-use pintle_controllers::KeyUpdates;
 use pintle_controllers::load_balancer::{Source, pool::Pool};
 use pintle_controllers::node_ipam::plan::Range;
+use pintle_controllers::{KeyUpdates, csr};
 use pintle_raft as raft;
 use pintle_store::{Store, etcd};
 use rustls_pki_types::CertificateDer;
@@ -52,7 +53,6 @@ use crate::{VERSION, backup, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
 pub(crate) use config::ServerConfig;
-use keys::KeyUsers;
 use security::{Guards, Security};
 
 /// Prefix length of each node's block of the pod network.
@@ -154,13 +154,14 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
             true => Some(verify),
             false => verify.await.map(|()| None)?,
         };
-        let mut key_users = None;
+        let mut users = None;
         if let Some(listener) = api_listener {
             if config.security.audit_policy_file.is_some() {
                 records.open_audit_spool();
             }
             let api = start_api(&config, &parts, guards, listener, &server)?;
-            key_users = Some(KeyUsers { controllers: start_services(&config, &parts, &api, &records, &server)?, api });
+            let controllers = start_services(&config, &parts, &api, &records, &server)?;
+            users = Some(key_users(api, controllers));
         }
         let ServerConfig { name, listen_api: api, listen_client: client, listen_peer: peer, .. } = &*config;
         tracing::info!(name, %api, %client, %peer, witness = me.witness, version = VERSION, "server runs");
@@ -175,7 +176,7 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
         if !me.witness {
             parts.backups.start(parts.shared.cluster_id());
         }
-        keys::start(&parts, key_users, &server);
+        follower::start(&parts, users, &server);
         record::start_publishing(&parts, &server);
         upgrade::start(&parts, &server);
         anyhow::Ok(())
@@ -354,8 +355,8 @@ fn start_controllers(
     group.spawn_until_stopped("failure-events", pintle_client::failures::record_events(recorder));
     let options = pintle_controllers::Options {
         server: config.name.clone(),
-        authority: keys::signer(&identity.authority()),
-        token_keys: keys::token_keys(&identity.authority())?,
+        authority: signer(&identity.authority()),
+        token_keys: token_keys(&identity.authority())?,
         pod_network: Range::new(&config.cluster_cidr, NODE_BLOCK).context("cluster-cidr")?,
         node_grace: Duration::from_secs(config.node_grace_seconds),
         cluster_dns: networks::service_address(&config.service_cidr, networks::CLUSTER_DNS)?,
@@ -367,6 +368,19 @@ fn start_controllers(
     let started = pintle_scheduler::run(scheduler, reflectors.clone(), gate.clone(), &config.scheduler()?, group);
     started.map_err(|why| anyhow!("scheduler-config: {why}"))?;
     Ok((reflectors, gate, key_updates))
+}
+
+/// Connects a key rotation to the components that hold keys.
+fn key_users(api: ApiServer, controllers: KeyUpdates) -> KeyUsers {
+    Box::new(move |keys: &Authority| {
+        api.set_keys(&keys.certificate, &keys.service_account_key, &keys.service_account_public_keys())?;
+        controllers.replace(signer(keys), token_keys(keys)?);
+        Ok(())
+    })
+}
+
+fn signer(keys: &Authority) -> csr::Authority {
+    csr::Authority { certificate: keys.certificate.clone(), key: keys.key.clone() }
 }
 
 /// Returns the identity of an in-process component.

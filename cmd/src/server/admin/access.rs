@@ -59,7 +59,7 @@ impl Routes {
     }
 
     fn allows(&self, user: &UserInfo, request: &RequestInfo) -> bool {
-        self.api.ctx().hooks().authz.authorize(user, request) == Decision::Allow
+        self.coordinator.api.ctx().hooks().authz.authorize(user, request) == Decision::Allow
     }
 }
 

@@ -15,24 +15,24 @@ use super::{Routes, streamed};
 
 impl Routes {
     pub(super) fn save_backup(&self) -> Response {
-        let backups = Arc::clone(&self.parts.backups);
+        let backups = Arc::clone(&self.parts().backups);
         self.job(async move { backups.save_now().await })
     }
 
     pub(super) async fn list_backups(&self) -> BackupList {
-        listing::list(&self.parts.backups.settings.targets()).await
+        listing::list(&self.parts().backups.settings.targets()).await
     }
 
     pub(super) async fn download_backup(&self, name: &str) -> Result<Response, Status> {
-        let missing = || not_found(format!("server {} has no backup {name:?}", self.parts.settings.me.name));
+        let missing = || not_found(format!("server {} has no backup {name:?}", self.parts().settings.me.name));
         // Only a valid backup name is known to stay within the directory.
         let name = BackupName::parse(name).ok_or_else(missing)?;
-        let file = tokio::fs::File::open(self.parts.backups.settings.directory.join(name.to_string())).await;
+        let file = tokio::fs::File::open(self.parts().backups.settings.directory.join(name.to_string())).await;
         let pieces = ReaderStream::with_capacity(file.map_err(|_| missing())?, 256 << 10);
         Ok(streamed("application/octet-stream", Body::from_stream(pieces)))
     }
 
     pub(super) fn backup_secret(&self) -> Result<String, Status> {
-        Ok(self.parts.identity.authority().backup_secret().map_err(internal)?.expose())
+        Ok(self.parts().identity.authority().backup_secret().map_err(internal)?.expose())
     }
 }

@@ -25,12 +25,12 @@ impl Routes {
     pub(super) async fn prepare_kubeadm(&self, user: &UserInfo) -> Result<Vec<String>, Status> {
         let endpoint = self.config.public_api().map_err(internal)?;
         for (collection, object) in objects(&self.config, &endpoint).map_err(internal)? {
-            match self.call(user, Method::POST, &collection, &object).await {
+            match self.coordinator.call(user, Method::POST, &collection, &object).await {
                 Err(status) if status.code != 409 => return Err(status),
                 _ => (),
             }
         }
-        let hashes = key_hashes(&self.parts.identity.authority().certificate).map_err(internal)?;
+        let hashes = key_hashes(&self.parts().identity.authority().certificate).map_err(internal)?;
         let pins = hashes.into_iter().flat_map(|hash| ["--discovery-token-ca-cert-hash".to_owned(), hash]);
         Ok([endpoint].into_iter().chain(pins).collect())
     }

@@ -1,28 +1,22 @@
-//! Lists, adds and removes servers, and changes the settings that they share.
+//! Adds and removes servers, and changes the settings that they share.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
+use pintle_api::names;
 use pintle_api::status::Status;
-use pintle_api::{kinds, names};
-use pintle_apiserver::storage::watch_cache::Object;
-use pintle_apiserver::{UserInfo, skew};
+use pintle_apiserver::UserInfo;
 use pintle_base::{clock, rng};
 use pintle_cluster::bundle::Bundle;
-use pintle_cluster::data_dir::FORMAT;
 use pintle_cluster::errors::{conflict, internal, no_quorum, not_found};
 use pintle_cluster::upgrade;
 use pintle_cluster::view::SETTINGS;
 use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_common::config::MemberConfig;
-use pintle_common::pki;
 use pintle_raft::{ChangeError, PeerStatus};
 
 use super::Routes;
-use super::rotation::agent_version;
 use crate::bundle;
 use crate::server::config::SHARED_SETTINGS;
 use crate::server::{ServerConfig, check};
@@ -31,57 +25,9 @@ use crate::server::{ServerConfig, check};
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 /// Each one costs the leader a stream of the log, or a snapshot.
 const MAX_LEARNERS: usize = 4;
-const SKEWED_NODES_SHOWN: usize = 10;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Routes {
-    /// Returns the cluster's status. Needs no quorum.
-    pub(super) async fn status(&self) -> ClusterStatus {
-        let (parts, view) = (&self.parts, self.parts.shared.view());
-        let raft = parts.raft.status();
-        let member = async |member: PeerStatus| {
-            let record = view.servers.get(&member.peer.id).cloned().unwrap_or_default();
-            let status = parts.identity.member_status(&member.peer.client_addr).await;
-            // Another server may have taken over the address.
-            let header = status.and_then(|status| status.header).filter(|header| header.member_id == member.peer.id);
-            MemberStatus {
-                member: MemberConfig::from_peer(&member.peer),
-                voter: member.voter,
-                leader: raft.leader == Some(member.peer.id),
-                revision: header.map(|header| header.revision),
-                version: record.version,
-                api_address: record.api_address,
-                backup: record.backup,
-                rotation_error: record.keys.error,
-            }
-        };
-        let mut members = join_all(parts.raft.members().into_iter().map(member)).await;
-        members.sort_by(|one, other| one.member.name.cmp(&other.member.name));
-        ClusterStatus {
-            server: parts.settings.me.name.clone(),
-            members,
-            term: raft.term,
-            settings: view.settings.clone(),
-            key_conflicts: parts.shared.key_conflicts(),
-            ca_expires: pki::end(&parts.identity.authority().certificate)
-                .and_then(|end| Timestamp::from_second(end).ok()),
-            unfinished_rotation: view.rotation.as_ref().filter(|it| !it.is_finished).map(|it| it.kind),
-            // Without an id, no server has had a quorum yet to store the format.
-            is_upgrade_unconfirmed: view.cluster_id != 0 && view.format < FORMAT,
-            skewed_nodes: self.skewed_nodes(),
-        }
-    }
-
-    /// The nodes whose agents this server refuses for their version, with the reason.
-    fn skewed_nodes(&self) -> Vec<String> {
-        let nodes = kinds::by_resource("", "v1", "nodes").map(|kind| self.api.ctx().cache.list(kind, ""));
-        let conflict = |node: &Arc<Object>| {
-            let conflict = skew::agent_conflict(agent_version(&node.tree())?, crate::VERSION)?;
-            Some(format!("node {}: {conflict}", node.name()))
-        };
-        nodes.unwrap_or_default().iter().filter_map(conflict).take(SKEWED_NODES_SHOWN).collect()
-    }
-
     pub(super) async fn join(
         &self,
         user: &UserInfo,
@@ -104,10 +50,10 @@ impl Routes {
         tracing::info!(to = user.name, "handing out the keys of the cluster, for a join");
         if let Some(member) = request.member {
             if member.witness {
-                upgrade::plan::require_confirmed(&self.parts.shared.view(), "a witness")?;
+                upgrade::plan::require_confirmed(&self.parts().shared.view(), "a witness")?;
             }
             let member = admit(&self.config, &members, member)?;
-            self.parts.raft.add_learner(member.to_peer()).await.map_err(|error| refused(&error, &member.name))?;
+            self.parts().raft.add_learner(member.to_peer()).await.map_err(|error| refused(&error, &member.name))?;
             tracing::info!(
                 name = member.name,
                 peer = member.peer,
@@ -132,11 +78,11 @@ impl Routes {
         if !members.iter().any(|other| other != member && other.voter && !other.peer.api_addr.is_empty()) {
             return Err(conflict(format!("{name} is the last server with an API; add another one first")));
         }
-        let mut status = self.status().await;
+        let mut status = self.coordinator.status().await;
         // This may be the removed server, which receives no further changes.
         status.members.retain(|status| status.member.name != name);
         self.publish_remaining(&status.members).await;
-        self.parts.raft.remove(member.peer.id).await.map_err(|error| refused(&error, name))?;
+        self.parts().raft.remove(member.peer.id).await.map_err(|error| refused(&error, name))?;
         tracing::info!(name, "removed a server");
         Ok(status)
     }
@@ -146,7 +92,7 @@ impl Routes {
     async fn publish_remaining(&self, remaining: &[MemberStatus]) {
         let serves = |status: &&MemberStatus| status.voter && !status.member.witness && status.revision.is_some();
         let ids: Vec<u64> = remaining.iter().filter(serves).map(|status| status.member.id).collect();
-        let error = match clock::timeout(PUBLISH_TIMEOUT, self.api.publish_servers(&ids)).await {
+        let error = match clock::timeout(PUBLISH_TIMEOUT, self.coordinator.api.publish_servers(&ids)).await {
             Ok(Ok(())) => return,
             Ok(Err(status)) => status.message,
             Err(elapsed) => elapsed.to_string(),
@@ -162,24 +108,24 @@ impl Routes {
             return Err(Status::bad_request(format!("{key:?} is not one of {}", SHARED_SETTINGS.join(", "))));
         }
         let mut changed = serde_json::to_value(&*self.config).map_err(Status::internal)?;
-        let stored = self.parts.shared.view().settings.clone().into_iter();
+        let stored = self.parts().shared.view().settings.clone().into_iter();
         for (key, value) in stored.filter(|(key, _)| SHARED_SETTINGS.contains(&key.as_str())).chain(changes.clone()) {
             changed[key] = value.into();
         }
         let changed: ServerConfig = serde_json::from_value(changed).map_err(Status::internal)?;
         check::strictly(&changed).map_err(|error| Status::bad_request(format!("{error:#}")))?;
         for (key, value) in changed.shared_settings().into_iter().filter(|(key, _)| changes.contains_key(key)) {
-            self.parts.shared.put(&format!("{SETTINGS}{key}"), value).await.map_err(no_quorum)?;
+            self.parts().shared.put(&format!("{SETTINGS}{key}"), value).await.map_err(no_quorum)?;
         }
-        Ok(self.parts.shared.view().settings.clone())
+        Ok(self.parts().shared.view().settings.clone())
     }
 
     async fn current_members(&self) -> Result<Vec<PeerStatus>, Status> {
-        self.parts.store.read_barrier().await.map_err(no_quorum)?;
+        self.parts().store.read_barrier().await.map_err(no_quorum)?;
         // The published status may be a moment behind the log.
-        let status = self.parts.raft.status();
+        let status = self.parts().raft.status();
         let votes = |id| status.voters().any(|voter| voter.id == id);
-        let members = self.parts.raft.description().members.into_iter();
+        let members = self.parts().raft.description().members.into_iter();
         Ok(members.map(|peer| PeerStatus { voter: votes(peer.id), peer }).collect())
     }
 }

@@ -8,8 +8,6 @@ mod backups;
 mod kubeadm;
 mod members;
 mod namespace;
-#[path = "../../../../cluster/src/rotation/mod.rs"]
-mod rotation;
 mod tokens;
 mod users;
 
@@ -21,8 +19,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
+use http::StatusCode;
 use http::header::CONTENT_TYPE;
-use http::{Method, StatusCode};
 use pintle_api::status::{Reason, Status};
 use pintle_apiserver::endpoints::mounts::{Access, Mount};
 use pintle_apiserver::protocol::negotiate;
@@ -30,28 +28,22 @@ use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::{ApiServer, RequestInfo, UserInfo};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::coordinator::Coordinator;
 use pintle_cluster::parts::Parts;
 use pintle_cluster::upgrade;
 use pintle_common::admin_api::{self, JobOutcome};
-use pintle_common::admin_client::segment;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::sync::oneshot;
-use tower::ServiceExt;
 
 use super::ServerConfig;
 
 const REQUEST_BYTES: usize = 64 << 10;
-/// The size limit of a Kubernetes API response: one object, or the bindings of all users.
-const RESPONSE_BYTES: usize = 64 << 20;
-const PAGE_OBJECTS: usize = 500;
 const JOB_KEEPALIVE: Duration = Duration::from_secs(10);
 
 struct Routes {
     config: Arc<ServerConfig>,
-    parts: Parts,
-    api: ApiServer,
+    coordinator: Coordinator,
     group: Group,
     /// Held during a namespace restore, which unpacks a whole backup.
     restoring: tokio::sync::Mutex<()>,
@@ -61,8 +53,7 @@ struct Routes {
 pub(super) fn mount(api: &ApiServer, config: &Arc<ServerConfig>, parts: &Parts, group: &Group) {
     let routes = Routes {
         config: Arc::clone(config),
-        parts: parts.clone(),
-        api: api.clone(),
+        coordinator: Coordinator { parts: parts.clone(), api: api.clone() },
         group: group.clone(),
         restoring: Default::default(),
     };
@@ -77,6 +68,10 @@ pub(super) fn mount(api: &ApiServer, config: &Arc<ServerConfig>, parts: &Parts, 
 }
 
 impl Routes {
+    fn parts(&self) -> &Parts {
+        &self.coordinator.parts
+    }
+
     async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
         let user: UserInfo = head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous);
@@ -92,7 +87,7 @@ impl Routes {
         let route = (head.method.as_str(), collection, name);
         let authorized = self.authorize(&user, info, collection, name);
         match route {
-            ("GET", admin_api::CA, None) => return json(&self.parts.identity.authority().certificate),
+            ("GET", admin_api::CA, None) => return json(&self.parts().identity.authority().certificate),
             ("POST", admin_api::MEMBERS, None) => {
                 return json(self.join(&user, authorized.is_ok(), decode(body).await?).await?);
             }
@@ -100,7 +95,7 @@ impl Routes {
         }
 
         match route {
-            ("GET", "", None) => json(self.status().await),
+            ("GET", "", None) => json(self.coordinator.status().await),
             ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.remove_member(name).await?),
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
             ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
@@ -114,38 +109,10 @@ impl Routes {
             ("POST", admin_api::USERS, None) => json(self.add_user(&user, decode(body).await?).await?),
             ("DELETE", admin_api::USERS, Some(name)) => json(self.revoke_user(name).await?),
             ("PUT", admin_api::RENEWAL, None) => json(self.allow_renewal(decode(body).await?).await?),
-            ("POST", admin_api::ROTATIONS, None) => json(self.rotate(decode(body).await?).await?),
-            ("POST", admin_api::CERTIFICATE, None) => json(self.reissue(head.extensions.get())?),
-            ("POST", admin_api::UPGRADE, None) => json(upgrade::confirm(&self.parts).await?),
+            ("POST", admin_api::ROTATIONS, None) => json(self.coordinator.rotate(decode(body).await?).await?),
+            ("POST", admin_api::CERTIFICATE, None) => json(self.coordinator.reissue(head.extensions.get())?),
+            ("POST", admin_api::UPGRADE, None) => json(upgrade::confirm(self.parts()).await?),
             _ => Err(Status::no_such_path()),
-        }
-    }
-
-    /// Calls the Kubernetes API as `user`. A `PATCH` is a merge patch.
-    async fn call(&self, user: &UserInfo, method: Method, path: &str, body: &Value) -> Result<Value, Status> {
-        let media_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
-        let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type).body(body);
-        let Ok(response) = self.api.local(user.clone()).oneshot(request.map_err(Status::internal)?).await;
-        let is_success = response.status().is_success();
-        let body = axum::body::to_bytes(response.into_body(), RESPONSE_BYTES).await.map_err(Status::internal)?;
-        match is_success {
-            true => serde_json::from_slice(&body).map_err(Status::internal),
-            false => Err(serde_json::from_slice(&body).unwrap_or_else(Status::internal)),
-        }
-    }
-
-    /// Lists objects page by page, and maps each with `take`.
-    async fn list<T>(&self, path: &str, query: &str, take: impl Fn(&Value) -> T) -> Result<Vec<T>, Status> {
-        let (mut all, mut next) = (Vec::new(), String::new());
-        loop {
-            let path = format!("{path}?limit={PAGE_OBJECTS}&continue={next}&{query}");
-            let page = self.call(&UserInfo::internal(), Method::GET, &path, &Value::Null).await?;
-            all.extend(page["items"].as_array().into_iter().flatten().map(&take));
-            next = segment(page["metadata"]["continue"].as_str().unwrap_or_default());
-            if next.is_empty() {
-                return Ok(all);
-            }
         }
     }
 

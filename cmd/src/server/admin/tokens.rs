@@ -22,9 +22,9 @@ impl Routes {
         let (bootstrap, mut secret) =
             join_token::new_secret(Duration::from_secs(lifetime.seconds)).map_err(internal)?;
         secret["stringData"][join_token::FOR_SERVERS] = "true".into();
-        let stored = self.call(&UserInfo::internal(), Method::POST, join_token::SECRETS, &secret).await?;
+        let stored = self.coordinator.call(&UserInfo::internal(), Method::POST, join_token::SECRETS, &secret).await?;
         let proof = hex::encode(hmac::sign(&self.proof_key()?, uid(&stored)));
-        let ca_hash = self.parts.identity.authority().fingerprint().map_err(internal)?;
+        let ca_hash = self.parts().identity.authority().fingerprint().map_err(internal)?;
         Ok(ServerToken { ca_hash, bootstrap, proof }.expose())
     }
 
@@ -34,13 +34,16 @@ impl Routes {
             || forbidden("this is not a token for servers; create one with `pintle token create --server`".into());
         let id = user.name.strip_prefix(USER_PREFIX).and_then(|id| join_token::id_of(id).ok()).ok_or_else(refused)?;
         let proof = hex::decode(proof).map_err(|_| refused())?;
-        let secret = self.call(&UserInfo::internal(), Method::GET, &join_token::secret_path(id), &Value::Null).await?;
+        let secret = self
+            .coordinator
+            .call(&UserInfo::internal(), Method::GET, &join_token::secret_path(id), &Value::Null)
+            .await?;
         hmac::verify(&self.proof_key()?, uid(&secret), &proof).map_err(|_| refused())
     }
 
     fn proof_key(&self) -> Result<hmac::Key, Status> {
         let ca_key =
-            hmac::Key::new(hmac::HMAC_SHA256, &self.parts.identity.authority().key_material().map_err(internal)?);
+            hmac::Key::new(hmac::HMAC_SHA256, &self.parts().identity.authority().key_material().map_err(internal)?);
         Ok(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&ca_key, b"pintle server token").as_ref()))
     }
 }

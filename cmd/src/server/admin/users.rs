@@ -37,7 +37,11 @@ impl Routes {
         let lifetime = lifetime.ok_or_else(|| Status::bad_request("--ttl must be from 1s to 10y"))?;
         let role_path = format!("{RBAC}/clusterroles/{}", segment(&role));
         if role.is_empty()
-            || self.call(caller, Method::GET, &role_path, &Value::Null).await.is_err_and(|it| it.code == 404)
+            || self
+                .coordinator
+                .call(caller, Method::GET, &role_path, &Value::Null)
+                .await
+                .is_err_and(|it| it.code == 404)
         {
             return Err(not_found(format!("there is no ClusterRole {role:?}; see `kubectl get clusterroles`")));
         }
@@ -45,7 +49,9 @@ impl Routes {
             if let Some(why) = names::dns_label(namespace).first() {
                 return Err(Status::bad_request(format!("namespace {namespace:?}: {why}")));
             }
-            self.call(caller, Method::GET, &format!("/api/v1/namespaces/{namespace}"), &Value::Null).await?;
+            self.coordinator
+                .call(caller, Method::GET, &format!("/api/v1/namespaces/{namespace}"), &Value::Null)
+                .await?;
         }
         let binding = json!({
             "metadata": {"name": format!("pintle:user:{name}:{role}"), "labels": {LABEL: "true"}},
@@ -54,12 +60,12 @@ impl Routes {
         });
         let scopes = namespaces.iter().map(|namespace| Some(namespace.as_str()));
         for namespace in scopes.chain(namespaces.is_empty().then_some(None)) {
-            match self.call(caller, Method::POST, &bindings_path(namespace), &binding).await {
+            match self.coordinator.call(caller, Method::POST, &bindings_path(namespace), &binding).await {
                 Err(status) if status.code != 409 => return Err(status),
                 _ => (),
             }
         }
-        let authority = self.parts.identity.authority();
+        let authority = self.parts().identity.authority();
         let subject = Subject { common_name: &name, organizations: &[], names: &[] };
         let Leaf { certificate, key } = authority.issue_for(&subject, lifetime).map_err(internal)?;
         tracing::info!(user = name, role, by = caller.name, "issued a client certificate");
@@ -68,8 +74,8 @@ impl Routes {
 
     pub(super) async fn revoke_user(&self, name: &str) -> Result<(), Status> {
         check_name(name)?;
-        upgrade::plan::require_confirmed(&*self.parts.shared.current().await.map_err(no_quorum)?, "revoking a user")?;
-        self.parts
+        upgrade::plan::require_confirmed(&*self.parts().shared.current().await.map_err(no_quorum)?, "revoking a user")?;
+        self.parts()
             .shared
             .put(&format!("{REVOKED}{name}"), clock::unix_millis().to_string())
             .await
@@ -79,7 +85,7 @@ impl Routes {
         for binding in self.bindings().await?.iter().filter(|binding| binding["subjects"][0]["name"] == name) {
             let (namespace, name) = (binding["metadata"]["namespace"].as_str(), binding["metadata"]["name"].as_str());
             let path = format!("{}/{}", bindings_path(namespace), segment(name.unwrap_or_default()));
-            self.call(&UserInfo::internal(), Method::DELETE, &path, &Value::Null).await?;
+            self.coordinator.call(&UserInfo::internal(), Method::DELETE, &path, &Value::Null).await?;
         }
         Ok(())
     }
@@ -92,7 +98,7 @@ impl Routes {
             let role = text(&binding["roleRef"]["name"]) + &scope.unwrap_or_default();
             users.entry(text(&binding["subjects"][0]["name"])).or_default().roles.push(role);
         }
-        for (name, millis) in &self.parts.shared.view().policy.revoked {
+        for (name, millis) in &self.parts().shared.view().policy.revoked {
             users.entry(name.clone()).or_default().revoked = timestamp(*millis);
         }
         Ok(users.into_iter().map(|(name, user)| UserEntry { name, ..user }).collect())
@@ -104,7 +110,7 @@ impl Routes {
             return Err(Status::bad_request("--for must be at most 30d"));
         }
         let until = clock::unix_millis() + window.seconds * 1000;
-        self.parts.shared.put(RENEW_UNTIL, until.to_string()).await.map_err(no_quorum)?;
+        self.parts().shared.put(RENEW_UNTIL, until.to_string()).await.map_err(no_quorum)?;
         Ok(timestamp(until))
     }
 
@@ -112,7 +118,7 @@ impl Routes {
         let mut all = Vec::new();
         for resource in ["clusterrolebindings", "rolebindings"] {
             let path = format!("{RBAC}/{resource}?labelSelector={}", segment(LABEL));
-            let mut list = self.call(&UserInfo::internal(), Method::GET, &path, &Value::Null).await?;
+            let mut list = self.coordinator.call(&UserInfo::internal(), Method::GET, &path, &Value::Null).await?;
             all.append(list["items"].as_array_mut().unwrap_or(&mut Vec::new()));
         }
         Ok(all)

@@ -114,7 +114,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          api_address::plan api_address
          backup::plan backup::settings backup::listing backup::owner backup::file backup::service+backup::shipper backup
          parts
-         record
-         upgrade::plan upgrade",
+         coordinator record
+         upgrade::plan upgrade
+         rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation",
     ),
 ];

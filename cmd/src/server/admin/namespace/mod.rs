@@ -51,9 +51,9 @@ impl Routes {
 
     /// The objects of the namespace at `time`, in the order of their creation, and a report of undecodable ones.
     async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<(Vec<Old>, Vec<RestoredObject>)> {
-        let settings = &self.parts.backups.settings;
+        let settings = &self.parts().backups.settings;
         ensure!(!settings.history.is_zero(), "this server records no changes (backup: history is 0)");
-        self.parts.backups.wait_until_recorded(time).await?;
+        self.parts().backups.wait_until_recorded(time).await?;
         let mut stored = self.stored_values(&settings.local(), namespace, time).await;
         // The bucket also has the changes that the other servers recorded while this one was down.
         if let (Err(_), Some(remote)) = (&stored, settings.remote()) {
@@ -64,7 +64,7 @@ impl Routes {
         for (key, value) in stored? {
             let Some((_, resource)) = keys::resource(&key) else { continue };
             let Some((slot, local)) = keys::split(&key) else { continue };
-            let value = self.parts.encryption.decrypt(&key, &value).await?;
+            let value = self.parts().encryption.decrypt(&key, &value).await?;
             match Object::decode(slot, local, 0, &value) {
                 Ok(object) => objects.push(Old { resource: resource.to_owned(), object: object.managed_tree() }),
                 Err(error) if local == namespace => return Err(error).context("decode the Namespace"),
@@ -87,7 +87,8 @@ impl Routes {
     }
 
     async fn stored_values(&self, target: &Target, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
-        let (cluster, secret) = (self.parts.backups.origin().cluster, self.parts.identity.authority().backup_secret()?);
+        let (cluster, secret) =
+            (self.parts().backups.origin().cluster, self.parts().identity.authority().backup_secret()?);
         let name = history::choose(target, time, Some(cluster)).await?.to_string();
         let scratch = Scratch::new(self.config.data_dir.join("restore"))?;
         let (file, snapshot) =
@@ -241,7 +242,7 @@ impl<'a> Restore<'a> {
     }
 
     async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, Status> {
-        self.routes.call(&self.user, method, path, body).await
+        self.routes.coordinator.call(&self.user, method, path, body).await
     }
 }
 

@@ -1,79 +1,40 @@
 //! A server's part in a key rotation: applies each phase to its files, puts it into effect, and acknowledges it.
 //!
-//! Invariant: a phase is acknowledged only when it is on disk, in effect, and in a backup. `admin/rotation` starts the
+//! Invariant: a phase is acknowledged only when it is on disk, in effect, and in a backup. The coordinator starts the
 //! next phase only when all members have acknowledged, so no two servers are more than one phase apart.
 
-use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use base64::prelude::{BASE64_STANDARD, Engine};
-use pintle_api::tokens::jwt;
-use pintle_apiserver::ApiServer;
-use pintle_backup::{Secret, archive};
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_cluster::blocking::blocking;
-use pintle_cluster::parts::Parts;
-use pintle_cluster::view::{KeyState, Phase, Rotation};
-use pintle_common::kubeconfig_file;
-use pintle_common::pki::rotation::{KeyKind, NewKey};
+use pintle_common::kubeconfig_file::{self, ADMIN_KUBECONFIG};
+use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Authority};
-use pintle_controllers::{KeyUpdates, csr};
 
-use crate::init::ADMIN_KUBECONFIG;
+use super::keys::apply;
+use super::plan;
+use crate::blocking::blocking;
+use crate::parts::Parts;
+use crate::view::{KeyState, Rotation};
 
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Generates a key, and returns the first phase of the rotation to it.
-pub(super) fn begin(kind: KeyKind, serial: u64, current: &Authority) -> Result<Rotation> {
-    let new = NewKey::generate(kind, current)?;
-    let mut writer = archive::Writer::new(Vec::new(), &sealing_secret(current)?, &[])?;
-    writer.write_all(&serde_json::to_vec(&new)?)?;
-    let sealed = BASE64_STANDARD.encode(writer.finish()?);
-    Ok(Rotation { kind, id: new.id()?, phase: Phase::Add, serial, sealed, is_finished: false })
-}
-
-fn apply(rotation: &Rotation, keys: &mut Authority, replaceable: Vec<String>) -> Result<()> {
-    match rotation.phase {
-        Phase::Add => keys.add_key(unseal(rotation, keys).context("decrypt the new key with ca.key")?, replaceable),
-        Phase::Use => keys.use_key(rotation.kind, &rotation.id),
-        Phase::Retire => keys.retire_others(rotation.kind, &rotation.id),
-    }
-}
-
-fn unseal(rotation: &Rotation, keys: &Authority) -> Result<NewKey> {
-    let sealed = BASE64_STANDARD.decode(&rotation.sealed)?;
-    let (_, payload) = archive::Reader::new(&sealed[..], &sealing_secret(keys)?)?;
-    Ok(serde_json::from_reader(payload)?)
-}
-
-fn sealing_secret(keys: &Authority) -> Result<Secret> {
-    Ok(Secret::derive(&[b"rotation", &keys.key_material()?[..]].concat()))
-}
-
-/// The components that hold keys on a server that serves the API.
-pub(super) struct KeyUsers {
-    pub(super) api: ApiServer,
-    pub(super) controllers: KeyUpdates,
-}
+/// Hands new keys to the API server and the controllers. A witness has neither.
+pub type KeyUsers = Box<dyn Fn(&Authority) -> Result<()> + Send + Sync>;
 
 /// To be called once the view is current.
-pub(super) fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
+pub fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
     let (parts, mut views) = (parts.clone(), parts.shared.views());
     let (view, loaded) = (parts.shared.view(), parts.identity.authority().keyring.serial);
-    // The server may have crashed after writing the files but before taking the backup.
-    let serial = match view.rotation.as_ref().filter(|rotation| !rotation.is_finished) {
-        Some(_) => view.servers.get(&parts.settings.me.id).map_or(0, |record| record.keys.serial).min(loaded),
-        None => loaded,
-    };
+    let serial = plan::acknowledged_at_start(&view, parts.settings.me.id, loaded);
     parts.shared.describe(|record| record.keys = KeyState { serial, error: None });
     group.spawn_until_stopped("key-rotation", async move {
         let mut acknowledged = serial;
         loop {
-            let rotation = views.borrow_and_update().rotation.clone();
-            let Some(rotation) = rotation.filter(|rotation| rotation.serial > acknowledged) else {
+            let rotation = plan::phase_to_apply(&views.borrow_and_update(), acknowledged).cloned();
+            let Some(rotation) = rotation else {
                 match views.changed().await {
                     Ok(()) => continue,
                     Err(_) => return,
@@ -123,22 +84,12 @@ async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) ->
 
 fn activate(parts: &Parts, users: Option<&KeyUsers>, keys: Authority) -> Result<()> {
     parts.encryption.set_rotated_keys(&keys.keyring.encryption)?;
-    if let Some(KeyUsers { api, controllers }) = users {
-        api.set_keys(&keys.certificate, &keys.service_account_key, &keys.service_account_public_keys())?;
-        controllers.replace(signer(&keys), token_keys(&keys)?);
+    if let Some(set_keys) = users {
+        set_keys(&keys)?;
     }
     // First, since the API's TLS settings are rebuilt from it with the new certificate.
     parts.clients.set_verifier(keys.clients()?);
     parts.identity.replace(keys)
-}
-
-pub(super) fn signer(keys: &Authority) -> csr::Authority {
-    csr::Authority { certificate: keys.certificate.clone(), key: keys.key.clone() }
-}
-
-/// Signs with the first key in `sa.key`, and verifies only that key's tokens.
-pub(super) fn token_keys(keys: &Authority) -> Result<jwt::Keys> {
-    jwt::Keys::from_pem(&keys.service_account_key, &[]).context("read sa.key")
 }
 
 /// The file that `pintle init` writes beside the key directory. A revoked certificate stays as it is.
