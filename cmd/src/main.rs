@@ -23,6 +23,7 @@ mod member;
 mod networks;
 mod node_network;
 mod plan;
+#[path = "../../cluster/src/membership/removal.rs"]
 mod removal;
 mod restore;
 mod server;
