@@ -14,6 +14,7 @@ pub mod data_dir;
 pub mod errors;
 pub mod identity;
 mod limits;
+pub mod membership;
 pub mod parts;
 pub mod record;
 pub mod rotation;

@@ -29,6 +29,18 @@ pub(crate) const SEGMENT_IDLE_INTERVAL: Duration = Duration::from_secs(120);
 /// The time after which expired segments are deleted again.
 pub(crate) const SEGMENT_PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// The difference between the clocks of a joining machine and a server. Certificates are backdated by an hour; tokens and
+/// leases tolerate less.
+pub(crate) const JOIN_CLOCK_SKEW: Duration = Duration::from_mins(5);
+/// Servers that join at the same time. Each one costs the leader a stream of the log, or a snapshot.
+pub(crate) const MAX_LEARNERS: usize = 4;
+/// Attempts after which an empty server that the cluster does not list gives up. The server that responds may be behind.
+pub(crate) const DISCOVERY_ATTEMPTS: u32 = 3;
+/// How often a member checks whether it was removed, and how many checks in a row must say so. A removal that is seen
+/// once may be uncommitted, and be lost with its leader.
+pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const REMOVAL_CONFIRMATIONS: u32 = 2;
+
 /// How often a server compares its record with the stored one. Encryption keys may be reloaded at any time.
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the confirmation of an upgrade waits for all servers to show that they run the new release.

@@ -23,8 +23,6 @@ mod member;
 mod networks;
 mod node_network;
 mod plan;
-#[path = "../../cluster/src/membership/removal.rs"]
-mod removal;
 mod restore;
 mod server;
 mod status;

@@ -14,13 +14,14 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use pintle_base::task::Group;
+use pintle_cluster::membership::removal;
 use pintle_common::pki;
 use pintle_raft as raft;
 use pintle_store::{Store, StoreMachine, StoreOptions, etcd};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
-use crate::{removal, systemd_notify};
+use crate::systemd_notify;
 
 /// The time that in-flight requests get to finish at shutdown, after the leadership transfer has had `HAND_OVER`. The
 /// rest of the shutdown depends only on the disk.

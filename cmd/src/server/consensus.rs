@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::join_all;
-use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_cluster::backup::before_upgrade;
 use pintle_cluster::data_dir::Stamp;
 use pintle_cluster::identity::Identity;
+use pintle_cluster::membership::discovery::discover;
+use pintle_cluster::membership::plan::Start;
+use pintle_cluster::settings::Settings;
 use pintle_cluster::shared;
-use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki;
 use pintle_raft as raft;
@@ -25,20 +25,10 @@ use pintle_store::{AutoCompaction, Store, StoreOptions};
 use super::ServerConfig;
 use crate::{VERSION, backup, member};
 
-const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
-/// A server that responds may not have heard of a new member yet.
-const DISCOVERY_ATTEMPTS: u32 = 3;
-
-/// How this member starts.
-struct Start {
-    cluster_id: u64,
-    peers: Vec<raft::Peer>,
-    join: bool,
-}
-
 /// Starts the store and Raft. Returns `None` if `server` stops while this member still looks for the others.
 pub(super) async fn start(
     config: &Arc<ServerConfig>,
+    settings: &Settings,
     identity: &Identity,
     server: &Group,
     consensus: &Group,
@@ -53,11 +43,11 @@ pub(super) async fn start(
     let Start { cluster_id, peers, join } = match claimed {
         Some((cluster_id, _)) => {
             check_authority(config, identity, cluster_id, &found, &stamp)?;
-            as_configured(config, cluster_id)
+            Start::as_configured(settings, cluster_id)
         }
         None => tokio::select! {
             () = server.stopping() => return Ok(None),
-            start = discover(config, me, identity, &peering) => start?,
+            start = discover(settings, identity, &peering) => start?,
         },
     };
     let options = StoreOptions {
@@ -84,11 +74,6 @@ pub(super) async fn start(
     Ok(Some((store, handle)))
 }
 
-fn as_configured(config: &ServerConfig, cluster_id: u64) -> Start {
-    let peers: Vec<raft::Peer> = config.members.iter().map(MemberConfig::to_peer).collect();
-    Start { cluster_id, join: config.join && peers.len() > 1, peers }
-}
-
 /// Refuses a data directory that was written under another CA.
 fn check_authority(config: &ServerConfig, identity: &Identity, id: u64, found: &Stamp, current: &Stamp) -> Result<()> {
     let certificates = pki::certificates(&identity.authority().certificate)?;
@@ -103,67 +88,4 @@ fn check_authority(config: &ServerConfig, identity: &Identity, id: u64, found: &
         identity.authority().certificate_path().display()
     );
     Err(exit::with(Exit::Failure, text))
-}
-
-/// Asks the other listed servers whether the cluster exists.
-async fn discover(
-    config: &ServerConfig,
-    me: &MemberConfig,
-    identity: &Identity,
-    peering: &raft::Peering,
-) -> Result<Start> {
-    if config.join && config.members.len() < 2 {
-        let text = "configuration: join is set and the data directory is empty, so members must list another server";
-        return Err(exit::with(Exit::Usage, text.to_owned()));
-    }
-    let mut refusals = 0;
-    loop {
-        match describe(config, peering).await {
-            Some(cluster) if cluster.members.iter().any(|member| member.id == me.id) => {
-                return Ok(within(config, me, cluster));
-            }
-            Some(cluster) if refusals + 1 >= DISCOVERY_ATTEMPTS => return Err(not_a_member(me, &cluster)),
-            Some(_) => refusals += 1,
-            None if config.join => tracing::info!("waiting for another server in `members` to respond"),
-            None => return Ok(as_configured(config, identity.authority().cluster_id()?)),
-        }
-        clock::sleep(DISCOVERY_RETRY).await;
-    }
-}
-
-/// The newest membership that another listed server knows.
-async fn describe(config: &ServerConfig, peering: &raft::Peering) -> Option<raft::Description> {
-    let others = config.members.iter().filter(|member| member.name != config.name);
-    let responses = join_all(others.map(async |member| raft::describe_member(peering, &member.to_peer()).await)).await;
-    let known = responses.into_iter().filter_map(|response| {
-        response.inspect_err(|error| tracing::info!(%error, "a listed server does not respond")).ok()
-    });
-    known.filter(|cluster| !cluster.members.is_empty()).max_by_key(|cluster| cluster.index)
-}
-
-fn within(config: &ServerConfig, me: &MemberConfig, cluster: raft::Description) -> Start {
-    // The first membership is the founders' proposal, which may still need this server's vote.
-    if cluster.index == 0 {
-        return as_configured(config, cluster.cluster_id);
-    }
-    let (own, others): (Vec<_>, Vec<_>) = cluster.members.into_iter().partition(|member| member.id == me.id);
-    if let Some(recorded) = own.first().filter(|recorded| recorded.peer_addr != me.peer) {
-        tracing::warn!(
-            recorded = recorded.peer_addr,
-            "an empty server cannot change its address; remove it with `pintle member remove`, and join it again"
-        );
-    }
-    Start { cluster_id: cluster.cluster_id, peers: others.into_iter().chain([me.to_peer()]).collect(), join: true }
-}
-
-fn not_a_member(me: &MemberConfig, cluster: &raft::Description) -> anyhow::Error {
-    let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
-    let text = format!(
-        "server {} (id {}) is not a member of the running cluster of {}, and listing it in `members` does not add it; \
-         join it with `pintle join ADDRESS --token TOKEN`, with a token from `pintle token create --server`",
-        me.name,
-        me.id,
-        names.join(", ")
-    );
-    exit::with(Exit::Conflict, text)
 }

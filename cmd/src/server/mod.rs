@@ -10,7 +10,6 @@ mod dashboard;
 pub(crate) mod export;
 mod history;
 mod manifests;
-mod membership;
 mod observability;
 mod security;
 mod warm_up;
@@ -36,7 +35,7 @@ use pintle_cluster::parts::Parts;
 use pintle_cluster::rotation::follower::{self, KeyUsers};
 use pintle_cluster::rotation::keys::token_keys;
 use pintle_cluster::shared::Shared;
-use pintle_cluster::{record, upgrade};
+use pintle_cluster::{membership, record, upgrade};
 use pintle_collector::{Cluster, Records};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
@@ -139,7 +138,9 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let encryption = guards.encryption.clone();
     encryption.set_rotated_keys(&identity.authority().keyring.encryption).context(pki::KEYRING)?;
     let consensus = Group::new("consensus");
-    let Some((store, raft)) = consensus::start(&config, &identity, &server, &consensus).await? else { return Ok(()) };
+    let Some((store, raft)) = consensus::start(&config, &settings, &identity, &server, &consensus).await? else {
+        return Ok(());
+    };
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;

@@ -116,6 +116,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          parts
          coordinator record
          upgrade::plan upgrade
-         rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation",
+         rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
+         membership::plan membership::changes membership::discovery membership::removal membership",
     ),
 ];

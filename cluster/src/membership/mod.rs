@@ -1,21 +1,32 @@
-//! Maintains a server's own entry in the Raft membership: publishes its addresses, promotes it to a voter, and keeps a
-//! witness from leading.
+//! Servers join as learners, promote themselves, and stop once they are removed. [`plan`] has the decisions.
+//!
+//! This file maintains a server's own entry in the Raft membership: it publishes its addresses, promotes it to a voter,
+//! and keeps a witness from leading.
+
+mod changes;
+pub mod discovery;
+pub mod plan;
+pub mod removal;
+#[cfg(test)]
+mod simulation;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_cluster::parts::Parts;
-use pintle_cluster::settings::Settings;
 use pintle_raft as raft;
+
+use self::plan::{Addresses, Promotion};
+use crate::parts::Parts;
+use crate::settings::Settings;
 
 /// Pause between attempts to change the membership, which takes one change at a time.
 const RETRY: Duration = Duration::from_secs(1);
 const PROMOTION_RETRY: Duration = Duration::from_millis(250);
 
 /// Starts the tasks that need no quorum. A server whose address has changed finds the leader only through them.
-pub(super) fn start(parts: &Parts, group: &Group) {
+pub fn start(parts: &Parts, group: &Group) {
     group.spawn_until_stopped("addresses", publish_addresses(parts.raft.clone(), parts.settings.me.to_peer()));
     if parts.settings.me.witness {
         group.spawn_until_stopped("witness", hand_over_leadership(parts.raft.clone()));
@@ -24,20 +35,19 @@ pub(super) fn start(parts: &Parts, group: &Group) {
 
 /// Promotes this server from learner to voter. It requests that itself, so a server that never starts, or is refused,
 /// never counts towards the quorum.
-pub(super) fn start_voting(parts: &Parts, group: &Group) {
+pub fn start_voting(parts: &Parts, group: &Group) {
     let (handle, settings) = (parts.raft.clone(), Arc::clone(&parts.settings));
     group.spawn_until_stopped("promotion", async move {
         warn_of_non_members(&settings, &handle.status());
         loop {
             let status = handle.status();
-            if status.voters().any(|voter| voter.id == status.id) {
-                return;
-            }
-            if !status.joining {
-                match handle.promote(status.id).await {
+            match plan::promotion(&status) {
+                Promotion::Done => return,
+                Promotion::Wait => (),
+                Promotion::Request => match handle.promote(status.id).await {
                     Ok(()) => tracing::info!("this server has caught up, and votes now"),
                     Err(error) => tracing::debug!(%error, "this server does not vote yet"),
-                }
+                },
             }
             clock::sleep(PROMOTION_RETRY).await;
         }
@@ -61,19 +71,19 @@ async fn publish_addresses(handle: raft::Handle, configured: raft::Peer) {
     loop {
         // The local log may be behind, and stays so while the leader dials an old address.
         let members = handle.newest_description().await.members;
-        match members.into_iter().find(|peer| peer.id == configured.id) {
-            Some(recorded) if recorded != configured => match handle.update(configured.clone()).await {
+        match plan::addresses(&members, &configured) {
+            Addresses::Outdated(recorded) => match handle.update(configured.clone()).await {
                 Ok(()) => tracing::info!(old = recorded.peer_addr, "recorded the new addresses of this server"),
                 Err(error) => {
                     tracing::warn!(%error, "the new addresses of this server are not recorded yet, will retry")
                 }
             },
-            Some(_)
+            Addresses::Recorded
                 if handle.read_index().await.is_ok() && handle.status().peer(configured.id) == Some(&configured) =>
             {
                 return;
             }
-            _ => (),
+            Addresses::Recorded | Addresses::Unlisted => (),
         }
         clock::sleep(RETRY).await;
     }
