@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 mod config;
+#[path = "../../../cluster/src/restore/history.rs"]
 pub(crate) mod history;
 pub(crate) mod source;
 
