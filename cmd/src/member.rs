@@ -14,10 +14,12 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use pintle_base::task::Group;
+use pintle_cluster::member::taken;
+pub use pintle_cluster::member::{open, refused, start};
 use pintle_cluster::membership::removal;
 use pintle_common::pki;
 use pintle_raft as raft;
-use pintle_store::{Store, StoreMachine, StoreOptions, etcd};
+use pintle_store::{Store, etcd};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
@@ -76,55 +78,6 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener> {
         socket.listen(4096)
     };
     listen().with_context(|| taken(address))
-}
-
-/// Returns the error context for an address that cannot be bound.
-fn taken(address: SocketAddr) -> String {
-    format!("listen on {address}: is another server running? `ss -ltnp` shows who has the port")
-}
-
-/// Opens the store in `dir`.
-pub fn open(dir: &Path, options: StoreOptions) -> Result<(Store, StoreMachine)> {
-    Store::open(dir, options).map_err(|error| match error.is_damage() {
-        true => damaged(error.into(), "open the store"),
-        false => anyhow::Error::new(error).context("open the store"),
-    })
-}
-
-/// Converts a Raft start error, adding recovery advice if data is corrupt.
-pub fn refused(error: raft::StartError) -> anyhow::Error {
-    match error.is_damage() {
-        true => damaged(error.into(), "start raft"),
-        false => anyhow::Error::new(error).context("start raft"),
-    }
-}
-
-/// Builds the error for corrupt data: the failed operation, the cause and how to recover.
-fn damaged(error: anyhow::Error, tried: &str) -> anyhow::Error {
-    anyhow::anyhow!(
-        "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: while the other \
-         servers run, move its data directory away (it may hold backups) and start it; without them, run `pintle \
-         restore`. A member of a store without Kubernetes: have the others remove it, move its data directory away and \
-         add it again. Without other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else \
-         is damaged"
-    )
-}
-
-/// Starts Raft under `store`.
-pub async fn start(
-    store: &Store,
-    machine: StoreMachine,
-    mut options: raft::Options,
-    group: &Group,
-) -> Result<raft::Handle> {
-    options.registry = store.registry().clone();
-    let handle = match raft::start(options, machine, group).await {
-        Ok(handle) => handle,
-        Err(raft::StartError::Listen { addr, source }) => return Err(source).with_context(|| taken(addr)),
-        Err(error) => return Err(refused(error)),
-    };
-    store.attach(handle.clone(), group);
-    Ok(handle)
 }
 
 /// Serves etcd's clients on `listener` until the group stops.

@@ -9,13 +9,14 @@ use pintle_backup::name::BackupName;
 use pintle_cluster::backup::{file, listing};
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::data_dir::Scratch;
+use pintle_cluster::restore::history;
 use pintle_common::admin_api::{self, BackupEntry, BackupList};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
 use pintle_common::progress::{Output, Progress, megabytes};
 use serde_json::json;
 
-use super::source::{self, SourceArgs};
+use super::source::SourceArgs;
 use crate::access::AccessArgs;
 use crate::admin::{self, Admin};
 use crate::server::ServerConfig;
@@ -119,7 +120,7 @@ async fn verify(location: &str, reading: &SourceArgs) -> Result<()> {
     let (scratch, progress) = (Scratch::temporary()?, Progress::new(Output::Text));
     let (name, path) = source.fetch(Timestamp::MAX, reading, &scratch, &progress).await?;
     let (step, snapshot) = (progress.begin("contents"), scratch.join("snapshot"));
-    let manifest = progress.during(&step, source::unpack(&name, path, secret, snapshot.clone())).await?;
+    let manifest = progress.during(&step, history::unpack(&name, path, secret, snapshot.clone())).await?;
     let scanned = blocking(move || {
         let mut keys = std::collections::BTreeSet::new();
         let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {

@@ -2,8 +2,6 @@
 
 pub(crate) mod command;
 mod config;
-#[path = "../../../cluster/src/restore/history.rs"]
-pub(crate) mod history;
 pub(crate) mod source;
 
 pub(crate) use config::{BackupConfig, local_target, owner, settings};

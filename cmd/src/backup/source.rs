@@ -9,15 +9,14 @@ use jiff::Timestamp;
 use pintle_backup::name::BackupName;
 use pintle_backup::{Secret, Target, archive};
 use pintle_base::text;
-use pintle_cluster::backup::file::{self, Manifest};
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::data_dir::Scratch;
+use pintle_cluster::restore::history;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
 use pintle_common::progress::{Progress, megabytes};
 
 use super::config::{DEFAULT_REGION, S3Config};
-use super::history;
 
 const SECRET_VARIABLE: &str = "PINTLE_BACKUP_SECRET";
 
@@ -187,9 +186,4 @@ impl Source {
 fn has_other_secret(path: &Path, secret: &Secret) -> bool {
     let Ok(file) = File::open(path) else { return false };
     archive::Reader::new(BufReader::new(file), secret).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-}
-
-/// Decrypts the backup at `path`, which is called `name`, and writes its snapshot to `snapshot`.
-pub(crate) async fn unpack(name: &str, path: PathBuf, secret: Secret, snapshot: PathBuf) -> Result<Manifest> {
-    blocking(move || file::unpack(&path, &secret, &snapshot)).await.with_context(|| format!("read {name}"))
 }

@@ -6,20 +6,20 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use pintle_backup::name::Kind;
 use pintle_cluster::backup::{file, listing};
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::Scratch;
+use pintle_cluster::restore::point_in_time::Backup;
+use pintle_cluster::restore::{history, plan, replica};
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::Progress;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 
+use super::RestoreArgs;
 use super::destination::{Destination, Loaded};
-use super::point_in_time::Backup;
-use super::{RestoreArgs, replica};
-use crate::backup::source::{self, Source};
+use crate::backup::source::Source;
 use crate::member;
 
 struct Restore<'a> {
@@ -60,7 +60,7 @@ impl Restore<'_> {
         let (step, snapshot) = (self.progress.begin("backup"), self.scratch.join("snapshot"));
         let secret = self.args.reading.secret(&self.destination.pki_dir())?;
         let mut manifest =
-            self.progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
+            self.progress.during(&step, history::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
         self.progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
         let Some(mut bundle) = manifest.bundle.take() else {
             return Err(usage("this is the backup of a standalone store; use `pintle backup export`"));
@@ -79,9 +79,8 @@ impl Restore<'_> {
     /// Going back in time must not bring a retired key back, and nodes have only the latest CA.
     async fn take_latest_keys(&self, backup: &Backup<'_>, bundle: &mut Bundle) -> Result<()> {
         let Backup { target, secret, manifest } = *backup;
-        let all = listing::backups(target).await?.into_iter().map(|(name, _)| name);
-        let mut rotations = all.filter(|name| name.kind == Kind::Rotation && name.origin.cluster == manifest.cluster);
-        let Some(latest) = rotations.rfind(|name| name.time >= manifest.taken) else { return Ok(()) };
+        let all = listing::backups(target).await?;
+        let Some(latest) = plan::latest_rotation(&all, manifest.cluster, manifest.taken) else { return Ok(()) };
         let source = Source { target: target.clone(), file: Some(latest.to_string()) };
         let (name, path) = source.fetch(Timestamp::MAX, &self.args.reading, self.scratch, self.progress).await?;
         let secret = secret.clone();

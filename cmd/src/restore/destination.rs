@@ -14,6 +14,7 @@ use pintle_base::clock;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::{self, Scratch, Stamp};
+use pintle_cluster::restore::{history, plan, snapshot};
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
@@ -21,8 +22,7 @@ use pintle_common::progress::{Output, Progress};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
-use super::snapshot;
-use crate::backup::{self, history};
+use crate::backup;
 use crate::bundle;
 use crate::join::NewServerArgs;
 use crate::server::{self, ServerConfig};
@@ -114,7 +114,7 @@ impl<'a> Destination<'a> {
         let cluster_id = raft_cluster_id.or(claimed).unwrap_or(keys.cluster_id()?);
         let (staged, me) = (self.scratch.join("staged"), config.myself()?.to_peer());
         let recorded = self.highest_recorded_revision(&config, target).await;
-        let (directory, bump) = (staged.clone(), snapshot::bump(contents.revision, recorded, clock::unix_seconds()));
+        let (directory, bump) = (staged.clone(), plan::bump(contents.revision, recorded, clock::unix_seconds()));
         let restoring = blocking(move || snapshot::restore(&snapshot, &directory, cluster_id, me, bump));
         let restored = self.progress.during(&step, restoring).await?;
         Stamp::new(crate::VERSION, &keys)?.write(&staged)?;

@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_cluster::data_dir::Scratch;
+use pintle_cluster::restore::history;
+use pintle_cluster::restore::point_in_time::Backup;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
 
 use super::moment;
-use super::point_in_time::Backup;
-use crate::backup::source::{self, SourceArgs};
+use crate::backup::source::SourceArgs;
 use crate::server::ServerConfig;
 
 #[derive(clap::Args)]
@@ -39,7 +40,7 @@ pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) ->
     let (time, progress) = (to.or(source.file.is_none().then_some(Timestamp::MAX)), Progress::new(Output::Text));
     let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), &reading, &scratch, &progress).await?;
     let (step, snapshot) = (progress.begin("backup"), scratch.join("snapshot"));
-    let manifest = progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
+    let manifest = progress.during(&step, history::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
     progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
     let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
     match time {

@@ -4,9 +4,6 @@ mod cluster;
 mod destination;
 pub(crate) mod export;
 pub(crate) mod import;
-mod point_in_time;
-mod replica;
-mod snapshot;
 
 use std::path::PathBuf;
 

@@ -17,13 +17,13 @@ use pintle_apiserver::storage::encryption::Encryption;
 use pintle_base::task::Group;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
+use pintle_cluster::restore::replica;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;
 use serde_json::json;
 
 use self::objects::{Converted, Networks};
 use super::destination::{Destination, Loaded};
-use super::replica;
 use crate::bundle;
 use crate::join::NewServerArgs;
 use crate::networks;

@@ -7,7 +7,6 @@ mod access;
 mod backups;
 mod kubeadm;
 mod members;
-mod namespace;
 mod tokens;
 mod users;
 

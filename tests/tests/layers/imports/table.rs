@@ -108,7 +108,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "cluster",
-        "blocking bundle data_dir errors identity limits settings
+        "blocking bundle data_dir errors identity limits member settings
          view
          shared
          api_address::plan api_address
@@ -117,6 +117,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          coordinator record
          upgrade::plan upgrade
          rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
-         membership::plan membership::changes membership::discovery membership::removal membership",
+         membership::plan membership::changes membership::discovery membership::removal membership
+         restore::plan restore::history restore::snapshot restore::replica restore::point_in_time restore::namespace::plan
+         restore::namespace restore",
     ),
 ];

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use pintle_apiserver::auth::authz::SERVERS;
 use pintle_base::task::Group;
-use pintle_cluster::blocking::blocking;
-use pintle_cluster::identity::Identity;
 use pintle_common::pki::{Authority, LEAF_LIFETIME};
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{Store, StoreOptions};
 
+use crate::blocking::blocking;
+use crate::identity::Identity;
 use crate::member;
 
 const NAME: &str = "restore";
@@ -28,19 +28,14 @@ const PARALLEL_WRITES: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Writes the snapshot `from` with `changes` applied to `to`, which may be the same file. Creates `directory` for that.
-pub(super) async fn patch(
-    from: &Path,
-    changes: BTreeMap<Bytes, Option<Bytes>>,
-    directory: &Path,
-    to: &Path,
-) -> Result<()> {
+pub async fn patch(from: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, directory: &Path, to: &Path) -> Result<()> {
     let (from, replica, me) = (from.to_owned(), directory.to_owned(), raft::Peer { id: 1, ..raft::Peer::default() });
     blocking(move || super::snapshot::restore(&from, &replica, 1, me, 0)).await?;
     export(directory, changes, to).await
 }
 
 /// Starts the only voter in `directory`, applies `changes`, and writes the result to `snapshot`.
-pub(super) async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
+pub async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
     let claimed = raft::claimed(&directory.join(RAFT_DIR)).map_err(member::refused)?;
     let (cluster_id, id) = claimed.context("the directory holds no member")?;
     let options = StoreOptions {

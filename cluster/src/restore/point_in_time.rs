@@ -5,19 +5,18 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::{Secret, Target};
-use pintle_cluster::backup::file::Manifest;
-use pintle_cluster::backup::listing;
-use pintle_cluster::blocking::blocking;
-use pintle_cluster::data_dir::Scratch;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::Progress;
 
-use super::replica;
-use crate::backup::history;
+use super::{history, replica};
+use crate::backup::file::Manifest;
+use crate::backup::listing;
+use crate::blocking::blocking;
+use crate::data_dir::Scratch;
 
 /// A backup that has been unpacked.
 #[derive(Clone, Copy)]
-pub(super) struct Backup<'a> {
+pub struct Backup<'a> {
     pub target: &'a Target,
     pub secret: &'a Secret,
     pub manifest: &'a Manifest,

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use pintle_cluster::backup::SYSTEM_NAMESPACE;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
 use pintle_raft::offline::Founding;
@@ -12,24 +11,21 @@ use pintle_raft::{LogId, Peer};
 use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
 
+use crate::backup::SYSTEM_NAMESPACE;
+
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
 /// The magic prefix of kube-apiserver's protobuf encoding.
 const PROTOBUF: &[u8] = b"k8s\0";
 
-const MIN_BUMP: i64 = 1_000_000_000;
-/// 2026-01-01, and more writes a second than a cluster sustains.
-const EPOCH: i64 = 1_767_225_600;
-const REVISIONS_PER_SECOND: i64 = 100_000;
-
 /// The facts about a snapshot that a restore needs.
-pub(super) struct Contents {
-    pub(super) revision: i64,
+pub struct Contents {
+    pub revision: i64,
     /// `None` if it is encrypted.
     ca_certificate: Option<String>,
 }
 
 /// Reads the whole file, and refuses one that is damaged or holds no pintle cluster.
-pub(super) fn inspect(file: &Path) -> Result<Contents> {
+pub fn inspect(file: &Path) -> Result<Contents> {
     let (mut namespace, mut published_ca): (Option<Bytes>, Option<Bytes>) = (None, None);
     let revision = snapshot::scan(file, &mut |key, value| match &key[..] {
         SYSTEM_NAMESPACE => namespace = value,
@@ -55,7 +51,7 @@ pub(super) fn inspect(file: &Path) -> Result<Contents> {
 
 impl Contents {
     /// Refuses the data of a cluster with another CA: none of its nodes or tokens would work.
-    pub(super) fn check_ca(&self, keys: &Authority, pki_dir: &Path) -> Result<()> {
+    pub fn check_ca(&self, keys: &Authority, pki_dir: &Path) -> Result<()> {
         match &self.ca_certificate {
             Some(published) if !keys.knows_ca(published)? => {
                 let text =
@@ -67,33 +63,10 @@ impl Contents {
     }
 }
 
-/// How far to move `revision`, so that it exceeds all that a client can have seen, and the highest that is `recorded`:
-/// the change segments of two histories must never continue each other. The clock covers earlier restores that left no
-/// segments.
-pub(super) fn bump(revision: i64, recorded: i64, unix_seconds: i64) -> i64 {
-    let by_clock = (unix_seconds - EPOCH).saturating_mul(REVISIONS_PER_SECOND);
-    by_clock.max(revision.max(recorded).saturating_add(MIN_BUMP)).saturating_sub(revision)
-}
-
 /// Creates `directory`. With a `bump`, every older watch must list again.
-pub(super) fn restore(file: &Path, directory: &Path, cluster_id: u64, me: Peer, bump: i64) -> Result<Restored> {
+pub fn restore(file: &Path, directory: &Path, cluster_id: u64, me: Peer, bump: i64) -> Result<Restored> {
     let founding =
         Founding { cluster_id, group_id: 0, node_id: me.id, peers: vec![me], at: LogId { term: 1, index: 1 } };
     let options = RestoreOptions { bump_revision: bump, mark_compacted: bump > 0, ..RestoreOptions::default() };
     Ok(snapshot::restore(file, directory, &founding, &options, &mut |_| ())?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn revisions_keep_growing_when_an_older_backup_is_restored_later() {
-        let now = EPOCH + 30_000_000;
-        let first = 5000 + bump(5000, 0, now);
-        assert!(100 + bump(100, 0, now + 60) > first + 60 * 50_000);
-        assert_eq!(bump(first, 0, 0), MIN_BUMP, "a clock that was never set");
-        let second = first + bump(first, first, now + 60);
-        assert_eq!(first + bump(first, second, now + 120), second + MIN_BUMP, "the same file again");
-    }
 }

@@ -3,57 +3,45 @@
 //! Flow: backup and changes → stored values → [`plan`] → the API, as the caller. Invariant: only missing objects are
 //! created, and none is deleted or overwritten, so the restore can be repeated.
 
-mod plan;
+pub mod plan;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::Method;
 use jiff::Timestamp;
-use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
 use pintle_apiserver::storage::keys;
 use pintle_apiserver::storage::watch_cache::Object;
-use pintle_apiserver::types::Response;
 use pintle_backup::Target;
-use pintle_cluster::blocking::blocking;
-use pintle_cluster::data_dir::Scratch;
 use pintle_common::admin_api::{Action, NamespaceRestore, RestoreReport, RestoredObject};
 use pintle_common::admin_client::segment;
 use serde_json::{Value, json};
 
 use self::plan::Old;
-use super::Routes;
-use crate::backup::{history, source};
+use super::history;
+use crate::blocking::blocking;
+use crate::coordinator::Coordinator;
+use crate::data_dir::Scratch;
 
-impl Routes {
-    pub(super) fn restore_namespace(
-        self: Arc<Self>,
-        user: UserInfo,
-        request: NamespaceRestore,
-    ) -> Result<Response, Status> {
-        if let Some(why) = names::dns_label(&request.namespace).first() {
-            return Err(Status::bad_request(format!("namespace {:?}: {why}", request.namespace)));
-        }
-        let routes = Arc::clone(&self);
-        Ok(self.job(async move {
-            let _only = routes.restoring.lock().await;
-            let (objects, unreadable) = routes.old_objects(&request.namespace, request.time).await?;
-            let mut restore = Restore::new(&routes, user, request.dry_run);
-            restore.run(&objects).await?;
-            restore.report.objects.extend(unreadable);
-            Ok(restore.report)
-        }))
+impl Coordinator {
+    /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
+    pub async fn restore_namespace(&self, user: UserInfo, request: NamespaceRestore) -> Result<RestoreReport> {
+        let (objects, unreadable) = self.old_objects(&request.namespace, request.time).await?;
+
+        let mut restore = Restore::new(self, user, request.dry_run);
+        restore.run(&objects).await?;
+        restore.report.objects.extend(unreadable);
+        Ok(restore.report)
     }
 
     /// The objects of the namespace at `time`, in the order of their creation, and a report of undecodable ones.
     async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<(Vec<Old>, Vec<RestoredObject>)> {
-        let settings = &self.parts().backups.settings;
+        let settings = &self.parts.backups.settings;
         ensure!(!settings.history.is_zero(), "this server records no changes (backup: history is 0)");
-        self.parts().backups.wait_until_recorded(time).await?;
+        self.parts.backups.wait_until_recorded(time).await?;
         let mut stored = self.stored_values(&settings.local(), namespace, time).await;
         // The bucket also has the changes that the other servers recorded while this one was down.
         if let (Err(_), Some(remote)) = (&stored, settings.remote()) {
@@ -64,7 +52,7 @@ impl Routes {
         for (key, value) in stored? {
             let Some((_, resource)) = keys::resource(&key) else { continue };
             let Some((slot, local)) = keys::split(&key) else { continue };
-            let value = self.parts().encryption.decrypt(&key, &value).await?;
+            let value = self.parts.encryption.decrypt(&key, &value).await?;
             match Object::decode(slot, local, 0, &value) {
                 Ok(object) => objects.push(Old { resource: resource.to_owned(), object: object.managed_tree() }),
                 Err(error) if local == namespace => return Err(error).context("decode the Namespace"),
@@ -87,13 +75,12 @@ impl Routes {
     }
 
     async fn stored_values(&self, target: &Target, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
-        let (cluster, secret) =
-            (self.parts().backups.origin().cluster, self.parts().identity.authority().backup_secret()?);
+        let (cluster, secret) = (self.parts.backups.origin().cluster, self.parts.identity.authority().backup_secret()?);
         let name = history::choose(target, time, Some(cluster)).await?.to_string();
-        let scratch = Scratch::new(self.config.data_dir.join("restore"))?;
+        let scratch = Scratch::new(self.parts.settings.data_dir.join("restore"))?;
         let (file, snapshot) =
             (target.fetch(&name, &scratch.join("download"), &|_| ()).await?, scratch.join("snapshot"));
-        source::unpack(&name, file, secret.clone(), snapshot.clone()).await?;
+        history::unpack(&name, file, secret.clone(), snapshot.clone()).await?;
         let owned = namespace.to_owned();
         let (mut values, revision) = blocking(move || {
             let mut values = BTreeMap::new();
@@ -122,7 +109,7 @@ fn belongs_to(namespace: &str, key: &[u8]) -> bool {
 }
 
 struct Restore<'a> {
-    routes: &'a Routes,
+    coordinator: &'a Coordinator,
     user: UserInfo,
     dry_run: bool,
     /// The UID that each old object has now.
@@ -131,8 +118,8 @@ struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    fn new(routes: &'a Routes, user: UserInfo, dry_run: bool) -> Self {
-        Self { routes, user, dry_run, uids: HashMap::new(), report: RestoreReport::default() }
+    fn new(coordinator: &'a Coordinator, user: UserInfo, dry_run: bool) -> Self {
+        Self { coordinator, user, dry_run, uids: HashMap::new(), report: RestoreReport::default() }
     }
 
     async fn run(&mut self, objects: &[Old]) -> Result<()> {
@@ -242,7 +229,7 @@ impl<'a> Restore<'a> {
     }
 
     async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, Status> {
-        self.routes.coordinator.call(&self.user, method, path, body).await
+        self.coordinator.call(&self.user, method, path, body).await
     }
 }
 

@@ -14,39 +14,39 @@ const LIMITS: [&str; 2] = ["resourcequotas", "limitranges"];
 
 /// An object as it was stored.
 #[derive(Clone, Debug)]
-pub(super) struct Old {
-    pub(super) resource: String,
-    pub(super) object: Value,
+pub struct Old {
+    pub resource: String,
+    pub object: Value,
 }
 
 impl Old {
-    pub(super) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         text(&self.object["metadata"]["name"])
     }
 
-    pub(super) fn uid(&self) -> &str {
+    pub fn uid(&self) -> &str {
         text(&self.object["metadata"]["uid"])
     }
 
     /// Such as `deployment/web`.
-    pub(super) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         format!("{}/{}", text(&self.object["kind"]).to_lowercase(), self.name())
     }
 
-    pub(super) fn is(&self, api_version: &str, resource: &str) -> bool {
+    pub fn is(&self, api_version: &str, resource: &str) -> bool {
         self.object["apiVersion"] == api_version && self.resource == resource
     }
 
-    pub(super) fn owners(&self) -> &[Value] {
+    pub fn owners(&self) -> &[Value] {
         self.object["metadata"]["ownerReferences"].as_array().map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn is_data(&self) -> bool {
+    pub fn is_data(&self) -> bool {
         DATA.iter().any(|resource| self.is("v1", resource))
     }
 
     /// The path of its collection in the API.
-    pub(super) fn collection(&self) -> String {
+    pub fn collection(&self) -> String {
         let version = text(&self.object["apiVersion"]);
         let root = if version.contains('/') { "apis" } else { "api" };
         match self.object["metadata"]["namespace"].as_str() {
@@ -56,7 +56,7 @@ impl Old {
     }
 
     /// Whether a controller creates it again from other objects; such an object is not even reported.
-    pub(super) fn is_derived(&self) -> bool {
+    pub fn is_derived(&self) -> bool {
         let labels = &self.object["metadata"]["labels"];
         let is_controlled = self.owners().iter().any(|owner| owner["controller"] == true);
         self.is("v1", "events")
@@ -67,7 +67,7 @@ impl Old {
     }
 
     /// Returns the reason why the object must not be recreated, if there is one.
-    pub(super) fn skip_reason(&self) -> Option<&'static str> {
+    pub fn skip_reason(&self) -> Option<&'static str> {
         let status = &self.object["status"];
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let has_finished = (self.is("v1", "pods") && matches!(text(&status["phase"]), "Succeeded" | "Failed"))
@@ -80,7 +80,7 @@ impl Old {
     }
 
     /// The body of the request that creates it, without owners and without what the cluster assigns.
-    pub(super) fn body(&self) -> Value {
+    pub fn body(&self) -> Value {
         let mut body = self.object.clone();
         remove(&mut body, "", &["status"]);
         let assigned =
@@ -104,7 +104,7 @@ impl Old {
     }
 
     /// The fields in which `live` differs, such as `spec.replicas`.
-    pub(super) fn differences(&self, live: Value) -> Vec<String> {
+    pub fn differences(&self, live: Value) -> Vec<String> {
         let (old, live) = (self.body(), Self { resource: self.resource.clone(), object: live }.body());
         let mut fields = Vec::new();
         compare("", &old, &live, &mut fields);
@@ -113,7 +113,7 @@ impl Old {
 }
 
 /// Sorts `objects` into the order in which they are created.
-pub(super) fn sort(objects: &mut [Old]) {
+pub fn sort(objects: &mut [Old]) {
     let owner_of = |old: &Old| Some((old.uid().to_owned(), text(&old.owners().first()?["uid"]).to_owned()));
     let owners: HashMap<String, String> = objects.iter().filter_map(owner_of).collect();
     objects.sort_by_cached_key(|old| {
@@ -132,7 +132,7 @@ pub(super) fn sort(objects: &mut [Old]) {
 }
 
 /// Clears a Service's cluster IPs and node ports, for when another Service has taken them.
-pub(super) fn release_addresses(service: &mut Value) {
+pub fn release_addresses(service: &mut Value) {
     if service["spec"]["clusterIP"] != "None" {
         remove(service, "/spec", &["clusterIP", "clusterIPs"]);
     }
@@ -141,7 +141,7 @@ pub(super) fn release_addresses(service: &mut Value) {
     ports.into_iter().flatten().for_each(|port| remove(port, "", &["nodePort"]));
 }
 
-pub(super) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
+pub fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
     if let Some(fields) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
         fields.retain(|key, _| !keys.contains(&key.as_str()));
     }

@@ -1,0 +1,58 @@
+//! Opens a member's store and starts Raft under it, with errors that say how to recover.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use pintle_base::task::Group;
+use pintle_raft as raft;
+use pintle_store::{Store, StoreMachine, StoreOptions};
+
+/// Returns the error context for an address that cannot be bound.
+pub fn taken(address: SocketAddr) -> String {
+    format!("listen on {address}: is another server running? `ss -ltnp` shows who has the port")
+}
+
+/// Opens the store in `dir`.
+pub fn open(dir: &Path, options: StoreOptions) -> Result<(Store, StoreMachine)> {
+    Store::open(dir, options).map_err(|error| match error.is_damage() {
+        true => damaged(error.into(), "open the store"),
+        false => anyhow::Error::new(error).context("open the store"),
+    })
+}
+
+/// Converts a Raft start error, adding recovery advice if data is corrupt.
+pub fn refused(error: raft::StartError) -> anyhow::Error {
+    match error.is_damage() {
+        true => damaged(error.into(), "start raft"),
+        false => anyhow::Error::new(error).context("start raft"),
+    }
+}
+
+/// Builds the error for corrupt data: the failed operation, the cause and how to recover.
+fn damaged(error: anyhow::Error, tried: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: while the other \
+         servers run, move its data directory away (it may hold backups) and start it; without them, run `pintle \
+         restore`. A member of a store without Kubernetes: have the others remove it, move its data directory away and \
+         add it again. Without other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else \
+         is damaged"
+    )
+}
+
+/// Starts Raft under `store`.
+pub async fn start(
+    store: &Store,
+    machine: StoreMachine,
+    mut options: raft::Options,
+    group: &Group,
+) -> Result<raft::Handle> {
+    options.registry = store.registry().clone();
+    let handle = match raft::start(options, machine, group).await {
+        Ok(handle) => handle,
+        Err(raft::StartError::Listen { addr, source }) => return Err(source).with_context(|| taken(addr)),
+        Err(error) => return Err(refused(error)),
+    };
+    store.attach(handle.clone(), group);
+    Ok(handle)
+}
