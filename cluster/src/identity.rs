@@ -83,7 +83,7 @@ impl Identity {
     }
 
     /// Switches to rotated keys, and to a certificate issued from them, for all new connections.
-    pub fn replace(&self, authority: Authority) -> Result<()> {
+    pub(crate) fn replace(&self, authority: Authority) -> Result<()> {
         self.leaf.issue(Arc::new(authority)).map(|held| *self.leaf.held.lock() = held)
     }
 

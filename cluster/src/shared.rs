@@ -103,7 +103,7 @@ impl Shared {
         Arc::clone(&self.view.borrow())
     }
 
-    pub fn views(&self) -> watch::Receiver<Arc<View>> {
+    pub(crate) fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.subscribe()
     }
 
@@ -114,7 +114,7 @@ impl Shared {
     }
 
     /// Changes this server's record, which is then published.
-    pub fn describe(&self, change: impl FnOnce(&mut ServerRecord)) {
+    pub(crate) fn describe(&self, change: impl FnOnce(&mut ServerRecord)) {
         self.own.send_modify(change);
     }
 
@@ -123,7 +123,7 @@ impl Shared {
     }
 
     /// Returns false if the rotation has changed since `view`.
-    pub async fn replace_rotation(&self, view: &View, rotation: &Rotation) -> Result<bool> {
+    pub(crate) async fn replace_rotation(&self, view: &View, rotation: &Rotation) -> Result<bool> {
         let put = put_request(ROTATION, serde_json::to_string(rotation)?);
         Ok(put_if_unchanged(&self.store, put, view.rotation_revision).await?)
     }
@@ -212,7 +212,7 @@ impl Shared {
 }
 
 /// Writes if the key was last changed at `revision`, which is 0 for a missing key. Returns whether it did.
-pub async fn put_if_unchanged(store: &Store, put: PutRequest, revision: i64) -> Result<bool, StoreError> {
+pub(crate) async fn put_if_unchanged(store: &Store, put: PutRequest, revision: i64) -> Result<bool, StoreError> {
     let unchanged = Compare {
         key: put.key.clone(),
         result: CompareResult::Equal.into(),

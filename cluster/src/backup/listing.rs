@@ -15,7 +15,7 @@ pub async fn backups(target: &Target) -> Result<Vec<(BackupName, u64)>> {
 }
 
 /// The change segments of one cluster, with their sizes.
-pub async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
+pub(crate) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
     let entries = target.list(CHANGES_DIR).await.with_context(|| format!("list {target}"))?;
     let parsed = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.size)));
     Ok(parsed.filter(|(name, _)| name.origin.cluster == cluster).collect())

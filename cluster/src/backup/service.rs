@@ -104,12 +104,12 @@ impl Backups {
         self.saved.load(Ordering::Relaxed)
     }
 
-    pub fn origin(&self) -> Origin {
+    pub(crate) fn origin(&self) -> Origin {
         Origin::new(*self.cluster.borrow(), self.owner.name())
     }
 
     /// Waits until the changes up to `time`, which has passed, are in segments.
-    pub async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
+    pub(crate) async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
         self.wait_until_started().await?;
         // An earlier time can be restored even if recording currently fails.
         let segments = listing::segments(&self.settings.local(), self.origin().cluster).await?;
@@ -141,7 +141,7 @@ impl Backups {
     }
 
     /// Takes a backup after the keys have changed, unless backups are off.
-    pub async fn save_keys(&self) -> Result<()> {
+    pub(crate) async fn save_keys(&self) -> Result<()> {
         if !self.settings.interval.is_zero() {
             self.upload_later(self.save(Kind::Rotation).await?.name.to_string());
         }

@@ -39,7 +39,7 @@ pub async fn unpack(name: &str, path: PathBuf, secret: Secret, snapshot: PathBuf
 }
 
 /// Reads the changes after `revision` up to `time`, of the keys that `is_wanted`.
-pub async fn changes(
+pub(crate) async fn changes(
     target: &Target,
     secret: &Secret,
     (cluster, revision): (u32, i64),
