@@ -108,10 +108,10 @@ mod tests {
 
     use pintle_base::clock;
     use pintle_proto::etcdserverpb::{AlarmType, PutRequest};
-    use pintle_proto::store_v1::command::Operation;
     use prost::Message;
 
     use super::*;
+    use crate::command::Operation;
     use crate::tasks::raise_if_differing;
     use crate::tests::local::Local;
 

@@ -1,22 +1,13 @@
-//! The stored form of an import (docs/internals/adr/0048): its command in the log, and its record beside the data.
+//! The stored form of an import (docs/internals/adr/0048): its record beside the data.
 
 use std::io;
 
+use pintle_proto::store_v1::ImportRecord;
 use pintle_proto::store_v1::import_record::Phase;
-use pintle_proto::store_v1::{ImportRecord, ImportStep};
-use prost::Message;
 
 use crate::engine::IMPORT_KEY;
 use crate::mvcc::record::decode_checked;
 use crate::mvcc::view::View;
-
-/// One more field of `Command`, whose Rust type is released and cannot grow. It is appended to the encoding of a command
-/// without an operation.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct ImportCommand {
-    #[prost(message, optional, tag = "19")]
-    pub step: Option<ImportStep>,
-}
 
 pub(crate) const LOADING: &str = "the store is loading the snapshot of a migration; try again when it has been loaded";
 pub(crate) const READ_ONLY: &str =

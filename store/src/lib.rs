@@ -19,6 +19,7 @@ mod calls;
 mod census;
 mod check;
 mod cluster_info;
+mod command;
 mod compaction;
 mod compat;
 mod consensus;

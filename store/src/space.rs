@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use pintle_proto::etcdserverpb::AlarmType;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{Alarm, SetAlarm};
 use tokio_util::sync::CancellationToken;
 
+use crate::command::Operation;
 use crate::error::StoreError;
 use crate::store::Store;
 

@@ -11,16 +11,16 @@ use pintle_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     ResponseHeader, TxnRequest, TxnResponse,
 };
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::reply::Outcome;
-use pintle_proto::store_v1::{AuthFailure, Caller, Command, Failure, Reply};
+use pintle_proto::store_v1::{AuthFailure, Caller, Failure, Reply};
 use pintle_raft::Lane;
 use prost::Message;
 use tokio::sync::watch;
 
 use crate::audit::{self, AuditLine, Description};
 use crate::auth::{self, Actor, AuthError, AuthState, Grant, Passwords, Peer, Tokens};
+use crate::command::{Command, Operation};
 use crate::consensus::{ProposeFailure, ReadFailure, Standing};
 use crate::error::{OpenError, StoreError, WatchError};
 use crate::machine::StoreMachine;
@@ -301,7 +301,7 @@ impl Store {
     }
 
     /// The identity that a command of this handle carries.
-    pub(crate) fn caller(&self) -> Result<Option<Caller>, StoreError> {
+    fn caller(&self) -> Result<Option<Caller>, StoreError> {
         Ok(match &self.actor {
             Actor::Member => None,
             Actor::Anonymous => Some(Caller::default()),
@@ -314,11 +314,16 @@ impl Store {
     }
 
     async fn propose_for_actor(&self, operation: Operation, fence: Option<u64>) -> Result<(Outcome, i64), StoreError> {
-        let (caller, lane) = (self.caller()?, self.lane(&operation));
-        let command = Bytes::from(Command { fence, caller, operation: Some(operation) }.encode_to_vec());
-        if command.len() > self.shared.options.request_bytes {
+        let caller = self.caller()?;
+        let lane = self.lane(&operation);
+        // An import carries values that its source has accepted, whatever the limit is here.
+        let is_limited = !matches!(operation, Operation::Import(_));
+
+        let command = Command { fence, caller, operation: Some(operation) }.into_bytes();
+        if is_limited && command.len() > self.shared.options.request_bytes {
             return Err(StoreError::TooLarge);
         }
+
         let _pending = InFlight::new(&self.metrics().pending);
         let response = self.propose_with_retry(lane, command).await;
         if response.as_ref().is_err_and(|error| error.code() == tonic::Code::Unavailable) {
@@ -346,11 +351,12 @@ impl Store {
             | Operation::Txn(_)
             | Operation::Compact(_)
             | Operation::LeaseGrant(_)
-            | Operation::LeaseRevoke(_) => Lane::Flow(self.flow()),
+            | Operation::LeaseRevoke(_)
+            | Operation::Import(_) => Lane::Flow(self.flow()),
         }
     }
 
-    pub(crate) async fn propose_with_retry(&self, lane: Lane, command: Bytes) -> Result<(Outcome, i64), StoreError> {
+    async fn propose_with_retry(&self, lane: Lane, command: Bytes) -> Result<(Outcome, i64), StoreError> {
         let consensus = self.shared.consensus()?;
         let deadline = clock::now() + self.shared.options.request_timeout;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
@@ -374,7 +380,7 @@ impl Store {
     }
 }
 
-pub(crate) fn decode_response<A: Message + Default>(outcome: Outcome) -> Result<A, StoreError> {
+fn decode_response<A: Message + Default>(outcome: Outcome) -> Result<A, StoreError> {
     match outcome {
         Outcome::Answer(response) => A::decode(response).map_err(|_| StoreError::Malformed),
         _ => Err(StoreError::Malformed),

@@ -8,8 +8,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pintle_base::{clock, task};
 use pintle_proto::etcdserverpb::AlarmType;
-use pintle_proto::store_v1::command::Operation;
 
+use crate::command::Operation;
 use crate::consensus::{Consensus, standing};
 use crate::error::StoreError;
 use crate::shared::{Leadership, Shared};

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, RequestOp, TxnRequest};
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{Alarm, SetAlarm};
@@ -11,6 +10,7 @@ use prost::Message;
 
 use super::overlay::Overlay;
 use super::{Refusal, header};
+use crate::command::Operation;
 use crate::mvcc::view::Source;
 
 /// Rejects operations that an active alarm forbids: NOSPACE those that grow the data, CORRUPT every change to it.
@@ -33,6 +33,8 @@ pub(super) fn refuses(alarms: &[Alarm], operation: &Operation) -> Option<Refusal
         | Operation::QuotaCount(_)
         | Operation::Login(_)
         | Operation::Compare(_) => false,
+        // Any alarm stops an import, which says so in its own words.
+        Operation::Import(_) => return None,
     };
     if changes && raised(AlarmType::Corrupt) {
         return Some(Reason::Corrupt.into());

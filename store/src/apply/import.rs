@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::import_record::Phase;
 use pintle_proto::store_v1::import_step::Step;
@@ -15,21 +14,33 @@ use pintle_proto::store_v1::{ImportChange, ImportLeases, ImportLoad, ImportRecor
 use super::overlay::Overlay;
 use super::{Applied, Refusal};
 use crate::auth::AuthState;
+use crate::command::Operation;
 use crate::mvcc::record::{Live, Version};
 use crate::mvcc::view::Source;
 use crate::{import, limits};
 
 /// Rejects the operations that would make the data differ from the source's.
 pub(super) fn refuses(record: &ImportRecord, operation: &Operation) -> Option<Refusal> {
-    let is_about_members = matches!(
-        operation,
+    let diverges = match operation {
+        Operation::Put(_)
+        | Operation::DeleteRange(_)
+        | Operation::Txn(_)
+        | Operation::Compact(_)
+        | Operation::LeaseGrant(_)
+        | Operation::LeaseRevoke(_)
+        | Operation::LeaseRenew(_)
+        | Operation::LeaseExpire(_)
+        | Operation::Auth(_)
+        | Operation::Quota(_)
+        | Operation::QuotaCount(_) => true,
         Operation::SetAlarm(_)
-            | Operation::Publish(_)
-            | Operation::ExpectVoter(_)
-            | Operation::Login(_)
-            | Operation::Compare(_)
-    );
-    (import::is_active(record) && !is_about_members).then(|| refusal(import::READ_ONLY))
+        | Operation::Publish(_)
+        | Operation::ExpectVoter(_)
+        | Operation::Login(_)
+        | Operation::Compare(_)
+        | Operation::Import(_) => false,
+    };
+    (diverges && import::is_active(record)).then(|| refusal(import::READ_ONLY))
 }
 
 fn refusal(text: impl Into<String>) -> Refusal {

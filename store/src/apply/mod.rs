@@ -20,12 +20,11 @@ use pintle_proto::etcdserverpb::{
     CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantResponse, LeaseRevokeResponse, PutRequest,
     PutResponse, ResponseHeader, TxnRequest,
 };
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{
-    AuthChange, AuthFailure, Caller, Command, Failure, ImportRecord, ImportStatus, ImportStep, LeaseExpire, LeaseGrant,
-    LeaseRecord, Reply,
+    AuthChange, AuthFailure, Failure, ImportRecord, ImportStatus, ImportStep, LeaseExpire, LeaseGrant, LeaseRecord,
+    Reply,
 };
 use prost::Message;
 
@@ -33,7 +32,7 @@ pub(crate) use self::alarm::member as alarm_member;
 pub(crate) use self::overlay::{Change, Overlay, Plan};
 pub(crate) use self::txn::{is_read_only, is_serializable, read_txn};
 use crate::auth::{self, AuthState};
-use crate::import::ImportCommand;
+use crate::command::{Command, Operation};
 use crate::limits;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
@@ -99,13 +98,8 @@ pub(crate) fn apply(
     for raw in commands {
         overlay.begin();
         let command = Command::decode(raw.clone()).unwrap_or_default();
-        let (name, outcome) = match &command.operation {
-            Some(operation) => (operation::name(operation), run(&mut overlay, term, command)?),
-            None => match ImportCommand::decode(raw.clone()).unwrap_or_default().step {
-                Some(step) => ("Import", import_step(&mut overlay, command.caller.as_ref(), step)?),
-                None => ("unknown", run(&mut overlay, term, command)?),
-            },
-        };
+        let name = command.operation.as_ref().map_or("unknown", operation::name);
+        let outcome = run(&mut overlay, term, command)?;
         on_applied(name, outcome.as_ref().err().is_none_or(|refusal| refusal.reason == Reason::Compacted));
         let outcome = outcome.unwrap_or_else(|refusal| Outcome::Failure(refusal.into()));
         let reply = Reply { revision: overlay.revision(), outcome: Some(outcome) };
@@ -164,18 +158,19 @@ fn run(overlay: &mut Overlay<'_>, term: u64, command: Command) -> Applied<Outcom
             overlay.compare(with);
             Ok(Ok(Outcome::Answer(Bytes::new())))
         }
+        Operation::Import(step) => import_step(overlay, *step),
     }
 }
 
-fn import_step(overlay: &mut Overlay<'_>, caller: Option<&Caller>, step: ImportStep) -> Applied<Outcome> {
-    if let Some(caller) = caller.filter(|_| overlay.auth().enabled)
-        && let Err(refused) = overlay.auth().grant(caller).and_then(|grant| grant.administer())
-    {
-        return Ok(Err(refused.0.into()));
-    }
+fn import_step(overlay: &mut Overlay<'_>, step: ImportStep) -> Applied<Outcome> {
     let applied = import::apply(overlay, step)?;
-    let (record, revision, compact_revision) = (Some(overlay.import), overlay.revision(), overlay.compacted());
-    encode_outcome(applied.map(|()| ImportStatus { record, revision, compact_revision, cluster_id: 0 }))
+    let status = ImportStatus {
+        record: Some(overlay.import),
+        revision: overlay.revision(),
+        compact_revision: overlay.compacted(),
+        cluster_id: 0,
+    };
+    encode_outcome(applied.map(|()| status))
 }
 
 fn change_auth(overlay: &mut Overlay<'_>, change: &AuthChange) -> Result<Outcome, Refusal> {

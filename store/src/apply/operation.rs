@@ -1,7 +1,8 @@
 //! Names of operations in metrics: etcd's, and similar ones where etcd has none.
 
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::command::Operation;
+
+use crate::command::Operation;
 
 pub(super) fn name(operation: &Operation) -> &'static str {
     match operation {
@@ -20,6 +21,7 @@ pub(super) fn name(operation: &Operation) -> &'static str {
         Operation::QuotaCount(_) => "QuotaCount",
         Operation::Login(_) => "Login",
         Operation::Compare(_) => "Compare",
+        Operation::Import(_) => "Import",
         Operation::Auth(change) => change.change.as_ref().map_or("unknown", auth_name),
     }
 }

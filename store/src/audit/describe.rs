@@ -13,12 +13,12 @@ use pintle_proto::etcdserverpb::{
     RequestOp, TxnRequest, TxnResponse,
 };
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{PrefixQuota, QuotaChange, QuotaName, UserQuota, quota, quota_change, quota_name};
 use prost::Message;
 use serde_json::{Map, Value, json};
 
+use crate::command::Operation;
 use crate::consensus::MemberChange;
 use crate::limits;
 
@@ -82,6 +82,8 @@ pub(crate) fn describe(operation: &Operation) -> Option<Description> {
         }
         Operation::Auth(change) => auth(change.change.as_ref()?),
         Operation::Quota(change) => quota(change),
+        // `Store::import` writes the line, also for a step that is rejected before it is proposed.
+        Operation::Import(_) => None,
         Operation::LeaseRenew(_)
         | Operation::LeaseExpire(_)
         | Operation::Publish(_)

@@ -8,10 +8,10 @@ use std::io;
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use pintle_proto::store_v1::Caller;
-use pintle_proto::store_v1::command::Operation;
 use prost::Message;
 
 use super::state::{AuthState, Grant};
+use crate::command::Operation;
 use crate::error::AuthError;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
@@ -55,6 +55,7 @@ pub(crate) fn authorize(state: &AuthState, caller: &Caller, operation: &Operatio
         | Operation::ExpectVoter(_)
         | Operation::Auth(_)
         | Operation::Quota(_)
+        | Operation::Import(_)
         | Operation::QuotaCount(_)
         | Operation::Login(_)
         | Operation::Compare(_)

@@ -9,11 +9,11 @@ use pintle_proto::etcdserverpb::{
     AuthUserRevokeRoleRequest, ResponseHeader,
 };
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{AuthChange, AuthFailure};
 use prost::Message;
 
 use crate::auth::{self, Actor, Grant, token};
+use crate::command::Operation;
 use crate::error::{AuthError, StoreError};
 use crate::store::Store;
 

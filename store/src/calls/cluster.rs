@@ -2,12 +2,12 @@
 
 use pintle_base::clock;
 use pintle_proto::etcdserverpb::AlarmResponse;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{Alarm, MemberAttributes, SetAlarm};
 use pintle_raft::share_address;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::audit::describe_member;
+use crate::command::Operation;
 use crate::consensus::{ChangeFailure, Member, MemberChange};
 use crate::error::StoreError;
 use crate::limits;

@@ -1,16 +1,15 @@
 //! The calls of an import (docs/internals/adr/0048).
 
-use bytes::Bytes;
 use pintle_proto::store_v1::import_record::Phase;
 use pintle_proto::store_v1::import_step::Step;
-use pintle_proto::store_v1::{Command, ImportStatus, ImportStep};
-use pintle_raft::Lane;
+use pintle_proto::store_v1::{ImportStatus, ImportStep};
 use prost::Message;
 
 use crate::audit::Description;
 use crate::auth::{Grant, token};
+use crate::command::Operation;
 use crate::error::StoreError;
-use crate::import::{self, ImportCommand};
+use crate::import;
 use crate::store::Store;
 
 impl Store {
@@ -62,10 +61,8 @@ impl Store {
             Some(Step::Changes(changes)) => self.check_space(changes.encoded_len()).await?,
             _ => (),
         }
-        let mut command = Command { caller: self.caller()?, ..Command::default() }.encode_to_vec();
-        command.extend(ImportCommand { step: Some(step) }.encode_to_vec());
-        let (status, _) = self.propose_with_retry(Lane::Flow(self.flow()), Bytes::from(command)).await?;
-        let status: ImportStatus = crate::store::decode_response(status)?;
+
+        let (status, _): (ImportStatus, _) = self.write(Operation::Import(Box::new(step)), None).await?;
         Ok(ImportStatus { cluster_id: self.options().cluster_id, ..status })
     }
 }

@@ -8,10 +8,10 @@ use pintle_proto::etcdserverpb::{
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use pintle_proto::store_v1::LeaseGrant;
-use pintle_proto::store_v1::command::Operation;
 
 use crate::auth::Actor;
 use crate::calls::read::Extent;
+use crate::command::Operation;
 use crate::error::StoreError;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;

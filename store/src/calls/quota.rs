@@ -3,12 +3,12 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{
     Quota, QuotaChange, QuotaCount, QuotaListResponse, QuotaName, quota, quota_change, quota_name,
 };
 
 use crate::auth::Grant;
+use crate::command::Operation;
 use crate::error::StoreError;
 use crate::mvcc::key::{Interval, prefix_end};
 use crate::mvcc::view::Source;

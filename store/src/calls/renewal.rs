@@ -9,12 +9,12 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use pintle_base::backoff::Backoff;
 use pintle_base::planted::{self, Bug};
 use pintle_base::{clock, task};
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_raft::LeaderCallError;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::command::Operation;
 use crate::error::StoreError;
 use crate::lease::Renewal;
 use crate::limits;

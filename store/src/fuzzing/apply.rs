@@ -5,12 +5,12 @@ use bytes::Bytes;
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use pintle_proto::store_v1::command::Operation;
-use pintle_proto::store_v1::{Command, LeaseExpire, LeaseGrant, Reply};
+use pintle_proto::store_v1::{LeaseExpire, LeaseGrant, Reply};
 use prost::Message;
 
 use super::memory::Memory;
 use super::model::{Model, shown};
+use crate::command::{Command, Operation};
 use crate::{check, limits};
 
 const TERM: u64 = 3;

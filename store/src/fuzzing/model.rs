@@ -14,13 +14,13 @@ use pintle_proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use pintle_proto::mvccpb::KeyValue;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{LeaseExpire, Reply};
 use prost::Message;
 
 use super::memory::Memory;
+use crate::command::Operation;
 
 type State = BTreeMap<Bytes, KeyValue>;
 

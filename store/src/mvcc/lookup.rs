@@ -51,10 +51,10 @@ impl<'a> Lookup<'a> {
 #[cfg(test)]
 mod tests {
     use pintle_proto::etcdserverpb::PutRequest;
-    use pintle_proto::store_v1::command::Operation;
     use prost::Message;
 
     use super::*;
+    use crate::command::Operation;
     use crate::tests::local::Local;
 
     #[test]

@@ -16,7 +16,6 @@ use pintle_proto::etcdserverpb::{
     RequestOp, StatusRequest, TxnRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse,
 };
-use pintle_proto::store_v1::command::Operation;
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -25,6 +24,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
 use super::local::Local;
+use crate::command::Operation;
 use crate::error::StoreError;
 use crate::etcd;
 use crate::options::StoreOptions;
@@ -389,7 +389,7 @@ async fn one_stream_multiplexes_many_watches() {
     let canceled = response(&mut responses).await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.compact_revision), (7, true, 0));
 
-    local.one(pintle_proto::store_v1::command::Operation::Compact(3));
+    local.one(Operation::Compact(3));
     send.send(create(WatchCreateRequest { start_revision: 2, ..all.clone() })).await.unwrap();
     assert!(response(&mut responses).await.created);
     let compacted = response(&mut responses).await;

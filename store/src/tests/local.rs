@@ -9,15 +9,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pintle_base::task;
-use pintle_proto::store_v1::command::Operation;
+use pintle_proto::store_v1::Reply;
 use pintle_proto::store_v1::reply::Outcome;
-use pintle_proto::store_v1::{Command, Reply};
 use pintle_raft::offline::Founding;
 use pintle_raft::{Lane, LeaderCallError, LeaderHandler, LogId, Peer, StateMachine};
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
 
+use crate::command::{Command, Operation};
 use crate::consensus::{ChangeFailure, Consensus, Member, MemberChange, ProposeFailure, ReadFailure, Standing};
 use crate::machine::StoreMachine;
 use crate::options::StoreOptions;

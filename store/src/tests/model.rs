@@ -10,12 +10,12 @@ use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use pintle_proto::mvccpb::KeyValue;
 use pintle_proto::store_v1::LeaseGrant;
-use pintle_proto::store_v1::command::Operation;
 use proptest::prelude::*;
 use prost::Message;
 
 use super::local::Local;
 use crate::calls::read::readable;
+use crate::command::Operation;
 use crate::mvcc::view::View;
 use crate::mvcc::{hash, range, scrub};
 use crate::verify::findings;

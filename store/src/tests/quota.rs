@@ -9,7 +9,6 @@ use bytes::Bytes;
 use pintle_base::clock;
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::failure::Reason;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{
@@ -19,6 +18,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::local::Local;
+use crate::command::Operation;
 use crate::error::StoreError;
 use crate::mvcc::key::{Interval, prefix_end};
 use crate::mvcc::view::Source;

@@ -12,13 +12,13 @@ use pintle_proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use pintle_proto::mvccpb::KeyValue;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{LeaseExpire, LeaseGrant};
 use prost::Message;
 
 use super::local::{Local, command, read};
 use crate::calls::read::readable;
+use crate::command::Operation;
 use crate::mvcc::{hash, range, scrub};
 
 #[track_caller]

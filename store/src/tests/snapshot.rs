@@ -13,13 +13,13 @@ use pintle_proto::etcdserverpb::{
 };
 use pintle_proto::mvccpb::KeyValue;
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{Alarm, AuthChange, LeaseGrant, SetAlarm};
 use prost::Message;
 use ring::digest::{SHA256, digest};
 
 use super::local::{Local, founding};
 use crate::bolt::{Bolt, Layout};
+use crate::command::Operation;
 use crate::engine::{Engine, EngineOptions};
 use crate::mvcc::hash::hash_kv;
 use crate::mvcc::view::Source;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{LeaseGrant, LeaseRecord, StateRecord};
 use prost::Message;
 use rocksdb::{IteratorMode, WriteBatch};
 
 use super::local::Local;
+use crate::command::Operation;
 use crate::engine::{Engine, EngineOptions, Generation, KV, LEASE, META, REV, STATE_KEY};
 use crate::mvcc::key;
 use crate::mvcc::record::{Live, Version, encode_checked};

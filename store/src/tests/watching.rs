@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::{CompactionRequest, PutRequest};
-use pintle_proto::store_v1::command::Operation;
 use pintle_raft::StateMachine;
 use prost::Message;
 
 use super::local::Local;
+use crate::command::Operation;
 use crate::limits;
 use crate::watch::{Feed, Filters, WatchBatch, WatchError, WatchOptions, Watcher};
 

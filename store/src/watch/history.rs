@@ -102,10 +102,10 @@ fn load(view: &View<'_>, selector: &Selector, main: i64, deleted: bool, changed:
 #[cfg(test)]
 mod tests {
     use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-    use pintle_proto::store_v1::command::Operation;
     use prost::Message;
 
     use super::*;
+    use crate::command::Operation;
     use crate::mvcc::key::Interval;
     use crate::tests::local::Local;
     use crate::watch::Filters;

@@ -11,13 +11,13 @@ use pintle_proto::etcdserverpb::{
     AuthUserGrantRoleRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::command::Operation;
-use pintle_proto::store_v1::{AuthChange, Caller, Command, LeaseGrant};
+use pintle_proto::store_v1::{AuthChange, Caller, LeaseGrant};
 use proptest::prelude::*;
 use proptest::test_runner::{TestCaseError, TestRunner};
 use prost::Message;
 
 use crate::auth::{AuthState, access};
+use crate::command::{Command, Operation};
 use crate::mvcc::hash;
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest, PutRequest};
 use pintle_proto::store_v1::auth_change::Change;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::{AuthChange, LeaseGrant};
 use pintle_raft::{LogId, StateMachine};
 use prost::Message;
 use tempfile::TempDir;
 
+use crate::command::Operation;
 use crate::engine::EngineOptions;
 use crate::machine::StoreMachine;
 use crate::mvcc::hash;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use pintle_proto::mvccpb::Event;
-use pintle_proto::store_v1::command::Operation;
 use pintle_proto::store_v1::reply::Outcome;
 use prost::Message;
 
+use crate::command::Operation;
 use crate::mvcc::{range, scrub};
 use crate::tests::local::Local;
 use crate::watch::{WatchError, WatchOptions, Watcher};

@@ -27,7 +27,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "store",
-        "budget cluster_info consensus error version
+        "budget cluster_info command consensus error version
          limits
          background bolt compaction lease metrics
          engine+mvcc
