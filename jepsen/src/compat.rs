@@ -7,6 +7,13 @@ use crate::links::Links;
 use crate::port::Port;
 use crate::recorder::Recorder;
 
+pub mod faults {
+    use crate::faults::{Fault, TABLE};
+
+    /// The faults of processes, networks, disks and clocks. [`crate::faults::all`] has the others too.
+    pub static FAULTS: [Fault; 26] = *TABLE.first_chunk().expect("the table begins with the released faults");
+}
+
 pub mod history {
     pub use crate::history::Response as Answer;
 }
@@ -51,5 +58,17 @@ impl Recorder {
     #[deprecated(note = "renamed to `record`")]
     pub fn tell(&self, event: Event) {
         self.record(event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn released_faults_keep_their_names_and_order() {
+        let released = "kill-leader terminate-leader pause-leader cut-leader kill-follower deafen-leader mute-leader \
+            kill-all move-leader cut-follower bridge flap-leader slow-links roll-members replace-follower storm \
+            drop-large-leader cut-power-all cut-power-leader fill-disk-leader hang-disk-leader fail-disk-leader \
+            slow-disks split ring jump-clock-leader";
+        assert_eq!(crate::faults::FAULTS.map(|fault| fault.name).join(" "), released);
     }
 }

@@ -28,8 +28,11 @@ pub(crate) use schedule::is_group;
 pub use schedule::{ALL, PAIRS, Schedule};
 pub(crate) use stage::Stage;
 use table::{Act, Whom};
-pub use table::{FAULTS, Fault, JUMP, all};
-pub(crate) use table::{Setup, UPGRADE};
+pub use table::{Fault, JUMP, all};
+pub(crate) use table::{Setup, TABLE, UPGRADE};
+
+#[doc(hidden)]
+pub use crate::compat::faults::*;
 
 /// A process that was told to end may take this long.
 const END: Duration = Duration::from_secs(30);

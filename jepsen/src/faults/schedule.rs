@@ -158,7 +158,6 @@ fn list(wanted: fn(&Fault) -> bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::FAULTS;
 
     fn able(members: usize) -> Capabilities {
         Capabilities { members, ends: true, signals: true, own: true, hosts: true, disks: true, clocks: true }
@@ -167,13 +166,16 @@ mod tests {
     #[test]
     fn each_fault_comes_before_any_comes_again() {
         let mut schedule = Schedule::new(5, able(5), &[]).expect("a schedule");
+        let count = schedule.faults().len();
         let draw = |schedule: &mut Schedule| {
-            let mut names: Vec<_> = (1..FAULTS.len()).filter_map(|_| Some(schedule.next_fault()?.0.name)).collect();
+            let mut names: Vec<_> = (0..count).filter_map(|_| Some(schedule.next_fault()?.0.name)).collect();
             names.sort_unstable();
             names
         };
-        let mut all: Vec<_> =
-            FAULTS.iter().filter(|fault| fault.act != Act::JumpClock).map(|fault| fault.name).collect();
+        let setup = Setup::default();
+        let runs =
+            |fault: &&Fault| fault.is_default(able(5), setup) && fault.missing_prerequisite(able(5), setup).is_none();
+        let mut all: Vec<_> = all().filter(runs).map(|fault| fault.name).collect();
         all.sort_unstable();
         assert_eq!([draw(&mut schedule), draw(&mut schedule)], [all.clone(), all]);
         let alone = Schedule::new(5, able(1), &[]).expect("a schedule");

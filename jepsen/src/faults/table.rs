@@ -59,7 +59,7 @@ pub(super) enum Act {
     Node(NodeFault),
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Fault {
     /// The name by which `--faults` selects it.
     pub name: &'static str,
@@ -78,7 +78,11 @@ const fn fault(name: &'static str, what: &'static str, whom: Whom, act: Act, mem
 /// The only fault for which members need their own clocks.
 pub const JUMP: &str = "jump-clock-leader";
 
-pub static FAULTS: [Fault; 26] = [
+pub(crate) const UPGRADE: &str = "upgrade";
+
+/// A seed's schedule depends on the order, so new faults go at the end.
+pub(crate) static TABLE: &[Fault] = &[
+    // Processes, networks, disks and clocks.
     fault("kill-leader", "the leader killed", Whom::Leader, Act::Kill, 1),
     fault("terminate-leader", "the leader terminated", Whom::Leader, Act::Terminate, 1),
     fault("pause-leader", "the leader paused", Whom::Leader, Act::Pause, 1),
@@ -105,12 +109,7 @@ pub static FAULTS: [Fault; 26] = [
     fault("split", "the leader in a minority that is cut off", Whom::Leader, Act::Split, 5),
     fault("ring", "each member reaching another majority", Whom::All, Act::Ring, 5),
     fault(JUMP, "the clock of the leader an hour ahead, and back (if named)", Whom::Leader, Act::JumpClock, 1),
-];
-
-pub(crate) const UPGRADE: &str = "upgrade";
-
-/// Operators' actions and mistakes, and the faults of nodes.
-static MORE_FAULTS: [Fault; 11] = [
+    // Operators' actions and mistakes, and the faults of nodes.
     fault("many-leases", "5,000 leases renewed on one stream", Whom::Any, Act::Operate(HoldManyLeases), 1),
     fault("lose-majority", "a majority down for longer than a lease's TTL", Whom::Any, Act::Operate(LoseMajority), 3),
     fault("remove-leader", "the leader removed, restarted and joined again", Whom::Any, Act::Operate(RemoveLeader), 3),
@@ -130,9 +129,9 @@ static MORE_FAULTS: [Fault; 11] = [
     fault("kill-agent", "a node's agent killed (with --nodes)", Whom::Any, Act::Node(KillAgent), 1),
 ];
 
-/// All faults. [`FAULTS`] has only those of processes, networks, disks and clocks.
+/// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
-    FAULTS.iter().chain(&MORE_FAULTS)
+    TABLE.iter()
 }
 
 /// What a run has started, as far as [`Capabilities`] does not say it.
