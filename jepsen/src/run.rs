@@ -13,6 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::check::Verdict;
 use crate::clocks;
+#[doc(hidden)]
+pub use crate::compat::run::*;
 use crate::evaluation::seconds;
 use crate::faults::{Fault, JUMP, Made, Schedule, Setup, Stage, UPGRADE, is_group};
 use crate::guard::Guard;
@@ -65,9 +67,10 @@ impl System {
     }
 }
 
-/// The parameters of a run.
-#[derive(Clone, Debug)]
-pub struct Plan {
+/// Internal. The parameters of a run.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct RunConfig {
     pub system: System,
     pub members: usize,
     /// Milliseconds, as etcd's flags have them.
@@ -75,6 +78,8 @@ pub struct Plan {
     pub election: u64,
     /// How long to inject faults.
     pub time: Duration,
+    /// Injects this number of faults, instead of as many as fit into `time`.
+    pub fault_count: Option<usize>,
     /// Requests per second, over all clients.
     pub rate: u32,
     pub value_bytes: usize,
@@ -85,12 +90,6 @@ pub struct Plan {
     pub command: String,
     /// The user's own client command, which runs alongside.
     pub own: Vec<String>,
-}
-
-/// Further parameters of a run.
-#[derive(Clone, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// The user that clients of an external store authenticate as.
     pub login: Option<Login>,
     /// Starts a whole cluster with this many nodes, whose servers are the members. Needs root.
@@ -99,26 +98,26 @@ pub struct Options {
     pub previous: Option<PathBuf>,
     /// Leaves out the faults that only pintle's members support, so that etcd can get the same ones.
     pub is_comparison: bool,
-    /// Injects this number of faults, instead of as many as fit into [`Plan::time`].
-    fault_count: Option<usize>,
 }
 
-impl Options {
+impl RunConfig {
     /// Makes a run with the seed of `earlier` inject the same faults, however long they take.
     pub fn repeat_faults_of(&mut self, earlier: &Ran) {
         self.fault_count = Some(earlier.summary.attempted().count());
     }
 
-    /// The order of the faults of a run.
+    /// The order of the run's faults.
     ///
     /// # Errors
-    /// If a fault of the plan does not exist, or is not possible.
-    pub fn schedule(&self, plan: &Plan) -> Result<Schedule> {
-        let is_pintle = matches!(&plan.system, System::Here { program, .. } if program.name == "pintle");
-        let (is_whole, upgrades) = (self.nodes.is_some(), self.previous.is_some());
+    /// If a named fault does not exist, or is not possible.
+    pub fn schedule(&self) -> Result<Schedule> {
+        let is_pintle = matches!(&self.system, System::Here { program, .. } if program.name == "pintle");
+        let is_whole = self.nodes.is_some();
+        let upgrades = self.previous.is_some();
         anyhow::ensure!(is_pintle || !is_whole && !upgrades, "nodes and upgrades need pintle's own members");
+
         let setup = Setup { is_pintle: is_pintle && !self.is_comparison, is_whole, upgrades };
-        Schedule::with(plan.seed, plan.system.able(plan.members), setup, &plan.faults)
+        Schedule::with(self.seed, self.system.able(self.members), setup, &self.faults)
     }
 }
 
@@ -151,34 +150,25 @@ struct Run {
     objects: Option<Objects>,
     /// Failures that the injected faults do not explain.
     troubles: Vec<String>,
-    fault_count: Option<usize>,
     stop: CancellationToken,
 }
 
-/// Executes a run. It writes the store's history to `history`, and that of the Kubernetes API, if any, beside it. Ends
-/// early but cleanly if `stop` is cancelled.
+/// Internal. Executes a run. It writes the store's history to `history`, and that of the Kubernetes API, if any, beside
+/// it. Ends early but cleanly if `stop` is cancelled.
 ///
 /// # Errors
 /// If the harness itself fails: no ports, no binary, a full disk.
-pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationToken) -> Result<Vec<(Ran, PathBuf)>> {
-    run_with(plan, &Options::default(), history, guard, stop).await
-}
-
-/// Like [`run`], with options.
-///
-/// # Errors
-/// The same as for [`run`].
-pub async fn run_with(
-    plan: &Plan,
-    options: &Options,
+#[doc(hidden)]
+pub async fn execute(
+    config: &RunConfig,
     history: &Path,
     guard: &Guard,
     stop: CancellationToken,
 ) -> Result<Vec<(Ran, PathBuf)>> {
-    let schedule = options.schedule(plan)?;
+    let schedule = config.schedule()?;
     let links = Group::new("links");
     let clocks = schedule.faults().iter().any(|fault| fault.name == JUMP);
-    let Placed { nodes, cluster, api, system } = place(plan, options, clocks, guard, &links).await?;
+    let Placed { nodes, cluster, api, system } = place(config, clocks, guard, &links).await?;
     let prefix = match nodes.able.own {
         true => "/pintle-jepsen/".to_owned(),
         false => format!("/pintle-jepsen/{:08x}/", rng::below(u64::from(u32::MAX))),
@@ -188,10 +178,10 @@ pub async fn run_with(
         begun: jiff::Timestamp::now().to_string(),
         system,
         members: (0..nodes.count()).map(|member| format!("m{member}")).collect(),
-        seed: plan.seed,
+        seed: config.seed,
         prefix: prefix.clone(),
-        command: plan.command.clone(),
-        promised: plan.faults.iter().filter(|name| !is_group(name)).cloned().collect(),
+        command: config.command.clone(),
+        promised: config.faults.iter().filter(|name| !is_group(name)).cloned().collect(),
         objects: false,
     };
     let connections = Group::new("connections");
@@ -199,13 +189,12 @@ pub async fn run_with(
     let objects = objects.transpose()?;
     let session = Session::new(nodes.clients()?, Recorder::new(Writer::create(history, &opening)?), prefix);
     let mut run = Run {
-        upgrade_to: match &plan.system {
-            System::Here { program, .. } if options.previous.is_some() => Some(program.path.clone()),
+        upgrade_to: match &config.system {
+            System::Here { program, .. } if config.previous.is_some() => Some(program.path.clone()),
             _ => None,
         },
-        random: SmallRng::seed_from_u64(plan.seed.rotate_left(17)),
+        random: SmallRng::seed_from_u64(config.seed.rotate_left(17)),
         troubles: Vec::new(),
-        fault_count: options.fault_count,
         nodes,
         cluster,
         session,
@@ -213,7 +202,7 @@ pub async fn run_with(
         stop,
     };
     let [load, watches] = ["load", "watches"].map(Group::new);
-    let worked = run.work(plan, schedule, history, [&load, &watches]).await;
+    let worked = run.work(config, schedule, history, [&load, &watches]).await;
     // Stop the clients after an error too: nothing may write while the keys are removed.
     let mut stopped = Ok(());
     for group in [&load, &watches] {
@@ -225,7 +214,7 @@ pub async fn run_with(
     if let Some(objects) = &mut run.objects {
         objects.remove().await;
     }
-    let ended = run.end_members(plan.system.name(), history).await;
+    let ended = run.end_members(config.system.name(), history).await;
     // Logs are kept, whatever went wrong.
     stopped?;
     let mut unhealed = worked?;
@@ -242,20 +231,20 @@ pub async fn run_with(
     Ok(runs)
 }
 
-async fn place(plan: &Plan, options: &Options, clocks: bool, guard: &Guard, links: &Group) -> Result<Placed> {
-    let (program, hosts, disks) = match &plan.system {
-        System::Here { program, hosts, disks } => (program, hosts.then_some(plan.seed), *disks),
+async fn place(config: &RunConfig, clocks: bool, guard: &Guard, links: &Group) -> Result<Placed> {
+    let (program, hosts, disks) = match &config.system {
+        System::Here { program, hosts, disks } => (program, hosts.then_some(config.seed), *disks),
         System::Elsewhere(elsewhere) => {
-            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(options.login.as_ref());
+            let nodes = Nodes::elsewhere(elsewhere, Some(guard)).with_login(config.login.as_ref());
             let system = format!("store at {}", elsewhere.endpoints.join(", "));
             return Ok(Placed { nodes, cluster: None, api: elsewhere.api.clone(), system });
         }
     };
-    let (dir, system) = (std::path::absolute(guard.dir().join(plan.system.name()))?, program.version()?);
-    let timing = (plan.heartbeat, plan.election);
-    let layout = Layout { members: plan.members, timing, dir: &dir, hosts, disks, clocks };
-    let first = options.previous.clone().map_or_else(|| program.clone(), Program::pintle);
-    let Some(nodes) = options.nodes else {
+    let (dir, system) = (std::path::absolute(guard.dir().join(config.system.name()))?, program.version()?);
+    let timing = (config.heartbeat, config.election);
+    let layout = Layout { members: config.members, timing, dir: &dir, hosts, disks, clocks };
+    let first = config.previous.clone().map_or_else(|| program.clone(), Program::pintle);
+    let Some(nodes) = config.nodes else {
         return Ok(Placed {
             nodes: Nodes::place(&first, &layout, guard, links).await?,
             cluster: None,
@@ -273,7 +262,7 @@ impl Run {
     /// Runs the workload and the faults. Returns what did not recover.
     async fn work(
         &mut self,
-        plan: &Plan,
+        config: &RunConfig,
         schedule: Schedule,
         history: &Path,
         [load, watches]: [&Group; 2],
@@ -281,10 +270,10 @@ impl Run {
         self.begin().await?;
         // Servers compact their store themselves.
         let compacts = self.nodes.able.own && self.cluster.is_none();
-        let what = Load { rate: plan.rate, value_bytes: plan.value_bytes, seed: plan.seed, compacts };
+        let what = Load { rate: config.rate, value_bytes: config.value_bytes, seed: config.seed, compacts };
         let workloads = match (&self.cluster, &self.objects) {
             (Some(cluster), Some(objects)) => {
-                Some(Workloads::begin(objects.servers(), cluster.home(), plan.seed, load, watches).await?)
+                Some(Workloads::begin(objects.servers(), cluster.home(), config.seed, load, watches).await?)
             }
             _ => None,
         };
@@ -296,8 +285,8 @@ impl Run {
             }
             objects.begin(&what, load, watches).await?;
         }
-        load::command(&plan.own, &self.nodes.addresses(), &self.session.recorder, load);
-        let mut number = self.faults(plan, schedule).await?;
+        load::command(&config.own, &self.nodes.addresses(), &self.session.recorder, load);
+        let mut number = self.faults(config, schedule).await?;
         load.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end")?;
         let mut unhealed = std::mem::take(&mut self.troubles);
         unhealed.extend(check_recovery(&self.session, self.objects.as_mut()).await);
@@ -331,7 +320,7 @@ impl Run {
     }
 
     /// Injects the faults. Returns the number of the last one in the history.
-    async fn faults(&mut self, plan: &Plan, mut schedule: Schedule) -> Result<u32> {
+    async fn faults(&mut self, config: &RunConfig, mut schedule: Schedule) -> Result<u32> {
         let begin = clock::now();
         let mut number = 0;
         for (fault, needs) in schedule.skipped() {
@@ -341,10 +330,10 @@ impl Run {
         println!("{:>8}  {:<16} {:<9} evidence", "start", "fault", "members");
         self.pause(CALM).await;
         // An upgrade and each fault that was requested by name run once, however long that takes.
-        let required = plan.faults.iter().filter(|name| *name != UPGRADE).count() + self.upgrade_to.iter().len();
+        let required = config.faults.iter().filter(|name| *name != UPGRADE).count() + self.upgrade_to.iter().len();
         for injected in 0.. {
-            let is_due = begin.elapsed() < plan.time || injected < required;
-            if !self.fault_count.map_or(is_due, |count| injected < count) || self.stop.is_cancelled() {
+            let is_due = begin.elapsed() < config.time || injected < required;
+            if !config.fault_count.map_or(is_due, |count| injected < count) || self.stop.is_cancelled() {
                 break;
             }
             let Some((fault, lasts)) = schedule.next_fault() else { break };
@@ -356,7 +345,7 @@ impl Run {
             }
         }
         if schedule.faults().is_empty() {
-            self.pause(plan.time).await;
+            self.pause(config.time).await;
         }
         if self.stop.is_cancelled() {
             self.record_omission(&mut number, FaultState::Failed, INTERRUPTED, "Ctrl-C");

@@ -10,7 +10,7 @@ use pintle_jepsen::evaluation::{Outcome, seconds};
 use pintle_jepsen::guard::Guard;
 use pintle_jepsen::login::{self, Login};
 use pintle_jepsen::nodes::{Elsewhere, Program};
-use pintle_jepsen::run::{Options, Plan, Ran, System, run_with};
+use pintle_jepsen::run::{Ran, RunConfig, System, execute};
 use pintle_jepsen::wire::Security;
 use pintle_jepsen::{disks, hosts, local, results};
 
@@ -23,35 +23,36 @@ pub async fn run(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Resu
         Some(System::Elsewhere(elsewhere)) => elsewhere.endpoints.len(),
         _ => usize::from(args.members),
     };
-    let mut options = Options::default();
-    (options.nodes, options.previous) = (args.nodes.map(usize::from), args.previous.clone());
-    options.is_comparison = args.beside.is_some();
-    match check_usage(args, &options, &systems, members).await {
-        Ok(login) => options.login = login,
+    let seed = seed(args.seed);
+    let configs: Vec<RunConfig> = systems.into_iter().map(|system| config(args, system, members, seed)).collect();
+    let login = match check_usage(args, &configs).await {
+        Ok(login) => login,
         Err(error) => {
             eprintln!("pintle-jepsen: {error}");
             return Ok(MISUSED);
         }
-    }
-    let seed = seed(args.seed);
-    let command = args.again(seed, pintle.as_ref(), options.login.as_ref().map(Login::name));
+    };
+
+    let command = args.again(seed, pintle.as_ref(), login.as_ref().map(Login::name));
     let out = out_dir(args.out.as_ref());
     std::fs::create_dir_all(&out).with_context(|| format!("create {}", out.display()))?;
     let stop = stop_on_signal();
 
     let mut runs: Vec<(Ran, PathBuf)> = Vec::new();
-    for system in systems {
-        let (name, history) = (system.name(), out.join(format!("{}.jsonl", system.name())));
+    for config in configs {
+        let mut config = RunConfig { login: login.clone(), command: command.clone(), ..config };
+        let name = config.system.name();
+        let history = out.join(format!("{name}.jsonl"));
         let length = match runs.first() {
             Some((first, _)) => {
-                options.repeat_faults_of(first);
+                config.repeat_faults_of(first);
                 "the same faults".to_owned()
             }
             None => format!("{} of faults", seconds(args.time)),
         };
         println!("{name}, cluster size {members}, seed {seed}: {length}");
-        let plan = plan(args, system, members, seed, &command);
-        let ran = run_with(&plan, &options, &history, guard, stop.clone()).await;
+
+        let ran = execute(&config, &history, guard, stop.clone()).await;
         let broken = || format!("the run with {name} broke off; its history is {}", history.display());
         runs.extend(ran.with_context(broken)?);
     }
@@ -74,12 +75,16 @@ pub async fn run(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Resu
 }
 
 /// Checks that the faults are possible, and that the user's store lets the run in. Returns the login for it.
-async fn check_usage(args: &RunArgs, options: &Options, systems: &[System], members: usize) -> Result<Option<Login>> {
+async fn check_usage(args: &RunArgs, configs: &[RunConfig]) -> Result<Option<Login>> {
     ensure!(args.nodes.is_none() || nix::unistd::geteuid().is_root(), "--nodes needs root, for real containers");
-    for system in systems {
-        options.schedule(&plan(args, system.clone(), members, 0, ""))?;
+    for config in configs {
+        config.schedule()?;
     }
-    let ([System::Elsewhere(store)], false) = (systems, args.endpoints.is_empty()) else { return Ok(None) };
+
+    let store = match configs {
+        [RunConfig { system: System::Elsewhere(store), .. }] if !args.endpoints.is_empty() => store,
+        _ => return Ok(None),
+    };
     let setting = |flag: &Option<String>, variable| flag.clone().or_else(|| std::env::var(variable).ok());
     let user = setting(&args.user, "ETCDCTL_USER").filter(|user| !user.is_empty());
     let password = setting(&args.password, "ETCDCTL_PASSWORD").filter(|password| !password.is_empty());
@@ -130,18 +135,24 @@ fn security(args: &RunArgs) -> Result<Security> {
     Ok(Security(Some(tls::client_config(&authority, own)?)))
 }
 
-fn plan(args: &RunArgs, system: System, members: usize, seed: u64, command: &str) -> Plan {
-    Plan {
+/// The parameters of a run, without its login and the command line that names it.
+fn config(args: &RunArgs, system: System, members: usize, seed: u64) -> RunConfig {
+    RunConfig {
         system,
         members,
         heartbeat: args.heartbeat_interval,
         election: args.election_timeout,
         time: args.time,
+        fault_count: None,
         rate: args.rate,
         value_bytes: args.value_bytes as usize,
         seed,
         faults: args.faults.clone(),
-        command: command.to_owned(),
+        command: String::new(),
         own: args.own.clone(),
+        login: None,
+        nodes: args.nodes.map(usize::from),
+        previous: args.previous.clone(),
+        is_comparison: args.beside.is_some(),
     }
 }
