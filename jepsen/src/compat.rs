@@ -16,6 +16,9 @@ pub mod faults {
 
 pub mod history {
     pub use crate::history::Response as Answer;
+
+    /// The format that the released API can write: records only, with the findings in a file beside the history.
+    pub const FORMAT: u32 = crate::history::RECORDS_ONLY_FORMAT;
 }
 
 pub mod judge {

@@ -1,6 +1,7 @@
 //! The verdict of a run: compares the results with the expectations, and gives one sentence and one exit code.
 //!
-//! Always holds: a run that did not inject the requested faults is "unknown", never "passed".
+//! Always holds: a run that did not inject the requested faults, or whose history is truncated, is "unknown", never
+//! "passed".
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,12 +13,17 @@ use serde::Serialize;
 
 use crate::check::Rule;
 use crate::describe::count;
+use crate::findings::Completeness;
 use crate::history::FaultState;
 use crate::run::Ran;
 use crate::summary::INTERRUPTED;
 
 /// A run with fewer acknowledged requests is inconclusive.
 const REQUESTS: u64 = 500;
+
+/// Qualifies a pass that rests on the history alone.
+const NO_FINDINGS_FILE: &str = "; crashes, recovery and workloads were not checked, because this history of an \
+    earlier release has no findings file";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -122,6 +128,9 @@ pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
         broken.push(format!("nobody could write for {}, at most {} was expected", seconds(gap), seconds(most)));
     }
     let mut doubts = Vec::new();
+    if summary.completeness == Completeness::Truncated && broken.is_empty() {
+        doubts.push("the history ends before the run's last checks".to_owned());
+    }
     if summary.faults.values().any(|fault| fault.kind == INTERRUPTED) {
         doubts.push("the run was interrupted".to_owned());
     }
@@ -144,13 +153,19 @@ pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
     if let missed @ 1.. = summary.not_reached().len() {
         longest.push_str(&format!("; there was no time for {} of fault", count(missed as u64, "other kind")));
     }
+    let caveat = match summary.completeness {
+        Completeness::NoFindingsFile => NO_FINDINGS_FILE,
+        Completeness::Complete | Completeness::Truncated => "",
+    };
     let (outcome, sentence) = match (broken.first(), doubts.first()) {
         (Some(first), _) => {
             let counts = if counts.is_empty() { String::new() } else { format!("{}: ", counts.join(", ")) };
             (Outcome::Violated, format!("Violated in {seen}: {counts}{first}."))
         }
         (None, Some(first)) => (Outcome::Unknown, format!("Unknown after {seen}: {first}.")),
-        (None, None) => (Outcome::Passed, format!("Passed: nothing was lost, stale or doubled in {seen}; {longest}.")),
+        (None, None) => {
+            (Outcome::Passed, format!("Passed: nothing was lost, stale or doubled in {seen}; {longest}{caveat}."))
+        }
     };
     broken.extend(doubts);
     Evaluation { outcome, sentence, reasons: broken }

@@ -101,13 +101,14 @@ fn value_of(text: &mut String, value: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{FORMAT, Keys, Opening, Record, Response, Writer};
+    use crate::history::{CURRENT_FORMAT, Keys, Opening, Record, Response, Writer};
 
     #[test]
     fn a_process_has_one_request_at_a_time_and_none_after_an_unknown_outcome() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("history.jsonl");
-        let mut writer = Writer::create(&path, &Opening { format: FORMAT, ..Opening::default() }).expect("create");
+        let mut writer =
+            Writer::create(&path, &Opening { format: CURRENT_FORMAT, ..Opening::default() }).expect("create");
         let begin = |op| {
             let request = Request::Delete(Keys { key: "a\"\n".into(), end: None });
             Event::Begin { op, member: 0, request }

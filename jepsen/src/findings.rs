@@ -1,6 +1,7 @@
-//! What a run found besides its history: crashed members, failed recovery checks, broken invariants of workloads.
+//! What a run found besides the events that the checker sees: crashed members, failed recovery checks, broken
+//! invariants of workloads.
 //!
-//! They are saved next to the history, because checking that alone would turn such a violated run into a passed one.
+//! They are the last line of the history. Format 1 has no such line, and keeps them in a file beside the history.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,28 +9,41 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Findings {
     pub violations: Vec<String>,
     pub checked_workloads: Option<String>,
 }
 
+/// How much a history says about the findings of its run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Completeness {
+    #[default]
+    Complete,
+    /// The run broke off, or the history is a part of the original.
+    Truncated,
+    /// A history of format 1 has no file of findings: either the run had none, or the file is lost.
+    NoFindingsFile,
+}
+
 impl Findings {
-    /// The findings of the run that wrote `history`. A run without any has no file.
-    pub fn load(history: &Path) -> Result<Self> {
+    /// Reads the file beside a history of format 1, if there is one.
+    pub fn load_beside(history: &Path) -> Result<Option<Self>> {
         let path = path(history);
         let context = || format!("read {}; remove it to check the history alone", path.display());
         match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            read => serde_json::from_slice(&read.with_context(context)?).with_context(context),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => serde_json::from_slice(&read.with_context(context)?).map(Some).with_context(context),
         }
     }
 
-    /// Writes only what differs, since a regenerated report may name a history in a read-only directory.
-    pub fn save(&self, history: &Path) -> Result<()> {
-        if Self::load(history).is_ok_and(|saved| saved == *self) {
+    /// Writes the file beside a history of format 1, but only if it differs, since the directory may be read-only. A
+    /// missing file stays missing if there are no findings: an empty one would claim that the run had none.
+    pub fn save_beside(&self, history: &Path) -> Result<()> {
+        if Self::load_beside(history).is_ok_and(|saved| saved.unwrap_or_default() == *self) {
             return Ok(());
         }
+
         let path = path(history);
         std::fs::write(&path, serde_json::to_vec_pretty(self)?).with_context(|| format!("write {}", path.display()))
     }
@@ -48,9 +62,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let history = dir.path().join("pintle.jsonl");
         std::fs::write(path(&history), "{\"violations\": [").expect("write");
-        let error = Findings::load(&history).expect_err("truncated JSON");
+        let error = Findings::load_beside(&history).expect_err("truncated JSON");
         assert!(error.to_string().contains("pintle.findings.json"), "{error}");
-        Findings::default().save(&history).expect("save");
-        assert_eq!(Findings::load(&history).expect("load"), Findings::default());
+        Findings::default().save_beside(&history).expect("save");
+        assert_eq!(Findings::load_beside(&history).expect("load"), Some(Findings::default()));
     }
 }

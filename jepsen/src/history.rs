@@ -4,8 +4,9 @@
 //! machine.
 //!
 //! Always holds: lines are in the order in which the harness observed them, and a request is written before it is sent.
-//! This is format 1; a reader refuses formats that it does not know. A truncated last line, left by a killed harness,
-//! is not an error.
+//! A reader refuses formats that it does not know. A truncated last line, left by a killed harness, is not an error.
+//!
+//! Format 1 has only records. Format 2 adds notes about the run, and a run that completes ends it with its findings.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
@@ -16,8 +17,12 @@ use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
 pub use crate::compat::history::*;
+use crate::findings::Findings;
 
-pub const FORMAT: u32 = 1;
+/// The format that runs write.
+pub(crate) const CURRENT_FORMAT: u32 = 2;
+/// The format of earlier releases, which has no notes.
+pub(crate) const RECORDS_ONLY_FORMAT: u32 = 1;
 
 /// Longest line; far above the request size limit of any store.
 const LINE_BYTES: u64 = 64 << 20;
@@ -47,6 +52,22 @@ pub struct Opening {
     /// Keys are objects of the Kubernetes API, which expose only their last revision.
     #[serde(default)]
     pub objects: bool,
+}
+
+/// A line about the run as a whole. The checker does not see it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Note {
+    /// The run has completed.
+    Findings(Findings),
+}
+
+/// Like a record, a note has the microseconds since the run began.
+#[derive(Serialize, Deserialize)]
+struct NoteLine {
+    at: u64,
+    #[serde(flatten)]
+    note: Note,
 }
 
 /// Every other line.
@@ -289,6 +310,14 @@ impl Writer {
         self.line(record)
     }
 
+    /// Appends a note, if the format has notes.
+    pub(crate) fn note(&mut self, at: u64, note: Note) -> Result<()> {
+        if self.opening.format == RECORDS_ONLY_FORMAT {
+            return Ok(());
+        }
+        self.line(&NoteLine { at, note })
+    }
+
     fn line(&mut self, value: &impl Serialize) -> Result<()> {
         serde_json::to_writer(&mut self.file, value)
             .map_err(std::io::Error::from)
@@ -306,6 +335,8 @@ impl Writer {
 /// Reads a history from its beginning, a line at a time.
 pub struct Reader {
     pub opening: Opening,
+    /// Set once that note has been passed.
+    pub(crate) findings: Option<Findings>,
     lines: BufReader<File>,
     path: PathBuf,
     line: usize,
@@ -325,34 +356,50 @@ impl Reader {
             .with_context(|| format!("read {}", path.display()))?;
         let what = || format!("{} is no history of pintle-jepsen: its first line says so", path.display());
         let opening: Opening = serde_json::from_slice(&first).with_context(what)?;
-        if opening.format != FORMAT {
+        if !(RECORDS_ONLY_FORMAT..=CURRENT_FORMAT).contains(&opening.format) {
             bail!(
-                "{} has format {}, this program reads format {FORMAT}: use the version that wrote it",
+                "{} has format {}, this program reads formats up to {CURRENT_FORMAT}: use the version that wrote it",
                 path.display(),
                 opening.format
             );
         }
-        Ok(Self { opening, lines, path: path.to_owned(), line: 1 })
+        Ok(Self { opening, findings: None, lines, path: path.to_owned(), line: 1 })
     }
 
     /// The next record; `None` at the end.
     ///
     /// # Errors
-    /// If a line is no record.
+    /// If a line is damaged.
     pub fn next_record(&mut self) -> Result<Option<Record>> {
+        while let Some(line) = self.next_line()? {
+            let error = match serde_json::from_slice::<Record>(&line) {
+                Ok(record) if record.at > LONGEST => bail!("{}: it is later than a run can last", self.damaged()),
+                Ok(record) => return Ok(Some(record)),
+                Err(error) => error,
+            };
+
+            let Ok(NoteLine { note, .. }) = serde_json::from_slice(&line) else {
+                return Err(error).context(self.damaged());
+            };
+            match note {
+                Note::Findings(findings) => self.findings = Some(findings),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The next complete line.
+    fn next_line(&mut self) -> Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
         let read = self.lines.by_ref().take(LINE_BYTES).read_until(b'\n', &mut line);
-        let read = read.with_context(|| format!("read {}", self.path.display()))?;
+        read.with_context(|| format!("read {}", self.path.display()))?;
         self.line += 1;
-        if read == 0 || line.last() != Some(&b'\n') {
-            return Ok(None);
-        }
-        let what = || format!("line {} of {} is damaged", self.line, self.path.display());
-        let record: Record = serde_json::from_slice(&line).with_context(what)?;
-        if record.at > LONGEST {
-            bail!("{}: it is later than a run can last", what());
-        }
-        Ok(Some(record))
+
+        Ok(line.ends_with(b"\n").then_some(line))
+    }
+
+    fn damaged(&self) -> String {
+        format!("line {} of {} is damaged", self.line, self.path.display())
     }
 }
 
@@ -364,7 +411,7 @@ mod tests {
     fn what_is_written_is_read_again_and_a_cut_line_ends_it() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("history.jsonl");
-        let opening = Opening { format: FORMAT, members: vec!["m0".into()], seed: 7, ..Opening::default() };
+        let opening = Opening { format: CURRENT_FORMAT, members: vec!["m0".into()], seed: 7, ..Opening::default() };
         let keys = Keys { key: "a".into(), end: Some("b".into()) };
         let item = Item { key: "a".into(), value: "\"\n<".into(), created: 2, modified: 3, version: 2, lease: 9 };
         let condition = Condition::Modified { key: "a".into(), is: 3 };
@@ -383,6 +430,7 @@ mod tests {
         let records: Vec<Record> = events.into_iter().zip(5..).map(|(event, at)| Record { at, event }).collect();
         let mut writer = Writer::create(&path, &opening).expect("create");
         records.iter().for_each(|record| writer.append(record).expect("append"));
+        writer.note(9, Note::Findings(Findings::default())).expect("note");
         writer.flush().expect("flush");
         File::options().append(true).open(&path).and_then(|mut file| file.write_all(b"{\"at\":9,")).expect("cut");
 
@@ -390,6 +438,7 @@ mod tests {
         assert_eq!(reader.opening, opening);
         let read = std::iter::from_fn(|| reader.next_record().expect("a record"));
         assert_eq!(read.collect::<Vec<_>>(), records);
+        assert_eq!(reader.findings, Some(Findings::default()));
     }
 
     #[test]
@@ -406,11 +455,11 @@ mod tests {
         };
         assert!(error("").contains("is no history"));
         assert!(error("{}\n").contains("is no history"));
-        let first = r#"{"pintle-jepsen":2,"begun":"","system":"","members":[],"seed":1,"prefix":""}"#;
-        assert!(error(first).contains("format 2, this program reads format 1"));
-        let text = error(&format!("{}\nnothing\n", first.replace(":2", ":1")));
+        let first = r#"{"pintle-jepsen":3,"begun":"","system":"","members":[],"seed":1,"prefix":""}"#;
+        assert!(error(first).contains("format 3, this program reads formats up to 2"));
+        let text = error(&format!("{}\nnothing\n", first.replace(":3", ":1")));
         assert!(text.contains("line 2 of") && text.contains("is damaged"), "{text}");
-        let text = error(&format!("{}\n{{\"at\":{},\"healed\":{{}}}}\n", first.replace(":2", ":1"), u64::MAX));
+        let text = error(&format!("{}\n{{\"at\":{},\"healed\":{{}}}}\n", first.replace(":3", ":2"), u64::MAX));
         assert!(text.contains("later than a run can last"), "{text}");
     }
 }

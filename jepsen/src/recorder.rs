@@ -9,8 +9,10 @@ use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 
 use crate::check::{Checker, Verdict};
-use crate::history::{Event, Outcome, Record, Request, Writer};
+use crate::findings::Findings;
+use crate::history::{Event, Note, Outcome, Record, Request, Writer};
 use crate::port::Port;
+use crate::run::Ran;
 use crate::summary::Summary;
 
 /// Cheap to clone.
@@ -59,6 +61,13 @@ impl Recorder {
         inner.summary.take(&record);
     }
 
+    pub(crate) fn note(&self, note: Note) {
+        let mut inner = self.inner.lock();
+        if let Err(error) = inner.writer.note(self.now(), note) {
+            inner.failed.get_or_insert(error);
+        }
+    }
+
     /// Sends request number `op`, and records its invocation and its outcome.
     pub async fn send(
         &self,
@@ -95,6 +104,16 @@ impl Recorder {
         let new = new.map(|at| format!("{}: {}", all[at].rule.name(), all[at].text)).collect();
         inner.reported = all.len();
         Ok(new)
+    }
+
+    /// Ends the history of a run that has completed, with what the run found.
+    pub(crate) fn finish_with(self, findings: Findings) -> Result<Ran> {
+        self.note(Note::Findings(findings.clone()));
+        let opening = self.inner.lock().writer.opening().clone();
+
+        let (verdict, mut summary) = self.finish()?;
+        summary.checked_workloads = findings.checked_workloads;
+        Ok(Ran { opening, verdict, summary, unhealed: findings.violations })
     }
 
     /// Ends the history.

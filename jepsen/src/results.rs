@@ -8,8 +8,8 @@ use serde_json::json;
 
 use crate::check::{Checker, Rule, Violation};
 use crate::evaluation::{Evaluation, Expectations, Outcome, evaluate};
-use crate::findings::Findings;
-use crate::history::Reader;
+use crate::findings::{Completeness, Findings};
+use crate::history::{Event, RECORDS_ONLY_FORMAT, Reader};
 use crate::page::{Part, escape, page_with_proofs};
 use crate::run::Ran;
 use crate::story;
@@ -21,25 +21,37 @@ pub fn new_dir(parent: &Path, begun: &str) -> PathBuf {
     parent.join(format!("pintle-jepsen-{name}"))
 }
 
-/// Checks a history again, and adds the findings that its run saved next to it.
+/// Checks a history again, and adds the findings of its run.
 ///
 /// # Errors
 /// If it cannot be read.
 pub fn read(path: &Path) -> Result<Ran> {
     let mut reader = Reader::open(path)?;
-    let (mut checker, mut summary) = (Checker::of(&reader.opening), Summary::default());
+    let mut checker = Checker::of(&reader.opening);
+    let mut summary = Summary::default();
+    let mut has_healed = false;
     while let Some(record) = reader.next_record()? {
         checker.take(&record);
         summary.take(&record);
+        has_healed |= matches!(record.event, Event::Healed {});
     }
     summary.finish();
-    let Findings { violations, checked_workloads } = Findings::load(path)?;
+
+    let is_records_only = reader.opening.format == RECORDS_ONLY_FORMAT;
+    let findings = if is_records_only { Findings::load_beside(path)? } else { reader.findings };
+    summary.completeness = match findings {
+        Some(_) => Completeness::Complete,
+        None if is_records_only && has_healed => Completeness::NoFindingsFile,
+        None => Completeness::Truncated,
+    };
+
+    let Findings { violations, checked_workloads } = findings.unwrap_or_default();
     summary.checked_workloads = checked_workloads;
     Ok(Ran { opening: reader.opening, verdict: checker.finish(), summary, unhealed: violations })
 }
 
-/// Writes `report.html`, `verdict.json` and `junit.xml` for runs and their histories into `dir`. Findings that are not
-/// in a history are saved next to it.
+/// Writes `report.html`, `verdict.json` and `junit.xml` for runs and their histories into `dir`. The findings of a
+/// history of format 1 are saved next to it.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -47,8 +59,10 @@ pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Res
     let judgements: Vec<Evaluation> = runs.iter().map(|(ran, _)| evaluate(ran, expected)).collect();
     let mut proofs = Vec::new();
     for (ran, history) in runs {
-        let checked_workloads = ran.summary.checked_workloads.clone();
-        Findings { violations: ran.unhealed.clone(), checked_workloads }.save(history)?;
+        if ran.opening.format == RECORDS_ONLY_FORMAT {
+            let checked_workloads = ran.summary.checked_workloads.clone();
+            Findings { violations: ran.unhealed.clone(), checked_workloads }.save_beside(history)?;
+        }
         let prove = |violation: &Violation| {
             eprintln!("shrinking the history for the rule `{}`", violation.rule.name());
             story::prove(history, violation)
@@ -127,8 +141,67 @@ mod tests {
     use super::*;
     use crate::history::{FORMAT, Opening, Writer};
 
+    const HEALED: &str = r#"{"at":9000000,"healed":{}}"#;
+    const NO_FINDINGS: &str = r#"{"at":9000001,"findings":{"violations":[],"checked_workloads":null}}"#;
+
+    /// Writes a history with 500 correct puts, one per 10 ms, and then the lines of `end`.
+    fn write_history(dir: &Path, format: u32, command: &str, end: &[&str]) -> PathBuf {
+        let mut lines = vec![
+            json!({"pintle-jepsen": format, "begun": "", "system": "", "members": ["m0"], "seed": 1,
+                "prefix": "", "command": command}),
+            json!({"at": 1, "watch": {"watch": 0, "member": 0, "from": 2}}),
+        ];
+        for op in 1..=500 {
+            let at = op * 10_000;
+            let revision = op + 1;
+            let key = format!("k{op}");
+            let item = json!({"key": key, "value": key, "created": revision, "modified": revision, "version": 1});
+            lines.extend([
+                json!({"at": at, "begin": {"op": op, "member": 0, "request": {"put": {"key": key, "value": key}}}}),
+                json!({"at": at + 1, "shown": {"watch": 0, "revision": revision, "changes": [{"put": item}]}}),
+                json!({"at": at + 2, "end": {"op": op, "outcome": {"done": {"revision": revision, "answer": "put"}}}}),
+            ]);
+        }
+
+        let lines = lines.iter().map(ToString::to_string).chain(end.iter().map(ToString::to_string));
+        let path = dir.join("pintle.jsonl");
+        std::fs::write(&path, lines.map(|line| line + "\n").collect::<String>()).expect("write");
+        path
+    }
+
+    #[track_caller]
+    fn check(history: &Path, outcome: Outcome, words: &str) {
+        let evaluated = evaluate(&read(history).expect("a history"), &Expectations::default());
+        assert!(evaluated.outcome == outcome && evaluated.sentence.contains(words), "{evaluated:?}");
+    }
+
     #[test]
-    fn a_violation_outside_the_history_survives_a_regenerated_report() {
+    fn history_passes_only_if_it_ends_with_empty_findings() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let history = |end: &[&str]| write_history(dir.path(), 2, "", end);
+        check(&history(&[HEALED, NO_FINDINGS]), Outcome::Passed, "500 acknowledged writes");
+        check(&history(&[HEALED, &NO_FINDINGS.replace("[]", r#"["m0 exited"]"#)]), Outcome::Violated, "m0 exited");
+        check(&history(&[HEALED]), Outcome::Unknown, "ends before the run's last checks");
+    }
+
+    #[test]
+    fn history_of_format_1_does_not_pass_silently_without_its_findings_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        check(&write_history(dir.path(), 1, "", &[]), Outcome::Unknown, "ends before the run's last checks");
+
+        // A report does not make the missing file up.
+        let history = write_history(dir.path(), 1, "", &[HEALED]);
+        let ran = read(&history).expect("a history");
+        write(dir.path(), &[(&ran, &history)], &Expectations::default()).expect("a report");
+        check(&history, Outcome::Passed, "has no findings file");
+
+        let findings = r#"{"violations": ["m0 exited"], "checked_workloads": null}"#;
+        std::fs::write(dir.path().join("pintle.findings.json"), findings).expect("write");
+        check(&history, Outcome::Violated, "m0 exited");
+    }
+
+    #[test]
+    fn findings_of_the_released_format_survive_a_regenerated_report() {
         let dir = tempfile::tempdir().expect("a directory");
         let history = dir.path().join("pintle.jsonl");
         let opening = Opening { format: FORMAT, members: vec!["m0".into(), "m1".into()], ..Opening::default() };

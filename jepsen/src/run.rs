@@ -17,8 +17,9 @@ use crate::clocks;
 pub use crate::compat::run::*;
 use crate::evaluation::seconds;
 use crate::faults::{Fault, JUMP, Made, Schedule, Setup, Stage, UPGRADE, is_group};
+use crate::findings::Findings;
 use crate::guard::Guard;
-use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Writer};
+use crate::history::{CURRENT_FORMAT, Event, FaultState, Opening, Outcome, Request, Writer};
 use crate::load;
 use crate::login::Login;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
@@ -174,7 +175,7 @@ pub async fn execute(
         false => format!("/pintle-jepsen/{:08x}/", rng::below(u64::from(u32::MAX))),
     };
     let opening = Opening {
-        format: FORMAT,
+        format: CURRENT_FORMAT,
         begun: jiff::Timestamp::now().to_string(),
         system,
         members: (0..nodes.count()).map(|member| format!("m{member}")).collect(),
@@ -222,8 +223,8 @@ pub async fn execute(
     let Run { session: Session { recorder, .. }, nodes, cluster, objects, .. } = run;
     drop((nodes, cluster));
     links.stop(load::REQUEST_TIMEOUT).await.context("links do not end")?;
-    let (verdict, summary) = recorder.finish()?;
-    let mut runs = vec![(Ran { opening, verdict, summary, unhealed }, history.to_owned())];
+    let ran = recorder.finish_with(Findings { violations: unhealed, checked_workloads: None })?;
+    let mut runs = vec![(ran, history.to_owned())];
     if let Some(objects) = objects {
         runs.push(objects.finish()?);
     }

@@ -344,7 +344,7 @@ impl Condition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{FORMAT, Item};
+    use crate::history::{CURRENT_FORMAT, Item};
 
     /// Two clients write and read three keys in turn; one read answers what was there before.
     fn history(stale: Option<u64>) -> Vec<Record> {
@@ -403,7 +403,8 @@ mod tests {
         events.push(Event::End { op: 31, outcome: Outcome::Done { revision: 31, answer: Response::Items(items) } });
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("history.jsonl");
-        let mut writer = Writer::create(&path, &Opening { format: FORMAT, ..Opening::default() }).expect("create");
+        let mut writer =
+            Writer::create(&path, &Opening { format: CURRENT_FORMAT, ..Opening::default() }).expect("create");
         events.into_iter().zip(1..).for_each(|(event, at)| writer.append(&Record { at, event }).expect("append"));
         writer.flush().expect("flush");
         let shrunk = shrink(&path, &dir.path().join("short.jsonl")).expect("read").expect("a violation");
@@ -414,7 +415,7 @@ mod tests {
     fn what_does_not_belong_to_a_violation_is_left_out() {
         let dir = tempfile::tempdir().expect("directory");
         let (path, to) = (dir.path().join("history.jsonl"), dir.path().join("short.jsonl"));
-        let opening = Opening { format: FORMAT, ..Opening::default() };
+        let opening = Opening { format: CURRENT_FORMAT, ..Opening::default() };
         let save = |records: &[Record]| {
             let mut writer = Writer::create(&path, &opening).expect("create");
             records.iter().for_each(|record| writer.append(record).expect("append"));

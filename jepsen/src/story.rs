@@ -159,13 +159,13 @@ fn time_of(line: &str) -> Option<Timestamp> {
 mod tests {
     use super::*;
     use crate::check::Rule;
-    use crate::history::{FORMAT, Opening, Request, Response, Writer};
+    use crate::history::{CURRENT_FORMAT, Opening, Request, Response, Writer};
 
     #[test]
     fn a_story_has_its_requests_and_the_logs_of_its_time() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("history.jsonl");
-        let opening = Opening { format: FORMAT, begun: "2026-12-21T10:00:00Z".into(), ..Opening::default() };
+        let opening = Opening { format: CURRENT_FORMAT, begun: "2026-12-21T10:00:00Z".into(), ..Opening::default() };
         let mut writer = Writer::create(&path, &opening).expect("create");
         let request = || Request::Put { key: "k".into(), value: "1".into(), lease: 0 };
         for op in 1..5 {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use crate::findings::Completeness;
 use crate::history::{Event, FaultState, Outcome, Record, Status};
 
 /// Microseconds in a slot of the curves.
@@ -100,6 +101,7 @@ pub struct Summary {
     pub end: u64,
     /// How many objects of a whole cluster had their invariants checked.
     pub(crate) checked_workloads: Option<String>,
+    pub(crate) completeness: Completeness,
     /// Requests in flight: when they began, and whether they write.
     open: HashMap<u64, (u64, bool)>,
     last_write: Option<u64>,

@@ -19,6 +19,7 @@ use pintle_base::task::Group;
 use pintle_client::remote::{Connection, Endpoint, Options};
 use serde_json::{Value, json};
 
+use crate::findings::Findings;
 use crate::history::{Opening, Outcome, Writer};
 use crate::port::Port;
 use crate::recorder::Recorder;
@@ -54,13 +55,11 @@ impl Access {
 
 pub struct Objects {
     session: Session<Server>,
-    opening: Opening,
     history: PathBuf,
     /// Whether the namespace was created.
     made: bool,
     rolls: bool,
-    unhealed: Vec<String>,
-    checked_workloads: Option<String>,
+    findings: Findings,
 }
 
 impl Objects {
@@ -77,7 +76,7 @@ impl Objects {
         let (system, prefix) = ("Kubernetes API".to_owned(), Server::prefix(&namespace));
         let opening = Opening { system, prefix: prefix.clone(), objects: true, ..opening.clone() };
         let session = Session::new(servers, Recorder::new(Writer::create(&history, &opening)?), prefix);
-        Ok(Self { session, opening, history, made: false, rolls: false, unhealed: Vec::new(), checked_workloads: None })
+        Ok(Self { session, history, made: false, rolls: false, findings: Findings::default() })
     }
 
     pub fn recorder(&self) -> &Recorder {
@@ -88,10 +87,10 @@ impl Objects {
         &self.session.clients
     }
 
-    /// Adds the result of checking the workloads' invariants, which is not in the history.
+    /// Adds the result of checking the workloads' invariants.
     pub(crate) fn add_workloads(&mut self, checked: String, violations: Vec<String>) {
-        self.checked_workloads = Some(checked);
-        self.unhealed.extend(violations);
+        self.findings.checked_workloads = Some(checked);
+        self.findings.violations.extend(violations);
     }
 
     fn namespace(&self) -> String {
@@ -132,9 +131,9 @@ impl Objects {
 
     /// Checks recovery after all faults, and records the failures.
     pub async fn look_whether_all_works(&mut self) {
-        self.unhealed.extend(self.session.look_whether_all_works().await);
+        self.findings.violations.extend(self.session.look_whether_all_works().await);
         if self.rolls {
-            self.unhealed.extend(rollouts::ends(&self.session.clients[0], LIMIT).await);
+            self.findings.violations.extend(rollouts::ends(&self.session.clients[0], LIMIT).await);
         }
     }
 
@@ -143,18 +142,15 @@ impl Objects {
     /// # Errors
     /// If it could not be written.
     pub fn finish(self) -> Result<(Ran, PathBuf)> {
-        let Self { session: Session { recorder, clients, .. }, opening, history, unhealed, checked_workloads, .. } =
-            self;
+        let Self { session: Session { recorder, clients, .. }, history, findings, .. } = self;
         drop(clients);
-        let (verdict, mut summary) = recorder.finish()?;
-        summary.checked_workloads = checked_workloads;
-        Ok((Ran { opening, verdict, summary, unhealed }, history))
+        Ok((recorder.finish_with(findings)?, history))
     }
 
     /// Removes what was made.
     pub async fn remove(&mut self) {
         if self.made {
-            self.unhealed.extend(self.stays().await);
+            self.findings.violations.extend(self.stays().await);
         }
     }
 

@@ -28,7 +28,8 @@ use pintle_base::task::Group;
 use pintle_base::{clock, rng};
 use pintle_raft::simulated::Dice;
 
-use crate::history::{Event, FORMAT, FaultState, Opening, Writer};
+use crate::findings::Findings;
+use crate::history::{CURRENT_FORMAT, Event, FaultState, Opening, Writer};
 use crate::load;
 use crate::objects::{Objects, check_recovery};
 use crate::recorder::Recorder;
@@ -86,7 +87,7 @@ fn members_seed(seed: u64) -> u64 {
 
 async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
     let opening = Opening {
-        format: FORMAT,
+        format: CURRENT_FORMAT,
         begun: jiff::Timestamp::now().to_string(),
         system: format!("simulated pintle {}", env!("CARGO_PKG_VERSION")),
         members: (0..plan.members).map(|member| format!("m{member}")).collect(),
@@ -139,8 +140,8 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
     }
     unhealed.append(&mut cluster.troubles.lock());
     drop(cluster);
-    let (verdict, summary) = recorder.finish()?;
-    Ok(std::iter::once((Ran { opening, verdict, summary, unhealed }, history.to_owned())).chain(objects).collect())
+    let ran = recorder.finish_with(Findings { violations: unhealed, checked_workloads: None })?;
+    Ok(std::iter::once((ran, history.to_owned())).chain(objects).collect())
 }
 
 async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Result<()> {
