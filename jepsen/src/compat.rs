@@ -52,6 +52,7 @@ pub mod run {
     use anyhow::Result;
     use tokio_util::sync::CancellationToken;
 
+    use crate::evaluation::Expectations;
     use crate::faults::Schedule;
     use crate::guard::Guard;
     use crate::login::Login;
@@ -129,6 +130,7 @@ pub mod run {
                 nodes,
                 previous,
                 is_comparison,
+                expect: Expectations::default(),
             }
         }
     }

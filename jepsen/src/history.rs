@@ -58,6 +58,8 @@ pub struct Opening {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Note {
+    /// The limits of `--expect`.
+    Expect(String),
     /// The run has completed.
     Findings(Findings),
 }
@@ -335,7 +337,8 @@ impl Writer {
 /// Reads a history from its beginning, a line at a time.
 pub struct Reader {
     pub opening: Opening,
-    /// Set once that note has been passed.
+    /// These two are set once their note has been passed.
+    pub(crate) expect: Option<String>,
     pub(crate) findings: Option<Findings>,
     lines: BufReader<File>,
     path: PathBuf,
@@ -363,7 +366,7 @@ impl Reader {
                 opening.format
             );
         }
-        Ok(Self { opening, findings: None, lines, path: path.to_owned(), line: 1 })
+        Ok(Self { opening, expect: None, findings: None, lines, path: path.to_owned(), line: 1 })
     }
 
     /// The next record; `None` at the end.
@@ -382,6 +385,7 @@ impl Reader {
                 return Err(error).context(self.damaged());
             };
             match note {
+                Note::Expect(limits) => self.expect = Some(limits),
                 Note::Findings(findings) => self.findings = Some(findings),
             }
         }

@@ -26,6 +26,28 @@ pub fn new_dir(parent: &Path, begun: &str) -> PathBuf {
 /// # Errors
 /// If it cannot be read.
 pub fn read(path: &Path) -> Result<Ran> {
+    read_with_expectations(path).map(|(ran, _)| ran)
+}
+
+/// Internal. Writes the results of a saved history into `dir` again, judged by the limits of its run, and returns the
+/// verdict that decides. The history `beside` is held to the same limits.
+///
+/// # Errors
+/// If a history cannot be read, or a file cannot be written.
+#[doc(hidden)]
+pub fn regenerate(dir: &Path, history: &Path, beside: Option<&Path>) -> Result<Evaluation> {
+    let (ran, expected) = read_with_expectations(history)?;
+    let other = beside.map(read).transpose()?;
+    let runs: Vec<_> = std::iter::once((&ran, history)).chain(other.as_ref().zip(beside)).collect();
+    let mut verdicts = write(dir, &runs, &expected)?;
+
+    // As in the run itself: a cluster's API counts, and an etcd is only there for comparison.
+    let violated_api = std::iter::zip(&runs, &verdicts)
+        .position(|((ran, _), verdict)| ran.opening.objects && verdict.outcome == Outcome::Violated);
+    Ok(verdicts.swap_remove(violated_api.unwrap_or(0)))
+}
+
+fn read_with_expectations(path: &Path) -> Result<(Ran, Expectations)> {
     let mut reader = Reader::open(path)?;
     let mut checker = Checker::of(&reader.opening);
     let mut summary = Summary::default();
@@ -47,7 +69,20 @@ pub fn read(path: &Path) -> Result<Ran> {
 
     let Findings { violations, checked_workloads } = findings.unwrap_or_default();
     summary.checked_workloads = checked_workloads;
-    Ok(Ran { opening: reader.opening, verdict: checker.finish(), summary, unhealed: violations })
+
+    let limits = reader.expect.as_deref().or_else(|| expect_flag(&reader.opening.command)).unwrap_or_default();
+    let expected = limits.parse().with_context(|| format!("read the --expect of {}", path.display()))?;
+    Ok((Ran { opening: reader.opening, verdict: checker.finish(), summary, unhealed: violations }, expected))
+}
+
+/// The value of `--expect` in the command that repeats a run, which is the only place where format 1 has it. The flag
+/// directly follows `--value-bytes`; a later one would be a part of the user's own commands.
+fn expect_flag(command: &str) -> Option<&str> {
+    let (_, rest) = command.split_once(" --value-bytes ")?;
+    match rest.split(' ').collect::<Vec<_>>()[..] {
+        [_, "--expect", limits, ..] => Some(limits.trim_matches('\'')),
+        _ => None,
+    }
 }
 
 /// Writes `report.html`, `verdict.json` and `junit.xml` for runs and their histories into `dir`. The findings of a
@@ -198,6 +233,29 @@ mod tests {
         let findings = r#"{"violations": ["m0 exited"], "checked_workloads": null}"#;
         std::fs::write(dir.path().join("pintle.findings.json"), findings).expect("write");
         check(&history, Outcome::Violated, "m0 exited");
+    }
+
+    #[test]
+    fn regenerated_report_keeps_the_expectations_of_the_run() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let outcome = |format, command: &str, end: &[&str]| {
+            let history = write_history(dir.path(), format, command, end);
+            regenerate(dir.path(), &history, None).expect("a report").outcome
+        };
+        // Four seconds after the last put.
+        let begin = r#"{"at":8999997,"begin":{"op":501,"member":0,"request":{"delete":{"key":"none"}}}}"#;
+        let end = r#"{"at":8999998,"end":{"op":501,"outcome":{"done":{"revision":501,"answer":{"deleted":0}}}}}"#;
+
+        let noted = |limits: &str| {
+            let note = json!({"at": 8_999_999, "expect": limits}).to_string();
+            outcome(2, "", &[begin, end, &note, HEALED, NO_FINDINGS])
+        };
+        assert_eq!(noted("gap=1s"), Outcome::Violated);
+        assert_eq!(noted(""), Outcome::Passed);
+
+        let released = |flags| outcome(1, &format!("pintle-jepsen --value-bytes 64 {flags}"), &[begin, end, HEALED]);
+        assert_eq!(released("--expect 'gap=1s,lost=2' --members 3"), Outcome::Violated);
+        assert_eq!(released("--members 3 -- client --expect gap=1s"), Outcome::Passed);
     }
 
     #[test]

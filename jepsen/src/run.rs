@@ -15,11 +15,11 @@ use crate::check::Verdict;
 use crate::clocks;
 #[doc(hidden)]
 pub use crate::compat::run::*;
-use crate::evaluation::seconds;
+use crate::evaluation::{Expectations, seconds};
 use crate::faults::{Fault, JUMP, Made, Schedule, Setup, Stage, UPGRADE, is_group};
 use crate::findings::Findings;
 use crate::guard::Guard;
-use crate::history::{CURRENT_FORMAT, Event, FaultState, Opening, Outcome, Request, Writer};
+use crate::history::{CURRENT_FORMAT, Event, FaultState, Note, Opening, Outcome, Request, Writer};
 use crate::load;
 use crate::login::Login;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
@@ -99,6 +99,8 @@ pub struct RunConfig {
     pub previous: Option<PathBuf>,
     /// Leaves out the faults that only pintle's members support, so that etcd can get the same ones.
     pub is_comparison: bool,
+    /// The limits that the run must meet. Its histories record them for later reports.
+    pub expect: Expectations,
 }
 
 impl RunConfig {
@@ -202,6 +204,8 @@ pub async fn execute(
         objects,
         stop,
     };
+    run.recorders().for_each(|recorder| recorder.note(Note::Expect(config.expect.to_string())));
+
     let [load, watches] = ["load", "watches"].map(Group::new);
     let worked = run.work(config, schedule, history, [&load, &watches]).await;
     // Stop the clients after an error too: nothing may write while the keys are removed.

@@ -339,14 +339,7 @@ fn report(history: &Path, beside: Option<&Path>) -> Result<u8> {
     let evaluated = if history.extension().is_some_and(|extension| extension == "json") && !is_history(history) {
         write_report(history, beside)?
     } else {
-        let read = |path| Ok((results::read(path)?, path));
-        let runs = std::iter::once(history).chain(beside).map(read).collect::<Result<Vec<_>>>()?;
-        let runs: Vec<_> = runs.iter().map(|(ran, path)| (ran, *path)).collect();
-        let mut verdicts = results::write(dir, &runs, &Expectations::default())?;
-        // As in the run itself: a cluster's API counts, and an etcd is only there for comparison.
-        let violated_api = std::iter::zip(&runs, &verdicts)
-            .position(|((ran, _), verdict)| ran.opening.objects && verdict.outcome == Outcome::Violated);
-        verdicts.swap_remove(violated_api.unwrap_or(0))
+        results::regenerate(dir, history, beside)?
     };
     println!("{}\nreport: {}", evaluated.sentence, dir.join("report.html").display());
     Ok(if evaluated.outcome == Outcome::Violated { 1 } else { 0 })

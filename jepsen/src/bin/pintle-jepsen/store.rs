@@ -154,5 +154,6 @@ fn config(args: &RunArgs, system: System, members: usize, seed: u64) -> RunConfi
         nodes: args.nodes.map(usize::from),
         previous: args.previous.clone(),
         is_comparison: args.beside.is_some(),
+        expect: args.expect.clone(),
     }
 }
