@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::core::{
     Entry, RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig, log_id, next_index, raft_log_id,
 };
-use crate::fatal::{Fatal, FatalCell};
+use crate::fatal::{FatalCell, StopReason};
 use crate::limits;
 use crate::machine::{Committed, Flusher, Payload, StateMachine, Watched};
 use crate::recent::{Recent, Retention};
@@ -171,7 +171,7 @@ impl ApplyThread {
         let thread = Running::start("raft-apply", move || {
             let fatal = worker.fatal.clone();
             if catch_unwind(AssertUnwindSafe(|| worker.run())).is_err() {
-                fatal.report(Fatal::Machine("the state machine panicked".to_owned()));
+                fatal.report(StopReason::Machine("the state machine panicked".to_owned()));
             }
         })?;
         Ok(Self { tasks, thread })
@@ -305,7 +305,7 @@ impl Worker {
             && self.failed.is_none()
         {
             self.failed = Some(error.to_string());
-            self.fatal.report(Fatal::Machine(error.to_string()));
+            self.fatal.report(StopReason::Machine(error.to_string()));
         }
         result
     }
@@ -569,7 +569,7 @@ mod tests {
             assert!(prepared.worker.perform(blank(1, 0)));
             assert!(prepared.worker.perform(blank(term, index)));
             let reason = pintle_base::clock::timeout(Duration::from_secs(30), prepared.fatal.wait()).await;
-            assert_eq!(reason.expect("in time"), Fatal::Machine(text.to_owned()));
+            assert_eq!(reason.expect("in time"), StopReason::Machine(text.to_owned()));
             assert_eq!(prepared.worker.applying.next(), 1);
         }
     }

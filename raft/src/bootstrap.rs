@@ -17,7 +17,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pintle_base::clock;
 
-use crate::fatal::Fatal;
+use crate::fatal::StopReason;
 use crate::identity::{self, Identity};
 use crate::node::Node;
 use crate::{fence, limits, read};
@@ -79,7 +79,7 @@ fn admit(node: &Node) {
         *identity
     };
     if let Err(error) = identity::write(&node.data_dir, identity) {
-        node.fatal.report(Fatal::Log(format!("write the identity file: {error}")));
+        node.fatal.report(StopReason::Log(format!("write the identity file: {error}")));
         return;
     }
     node.set_admitted();

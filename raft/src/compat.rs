@@ -1,5 +1,41 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+use crate::{Handle, StopReason};
+
+/// Why this member's Raft has stopped. Except after [`Fatal::Shutdown`] the process must end.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Fatal {
+    /// Requested by [`Handle::shutdown`].
+    #[error("raft was shut down")]
+    Shutdown,
+    #[error("write the raft log: {0}")]
+    Log(String),
+    #[error("apply to the state machine: {0}")]
+    Machine(String),
+    /// Any other reason.
+    #[error("raft core: {0}")]
+    Core(String),
+}
+
+impl Fatal {
+    fn of(reason: StopReason) -> Self {
+        match reason {
+            StopReason::Shutdown => Self::Shutdown,
+            StopReason::Log(text) => Self::Log(text),
+            StopReason::Machine(text) => Self::Machine(text),
+            StopReason::Core(text) | StopReason::Refused(text) => Self::Core(text),
+        }
+    }
+}
+
+impl Handle {
+    /// Waits until this member's Raft has stopped, and says why. Except after a shutdown the process must end.
+    #[doc(hidden)]
+    pub async fn stopped(&self) -> Fatal {
+        Fatal::of(self.stop_reason().await)
+    }
+}
+
 pub mod limits {
     use std::time::Duration;
 
@@ -23,4 +59,20 @@ pub mod limits {
 
     #[deprecated(note = "renamed to `PURGE_INTERVAL`")]
     pub const CUT_TICK: Duration = crate::limits::PURGE_INTERVAL;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_fatal_keeps_its_variants_and_messages() {
+        let text = || "why".to_owned();
+        for reason in
+            [StopReason::Shutdown, StopReason::Log(text()), StopReason::Machine(text()), StopReason::Core(text())]
+        {
+            assert_eq!(Fatal::of(reason.clone()).to_string(), reason.to_string());
+        }
+        assert_eq!(Fatal::of(StopReason::Refused(text())), Fatal::Core(text()));
+    }
 }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::describe::Description;
-use crate::fatal::Fatal;
+use crate::fatal::StopReason;
 use crate::leader_call::LeaderCallError;
 #[cfg(doc)]
 use crate::limits;
@@ -190,8 +190,10 @@ impl Handle {
         self.node.applying.snapshot_due.notify_one();
     }
 
-    /// Waits until this member's Raft has stopped, and says why. Except after a shutdown the process must end (I4, I6).
-    pub async fn stopped(&self) -> Fatal {
+    /// Internal. Waits until this member's Raft has stopped, and says why. Except after a shutdown the process must end
+    /// (I4, I6).
+    #[doc(hidden)]
+    pub async fn stop_reason(&self) -> StopReason {
         self.node.fatal.wait().await
     }
 

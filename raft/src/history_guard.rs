@@ -13,7 +13,7 @@ use pintle_base::clock;
 use tonic::Status;
 
 use crate::core::{TypeConfig, Vote};
-use crate::fatal::Fatal;
+use crate::fatal::StopReason;
 use crate::history::{Tag, file};
 use crate::limits;
 use crate::node::Node;
@@ -83,7 +83,7 @@ impl Node {
 
     fn stored<T>(&self, written: io::Result<T>) -> Result<T, Status> {
         written.map_err(|error| {
-            self.fatal.report(Fatal::Log(format!("write the history file: {error}")));
+            self.fatal.report(StopReason::Log(format!("write the history file: {error}")));
             Status::unavailable("the history file cannot be written")
         })
     }

@@ -9,8 +9,8 @@
 //!
 //! Always holds:
 //! - I1: commands are opaque bytes.
-//! - I4, I6: an error of the log, its disk or the state machine is final: [`Handle::stopped`] reports it, and the
-//!   process ends.
+//! - I4, I6: an error of the log, its disk or the state machine is final: [`Handle::stop_reason`] reports it, and
+//!   the process ends.
 //! - I14: an inconsistent data directory is refused at start ([`StartError`]).
 //! - Members of two histories of a cluster refuse each other ([`history`]).
 //! - Only this crate sees openraft; none of its types is public.
@@ -68,8 +68,11 @@ mod transport;
 mod waiting;
 mod wire;
 
+#[doc(hidden)]
+pub use compat::Fatal;
 pub use describe::{DescribeError, Description, claimed, describe, describe_member, is_admitted};
-pub use fatal::Fatal;
+#[doc(hidden)]
+pub use fatal::StopReason;
 pub use handle::Handle;
 pub use leader_call::LeaderCallError;
 pub use machine::{

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apply::{Applying, Raft};
 use crate::core::{Record, StoredMembership, Vote, next_index};
-use crate::fatal::{Fatal, FatalCell};
+use crate::fatal::{FatalCell, StopReason};
 use crate::identity::Identity;
 use crate::leading::Leading;
 use crate::limits;
@@ -314,7 +314,7 @@ impl Node {
                 changed = metrics.changed() => {
                     if changed.is_err() {
                         self.publish_status(); // the metrics may hold the cause
-                        self.fatal.report(Fatal::Core("raft's core has ended".to_owned()));
+                        self.fatal.report(StopReason::Core("raft's core has ended".to_owned()));
                         self.stop.cancel();
                         return;
                     }
@@ -329,7 +329,7 @@ impl Node {
 
     pub fn publish_status(&self) -> bool {
         if let Err(error) = &self.raft.metrics().borrow_watched().running_state {
-            self.fatal.report(Fatal::Core(error.to_string()));
+            self.fatal.report(StopReason::Core(error.to_string()));
             self.stop.cancel();
             return false;
         }
@@ -377,10 +377,10 @@ impl Node {
         }
     }
 
-    async fn make_snapshot(&self) -> Result<(), Fatal> {
+    async fn make_snapshot(&self) -> Result<(), StopReason> {
         self.applying.flush_ahead().await;
         let due = self.applying.applied();
-        self.raft.trigger().snapshot().await.map_err(|error| Fatal::Core(error.to_string()))?;
+        self.raft.trigger().snapshot().await.map_err(|error| StopReason::Core(error.to_string()))?;
         let mut progress = self.raft.watch_snapshot_progress();
         let made = progress.wait_until_ge(&due);
         tokio::select! {

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::apply::Raft;
 use crate::core::Record;
 use crate::describe::is_admitted;
-use crate::fatal::{Fatal, FatalCell};
+use crate::fatal::{FatalCell, StopReason};
 use crate::handle::Handle;
 use crate::leading;
 use crate::log::LogStore;
@@ -140,7 +140,7 @@ struct Member {
 }
 
 async fn tear_down(node: &Node, threads: &Threads) {
-    node.fatal.report(Fatal::Shutdown);
+    node.fatal.report(StopReason::Shutdown);
     node.stop.cancel();
     match clock::timeout(limits::CORE_STOP, node.raft.shutdown()).await {
         Ok(Ok(())) => (),
@@ -244,7 +244,7 @@ fn spawn_server(node: &Arc<Node>, listeners: Vec<TcpListener>, peering: &Peering
         let served = server::serve(listeners, &peering, Arc::clone(&node), stop.clone()).await;
         if !stop.is_cancelled() {
             let reason = served.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
-            node.fatal.report(Fatal::Core(format!("peer server: {reason}")));
+            node.fatal.report(StopReason::Core(format!("peer server: {reason}")));
         }
     });
 }

@@ -24,7 +24,7 @@ use super::segments::{Appender, Span};
 use super::{COMMITTED, ENTRY, PURGED, Shared, TRUNCATION, VOTE, tail};
 use crate::codec;
 use crate::core::{Entry, RaftLogId, TypeConfig, Vote, next_index};
-use crate::fatal::{Fatal, FatalCell};
+use crate::fatal::{FatalCell, StopReason};
 use crate::limits;
 use crate::mark::{Mark, MarkFile};
 use crate::metrics::LogMetrics;
@@ -298,7 +298,7 @@ impl Worker {
 
     fn fail(&mut self, error: &io::Error) -> String {
         let text = error.to_string();
-        self.fatal.report(Fatal::Log(text.clone()));
+        self.fatal.report(StopReason::Log(text.clone()));
         self.failed = Some(text.clone());
         text
     }

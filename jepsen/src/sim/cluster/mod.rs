@@ -201,7 +201,7 @@ impl Cluster {
             let reason = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                reason = handle.stopped() => reason.to_string(),
+                reason = handle.stop_reason() => reason.to_string(),
                 reason = failed.failed() => reason,
             };
             troubles.lock().push(format!("m{member} ended by itself: {reason}"));
