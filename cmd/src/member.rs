@@ -110,7 +110,7 @@ pub async fn run_to_end(
     removal::watch(handle, server);
     let failure = tokio::select! {
         () = server.stopping() => server.panicked(),
-        reason = handle.stopped() => Some(reason.to_string()),
+        reason = handle.stop_reason() => Some(reason.to_string()),
         reason = store.failed() => Some(format!("read the state: {reason}")),
     };
     if let Some(reason) = failure {

@@ -56,7 +56,7 @@ pub async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, s
     let handle = member::start(&store, machine, options, &group).await?;
     let exported = tokio::select! {
         exported = apply_and_write(&store, changes, snapshot) => exported,
-        reason = handle.stopped() => Err(anyhow::anyhow!("replay the data: {reason}")),
+        reason = handle.stop_reason() => Err(anyhow::anyhow!("replay the data: {reason}")),
     };
     handle.stop_at_once().await;
     exported.and(group.stop(REQUEST_TIMEOUT).await.context("stop the temporary store"))
