@@ -146,7 +146,7 @@ impl Dashboard {
                 let subject = ObjectRef::new(&parameter("kind"), &parameter("namespace"), &parameter("name"))
                     .map_err(Status::bad_request)?;
                 let depth = if parameter("connect") == "true" { Depth::Active } else { Depth::Passive };
-                match pintle_diagnose::diagnose(visitor, &subject, depth).await {
+                match pintle_diagnose::internal::diagnose(visitor, &subject, depth).await {
                     Ok(explanation) => Ok(json!(explanation)),
                     Err(refusal) if refusal.code == 404 => {
                         Err(Status { message: refusal.message, ..Status::no_such_path() })

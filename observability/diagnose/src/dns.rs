@@ -138,10 +138,10 @@ async fn of_service(
             format!("the headless Service {name} has names only for pods that are ready"),
             "If its pods must find each other to become ready, set publishNotReadyAddresses: true on it.".to_owned(),
         ),
-        Verdict::Fine if names_pod => (
+        Verdict::Fine | Verdict::Unverified if names_pod => (
             format!("no ready pod of the Service {name} has that hostname and subdomain"),
             format!("Set the StatefulSet's serviceName, or the pod's subdomain, to {name}."),
         ),
-        Verdict::Fine => return None,
+        Verdict::Fine | Verdict::Unverified => return None,
     })
 }

@@ -1,18 +1,27 @@
 //! The types of a diagnosis. Their JSON is what `pintle why -o json` prints and the dashboard reads.
 
-use serde::{Serialize, Serializer};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::kind::ObjectRef;
 
+/// Internal. Ordered from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     Fine,
+    /// No fault was found, but something is suspicious or could not be checked.
+    Unverified,
     /// Nothing is wrong so far, and it will progress by itself.
     Waiting,
     /// It will not recover until somebody acts.
     Broken,
+}
+
+impl Verdict {
+    /// Whether the object is known not to work at present.
+    pub fn is_problem(self) -> bool {
+        matches!(self, Self::Waiting | Self::Broken)
+    }
 }
 
 /// The machine-readable category of a finding.
@@ -77,7 +86,7 @@ pub struct LogRef {
     pub previous: bool,
 }
 
-/// The conclusion of a diagnosis.
+/// Internal. The conclusion of a diagnosis.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub verdict: Verdict,
@@ -96,14 +105,12 @@ impl Finding {
 
     /// Nothing is known to be broken, but something is suspicious.
     pub(crate) fn doubt(sentence: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Fine, ..Self::broken(Cause::Unknown, sentence, next) }
+        Self { verdict: Verdict::Unverified, ..Self::broken(Cause::Unknown, sentence, next) }
     }
 
     /// Returns `other` if it is worse than this one.
     pub(crate) fn or_worse(self, other: Self) -> Self {
-        let rank =
-            |finding: &Self| (finding.verdict, finding.verdict == Verdict::Fine && finding.cause == Cause::Unknown);
-        if rank(&other) > rank(&self) { other } else { self }
+        if other.verdict > self.verdict { other } else { self }
     }
 
     pub(crate) fn waiting(sentence: impl Into<String>) -> Self {
@@ -123,33 +130,16 @@ pub struct Observation {
     pub text: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+/// Internal. A finding, and the way to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Diagnosis {
     pub subject: ObjectRef,
     /// From the subject to the object that has the cause.
     pub steps: Vec<Observation>,
+    #[serde(flatten)]
     pub finding: Finding,
     /// The API server's errors for everything that could not be read.
     pub unread: Vec<String>,
     /// What else was not checked.
     pub unchecked: Vec<String>,
-}
-
-impl Diagnosis {
-    /// Whether no fault was found, although there may be one.
-    pub fn is_unverified(&self) -> bool {
-        let has_gaps = !self.unread.is_empty() || !self.unchecked.is_empty() || self.finding.cause == Cause::Unknown;
-        self.finding.verdict == Verdict::Fine && has_gaps
-    }
-}
-
-impl Serialize for Diagnosis {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { subject, steps, finding: Finding { verdict, cause, sentence, next, log }, unread, unchecked } = self;
-        let verdict = if self.is_unverified() { json!("unverified") } else { json!(verdict) };
-        let whole = json!({"subject": subject, "steps": steps, "verdict": verdict, "cause": cause, "sentence": sentence,
-            "next": next, "log": log, "unread": unread, "unchecked": unchecked});
-        whole.serialize(serializer)
-    }
 }

@@ -119,8 +119,9 @@ pub async fn explain_route(inquiry: &mut Inquiry<'_>, kind: Kind, route: &Value)
             break;
         }
         worst = match inquiry.find(&gateway.path()).await {
-            Found::Object(found) => Some(crate::follow(inquiry, Kind::Gateway, &found).await)
-                .filter(|finding| finding.verdict != Verdict::Fine),
+            Found::Object(found) => {
+                Some(crate::follow(inquiry, Kind::Gateway, &found).await).filter(|finding| finding.verdict.is_problem())
+            }
             Found::Missing => Some(Finding::broken(
                 Cause::MissingReference,
                 format!(

@@ -55,7 +55,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Finding {
         let (service, port) = (me.beside(Kind::Service, text(backend, "/service/name")), &backend["service"]["port"]);
         let port = Some(&port["number"]).filter(|number| !number.is_null()).unwrap_or(&port["name"]);
         let mut finding = service::as_backend(inquiry, &service, port).await;
-        if finding.verdict == Verdict::Fine {
+        if !finding.verdict.is_problem() {
             finding = of_path(inquiry, ingress, path, &service, port).await.unwrap_or(finding);
         }
         worst = worst.or_worse(finding);

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use pintle_api::selector::Labels;
 use serde_json::Value;
 
-use crate::finding::{Diagnosis, Finding, LogRef, Observation};
+use crate::finding::{Diagnosis, Finding, LogRef, Observation, Verdict};
 use crate::kind::{Kind, ObjectRef, encoded};
 
 /// The limit of one list request, chosen for a response within a second.
@@ -110,7 +110,12 @@ impl<'a> Inquiry<'a> {
         self.unchecked.extend(Some(what.into()).filter(|what| !self.unchecked.contains(what)));
     }
 
-    pub fn close(self, subject: ObjectRef, finding: Finding) -> Diagnosis {
+    pub fn close(self, subject: ObjectRef, mut finding: Finding) -> Diagnosis {
+        let has_gaps = !self.unread.is_empty() || !self.unchecked.is_empty();
+        if has_gaps {
+            finding.verdict = finding.verdict.max(Verdict::Unverified);
+        }
+
         Diagnosis { subject, steps: self.steps, finding, unread: self.unread, unchecked: self.unchecked }
     }
 

@@ -2,7 +2,7 @@
 //! the next step.
 //!
 //! Flow: [`ObjectRef`] → the module of its kind, which may delegate to another (Ingress → Service → pod → PVC) →
-//! [`Diagnosis`]. `pintle why` and the dashboard both call [`diagnose`].
+//! [`internal::Diagnosis`]. `pintle why` and the dashboard both call [`internal::diagnose`].
 //!
 //! Invariants: nothing is changed, and everything is read through a [`Source`] with the user's permissions. What could
 //! not be read or checked is named, and the verdict is then never "fine". Text from the cluster is passed on unchanged,
@@ -20,6 +20,8 @@ mod gateway;
 mod image;
 mod ingress;
 mod inquiry;
+#[doc(hidden)]
+pub mod internal;
 mod kind;
 mod log;
 mod namespace;
@@ -38,29 +40,18 @@ mod workload;
 
 #[doc(hidden)]
 pub use compat::*;
-pub use finding::{Cause, Diagnosis, Finding, LogRef, Observation, Verdict};
+pub use finding::{Cause, LogRef, Observation};
 pub use inquiry::{Depth, Refusal, Source};
 pub use kind::ObjectRef;
-pub use survey::{Survey, survey};
 
 use futures::future::BoxFuture;
 use inquiry::Inquiry;
 use serde_json::Value;
 
-/// Diagnoses `subject`.
-///
-/// # Errors
-/// [`Refusal`] if the subject itself cannot be read.
-pub async fn diagnose(source: &dyn Source, subject: &ObjectRef, depth: Depth) -> Result<Diagnosis, Refusal> {
-    let mut inquiry = Inquiry::new(source, depth);
-    let object = inquiry.read(&subject.path()).await?;
-    let finding = follow(&mut inquiry, subject.kind, &object).await;
-    Ok(inquiry.close(subject.clone(), finding))
-}
-
 /// Dispatches `object` to the module of its kind. Applications may wait for each other, so an object is not followed
 /// while it is being diagnosed.
-fn follow<'a>(inquiry: &'a mut Inquiry<'_>, kind: kind::Kind, object: &'a Value) -> BoxFuture<'a, Finding> {
+fn follow<'a>(inquiry: &'a mut Inquiry<'_>, kind: kind::Kind, object: &'a Value) -> BoxFuture<'a, finding::Finding> {
+    use finding::Finding;
     use kind::Kind;
     Box::pin(async move {
         let me = ObjectRef::of(kind, object);

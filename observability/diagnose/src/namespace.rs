@@ -44,7 +44,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
         // Only the steps that lead to a problem are of interest.
         let mut apart = inquiry.branch();
         let finding = crate::follow(&mut apart, *kind, object).await;
-        if finding.verdict > worst.verdict {
+        if finding.verdict.is_problem() && finding.verdict > worst.verdict {
             inquiry.merge(apart);
             worst = finding;
         }

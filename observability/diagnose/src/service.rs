@@ -288,7 +288,7 @@ async fn of_workload(inquiry: &mut Inquiry<'_>, me: &ObjectRef, selector: &Value
                 next,
             ));
         }
-        return Some(crate::follow(inquiry, kind, workload).await).filter(|finding| finding.verdict != Verdict::Fine);
+        return Some(crate::follow(inquiry, kind, workload).await).filter(|finding| finding.verdict.is_problem());
     }
     let everywhere = inquiry
         .read(&format!("{}?limit=1&labelSelector={}", Kind::Pod.list(""), encoded(&labels.to_string())))

@@ -16,8 +16,8 @@ use crate::workload::Counts;
 const DIAGNOSED: usize = 300;
 const AT_ONCE: usize = 8;
 
+/// Internal. The problems of many objects.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Survey {
     /// The number of objects that were looked at.
     pub objects: usize,
@@ -27,7 +27,7 @@ pub struct Survey {
     pub unchecked: Vec<String>,
 }
 
-/// Surveys `namespace`, or all if that is empty. It sends nothing to applications.
+/// Internal. Surveys `namespace`, or all if that is empty. It sends nothing to applications.
 pub async fn survey(source: &dyn Source, namespace: &str) -> Survey {
     let mut inquiry = Inquiry::new(source, Depth::Passive);
     let (mut objects, mut suspects) = suspects(&mut inquiry, namespace).await;
@@ -42,12 +42,14 @@ pub async fn survey(source: &dyn Source, namespace: &str) -> Survey {
         inquiry.close(ObjectRef::of(kind, &object), finding)
     });
     let mut problems: Vec<Diagnosis> = diagnoses.buffered(AT_ONCE).collect().await;
-    let unverified =
-        problems.iter().filter(|diagnosis| !diagnosis.unread.is_empty() && diagnosis.is_unverified()).count();
+    let unverified = problems
+        .iter()
+        .filter(|diagnosis| !diagnosis.unread.is_empty() && diagnosis.finding.verdict == Verdict::Unverified)
+        .count();
     if unverified > 0 {
         inquiry.skip(format!("{unverified} objects refer to something that could not be read"));
     }
-    problems.retain(|diagnosis| diagnosis.finding.verdict != Verdict::Fine);
+    problems.retain(|diagnosis| diagnosis.finding.verdict.is_problem());
     problems.sort_by_key(|diagnosis| std::cmp::Reverse(diagnosis.finding.verdict));
     Survey { objects, problems, unchecked: inquiry.gaps() }
 }

@@ -5,6 +5,7 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::internal::{Diagnosis, diagnose};
 
 /// Responses by path suffix, ignoring the query. A number is an error status, and a string is a log. Other lists are
 /// empty.
@@ -118,6 +119,16 @@ fn a_pod_that_needs_its_own_service_ends_the_diagnosis() {
     let report =
         ask("pod", vec![crashing(), node("True"), log, ("services/db", service), ("/pods", json!([crashing().1]))]);
     assert!(report.finding.sentence.ends_with("Its log says: dial tcp db:1: connection refused"), "{report:?}");
+}
+
+#[test]
+fn released_survey_has_the_same_json() {
+    let source = Table(vec![("/pods", json!([crashing().1])), node("True")]);
+    let released = futures::executor::block_on(survey(&source, "a"));
+    let current = futures::executor::block_on(internal::survey(&source, "a"));
+
+    assert_eq!(released.problems[0].finding.verdict, Verdict::Broken);
+    assert_eq!(json!(released), json!(current));
 }
 
 #[test]
