@@ -10,7 +10,8 @@ use anyhow::Result;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::{Format, plain};
 use pintle_common::progress::periodic::during;
-use pintle_diagnose::{Depth, Diagnosis, ObjectRef, Survey, Verdict};
+use pintle_diagnose::internal::{self as diagnosis, Diagnosis, Survey, Verdict};
+use pintle_diagnose::{Depth, ObjectRef};
 
 use crate::access::{Access, AccessArgs};
 
@@ -58,7 +59,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
         return Err(exit::with(Exit::Usage, "--nodes is for a pod, such as: pintle why pod/web-0 --nodes".to_owned()));
     }
     let depth = if args.no_connect { Depth::Passive } else { Depth::Active };
-    let explained = during("reading the cluster", pintle_diagnose::diagnose(&access, &subject, depth)).await;
+    let explained = during("reading the cluster", diagnosis::diagnose(&access, &subject, depth)).await;
     let explanation = explained.map_err(|refusal| match refusal.code {
         404 if !subject.namespace.is_empty() => {
             exit::with(Exit::NotFound, format!("the namespace {namespace} has no {subject}; name another with -n"))
@@ -70,7 +71,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
         return nodes::run(&access, access.json(subject.path()).await?, args.output).await;
     }
     args.output.print(&explanation, || print!("{}", render(&explanation)))?;
-    end(explanation.finding.verdict == Verdict::Fine)
+    end(!explanation.finding.verdict.is_problem())
 }
 
 fn end(is_fine: bool) -> Result<()> {
@@ -95,7 +96,7 @@ async fn survey(args: &WhyArgs) -> Result<()> {
             return Err(exit::with(Exit::NotFound, format!("there is no {named}")));
         }
     }
-    let survey = during("reading the cluster", pintle_diagnose::survey(&access, namespace)).await;
+    let survey = during("reading the cluster", diagnosis::survey(&access, namespace)).await;
     args.output.print(&survey, || print_survey(&survey, namespace))?;
     end(survey.problems.is_empty())
 }
@@ -130,7 +131,7 @@ fn render(explanation: &Diagnosis) -> String {
     }
     let finding = &explanation.finding;
     let title = match finding.verdict {
-        _ if explanation.is_unverified() => "Unverified:",
+        Verdict::Unverified => "Unverified:",
         Verdict::Fine => "Fine:",
         Verdict::Waiting => "Waiting:",
         Verdict::Broken => "Cause:",
