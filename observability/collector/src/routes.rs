@@ -126,7 +126,7 @@ impl Records {
         };
         let metrics = || self.require(&[protocol::Kind::Metrics], "metrics");
         let read = match path {
-            "/standing" => return Ok(json(&self.standing(&*cluster.server).await)),
+            "/standing" => return Ok(json(&self.health_report(&*cluster.server).await)),
             "/store" => {
                 let server = Arc::clone(&cluster.server);
                 blocking(move || Ok(server.store_metrics().into_bytes())).await

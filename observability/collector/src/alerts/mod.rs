@@ -24,7 +24,6 @@ use pintle_client::{Key, Recorder, failures};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::export::Progress;
 use crate::link::Location;
 use crate::names::{HOME, RECORDS, SERVER_JOB};
 use crate::protocol::Call;
@@ -32,8 +31,8 @@ use crate::state::Add;
 use crate::storage::{Disk, now_millis};
 use crate::{Cluster, Context, Member, Records, Server, Target, limits};
 use groups::Groups;
-pub use rules::{Certificate, Health};
-use rules::{Facts, RULES};
+pub use rules::Certificate;
+use rules::{Facts, HealthReport, RULES};
 use state::{Alert, AlertState};
 
 /// The annotation with the time of the last snapshot of any server. Other backup tools may set it too.
@@ -81,17 +80,19 @@ impl Report {
     }
 }
 
-/// What a server tells the others. [`Health`] is public, so later additions stand beside it.
-#[derive(Default, Serialize, Deserialize)]
+/// What [`Server::standing`] returns. The collector reads the alarms and the certificates, and measures the rest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Standing {
-    #[serde(flatten)]
-    health: Health,
-    is_collector_down: bool,
-    exported: Progress,
-    export_problems: Vec<String>,
-    failing_components: Vec<String>,
-    failing_objects: Vec<String>,
+pub struct Health {
+    /// Whether it cannot reach a leader.
+    pub is_leaderless: bool,
+    /// The store's alarms, by their etcd names.
+    pub alarms: Vec<String>,
+    /// The certificates that expire soon.
+    pub certificates: Vec<Certificate>,
+    pub disk: Option<Disk>,
+    /// The disk usage of each kind of retained data, in bytes.
+    pub records: Vec<(String, u64)>,
 }
 
 impl Records {
@@ -109,7 +110,7 @@ impl Records {
         Ok(())
     }
 
-    pub(crate) async fn standing(&self, server: &dyn Server) -> Standing {
+    pub(crate) async fn health_report(&self, server: &dyn Server) -> HealthReport {
         let usage = async {
             match self.retains_anything() {
                 true => self.link.get(Call::Usage).await.ok(),
@@ -120,21 +121,25 @@ impl Records {
             clock::timeout(limits::LEADER_TIMEOUT, server.reaches_leader()),
             clock::timeout(limits::LEADER_TIMEOUT, usage)
         );
-        let (is_leaderless, usage) = (!reaches_leader.unwrap_or(false), usage.ok().flatten());
+
+        // A probe that timed out counts as failed.
+        let is_leaderless = !reaches_leader.unwrap_or(false);
+        let usage = usage.ok().flatten();
         let is_crashing = matches!(&self.link.location, Location::Child(supervisor) if supervisor.is_crashing());
         let describe = |(component, cause)| format!("{component} on {} ({cause})", server.name());
-        Standing {
+        let Health { alarms, certificates, .. } = server.standing();
+
+        HealthReport {
+            is_leaderless,
+            alarms,
+            certificates,
+            disk: self.storage.disk(),
             is_collector_down: usage.is_none() || is_crashing,
+            records: usage.unwrap_or_default(),
             exported: self.export.progress(),
             export_problems: self.export.problems(),
             failing_components: Outage::all().into_iter().map(describe).collect(),
             failing_objects: failures::current(),
-            health: Health {
-                is_leaderless,
-                disk: self.storage.disk(),
-                records: usage.unwrap_or_default(),
-                ..server.standing()
-            },
         }
     }
 }
@@ -193,8 +198,8 @@ impl Evaluator {
             Some(condition.last_transition_time.as_ref()?.0.as_second())
         };
         let firing = self.state.firing(&facts, self.records.options.alert_after.as_secs() as i64, known);
-        let server = |(member, standing): &(Member, Option<Health>)| {
-            let Health { disk, records, .. } = standing.clone().unwrap_or_default();
+        let server = |(member, report): &(Member, Option<HealthReport>)| {
+            let HealthReport { disk, records, .. } = report.clone().unwrap_or_default();
             ServerReport { name: member.name.clone(), disk, records }
         };
         *self.records.alerts.lock() = Report {
@@ -215,34 +220,28 @@ impl Evaluator {
     async fn facts(&self, home: Option<&Namespace>) -> Facts {
         let ask = async |member: Member| {
             if member.name == self.cluster.server.name() {
-                return (member, Some(self.records.standing(&*self.cluster.server).await));
+                return (member, Some(self.records.health_report(&*self.cluster.server).await));
             }
             let (target, path) = (Target::Server(member.name.clone()), format!("{RECORDS}/standing"));
-            let standing = match self.cluster.fetch(&target, &path, limits::HEALTH_BYTES, limits::HEALTH_TIMEOUT).await
-            {
+            let report = match self.cluster.fetch(&target, &path, limits::HEALTH_BYTES, limits::HEALTH_TIMEOUT).await {
                 Ok(response) => serde_json::from_slice(&response).ok(),
                 // The server runs an earlier version, during an upgrade.
-                Err(status) if status.code == 404 => Some(Standing::default()),
+                Err(status) if status.code == 404 => Some(HealthReport::default()),
                 // A starting server responds, but does not take part yet.
-                Err(status) if status.code == 429 => Some(Standing {
-                    health: Health { is_leaderless: true, ..Health::default() },
-                    ..Standing::default()
-                }),
+                Err(status) if status.code == 429 => {
+                    Some(HealthReport { is_leaderless: true, ..HealthReport::default() })
+                }
                 // Its API is overloaded, but Raft is not affected.
-                Err(_) if self.takes_part(&member.name).await => Some(Standing::default()),
+                Err(_) if self.takes_part(&member.name).await => Some(HealthReport::default()),
                 Err(_) => None,
             };
-            (member, standing)
+            (member, report)
         };
         let servers = join_all(self.cluster.server.members().into_iter().map(ask)).await;
-        let standings = || servers.iter().filter_map(|(_, standing): &(_, Option<Standing>)| standing.as_ref());
-        standings().for_each(|standing| self.records.export.advance(standing.exported));
-        let export_problems = standings().flat_map(|standing| standing.export_problems.clone()).collect();
-        let failing_components = standings().flat_map(|standing| standing.failing_components.clone()).collect();
-        let failing_objects = standings().flat_map(|standing| standing.failing_objects.clone()).collect();
-        let down = servers.iter().filter(|(_, standing)| standing.as_ref().is_some_and(|one| one.is_collector_down));
-        let collectors_down = down.map(|(member, _)| member.name.clone()).collect();
-        let servers = servers.into_iter().map(|(member, standing)| (member, standing.map(|one| one.health))).collect();
+        for report in servers.iter().filter_map(|(_, report)| report.as_ref()) {
+            self.records.export.advance(report.exported);
+        }
+
         let nodes = self.cluster.reflectors.of::<Node>().list();
         let named = |kind: &str, is_true: bool| {
             let has = |node: &Node| {
@@ -256,10 +255,6 @@ impl Evaluator {
         Facts {
             now: clock::unix_seconds(),
             servers,
-            collectors_down,
-            export_problems,
-            failing_components,
-            failing_objects,
             key_conflicts: self.cluster.server.key_conflicts(),
             unreadable_keys: self.cluster.server.unreadable_keys(),
             unready_nodes: named("Ready", false),

@@ -8,13 +8,14 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::export::Progress;
 use crate::storage::Disk;
 use crate::{Member, limits};
 
-/// A server's report of its own health.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What a server tells the others about itself. Its JSON crosses versions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Health {
+pub(crate) struct HealthReport {
     /// Whether it cannot reach a leader.
     pub is_leaderless: bool,
     /// The store's alarms, by their etcd names.
@@ -24,6 +25,12 @@ pub struct Health {
     pub disk: Option<Disk>,
     /// The disk usage of each kind of retained data, in bytes.
     pub records: Vec<(String, u64)>,
+    /// Whether its metrics and logs are unavailable.
+    pub is_collector_down: bool,
+    pub exported: Progress,
+    pub export_problems: Vec<String>,
+    pub failing_components: Vec<String>,
+    pub failing_objects: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,12 +46,7 @@ pub(super) struct Facts {
     /// The current time. All times are Unix seconds.
     pub now: i64,
     /// Each server with its report; `None` if it does not respond.
-    pub servers: Vec<(Member, Option<Health>)>,
-    /// The servers whose metrics and logs are unavailable.
-    pub collectors_down: Vec<String>,
-    pub export_problems: Vec<String>,
-    pub failing_components: Vec<String>,
-    pub failing_objects: Vec<String>,
+    pub servers: Vec<(Member, Option<HealthReport>)>,
     pub key_conflicts: Vec<String>,
     pub unreadable_keys: Vec<String>,
     pub unready_nodes: Vec<String>,
@@ -149,14 +151,14 @@ pub(super) static RULES: [Rule; 14] = [
 impl Facts {
     /// Returns the servers that are unreachable, or cut off from a leader that the others have.
     fn missing(&self) -> impl Iterator<Item = &Member> {
-        let has_leader = self.standings().any(|(_, standing)| !standing.is_leaderless);
+        let has_leader = self.reports().any(|(_, report)| !report.is_leaderless);
         let is_missing =
-            move |standing: &Option<Health>| standing.as_ref().is_none_or(|one| has_leader && one.is_leaderless);
-        self.servers.iter().filter(move |(_, standing)| is_missing(standing)).map(|(member, _)| member)
+            move |report: &Option<HealthReport>| report.as_ref().is_none_or(|one| has_leader && one.is_leaderless);
+        self.servers.iter().filter(move |(_, report)| is_missing(report)).map(|(member, _)| member)
     }
 
-    fn standings(&self) -> impl Iterator<Item = (&str, &Health)> {
-        self.servers.iter().filter_map(|(member, standing)| Some((member.name.as_str(), standing.as_ref()?)))
+    fn reports(&self) -> impl Iterator<Item = (&str, &HealthReport)> {
+        self.servers.iter().filter_map(|(member, report)| Some((member.name.as_str(), report.as_ref()?)))
     }
 }
 
@@ -164,7 +166,7 @@ fn quorum(facts: &Facts) -> Option<String> {
     let voters = facts.servers.iter().filter(|(member, _)| member.is_voter).count();
     let missing = facts.missing().filter(|member| member.is_voter).count();
     let left = format!("{} of {voters} servers are available", voters - missing);
-    if facts.standings().all(|(_, standing)| standing.is_leaderless) {
+    if facts.reports().all(|(_, report)| report.is_leaderless) {
         return Some(format!("{left}, and there is no leader: writes fail."));
     }
     // Two voters tolerate no failure either, and are twice as likely to have one as a single server.
@@ -177,7 +179,7 @@ fn down(facts: &Facts) -> Option<String> {
 }
 
 fn alarms(facts: &Facts) -> Option<String> {
-    listed("Active store alarms", facts.standings().flat_map(|(_, standing)| standing.alarms.clone()))
+    listed("Active store alarms", facts.reports().flat_map(|(_, report)| report.alarms.clone()))
 }
 
 fn keys(facts: &Facts) -> Option<String> {
@@ -189,23 +191,23 @@ fn unreadable(facts: &Facts) -> Option<String> {
 }
 
 fn components(facts: &Facts) -> Option<String> {
-    listed("Not working", facts.failing_components.iter().cloned())
+    listed("Not working", facts.reports().flat_map(|(_, report)| report.failing_components.clone()))
 }
 
 fn objects(facts: &Facts) -> Option<String> {
-    listed("Objects cannot be processed", facts.failing_objects.iter().cloned())
+    listed("Objects cannot be processed", facts.reports().flat_map(|(_, report)| report.failing_objects.clone()))
 }
 
 fn disks(facts: &Facts) -> Option<String> {
     // Cap the threshold, because a tenth of a large disk lasts for years.
     let is_short = |disk: Disk| disk.available < (disk.size / 10).clamp(2 * limits::RESERVE_BYTES, 20 << 30);
-    let servers = facts.standings().filter(|(_, standing)| standing.disk.is_some_and(is_short));
+    let servers = facts.reports().filter(|(_, report)| report.disk.is_some_and(is_short));
     let nodes = facts.nodes_short_of_disk.iter().map(|name| format!("node {name}"));
     listed("Low disk space", servers.map(|(name, _)| format!("server {name}")).chain(nodes))
 }
 
 fn certificates(facts: &Facts) -> Option<String> {
-    let all = facts.standings().flat_map(|(_, standing)| &standing.certificates);
+    let all = facts.reports().flat_map(|(_, report)| &report.certificates);
     listed("Certificates expire soon", all.map(|one| format!("on {} for {}", day(one.ends), one.of)))
 }
 
@@ -227,11 +229,12 @@ fn detection(facts: &Facts) -> Option<String> {
 }
 
 fn collectors(facts: &Facts) -> Option<String> {
-    listed("Metrics and logs are unavailable, or their process keeps exiting", facts.collectors_down.iter().cloned())
+    let down = facts.reports().filter(|(_, report)| report.is_collector_down);
+    listed("Metrics and logs are unavailable, or their process keeps exiting", down.map(|(name, _)| name.to_owned()))
 }
 
 fn exports(facts: &Facts) -> Option<String> {
-    listed("Not exported", facts.export_problems.iter().cloned())
+    listed("Not exported", facts.reports().flat_map(|(_, report)| report.export_problems.clone()))
 }
 
 fn day(seconds: i64) -> String {
@@ -256,8 +259,8 @@ mod tests {
     /// A letter for each server: `u`p, `d`own, or without a `l`eader.
     fn servers(states: &str) -> Facts {
         let server = |(index, state)| {
-            let standing = Health { is_leaderless: state == 'l', ..Health::default() };
-            (Member { name: format!("s{index}"), is_voter: true }, Some(standing).filter(|_| state != 'd'))
+            let report = HealthReport { is_leaderless: state == 'l', ..HealthReport::default() };
+            (Member { name: format!("s{index}"), is_voter: true }, Some(report).filter(|_| state != 'd'))
         };
         Facts { servers: states.chars().enumerate().map(server).collect(), ..Facts::default() }
     }
@@ -318,7 +321,7 @@ mod tests {
         for (index, (size, available)) in [(100, 9), (100, 11), (4000, 100)].into_iter().enumerate() {
             let disk = Some(Disk { size: size << 30, available: available << 30 });
             let certificates = vec![Certificate { ends: 86_400, of: "the cluster's authority".into() }];
-            facts.servers[index].1 = Some(Health { disk, certificates, ..Health::default() });
+            facts.servers[index].1 = Some(HealthReport { disk, certificates, ..HealthReport::default() });
         }
         assert_eq!(
             firing(&facts),
@@ -329,12 +332,26 @@ mod tests {
     }
 
     #[test]
+    fn health_report_keeps_the_json_of_earlier_releases() {
+        let released = serde_json::json!({
+            "isLeaderless": false, "alarms": ["NOSPACE on s0"], "certificates": [{"ends": 1, "of": "the server s0"}],
+            "disk": null, "records": [["logs", 7]], "isCollectorDown": true, "exported": {"metrics": 1, "logs": 2},
+            "exportProblems": ["logs"], "failingComponents": ["scheduler"], "failingObjects": ["Pod a/b"],
+        });
+        let report: HealthReport = serde_json::from_value(released.clone()).expect("a report");
+        assert_eq!(serde_json::json!(report), released);
+
+        let oldest: HealthReport = serde_json::from_str(r#"{"isLeaderless": true}"#).expect("a report");
+        assert!(oldest.is_leaderless && !oldest.is_collector_down);
+    }
+
+    #[test]
     fn failing_components_and_objects_are_named_once() {
-        let facts = Facts {
-            failing_components: vec!["controllers on s0 (the task acme panicked)".to_owned()],
-            failing_objects: vec!["Service shop/web (informer)".to_owned(); 3],
-            ..servers("uuu")
-        };
+        let mut facts = servers("uuu");
+        for report in facts.servers.iter_mut().filter_map(|(_, report)| report.as_mut()) {
+            report.failing_components = vec!["controllers on s0 (the task acme panicked)".to_owned()];
+            report.failing_objects = vec!["Service shop/web (informer)".to_owned()];
+        }
         assert_eq!(
             firing(&facts),
             "ComponentFailing: Not working: controllers on s0 (the task acme panicked). \

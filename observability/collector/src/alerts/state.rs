@@ -99,10 +99,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Health, Member};
+    use crate::Member;
+    use crate::alerts::rules::HealthReport;
 
     fn facts(now: i64, unready: &[&str]) -> Facts {
-        let servers = vec![(Member { name: "s1".into(), is_voter: true }, Some(Health::default()))];
+        let servers = vec![(Member { name: "s1".into(), is_voter: true }, Some(HealthReport::default()))];
         Facts {
             now,
             servers,
