@@ -12,7 +12,9 @@ use futures::StreamExt;
 use pintle_proto::cri_v1::PodSandbox;
 
 use crate::cgroups::Cgroups;
-use crate::options::{AgentOptions, RuntimeChoice};
+#[doc(hidden)]
+pub use crate::compat::cleanup::*;
+use crate::options::{NodeOptions, RuntimeChoice};
 use crate::pod_spec::resources::Amounts;
 use crate::pods::sandbox_metadata::{Creator, creator};
 use crate::runtime::{CriRuntime, Runtime, RuntimeError, label};
@@ -50,14 +52,15 @@ pub enum CleanupError {
     },
 }
 
-/// Kills and removes the pods that the agent with these options started. Call it after the agent has stopped.
+/// Internal. Kills and removes the pods that the agent with these options started. Call it after the agent has stopped.
 ///
 /// Also removes their cgroups and logs, and unmounts their volumes. The administrator's mounts stay. Does
 /// nothing if the agent never ran.
 ///
 /// # Errors
 /// [`CleanupError::RuntimeDown`] if the runtime does not respond while pods may exist; nothing has changed then.
-pub async fn remove_pods(options: &AgentOptions) -> Result<(), CleanupError> {
+#[doc(hidden)]
+pub async fn remove_agent_pods(options: &NodeOptions) -> Result<(), CleanupError> {
     let RuntimeChoice::Cri { socket } = &options.runtime else { return Ok(()) };
     let runtime = CriRuntime::new(socket);
     let cgroups = Cgroups::new(&options.cgroup_root, &Amounts::default(), None);
@@ -155,19 +158,19 @@ mod tests {
     async fn a_runtime_that_is_down_is_an_error_only_while_pods_may_exist() {
         let directory = tempfile::tempdir().expect("directory");
         let runtime = RuntimeChoice::Cri { socket: directory.path().join("none.sock") };
-        let mut options = AgentOptions::new("n", directory.path().join("data"), Ipv4Addr::LOCALHOST.into(), runtime);
+        let mut options = NodeOptions::new("n", directory.path().join("data"), Ipv4Addr::LOCALHOST.into(), runtime);
         options.cgroup_root = "/pintle-none".to_owned();
-        remove_pods(&options).await.expect("the agent never ran");
+        remove_agent_pods(&options).await.expect("the agent never ran");
         assert!(!options.data_dir.exists());
 
         let logs = options.log_dir.join("ns_p_u1");
         for path in [&logs, &options.data_dir.join("pods/u1"), &options.log_dir.join("ns_foreign_u2")] {
             fs::create_dir_all(path).expect("mkdir");
         }
-        let error = remove_pods(&options).await.expect_err("a pod may exist");
+        let error = remove_agent_pods(&options).await.expect_err("a pod may exist");
         assert!(error.to_string().contains("systemctl start containerd") && logs.exists(), "{error}");
         fs::remove_dir(logs).expect("as after a complete run");
-        remove_pods(&options).await.expect("no pod is left");
+        remove_agent_pods(&options).await.expect("no pod is left");
         assert!(options.log_dir.join("ns_foreign_u2").exists());
     }
 }

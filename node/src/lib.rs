@@ -66,9 +66,15 @@ use pintle_client::{Connection, remote as client_remote};
 use pintle_kinds as _;
 use tokio::sync::Semaphore;
 
+#[doc(hidden)]
+pub use compat::options::{AgentOptions, AgentSettings};
+#[doc(hidden)]
+pub use compat::{run, run_network, run_with};
 pub use credential_providers::CredentialProviders;
 pub use join::JoinError;
-pub use options::{AgentOptions, AgentSettings, NetworkOptions, RuntimeChoice, Trust};
+#[doc(hidden)]
+pub use options::NodeOptions;
+pub use options::{NetworkOptions, RuntimeChoice, Trust};
 pub use pintle_dataplane::dns;
 #[doc(hidden)]
 pub use readiness::API_READY_PATH;
@@ -92,29 +98,27 @@ pub enum AgentError {
     },
 }
 
-/// Runs an agent until `group` stops. Containers keep running.
+/// Internal. Runs an agent until `group` stops. Containers keep running.
 ///
 /// # Errors
 /// [`AgentError`] if it cannot start. Once it runs, only `group` ends it.
-pub async fn run(options: AgentOptions, group: &Group) -> Result<(), AgentError> {
-    run_with(options, AgentSettings::default(), group).await
+#[doc(hidden)]
+pub fn run_agent(options: NodeOptions, group: &Group) -> BoxFuture<'_, Result<(), AgentError>> {
+    // Without the box, the crate that awaits an agent would compile all of it again.
+    Box::pin(async move {
+        let chosen = Chosen::of(&options.runtime);
+        run_on(options, chosen, group).await
+    })
 }
 
-/// As [`run`], with further settings.
-///
-/// # Errors
-/// As [`run`].
-pub async fn run_with(options: AgentOptions, settings: AgentSettings, group: &Group) -> Result<(), AgentError> {
-    run_boxed(options, settings, group).await
-}
-
-/// Provides only the pod network, on a node that a kubelet runs. `connection` has the kubelet's credentials. Runs until
-/// dropped.
+/// Internal. Provides only the pod network, on a node that a kubelet runs. `connection` has the kubelet's credentials.
+/// Runs until dropped.
 ///
 /// # Errors
 /// [`AgentError::DataDir`].
-pub fn run_network(
-    options: AgentOptions,
+#[doc(hidden)]
+pub fn run_beside_kubelet(
+    options: NodeOptions,
     connection: Connection,
     group: &Group,
 ) -> BoxFuture<'_, Result<(), AgentError>> {
@@ -126,18 +130,7 @@ pub fn run_network(
     })
 }
 
-/// Without the box, the crate that awaits an agent would compile all of it again.
-fn run_boxed(options: AgentOptions, settings: AgentSettings, group: &Group) -> BoxFuture<'_, Result<(), AgentError>> {
-    let chosen = Chosen::of(&options.runtime);
-    Box::pin(run_on(options, settings, chosen, group))
-}
-
-async fn run_on(
-    options: AgentOptions,
-    settings: AgentSettings,
-    chosen: Chosen,
-    group: &Group,
-) -> Result<(), AgentError> {
+async fn run_on(options: NodeOptions, chosen: Chosen, group: &Group) -> Result<(), AgentError> {
     let options = Arc::new(options);
     make_data_dir(&options.data_dir)
         .map_err(|source| AgentError::DataDir { path: options.data_dir.clone(), source })?;
@@ -147,7 +140,7 @@ async fn run_on(
         () = token.cancelled() => return Ok(()),
     };
     let connection = connect(&options, &identity, group)?;
-    let agent = Agent::new(options, settings, identity, connection, chosen, group);
+    let agent = Agent::new(options, identity, connection, chosen, group);
     tokio::select! {
         () = agent.run() => (),
         () = token.cancelled() => (),
@@ -176,12 +169,12 @@ fn make_data_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Retries transient errors, because servers may come up after the agent.
-async fn join_with_retry(options: &AgentOptions, group: &Group) -> Result<Identity, AgentError> {
+async fn join_with_retry(options: &NodeOptions, group: &Group) -> Result<Identity, AgentError> {
     static JOINS: Semaphore = Semaphore::const_new(limits::JOINS);
     let _turn = JOINS.acquire().await;
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
     loop {
-        match Box::pin(join::identity(options, group)).await {
+        match Box::pin(join::load_or_bootstrap(options, group)).await {
             Ok(identity) => return Ok(identity),
             Err(error) if error.is_transient() => tracing::warn!(error = %Chain(&error), "not joined yet, will retry"),
             Err(error) => return Err(AgentError::Join(error)),
@@ -190,7 +183,7 @@ async fn join_with_retry(options: &AgentOptions, group: &Group) -> Result<Identi
     }
 }
 
-fn connect(options: &AgentOptions, identity: &Identity, group: &Group) -> Result<Connection, AgentError> {
+fn connect(options: &NodeOptions, identity: &Identity, group: &Group) -> Result<Connection, AgentError> {
     let endpoints = join::endpoints(&options.servers).map_err(AgentError::Join)?;
     let mut settings = client_remote::Options::new(endpoints, identity.client_config().map_err(AgentError::Join)?);
     settings.server_name.clone_from(&options.server_name);

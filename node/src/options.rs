@@ -8,6 +8,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Taint;
 use pintle_api::family::Family;
 
+#[doc(hidden)]
+pub use crate::compat::options::*;
 use crate::credential_providers::CredentialProviders;
 use crate::pod_spec::sysctls::Allowed;
 use crate::shutdown::{Periods, Shutdown};
@@ -56,7 +58,7 @@ pub struct NetworkOptions {
     pub service_cidr: String,
     /// Whether this agent programs services into the kernel.
     pub proxy: bool,
-    /// Whether this agent serves cluster DNS on [`AgentOptions::cluster_dns`], at `dns_port`.
+    /// Whether this agent serves cluster DNS on the options' `cluster_dns`, at `dns_port`.
     pub dns: bool,
     pub dns_port: u16,
     /// Domains outside the cluster that have resolvers of their own.
@@ -93,24 +95,10 @@ impl NetworkOptions {
     }
 }
 
-/// Settings beside [`AgentOptions`], for [`crate::run_with`]. Start from the default: later releases add fields.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct AgentSettings {
-    /// The most processes and threads that one pod may have; `None` is unlimited.
-    pub pod_pids_limit: Option<u64>,
-    /// The plugins that give the node registry credentials.
-    pub credential_providers: CredentialProviders,
-    /// Files in the format of Docker's `config.json`, or named `.dockercfg`. The first that has credentials is used.
-    pub docker_config_files: Vec<PathBuf>,
-    /// Internal. The MTU of pods; `None` for that of the node's network.
-    #[doc(hidden)]
-    pub pod_mtu: Option<u32>,
-}
-
-/// The configuration of an agent.
+/// Internal. The configuration of an agent.
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct AgentOptions {
+pub struct NodeOptions {
     pub node_name: String,
     /// Certificates, pod volumes, logs and checkpoint of this node. One agent per directory.
     pub data_dir: PathBuf,
@@ -173,9 +161,17 @@ pub struct AgentOptions {
     pub sysctls: Allowed,
     /// Whether containers without a seccomp profile get `RuntimeDefault` instead of `Unconfined`.
     pub seccomp_default: bool,
+    /// The most processes and threads that one pod may have; `None` is unlimited.
+    pub pod_pids_limit: Option<u64>,
+    /// The plugins that give the node registry credentials.
+    pub credential_providers: CredentialProviders,
+    /// Files in the format of Docker's `config.json`, or named `.dockercfg`. The first that has credentials is used.
+    pub docker_config_files: Vec<PathBuf>,
+    /// The MTU of pods; `None` for that of the node's network.
+    pub pod_mtu: Option<u32>,
 }
 
-impl AgentOptions {
+impl NodeOptions {
     pub fn new(node_name: impl Into<String>, data_dir: PathBuf, node_ip: IpAddr, runtime: RuntimeChoice) -> Self {
         let real = matches!(runtime, RuntimeChoice::Cri { .. });
         let mut network = NetworkOptions::new(data_dir.join("cni"));
@@ -217,6 +213,10 @@ impl AgentOptions {
             kubelet_port: None,
             sysctls: Allowed::default(),
             seccomp_default: false,
+            pod_pids_limit: None,
+            credential_providers: CredentialProviders::default(),
+            docker_config_files: Vec::new(),
+            pod_mtu: None,
         }
     }
 

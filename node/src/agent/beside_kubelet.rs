@@ -21,13 +21,13 @@ use tokio::sync::watch;
 
 use super::servers;
 use crate::network::{self, HostPorts, firewall, kernel};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::policies::{self, Guard};
 use crate::proxy;
 use crate::readiness::Readiness;
 
 /// Runs until dropped. The network stays in the kernel.
-pub(crate) async fn run(mut options: AgentOptions, connection: Connection, group: &Group) {
+pub(crate) async fn run(mut options: NodeOptions, connection: Connection, group: &Group) {
     (options.network.dns, options.network.ingress_port) = (false, None);
     let (options, client, readiness) = (Arc::new(options), connection.kube_client(), Readiness::default());
     let options = || Arc::clone(&options);
@@ -51,17 +51,17 @@ pub(crate) async fn run(mut options: AgentOptions, connection: Connection, group
     group.spawn_until_stopped("masquerade", masquerade);
     group.spawn_until_stopped("sysctls", kernel::run(options(), readiness.clone()));
     group.spawn_until_stopped("firewall", firewall::run(options(), readiness.clone()));
-    group.spawn_until_stopped("routes", network::follow_routes(options(), nodes.clone()));
+    group.spawn_until_stopped("routes", network::maintain_routes(options(), nodes.clone()));
     group.spawn_until_stopped("host-ports", HostPorts::new(pods.clone()).run(options(), None, readiness.clone()));
     let views = policies::Views { policies: follow(&client, Selection::all(), group), slices, pods };
     group.spawn_until_stopped("network-policies", policies::run(views, Guard::reporting(readiness.clone())));
     let options = options();
     loop {
-        network::bring_up_reporting(&options, &cidr, None, &readiness).await;
+        network::bring_up_reporting(&options, &cidr, &readiness).await;
         tracing::info!(cidr, "the pod network is up");
         cidr = tokio::select! {
             cidr = network::pod_cidr(&nodes, &name, &cidr) => cidr,
-            never = network::mtu::follow(&options, &cidr, None) => match never {},
+            never = network::mtu::follow(&options, &cidr) => match never {},
         };
         settings.send_modify(|settings| settings.pod_cidr.clone_from(&cidr));
     }

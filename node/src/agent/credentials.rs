@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::join::rotation::{COMPLETED, REQUESTED};
 use crate::join::{self, Identity, JoinError};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::pods::Context;
 use crate::pods::tokens::TokenError;
 
@@ -37,7 +37,7 @@ enum RenewalError {
 }
 
 pub(super) struct Credentials {
-    pub(super) options: Arc<AgentOptions>,
+    pub(super) options: Arc<NodeOptions>,
     pub(super) connection: Connection,
     pub(super) client: kube::Client,
     pub(super) nodes: SharedReflector<Node>,
@@ -54,7 +54,13 @@ impl Credentials {
         let (mut pause, mut completed) = (Duration::ZERO, None);
         loop {
             let (options, client) = (Arc::clone(&self.options), self.client.clone());
-            let scheduled = join::renew(options, identity.clone(), self.connection.clone(), client, self.group.clone());
+            let scheduled = join::renew_periodically(
+                options,
+                identity.clone(),
+                self.connection.clone(),
+                client,
+                self.group.clone(),
+            );
             let requested = async {
                 clock::sleep(pause).await;
                 self.next_request(completed.as_ref()).await

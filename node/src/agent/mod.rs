@@ -33,7 +33,7 @@ use crate::join::Identity;
 use crate::machine::heartbeat::Heartbeat;
 use crate::machine::lease::Pace;
 use crate::machine::{self, Machine, lease};
-use crate::options::{AgentOptions, AgentSettings, RuntimeChoice};
+use crate::options::{NodeOptions, RuntimeChoice};
 use crate::plugins::{KubeletPaths, registry};
 use crate::pod_spec::resources::Amounts;
 use crate::pods::config::{DnsSettings, HostResolver, NodeFacts};
@@ -83,8 +83,7 @@ struct Views {
 
 /// An agent that has joined, before its tasks run.
 pub struct Agent {
-    options: Arc<AgentOptions>,
-    settings: AgentSettings,
+    options: Arc<NodeOptions>,
     identity: Identity,
     connection: Connection,
     client: kube::Client,
@@ -106,8 +105,7 @@ pub struct Agent {
 
 impl Agent {
     pub fn new(
-        options: Arc<AgentOptions>,
-        settings: AgentSettings,
+        options: Arc<NodeOptions>,
         identity: Identity,
         connection: Connection,
         chosen: Chosen,
@@ -117,7 +115,7 @@ impl Agent {
         let (mut machine, readiness) = (Machine::read(&options.data_dir), Readiness::default());
         if chosen.runtime.is_real() {
             machine.huge_pages = cgroups::huge_pages();
-            cgroups::check_controllers(settings.pod_pids_limit, &readiness);
+            cgroups::check_controllers(options.pod_pids_limit, &readiness);
         }
         let checkpoint = Checkpoint::open(&options);
         let pace = Pace { renew: options.lease_renew, duration: options.lease_duration };
@@ -128,7 +126,6 @@ impl Agent {
         let recorder = Recorder::start(client.clone(), "kubelet", &options.node_name, &group);
         Self {
             options,
-            settings,
             identity,
             connection,
             client,
@@ -304,12 +301,12 @@ impl Agent {
         let guard = self.start_policies(views);
         let (services, setup) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
         let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), setup);
-        context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.settings);
+        context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.options);
         context.host_dns.current = Some(self.host_resolver.subscribe());
         context.host_dns.forwarder = self.dns_forwarder();
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
         let page_sizes = self.machine.huge_pages.keys().copied();
-        context.cgroups.configure(self.settings.pod_pids_limit, page_sizes, self.readiness.clone());
+        context.cgroups.configure(self.options.pod_pids_limit, page_sizes, self.readiness.clone());
         context.references.restore(Kind::ConfigMap, config_maps);
         context.references.restore(Kind::Secret, secrets.secrets);
         context.tokens.restore(secrets.tokens);
@@ -405,7 +402,7 @@ impl Agent {
 }
 
 /// Starts log retention once the pods that the logs belong to are known.
-async fn retain_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: SharedReflector<Pod>) {
+async fn retain_logs(options: Arc<NodeOptions>, context: Arc<Context>, pods: SharedReflector<Pod>) {
     if options.log_spool_bytes == 0 {
         return;
     }

@@ -107,7 +107,7 @@ impl Agent {
         };
         match &self.chosen.simulated {
             Some(simulated) => simulated.set_pod_cidr(cidr),
-            None => network::bring_up_reporting(&self.options, cidr, self.settings.pod_mtu, &self.readiness).await,
+            None => network::bring_up_reporting(&self.options, cidr, &self.readiness).await,
         }
         self.readiness.clear(POD_NETWORK);
         network.settings.send_modify(|settings| cidr.clone_into(&mut settings.pod_cidr));
@@ -117,7 +117,7 @@ impl Agent {
     pub(super) async fn follow_range(&self, nodes: &SharedReflector<Node>, mut network: Network) {
         loop {
             let configured = network.settings.borrow().pod_cidr.clone();
-            let follow_mtu = network::mtu::follow(&self.options, &configured, self.settings.pod_mtu);
+            let follow_mtu = network::mtu::follow(&self.options, &configured);
             let cidr = tokio::select! {
                 cidr = network::pod_cidr(nodes, &self.options.node_name, &network.cidr) => cidr,
                 never = follow_mtu, if self.runtime().is_real() && self.options.network.own => match never {},
@@ -150,7 +150,7 @@ impl Agent {
             let options = Arc::clone(options);
             let nodes = views.nodes.clone();
             let routes =
-                supervise("agent", "routes", move || network::follow_routes(Arc::clone(&options), nodes.clone()));
+                supervise("agent", "routes", move || network::maintain_routes(Arc::clone(&options), nodes.clone()));
             self.group.spawn_until_stopped("routes", routes);
         }
 

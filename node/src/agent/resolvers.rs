@@ -13,7 +13,7 @@ use pintle_dataplane::endpoints::Protocol;
 use tokio::sync::watch;
 
 use crate::network::{Warnings, limits, listeners};
-use crate::options::{AgentOptions, SHARED_DNS_PORT};
+use crate::options::{NodeOptions, SHARED_DNS_PORT};
 use crate::pods::config::HostResolver;
 
 const DNS_PORT: u16 = 53;
@@ -36,7 +36,7 @@ pub(super) struct Resolvers {
 
 impl Resolvers {
     /// Blocks.
-    pub(super) fn read(options: &AgentOptions) -> io::Result<Self> {
+    pub(super) fn read(options: &NodeOptions) -> io::Result<Self> {
         let parse = |bytes: Vec<u8>| HostResolver::parse(&String::from_utf8_lossy(&bytes));
         let is_default = options.resolv_conf == Path::new(DEFAULT_FILE);
         let host = match fs::read(&options.resolv_conf) {
@@ -57,7 +57,7 @@ impl Resolvers {
         Ok(resolvers)
     }
 
-    fn new(mut host: HostResolver, options: &AgentOptions) -> Self {
+    fn new(mut host: HostResolver, options: &NodeOptions) -> Self {
         // As in the C library.
         if host.servers.is_empty() {
             host.servers.push(Ipv4Addr::LOCALHOST.to_string());
@@ -79,7 +79,7 @@ fn socket_address(server: &str) -> Option<SocketAddr> {
 
 /// Runs until dropped. While the file cannot be read, its last contents apply.
 pub(super) async fn follow(
-    options: Arc<AgentOptions>,
+    options: Arc<NodeOptions>,
     server: dns::Handle,
     has_second_port: bool,
     host: watch::Sender<HostResolver>,
@@ -156,7 +156,7 @@ mod tests {
 
     fn upstreams(text: &str) -> String {
         let dir = tempfile::tempdir().expect("directory");
-        let mut options = AgentOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
+        let mut options = NodeOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
         options.resolv_conf = dir.path().join("resolv.conf");
         fs::write(&options.resolv_conf, text).expect("write");
         format!("{:?}", Resolvers::read(&options).expect("read").upstreams)

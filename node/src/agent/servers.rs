@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use crate::join;
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before an unreachable server is probed again.
@@ -37,7 +37,7 @@ const STARTING_PATIENCE: Duration = Duration::from_secs(120);
 const OUTAGE: Duration = Duration::from_secs(20);
 
 /// Runs for ever.
-pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<AgentOptions>, connection: Connection) {
+pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<NodeOptions>, connection: Connection) {
     let Ok(configured) = join::endpoints(&options.servers) else { return };
     let mut changes = slices.changes();
     let (mut listed, mut learned) = (BTreeSet::new(), BTreeSet::new());

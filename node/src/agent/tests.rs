@@ -46,9 +46,9 @@ impl World {
         Self { dir, run: run.expect("directory"), dns: ports::free().expect("a port"), runtime: Arc::default() }
     }
 
-    fn options(&self) -> AgentOptions {
+    fn options(&self) -> NodeOptions {
         let data_dir = self.dir.path().to_path_buf();
-        let mut options = AgentOptions::new("w1", data_dir, Ipv4Addr::LOCALHOST.into(), RuntimeChoice::Simulated);
+        let mut options = NodeOptions::new("w1", data_dir, Ipv4Addr::LOCALHOST.into(), RuntimeChoice::Simulated);
         options.servers = vec!["127.0.0.1:1".into()];
         options.checkpoint = true;
         options.run_dir = Some(self.run.path().join("secrets"));
@@ -60,10 +60,7 @@ impl World {
     fn start(&self) -> Group {
         let group = Group::new("agent");
         let (options, chosen, agent) = (self.options(), Chosen::simulated(Arc::clone(&self.runtime)), group.clone());
-        group.spawn(
-            "agent",
-            async move { run_on(options, AgentSettings::default(), chosen, &agent).await.expect("runs") },
-        );
+        group.spawn("agent", async move { run_on(options, chosen, &agent).await.expect("runs") });
         group
     }
 

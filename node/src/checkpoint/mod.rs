@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits;
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::pods::Context;
 use crate::pods::references::Saved;
 use crate::pods::tokens::SavedToken;
@@ -83,7 +83,7 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub fn open(options: &AgentOptions) -> Self {
+    pub fn open(options: &NodeOptions) -> Self {
         if !options.checkpoint {
             return Self { files: None, secrets: None };
         }

@@ -41,9 +41,9 @@ impl World {
         Self { dir, run: run.expect("directory") }
     }
 
-    fn options(&self) -> AgentOptions {
+    fn options(&self) -> NodeOptions {
         let address = "10.0.0.1".parse().expect("address");
-        let mut options = AgentOptions::new("w1", self.dir.path().to_path_buf(), address, RuntimeChoice::Simulated);
+        let mut options = NodeOptions::new("w1", self.dir.path().to_path_buf(), address, RuntimeChoice::Simulated);
         options.checkpoint = true;
         options.run_dir = Some(self.run.path().join("secrets"));
         options

@@ -232,9 +232,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         testing::made("system:node:w1", 2001).store(dir.path()).expect("stored");
         let address = "10.0.0.1".parse().expect("address");
-        let options = AgentOptions::new("w1", dir.path().to_path_buf(), address, RuntimeChoice::Simulated);
+        let options = NodeOptions::new("w1", dir.path().to_path_buf(), address, RuntimeChoice::Simulated);
         let group = Group::new("join-test");
-        let found = super::super::identity(&options, &group).await.expect("no server and no token is needed");
+        let found = super::super::load_or_bootstrap(&options, &group).await.expect("no server and no token is needed");
         assert!(found.expires().expect("time") < clock::wall() && found.client_config().is_ok());
         let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
             Err::<http::Response<String>, _>(io::Error::other("no server"))
@@ -242,7 +242,7 @@ mod tests {
         let client = kube::Client::new(service, "default");
         let renewed = renew_once(&options, &found, &client, &group).await;
         assert!(matches!(renewed, Err(JoinError::Request(_))), "it asks with the expired certificate");
-        let options = AgentOptions { token: Some("abcdef.0123456789abcdef".to_owned()), ..options };
+        let options = NodeOptions { token: Some("abcdef.0123456789abcdef".to_owned()), ..options };
         let renewed = renew_once(&options, &found, &client, &group).await;
         assert!(matches!(renewed, Err(JoinError::NoTrust)), "and then with its token");
     }
@@ -269,26 +269,32 @@ mod tests {
         let held = made("system:node:w1");
         held.store(dir.path()).expect("stored");
         let group = Group::new("join-test");
-        let mut options = AgentOptions::new(
+        let mut options = NodeOptions::new(
             "w1",
             dir.path().to_path_buf(),
             "10.0.0.1".parse().expect("address"),
             RuntimeChoice::Simulated,
         );
         options.trust = Some(Trust::CaHash(format!("sha256:{}", held.ca_hash().expect("hash"))));
-        assert!(super::super::identity(&options, &group).await.is_ok());
+        assert!(super::super::load_or_bootstrap(&options, &group).await.is_ok());
         options.node_name = "w2".into();
-        assert!(matches!(super::super::identity(&options, &group).await, Err(JoinError::OtherNode { .. })));
+        assert!(matches!(super::super::load_or_bootstrap(&options, &group).await, Err(JoinError::OtherNode { .. })));
         options.node_name = "w1".into();
         held.remember_ca(dir.path()).expect("written");
         made("system:node:w1").store(dir.path()).expect("stored");
-        assert!(super::super::identity(&options, &group).await.is_ok(), "the token names a CA that was rotated");
+        assert!(
+            super::super::load_or_bootstrap(&options, &group).await.is_ok(),
+            "the token names a CA that was rotated"
+        );
         options.trust = Some(Trust::CaHash("00".repeat(32)));
-        assert!(matches!(super::super::identity(&options, &group).await, Err(JoinError::ForeignCluster { .. })));
+        assert!(matches!(
+            super::super::load_or_bootstrap(&options, &group).await,
+            Err(JoinError::ForeignCluster { .. })
+        ));
         fs::write(dir.path().join("pki").join(PAIR), "garbage").expect("write");
-        assert!(matches!(super::super::identity(&options, &group).await, Err(JoinError::Certificate(_))));
+        assert!(matches!(super::super::load_or_bootstrap(&options, &group).await, Err(JoinError::Certificate(_))));
         fs::remove_dir_all(dir.path().join("pki")).expect("remove");
         options.token = None;
-        assert!(matches!(super::super::identity(&options, &group).await, Err(JoinError::NoToken)));
+        assert!(matches!(super::super::load_or_bootstrap(&options, &group).await, Err(JoinError::NoToken)));
     }
 }

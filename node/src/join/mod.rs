@@ -31,7 +31,9 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
 pub use identity::Identity;
 
-use crate::options::{AgentOptions, Trust};
+#[doc(hidden)]
+pub use crate::compat::join::*;
+use crate::options::{NodeOptions, Trust};
 use crate::{limits, metrics};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -113,11 +115,12 @@ pub fn endpoints(servers: &[String]) -> Result<Vec<Endpoint>, JoinError> {
     servers.iter().map(parse).collect()
 }
 
-/// Loads the node's identity from the data directory, or obtains a new one with the bootstrap token.
+/// Internal. Loads the node's identity from the data directory, or obtains a new one with the bootstrap token.
 ///
 /// # Errors
 /// [`JoinError`]; nothing was written then.
-pub async fn identity(options: &AgentOptions, group: &Group) -> Result<Identity, JoinError> {
+#[doc(hidden)]
+pub async fn load_or_bootstrap(options: &NodeOptions, group: &Group) -> Result<Identity, JoinError> {
     let asked = user(&options.node_name);
     if let Some(found) = Identity::load(&options.data_dir)? {
         check_cluster(options, &found)?;
@@ -129,7 +132,7 @@ pub async fn identity(options: &AgentOptions, group: &Group) -> Result<Identity,
         }
         return Ok(found);
     }
-    bootstrap(options, group).await
+    bootstrap_identity(options, group).await
 }
 
 fn user(node_name: &str) -> String {
@@ -137,7 +140,7 @@ fn user(node_name: &str) -> String {
 }
 
 /// The configuration may name a CA that has been rotated since, or one that the node has learned but does not use yet.
-fn check_cluster(options: &AgentOptions, found: &Identity) -> Result<(), JoinError> {
+fn check_cluster(options: &NodeOptions, found: &Identity) -> Result<(), JoinError> {
     let known = found.known_cas(&options.data_dir)?;
     let asked = match &options.trust {
         None => return Ok(()),
@@ -162,11 +165,12 @@ fn ca_file(path: &Path) -> Result<Vec<u8>, JoinError> {
     read.map_err(|error| JoinError::CaFile { path: path.to_owned(), source: error.into() })
 }
 
-/// Obtains a certificate with the bootstrap token, and stores it in place of any other.
+/// Internal. Obtains a certificate with the bootstrap token, and stores it in place of any other.
 ///
 /// # Errors
 /// [`JoinError`]; nothing was written then.
-pub async fn bootstrap(options: &AgentOptions, group: &Group) -> Result<Identity, JoinError> {
+#[doc(hidden)]
+pub async fn bootstrap_identity(options: &NodeOptions, group: &Group) -> Result<Identity, JoinError> {
     let token = options.token.clone().ok_or(JoinError::NoToken)?;
     let trust = options.trust.clone().ok_or(JoinError::NoTrust)?;
     let (config, given) = match trust {
@@ -259,8 +263,8 @@ async fn wait_signed(api: &Api<CertificateSigningRequest>, name: &str) -> Result
 }
 
 /// Renews the certificate at two thirds of its life, for ever. Runs until dropped.
-pub async fn renew(
-    options: Arc<AgentOptions>,
+pub(crate) async fn renew_periodically(
+    options: Arc<NodeOptions>,
     mut held: Identity,
     connection: Connection,
     client: kube::Client,
@@ -303,14 +307,14 @@ async fn wait_until(at: SystemTime) {
 }
 
 async fn renew_once(
-    options: &AgentOptions,
+    options: &NodeOptions,
     held: &Identity,
     client: &kube::Client,
     group: &Group,
 ) -> Result<(Identity, Arc<rustls::ClientConfig>), JoinError> {
     let (certificate, key) = match certificate(client, &options.node_name).await {
         Err(_) if options.token.is_some() && held.expires()? <= clock::wall() => {
-            let fresh = bootstrap(options, group).await?;
+            let fresh = bootstrap_identity(options, group).await?;
             let config = fresh.client_config()?;
             return Ok((fresh, config));
         }

@@ -1,7 +1,7 @@
 //! A node's part in `pintle rotate`.
 
 use super::{Identity, JoinError, certificate};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 
 /// Annotation of a Node. A new value asks its agent to fetch the CA bundle, to get a certificate from the first CA in
 /// it, and to renew its pods' tokens.
@@ -13,7 +13,7 @@ pub const CA_PATH: &str = "/pintle/v1/cluster/ca";
 
 /// Updates `held` to the servers' CA bundle and to a certificate from the current signing CA, and stores the result.
 pub(crate) async fn follow_ca(
-    options: &AgentOptions,
+    options: &NodeOptions,
     held: &Identity,
     client: &kube::Client,
 ) -> Result<Identity, JoinError> {

@@ -23,7 +23,7 @@ use super::runtime_health::{self, Conditions};
 use crate::csi::Drivers;
 use crate::devices::{Counts, Devices};
 use crate::limits;
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::pressure::NodePressure;
 use crate::readiness::Readiness;
 use crate::runtime::Runtime;
@@ -36,7 +36,7 @@ const URGENT: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressu
 
 /// The inputs of the Node's status.
 pub struct Heartbeat {
-    pub options: Arc<AgentOptions>,
+    pub options: Arc<NodeOptions>,
     pub machine: Machine,
     pub client: kube::Client,
     pub runtime: Arc<dyn Runtime>,
@@ -51,7 +51,7 @@ pub struct Heartbeat {
 }
 
 /// Creates the Node object, or brings an existing one up to date. Tries until it succeeds.
-async fn register(options: &AgentOptions, machine: &Machine, client: &kube::Client, runtime: &dyn Runtime) {
+async fn register(options: &NodeOptions, machine: &Machine, client: &kube::Client, runtime: &dyn Runtime) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
         let situation = Situation {
@@ -68,7 +68,7 @@ async fn register(options: &AgentOptions, machine: &Machine, client: &kube::Clie
 }
 
 async fn try_register(
-    options: &AgentOptions,
+    options: &NodeOptions,
     machine: &Machine,
     client: &kube::Client,
     situation: &Situation,

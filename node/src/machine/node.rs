@@ -13,7 +13,7 @@ use pintle_proto::cri_v1::Image;
 
 use super::{Machine, probe};
 use crate::limits;
-use crate::options::{AgentOptions, RuntimeChoice, SHARED_DNS_PORT};
+use crate::options::{NodeOptions, RuntimeChoice, SHARED_DNS_PORT};
 use crate::pressure::NodePressure;
 
 /// Taint that a cloud controller manager removes when it has initialised the Node.
@@ -31,7 +31,7 @@ pub struct Situation {
 }
 
 /// Builds the Node to register.
-pub fn registration(options: &AgentOptions, machine: &Machine, situation: &Situation, now: &Time) -> Node {
+pub fn registration(options: &NodeOptions, machine: &Machine, situation: &Situation, now: &Time) -> Node {
     let (info, is_real) = (&machine.info, matches!(options.runtime, RuntimeChoice::Cri { .. }));
     let mut labels: BTreeMap<String, String> = [
         ("kubernetes.io/hostname", options.node_name.as_str()),
@@ -68,7 +68,7 @@ pub fn registration(options: &AgentOptions, machine: &Machine, situation: &Situa
 }
 
 /// Returns the annotations that the agent owns. `None` means that the annotation is removed.
-pub fn annotations(options: &AgentOptions) -> BTreeMap<&'static str, Option<String>> {
+pub fn annotations(options: &NodeOptions) -> BTreeMap<&'static str, Option<String>> {
     let addresses: Vec<String> = options.node_ips().map(|ip| ip.to_string()).collect();
     BTreeMap::from([
         (ingresses::PORT, options.network.ingress_port.map(|port| port.to_string())),
@@ -81,7 +81,7 @@ pub fn annotations(options: &AgentOptions) -> BTreeMap<&'static str, Option<Stri
 /// Builds the current status. Unchanged conditions keep their transition time from `old`; conditions of other owners
 /// are preserved.
 pub fn status(
-    options: &AgentOptions,
+    options: &NodeOptions,
     machine: &Machine,
     situation: &Situation,
     old: &[NodeCondition],
@@ -227,8 +227,8 @@ mod tests {
         Time(jiff::Timestamp::from_second(second).expect("time"))
     }
 
-    fn options() -> AgentOptions {
-        AgentOptions::new("w1", "/data".into(), "10.0.0.7".parse().expect("address"), RuntimeChoice::Simulated)
+    fn options() -> NodeOptions {
+        NodeOptions::new("w1", "/data".into(), "10.0.0.7".parse().expect("address"), RuntimeChoice::Simulated)
     }
 
     #[test]

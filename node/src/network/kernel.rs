@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use pintle_base::clock;
 
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::readiness::Readiness;
 use crate::{limits, program};
 
@@ -26,7 +26,7 @@ const CLOSE_WAIT: &str = "net.netfilter.nf_conntrack_tcp_timeout_close_wait";
 const CLOSE_WAIT_SECONDS: u32 = 3600;
 
 /// Keeps the settings on. Runs until dropped.
-pub(crate) async fn run(options: Arc<AgentOptions>, readiness: Readiness) {
+pub(crate) async fn run(options: Arc<NodeOptions>, readiness: Readiness) {
     let (kernel, mut has_warned) = (Kernel::default(), false);
     loop {
         if let Err(error) = kernel.raise_close_wait()
@@ -58,7 +58,7 @@ impl Default for Kernel {
 
 impl Kernel {
     /// Turns the settings on for the first time.
-    pub(super) async fn configure(&self, options: &AgentOptions, readiness: &Readiness) {
+    pub(super) async fn configure(&self, options: &NodeOptions, readiness: &Readiness) {
         // Only plugins that use a bridge need the module, so with another plugin its absence is no failure.
         if !options.network.own
             && let Err(problem) = self.load_module().await
@@ -78,7 +78,7 @@ impl Kernel {
     }
 
     /// Turns on the settings that are off. The node is NotReady while that fails.
-    async fn check(&self, options: &AgentOptions, readiness: &Readiness) {
+    async fn check(&self, options: &NodeOptions, readiness: &Readiness) {
         let mut results = vec![self.enable(FORWARD_IPV4)];
         if options.node_ips().any(|address| address.is_ipv6()) && !self.is_on(FORWARD_IPV6) {
             results.push(self.keep_advertised_routes(&options.network.bridge).and_then(|()| self.enable(FORWARD_IPV6)));
@@ -167,11 +167,11 @@ mod tests {
     use crate::options::RuntimeChoice;
 
     /// A kernel without br_netfilter, whose `modprobe` fails.
-    fn stock() -> (tempfile::TempDir, Kernel, AgentOptions) {
+    fn stock() -> (tempfile::TempDir, Kernel, NodeOptions) {
         let dir = tempfile::tempdir().expect("directory");
         fs::create_dir_all(dir.path().join("net/ipv4")).expect("mkdir");
         let kernel = Kernel { sysctls: dir.path().into(), modprobe: "false".to_owned() };
-        (dir, kernel, AgentOptions::new("w1", "/nowhere".into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated))
+        (dir, kernel, NodeOptions::new("w1", "/nowhere".into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated))
     }
 
     #[tokio::test]

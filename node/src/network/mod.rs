@@ -31,18 +31,19 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::{Key, SharedReflector, addresses};
 use pintle_netlink::{self as netlink, address};
-use tokio::sync::watch;
 
 #[doc(hidden)]
 pub use crate::compat::network::*;
 use crate::limits::ROUTES_VERIFY;
-use crate::options::{AgentOptions, NetworkOptions};
+use crate::options::{NetworkOptions, NodeOptions};
 use crate::readiness::Readiness;
 pub(crate) use alarm::Alarm;
 pub(crate) use error::ChangeError;
 pub(crate) use host_ports::HostPorts;
+pub use removal::RemoveError;
 pub(crate) use removal::hand_over;
-pub use removal::{RemoveError, remove};
+#[doc(hidden)]
+pub use removal::tear_down;
 pub(crate) use warnings::Warnings;
 
 /// The key of the pod network's setup in [`Readiness`].
@@ -84,23 +85,12 @@ pub async fn pod_cidr(nodes: &SharedReflector<Node>, name: &str, held: &str) -> 
     }
 }
 
-/// Sets up the pod network for `cidr`, retrying until it succeeds, and then sets `ready`.
-pub async fn bring_up(options: &AgentOptions, cidr: &str, ready: &watch::Sender<bool>) {
-    bring_up_reporting(options, cidr, None, &Readiness::default()).await;
-    ready.send_replace(true);
-}
-
-/// As [`bring_up`]; the node is NotReady, with the cause, until it succeeds.
-pub(crate) async fn bring_up_reporting(
-    options: &AgentOptions,
-    cidr: &str,
-    pod_mtu: Option<u32>,
-    readiness: &Readiness,
-) {
+/// Sets up the pod network for `cidr`, retrying until it succeeds. Until then the node is NotReady, with the cause.
+pub(crate) async fn bring_up_reporting(options: &NodeOptions, cidr: &str, readiness: &Readiness) {
     // A failure here makes the node NotReady, but does not stop the rest: running pods still need DNS and Services.
     kernel::Kernel::default().configure(options, readiness).await;
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-    while let Err(error) = try_bring_up(options, cidr, pod_mtu).await {
+    while let Err(error) = try_bring_up(options, cidr).await {
         tracing::error!(error = %Chain(&error), "pod network not set up, will retry");
         readiness
             .fail(COMPONENT, format!("cannot set up the pod network: {}; {}", Chain(&error), fix(&error, options)));
@@ -109,7 +99,7 @@ pub(crate) async fn bring_up_reporting(
     readiness.clear(COMPONENT);
 }
 
-fn fix(error: &SetupError, options: &AgentOptions) -> String {
+fn fix(error: &SetupError, options: &NodeOptions) -> String {
     match error {
         SetupError::Configuration(_) => {
             format!("make {} writable, or change cni-conf-dir", options.network.cni_conf_dir.display())
@@ -119,7 +109,7 @@ fn fix(error: &SetupError, options: &AgentOptions) -> String {
     }
 }
 
-async fn try_bring_up(options: &AgentOptions, cidr: &str, pod_mtu: Option<u32>) -> Result<(), SetupError> {
+async fn try_bring_up(options: &NodeOptions, cidr: &str) -> Result<(), SetupError> {
     let is_usable = match Family::primary(&options.network.cluster_cidr) {
         Family::V4 => Family::V4.part(cidr).and_then(parse_cidr).is_some(),
         Family::V6 => cidr.parse::<ipnet::Ipv6Net>().is_ok(),
@@ -132,7 +122,7 @@ async fn try_bring_up(options: &AgentOptions, cidr: &str, pod_mtu: Option<u32>) 
             address::replace("lo", dns, address::Options::default()).await.map_err(SetupError::DnsAddress)?;
         }
     }
-    let mtu = mtu::of_pods(options, pod_mtu).await.unwrap_or(mtu::ETHERNET);
+    let mtu = mtu::of_pods(options).await.unwrap_or(mtu::ETHERNET);
     let NetworkOptions { cni_conf_dir, bridge, own, .. } = &options.network;
     let configured = match own {
         true => cni::write(cni_conf_dir, &options.data_dir, bridge, cidr, mtu),
@@ -162,7 +152,7 @@ pub(crate) fn netlink_family(family: Family) -> netlink::Family {
 }
 
 /// Keeps routes to the pods of all other nodes. Runs until dropped.
-pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<Node>) {
+pub(crate) async fn maintain_routes(options: Arc<NodeOptions>, nodes: SharedReflector<Node>) {
     nodes.ready().await;
     let mut changes = nodes.changes();
     let (mut made, mut logged) = (BTreeMap::new(), BTreeMap::new());
@@ -218,14 +208,14 @@ mod tests {
     fn a_failed_setup_is_reported_with_its_fix() {
         alone(|| async {
             let (dir, readiness) = (tempfile::tempdir().expect("directory"), Readiness::default());
-            let options = AgentOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
+            let options = NodeOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
             let is_reported = || readiness.problems().concat().contains("or change cni-conf-dir");
             std::fs::write(&options.network.cni_conf_dir, "not a directory").expect("write");
             let operator = async {
                 eventually(async || is_reported()).await;
                 std::fs::remove_file(&options.network.cni_conf_dir).expect("remove");
             };
-            tokio::join!(bring_up_reporting(&options, "10.244.1.0/24", None, &readiness), operator);
+            tokio::join!(bring_up_reporting(&options, "10.244.1.0/24", &readiness), operator);
             assert!(!is_reported());
         });
     }
@@ -241,7 +231,7 @@ mod tests {
                 "status": { "addresses": [{ "type": "InternalIP", "address": "10.0.0.2" }] } });
             nodes.replace(vec![serde_json::from_value(other).expect("node")]);
             let address = Ipv4Addr::new(10, 0, 0, 1).into();
-            let options = AgentOptions::new("w1", "/nowhere".into(), address, RuntimeChoice::Simulated);
+            let options = NodeOptions::new("w1", "/nowhere".into(), address, RuntimeChoice::Simulated);
             let until_there = async || {
                 while !ip("route").await.contains("10.244.2.0/24 via 10.0.0.2") {
                     clock::sleep(Duration::from_millis(50)).await;
@@ -255,7 +245,7 @@ mod tests {
                 until_there().await;
             };
             tokio::select! {
-                () = follow_routes(Arc::new(options), nodes) => (),
+                () = maintain_routes(Arc::new(options), nodes) => (),
                 () = story => (),
             }
         });

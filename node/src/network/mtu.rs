@@ -11,7 +11,7 @@ use pintle_base::error::Chain;
 use pintle_netlink::{address, link, route};
 
 use super::{cni, limits, tunnel};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 
 /// The MTU if the network's is unknown.
 pub(super) const ETHERNET: u32 = 1500;
@@ -23,10 +23,10 @@ const SMALLEST_FOR_IPV6: u32 = 1280;
 const OUTSIDE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254));
 const OUTSIDE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
 
-/// Returns `configured`, or else the smallest MTU towards the other nodes and the internet.
-pub(super) async fn of_pods(options: &AgentOptions, configured: Option<u32>) -> Option<u32> {
-    if configured.is_some() {
-        return configured;
+/// Returns the configured MTU, or else the smallest MTU towards the other nodes and the internet.
+pub(super) async fn of_pods(options: &NodeOptions) -> Option<u32> {
+    if options.pod_mtu.is_some() {
+        return options.pod_mtu;
     }
     let mut found = Vec::new();
     for own in options.node_ips() {
@@ -50,10 +50,10 @@ async fn of_interface(own: IpAddr) -> Option<u32> {
 }
 
 /// Applies changes of the MTU. Runs until dropped.
-pub(crate) async fn follow(options: &AgentOptions, cidr: &str, configured: Option<u32>) -> Infallible {
+pub(crate) async fn follow(options: &NodeOptions, cidr: &str) -> Infallible {
     let network = &options.network;
     loop {
-        if let Some(mtu) = of_pods(options, configured).await
+        if let Some(mtu) = of_pods(options).await
             && cni::written_mtu(&network.cni_conf_dir).is_some_and(|written| written != mtu)
         {
             match cni::write(&network.cni_conf_dir, &options.data_dir, &network.bridge, cidr, mtu) {
@@ -62,7 +62,7 @@ pub(crate) async fn follow(options: &AgentOptions, cidr: &str, configured: Optio
             }
         }
 
-        let around = of_interface(options.node_ip).await.into_iter().chain(configured).min();
+        let around = of_interface(options.node_ip).await.into_iter().chain(options.pod_mtu).min();
         if let Some(around) = around
             && let Err(error) = tunnel::resize(options.node_ip, around).await
         {
@@ -83,18 +83,18 @@ mod tests {
         alone(|| async {
             let cidr = "10.244.1.0/24";
             let dir = tempfile::tempdir().expect("directory");
-            let options = AgentOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
+            let options = NodeOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
             let written = || cni::written_mtu(&options.network.cni_conf_dir);
             sh("ip link add lan up mtu 9000 type bridge; ip address add 10.0.0.1/24 dev lan").await;
-            assert_eq!(of_pods(&options, None).await, Some(9000));
-            assert_eq!(of_pods(&options, Some(1400)).await, Some(1400));
+            assert_eq!(of_pods(&options).await, Some(9000));
+            assert_eq!(of_pods(&NodeOptions { pod_mtu: Some(1400), ..options.clone() }).await, Some(1400));
             sh("ip link add pintle0 type bridge").await;
-            assert_eq!(of_pods(&options, None).await, Some(1500), "pods may be running");
+            assert_eq!(of_pods(&options).await, Some(1500), "pods may be running");
 
             sh("ip link add wan up mtu 1492 type bridge; ip route add default dev wan").await;
-            assert_eq!(of_pods(&options, None).await, Some(1492));
+            assert_eq!(of_pods(&options).await, Some(1492));
             sh("ip route replace default dev wan mtu 1460").await;
-            super::super::try_bring_up(&options, cidr, None).await.expect("set up");
+            super::super::try_bring_up(&options, cidr).await.expect("set up");
             assert_eq!(written(), Some(1460));
 
             tunnel::End { node: options.node_ip, block: cidr.parse().expect("CIDR") }.open().await.expect("tunnel");
@@ -102,7 +102,7 @@ mod tests {
             let is_applied =
                 async || written() == Some(1450) && sh("ip link show pintle-vx").await.contains("mtu 1400");
             tokio::select! {
-                never = follow(&options, cidr, None) => match never {},
+                never = follow(&options, cidr) => match never {},
                 () = eventually(is_applied) => (),
             }
         });

@@ -13,7 +13,7 @@ use pintle_netlink::{self as netlink, address, link, neighbour, route};
 
 use super::{cni, firewall, host_ports, local_addresses, netlink_family, networks, routes, tunnel};
 use crate::nft::{self, ListedChain};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::program::ProgramError;
 use crate::{balancers, policies, proxy};
 
@@ -21,7 +21,7 @@ use crate::{balancers, policies, proxy};
 pub(super) const TABLES: [&str; 5] =
     [proxy::ruleset::TABLE, policies::TABLE, host_ports::TABLE, tunnel::TABLE, balancers::TABLE];
 
-/// The parts of the node's network that [`remove`] could not remove.
+/// The parts of the node's network that could not be removed.
 #[derive(Debug, Default, thiserror::Error)]
 #[error("cannot remove {}", failures.join("; "))]
 pub struct RemoveError {
@@ -34,14 +34,15 @@ impl RemoveError {
     }
 }
 
-/// Removes pintle's interfaces, addresses, routes, nftables tables, iptables chains and CNI configuration.
+/// Internal. Removes pintle's interfaces, addresses, routes, nftables tables, iptables chains and CNI configuration.
 ///
 /// Call it after the agent and its pods are gone. It can be repeated, and needs neither nft nor iptables to be
 /// installed.
 ///
 /// # Errors
 /// [`RemoveError`] names every step that failed; all others were done.
-pub async fn remove(options: &AgentOptions) -> Result<(), RemoveError> {
+#[doc(hidden)]
+pub async fn tear_down(options: &NodeOptions) -> Result<(), RemoveError> {
     let (mut errors, network) = (RemoveError::default(), &options.network);
     let addresses = local_addresses();
     errors.note("addresses", addresses.as_ref().err());
@@ -83,7 +84,7 @@ pub async fn remove(options: &AgentOptions) -> Result<(), RemoveError> {
 }
 
 /// Removes the rules that would compete with another network plugin on a node that used pintle's network before.
-pub(crate) async fn hand_over(options: Arc<AgentOptions>) {
+pub(crate) async fn hand_over(options: Arc<NodeOptions>) {
     let mut errors = RemoveError::default();
     let listed = list_chains(&mut errors).await;
     // The table protects the loopback address from pods for as long as this is on. There may be no bridge.
@@ -143,8 +144,8 @@ mod tests {
         ip -4 route; ip -6 route show proto 112; ip -6 neighbour show proxy; nft list tables
         iptables-nft -S; iptables-legacy -S";
 
-    fn options(dir: &tempfile::TempDir) -> AgentOptions {
-        AgentOptions::new(
+    fn options(dir: &tempfile::TempDir) -> NodeOptions {
+        NodeOptions::new(
             "w1",
             dir.path().into(),
             [192, 0, 2, 1].into(),
@@ -168,7 +169,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("directory");
             let options = options(&dir);
             let owned = options.clone();
-            let task = tokio::spawn(async move { remove(&owned).await });
+            let task = tokio::spawn(async move { tear_down(&owned).await });
             task.await.expect("ends").expect("nothing to do where no agent ran");
             sh(
                 "ip link set lo up; ip link add eth0 up type veth peer name peer; ip link set peer up
@@ -181,7 +182,7 @@ mod tests {
             let before = sh(STATE).await;
 
             // The range is not in cluster-cidr, as with an agent that lacks the servers' setting.
-            super::super::try_bring_up(&options, "10.42.1.0/24", None).await.expect("set up");
+            super::super::try_bring_up(&options, "10.42.1.0/24").await.expect("set up");
             let opened = eventually(async || sh(STATE).await.matches("-j PINTLE-").count() == 4);
             tokio::select! {
                 () = firewall::run(Arc::new(options.clone()), Default::default()) => (),
@@ -196,7 +197,7 @@ mod tests {
             .await;
             add_tables().await;
             for _ in 0..2 {
-                remove(&options).await.expect("removed");
+                tear_down(&options).await.expect("removed");
                 assert_eq!(sh(STATE).await, before);
                 assert_eq!(fs::read_dir(&options.network.cni_conf_dir).expect("list").count(), 0);
             }
@@ -210,7 +211,7 @@ mod tests {
             sh("ip link add pintle0 type bridge; ip address add 10.199.0.1/24 dev pintle0").await;
             let _owner = occupy("ip pintle").await;
             add_tables().await;
-            let error = remove(&options(&dir)).await.expect_err("another process owns a table");
+            let error = tear_down(&options(&dir)).await.expect_err("another process owns a table");
             assert!(error.to_string().starts_with("cannot remove the nftables tables: "), "{error}");
             assert_eq!(sh("nft list tables").await.lines().count(), 1);
             sh("ip link show pintle0").await;

@@ -8,7 +8,7 @@ use pintle_proto::cri_v1::AuthConfig;
 use serde_json::{Map, Value};
 
 use super::credential_plugin::{Plugin, keyring};
-use crate::options::AgentSettings;
+use crate::options::NodeOptions;
 
 #[derive(Default)]
 pub(crate) struct NodeLogins {
@@ -17,9 +17,9 @@ pub(crate) struct NodeLogins {
 }
 
 impl NodeLogins {
-    pub(crate) fn new(settings: &AgentSettings) -> Self {
-        let plugins = settings.credential_providers.0.iter().cloned().map(Plugin::new).collect();
-        Self { files: settings.docker_config_files.clone(), plugins }
+    pub(crate) fn new(options: &NodeOptions) -> Self {
+        let plugins = options.credential_providers.0.iter().cloned().map(Plugin::new).collect();
+        Self { files: options.docker_config_files.clone(), plugins }
     }
 
     /// Returns the credentials to try for `image`, in order. An error stands for a plugin that failed. Tenants may read

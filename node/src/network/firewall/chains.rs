@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use pintle_api::family::Family;
 
 use crate::network::{iptables, networks};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::proxy::ruleset::MASQUERADE;
 
 const FORWARD: (&str, &str) = ("FORWARD", "PINTLE-FORWARD");
@@ -18,7 +18,7 @@ const TRANSLATED: &str = "-m conntrack --ctstate DNAT";
 
 // Matches are spelled as `iptables -S` prints them, so that they can be compared with a listing.
 
-fn forward_matches(family: Family, options: &AgentOptions) -> Vec<String> {
+fn forward_matches(family: Family, options: &NodeOptions) -> Vec<String> {
     let bridge = &options.network.bridge;
     let mut matches = vec![format!("-i {bridge}"), format!("-o {bridge}")];
     // NodePorts and load balancers whose endpoint is on another node. Only a connection's first packet has the mark.
@@ -29,7 +29,7 @@ fn forward_matches(family: Family, options: &AgentOptions) -> Vec<String> {
 }
 
 /// Pods reach what the cluster runs on their node, but no other port of the machine.
-fn input_matches(family: Family, options: &AgentOptions) -> Vec<String> {
+fn input_matches(family: Family, options: &NodeOptions) -> Vec<String> {
     let network = &options.network;
     let from_pods = format!("-i {}", network.bridge);
     // Responses to probes, and Services with an endpoint on this machine, such as `kubernetes`.
@@ -63,7 +63,7 @@ fn has_chain(listing: &str, chain: &str) -> bool {
 }
 
 /// The commands that open the filter table of `listing` for pods; none if it is open.
-pub fn open(listing: &str, family: Family, options: &AgentOptions) -> Vec<String> {
+pub fn open(listing: &str, family: Family, options: &NodeOptions) -> Vec<String> {
     let forward = open_chain(listing, FORWARD, &forward_matches(family, options));
     [forward, open_chain(listing, INPUT, &input_matches(family, options))].concat()
 }

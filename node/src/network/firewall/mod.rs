@@ -16,7 +16,7 @@ use super::Alarm;
 use super::iptables::Table;
 use crate::limits;
 use crate::nft::{self, ListedChain};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::program::ProgramError;
 use crate::readiness::Readiness;
 use foreign::Verdict;
@@ -31,7 +31,7 @@ struct Findings {
 }
 
 /// Keeps the firewall open for pods. Runs until dropped.
-pub(crate) async fn run(options: Arc<AgentOptions>, readiness: Readiness) {
+pub(crate) async fn run(options: Arc<NodeOptions>, readiness: Readiness) {
     let (mut alarm, mut logged) = (Alarm::new(&readiness, "firewall"), Findings::default());
     loop {
         let began = clock::now();
@@ -51,7 +51,7 @@ pub(crate) async fn run(options: Arc<AgentOptions>, readiness: Readiness) {
     }
 }
 
-async fn check(options: &AgentOptions) -> Findings {
+async fn check(options: &NodeOptions) -> Findings {
     let mut findings = Findings::default();
     let listed = nft::chains().await.unwrap_or_else(|error| {
         findings.warnings.push(format!("cannot list the nftables chains: {}", error.summary()));
@@ -102,7 +102,7 @@ async fn check(options: &AgentOptions) -> Findings {
 }
 
 /// Whether `chain` is somebody else's and sees the forwarded packets of pods.
-fn is_foreign_forward(chain: &ListedChain, options: &AgentOptions) -> bool {
+fn is_foreign_forward(chain: &ListedChain, options: &NodeOptions) -> bool {
     let is_used = chain.family == "inet" || options.node_ips().any(|ip| nft::header(Family::of(ip)) == chain.family);
     chain.hook.as_deref() == Some("forward") && is_used && !super::removal::TABLES.contains(&chain.table.as_str())
 }

@@ -6,9 +6,9 @@ use crate::options::RuntimeChoice;
 
 const PROGRAMS: [&str; 4] = ["iptables-nft", "ip6tables-nft", "iptables-legacy", "ip6tables-legacy"];
 
-fn options() -> AgentOptions {
+fn options() -> NodeOptions {
     let runtime = RuntimeChoice::Cri { socket: "/nowhere".into() };
-    let mut options = AgentOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), runtime);
+    let mut options = NodeOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), runtime);
     options.node_ipv6 = "2001:db8::1".parse().ok();
     options.network.cluster_cidr = "10.244.0.0/16,fd00:244:0::/56".to_owned();
     options.servers = vec!["server.example:6443".to_owned()];

@@ -21,7 +21,7 @@ use pintle_proto::cri_v1::PodSandboxState;
 use tokio::sync::{Notify, watch};
 
 use super::{Alarm, local_addresses, networks};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::pod_spec::is_over;
 use crate::program::ProgramError;
 use crate::proxy::connections;
@@ -81,12 +81,12 @@ impl HostPorts {
 
     /// Keeps the kernel's tables up to date. Runs until dropped. Without a `runtime`, the pods are a kubelet's, and
     /// their status gives their addresses.
-    pub(crate) async fn run(self, options: Arc<AgentOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: Readiness) {
+    pub(crate) async fn run(self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: Readiness) {
         pintle_dataplane::settled(&self.pods).await;
         supervise("agent", "host-ports", || self.follow(Arc::clone(&options), runtime.clone(), &readiness)).await;
     }
 
-    async fn follow(&self, options: Arc<AgentOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: &Readiness) {
+    async fn follow(&self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: &Readiness) {
         let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(readiness, "host ports"));
         let mut tables = Tables { options, loaded: Vec::new(), is_current: false, has_portmap_rules: true };
         let (mut known, mut verify_at) = (None, clock::now());
@@ -188,7 +188,7 @@ async fn ready_sandboxes(
 
 /// The state of the tables in the kernel.
 struct Tables {
-    options: Arc<AgentOptions>,
+    options: Arc<NodeOptions>,
     /// The mappings of the last successful load.
     loaded: Vec<Mapping>,
     /// Whether the kernel still has them.

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use pintle_api::family::Family;
 
 use crate::nft::{self, Shape, Table};
-use crate::options::AgentOptions;
+use crate::options::NodeOptions;
 use crate::proxy::connections::{Flow, Stale};
 use crate::proxy::model::Protocol;
 
@@ -65,7 +65,7 @@ pub fn mappings(pod: &Pod, addresses: &[IpAddr]) -> Vec<Mapping> {
 }
 
 /// Name, hook and rules of each chain; none if the family has no mappings. Of two mappings of one port the first wins.
-fn chains(family: Family, all: &[Mapping], options: &AgentOptions) -> Vec<(&'static str, &'static str, Vec<String>)> {
+fn chains(family: Family, all: &[Mapping], options: &NodeOptions) -> Vec<(&'static str, &'static str, Vec<String>)> {
     let mappings: Vec<&Mapping> = all.iter().filter(|mapping| mapping.family() == family).collect();
     if mappings.is_empty() {
         return Vec::new();
@@ -111,7 +111,7 @@ fn chains(family: Family, all: &[Mapping], options: &AgentOptions) -> Vec<(&'sta
 }
 
 /// The transaction that replaces the table of `family`, or removes it if it has no mappings.
-pub fn transaction(family: Family, mappings: &[Mapping], options: &AgentOptions) -> String {
+pub fn transaction(family: Family, mappings: &[Mapping], options: &NodeOptions) -> String {
     let (table, chains) = (Table(family, TABLE), chains(family, mappings, options));
     let mut text = if chains.is_empty() { table.removed() } else { table.emptied() };
     for (name, hook, rules) in chains {
@@ -122,7 +122,7 @@ pub fn transaction(family: Family, mappings: &[Mapping], options: &AgentOptions)
 }
 
 /// The shape of the table after [`transaction`]; `None` if there is no table.
-pub fn shape(family: Family, mappings: &[Mapping], options: &AgentOptions) -> Option<Shape> {
+pub fn shape(family: Family, mappings: &[Mapping], options: &NodeOptions) -> Option<Shape> {
     let chains = chains(family, mappings, options).into_iter().map(|(name, _, rules)| (name.to_owned(), rules.len()));
     Some(Shape { chains: chains.collect(), ..Shape::default() }).filter(|shape| !shape.chains.is_empty())
 }

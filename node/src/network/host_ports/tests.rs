@@ -30,7 +30,7 @@ impl World {
         host_ports.pods.replace(pods);
         let runtime = Arc::<SimulatedRuntime>::default();
         runtime.set_pod_cidr("10.244.7.0/24");
-        let options = AgentOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), RuntimeChoice::Simulated);
+        let options = NodeOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), RuntimeChoice::Simulated);
         let task = host_ports.clone().run(Arc::new(options), Some(Arc::clone(&runtime) as _), Readiness::default());
         group.spawn_until_stopped("host-ports", task);
         Self { host_ports, runtime, group }

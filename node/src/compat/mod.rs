@@ -1,11 +1,18 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+pub mod options;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use futures::future::BoxFuture;
+use pintle_base::task::Group;
+use pintle_client::Connection;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
 
+use self::options::{AgentOptions, AgentSettings};
+use crate::AgentError;
 use crate::csi::Drivers;
 use crate::csi::driver::{Driver, DriverError, NodeInfo};
 use crate::csi::source::{Policy, SecretName};
@@ -15,6 +22,34 @@ use crate::pods::observed::Observed;
 use crate::pods::references::References;
 use crate::pressure::{Eviction, Evictions};
 use crate::runtime::RuntimeError;
+
+/// Runs an agent until `group` stops. Containers keep running.
+///
+/// # Errors
+/// [`AgentError`] if it cannot start. Once it runs, only `group` ends it.
+pub async fn run(options: AgentOptions, group: &Group) -> Result<(), AgentError> {
+    run_with(options, AgentSettings::default(), group).await
+}
+
+/// As [`run`], with further settings.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with(options: AgentOptions, settings: AgentSettings, group: &Group) -> Result<(), AgentError> {
+    crate::run_agent(options.with(settings), group).await
+}
+
+/// Provides only the pod network, on a node that a kubelet runs. Runs until dropped.
+///
+/// # Errors
+/// [`AgentError::DataDir`].
+pub fn run_network(
+    options: AgentOptions,
+    connection: Connection,
+    group: &Group,
+) -> BoxFuture<'_, Result<(), AgentError>> {
+    crate::run_beside_kubelet(options.current(), connection, group)
+}
 
 pub mod admission {
     #[deprecated(note = "renamed to `Allocation`")]
@@ -26,6 +61,16 @@ pub mod allocator {
     pub type Shelf = crate::devices::allocator::DeviceAllocator;
     #[deprecated(note = "renamed to `DeviceRequest`")]
     pub type Wish<'a> = crate::devices::allocator::DeviceRequest<'a>;
+}
+
+pub mod cleanup {
+    use super::AgentOptions;
+    use crate::cleanup::CleanupError;
+
+    /// Kills and removes the pods that the agent with these options started. Call it after the agent has stopped.
+    pub async fn remove_pods(options: &AgentOptions) -> Result<(), CleanupError> {
+        crate::cleanup::remove_agent_pods(&options.current()).await
+    }
 }
 
 pub mod csi {
@@ -46,6 +91,34 @@ pub mod driver {
     pub type Given = crate::csi::driver::MountParams;
     #[deprecated(note = "renamed to `NodeInfo`")]
     pub type Place = crate::csi::driver::NodeInfo;
+}
+
+pub mod join {
+    use std::sync::Arc;
+
+    use super::{AgentOptions, Connection, Group};
+    use crate::join::{Identity, JoinError};
+
+    /// Loads the node's identity from the data directory, or obtains a new one with the bootstrap token.
+    pub async fn identity(options: &AgentOptions, group: &Group) -> Result<Identity, JoinError> {
+        crate::join::load_or_bootstrap(&options.current(), group).await
+    }
+
+    /// Obtains a certificate with the bootstrap token, and stores it in place of any other.
+    pub async fn bootstrap(options: &AgentOptions, group: &Group) -> Result<Identity, JoinError> {
+        crate::join::bootstrap_identity(&options.current(), group).await
+    }
+
+    /// Renews the certificate at two thirds of its life. Runs until dropped.
+    pub async fn renew(
+        options: Arc<AgentOptions>,
+        held: Identity,
+        connection: Connection,
+        client: kube::Client,
+        group: Group,
+    ) {
+        crate::join::renew_periodically(Arc::new(options.current()), held, connection, client, group).await;
+    }
 }
 
 pub mod limits {
@@ -96,8 +169,32 @@ pub mod model {
 
 pub mod network {
     use std::io;
+    use std::sync::Arc;
 
+    use k8s_openapi::api::core::v1::Node;
+    use pintle_client::SharedReflector;
+    use tokio::sync::watch;
+
+    use super::AgentOptions;
+    use crate::network::RemoveError;
     use crate::program::ProgramError;
+    use crate::readiness::Readiness;
+
+    /// Sets up the pod network for `cidr`, retrying until it succeeds, and then sets `ready`.
+    pub async fn bring_up(options: &AgentOptions, cidr: &str, ready: &watch::Sender<bool>) {
+        crate::network::bring_up_reporting(&options.current(), cidr, &Readiness::default()).await;
+        ready.send_replace(true);
+    }
+
+    /// Keeps routes to the pods of all other nodes. Runs until dropped.
+    pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<Node>) {
+        crate::network::maintain_routes(Arc::new(options.current()), nodes).await;
+    }
+
+    /// Removes pintle's interfaces, addresses, routes, nftables tables, iptables chains and CNI configuration.
+    pub async fn remove(options: &AgentOptions) -> Result<(), RemoveError> {
+        crate::network::tear_down(&options.current()).await
+    }
 
     /// No function returns this error.
     #[derive(Debug, thiserror::Error)]
