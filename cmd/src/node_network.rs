@@ -13,7 +13,7 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::{Connection, addresses, remote};
 use pintle_common::{kube_access, pki, signals, yaml};
-use pintle_node::{AgentOptions, RuntimeChoice, join};
+use pintle_node::{NodeOptions, RuntimeChoice, join};
 use rustls_pki_types::CertificateDer;
 
 use crate::agent::Tunnel;
@@ -89,7 +89,7 @@ pub(crate) async fn run(args: NodeNetworkArgs) -> Result<()> {
             }
             clock::sleep(RETRY).await;
         };
-        pintle_node::run_network(AgentOptions { servers, ..options }, connection.clone(), &group).await
+        pintle_node::run_beside_kubelet(NodeOptions { servers, ..options }, connection.clone(), &group).await
     };
     group.token().run_until_cancelled(provide).await.transpose()?;
     if let Some(panic) = group.panicked() {
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: NodeNetworkArgs) -> Result<()> {
     group.stop(STOP).await.context("stop")
 }
 
-async fn options(args: &NodeNetworkArgs, name: &str, client: &kube::Client) -> Result<AgentOptions> {
+async fn options(args: &NodeNetworkArgs, name: &str, client: &kube::Client) -> Result<NodeOptions> {
     let node = Api::<Node>::all(client.clone()).get(name).await.context("read this machine's Node")?;
     if !pintle_client::nodes::has_kubelet(&node) {
         bail!("no kubelet runs node {name}; an agent provides the pod network itself");
@@ -106,7 +106,7 @@ async fn options(args: &NodeNetworkArgs, name: &str, client: &kube::Client) -> R
     let address = addresses::primary(&node).context("the Node has no InternalIP")?;
     // The runtime is the kubelet's, and is never called.
     let mut options =
-        AgentOptions::new(name, args.data_dir.clone(), address, RuntimeChoice::Cri { socket: PathBuf::new() });
+        NodeOptions::new(name, args.data_dir.clone(), address, RuntimeChoice::Cri { socket: PathBuf::new() });
     options.network.cluster_cidr = match &args.cluster_cidr {
         Some(cidr) => cidr.clone(),
         None => pod_subnet(client).await.context("find the pod network; give it with --cluster-cidr")?,

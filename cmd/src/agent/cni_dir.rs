@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pintle_node::{AgentOptions, RuntimeChoice};
+use pintle_node::{NodeOptions, RuntimeChoice};
 
 /// The directory that containerd and CRI-O read by default.
 const MACHINE: &str = "/etc/cni/net.d";
@@ -10,7 +10,7 @@ const MACHINE: &str = "/etc/cni/net.d";
 pub(crate) const CONFLIST: &str = "10-pintle.conflist";
 
 /// Returns the system directory if the agent uses the system's runtime, and otherwise the private one in `options`.
-pub(super) fn default(options: &AgentOptions) -> PathBuf {
+pub(super) fn default(options: &NodeOptions) -> PathBuf {
     let private = &options.network.cni_conf_dir;
     // A runtime with its socket elsewhere has a configuration of its own, and must not change the machine's network.
     let is_machines = matches!(&options.runtime, RuntimeChoice::Cri { socket }
@@ -36,7 +36,7 @@ mod tests {
         }
         let data = tempfile::tempdir().expect("tempdir");
         let runtime = RuntimeChoice::Cri { socket: "/run/containerd/containerd.sock".into() };
-        let options = AgentOptions::new("a", data.path().to_owned(), Ipv4Addr::LOCALHOST.into(), runtime);
+        let options = NodeOptions::new("a", data.path().to_owned(), Ipv4Addr::LOCALHOST.into(), runtime);
         fs::create_dir(data.path().join("cni")).expect("mkdir");
         fs::write(data.path().join("cni").join(CONFLIST), "{}").expect("write");
         assert_eq!(default(&options), Path::new(MACHINE));

@@ -27,7 +27,7 @@ use pintle_node::pod_spec::sysctls::Allowed;
 use pintle_node::pressure_signals::Soft;
 use pintle_node::pressure_signals::Thresholds;
 use pintle_node::shutdown::{Periods, Shutdown};
-use pintle_node::{AgentOptions, AgentSettings, RuntimeChoice, Trust, join, pressure};
+use pintle_node::{NodeOptions, RuntimeChoice, Trust, join, pressure};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cni_dir::CONFLIST;
@@ -39,7 +39,7 @@ use crate::units::{self, Amount};
 pub async fn run(args: AgentArgs) -> Result<()> {
     let config = AgentConfig::load(args)?;
     let (options, group) = (options(&config)?, Group::new("agent"));
-    let settings = settings(&config)?;
+    let options = with_pod_settings(&config, options)?;
     if config.nodes > 1 {
         crate::member::raise_file_limit()?; // each node has a connection of its own
     }
@@ -58,7 +58,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
             options.data_dir = options.data_dir.join(&name);
         }
         options.node_name = name;
-        pintle_node::run_with(options, settings.clone(), &group)
+        pintle_node::run_agent(options, &group)
     });
     futures::future::try_join_all(nodes).await?;
     if let Some(panic) = group.panicked() {
@@ -89,7 +89,7 @@ fn check_names(config: &AgentConfig) -> Result<()> {
 }
 
 /// Validates the configuration and turns it into the options of the node library.
-pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
+pub(crate) fn options(config: &AgentConfig) -> Result<NodeOptions> {
     if config.nodes == 0 || (config.nodes > 1 && config.runtime != Runtime::Simulated) {
         bail!("an agent is one node; only simulated ones can be more: give --runtime simulated with --nodes");
     }
@@ -114,7 +114,7 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
     if family == Family::V6 && address.first.is_ipv4() && config.runtime == Runtime::Cri {
         bail!("cluster-cidr is IPv6-only, and node-ip is {}; write this node's IPv6 address", address.first);
     }
-    let mut options = AgentOptions::new(&config.name, config.data_dir.clone(), address.first, runtime);
+    let mut options = NodeOptions::new(&config.name, config.data_dir.clone(), address.first, runtime);
     options.node_ipv6 = address.ipv6;
     options.servers.clone_from(&config.servers);
     let (pin, token) = match config.token.split('.').collect::<Vec<_>>()[..] {
@@ -174,9 +174,9 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
     Ok(options)
 }
 
-fn settings(config: &AgentConfig) -> Result<AgentSettings> {
-    let mut settings = AgentSettings::default();
-    settings.pod_pids_limit = match config.pod_pids_limit {
+/// Adds what only a running agent needs, so that a mistake in it does not stop `pintle uninstall`.
+fn with_pod_settings(config: &AgentConfig, mut options: NodeOptions) -> Result<NodeOptions> {
+    options.pod_pids_limit = match config.pod_pids_limit {
         None | Some(-1) => None,
         // The kernel refuses a limit above the number of possible pids.
         Some(limit @ 1..=4_194_304) => Some(limit.unsigned_abs()),
@@ -184,7 +184,7 @@ fn settings(config: &AgentConfig) -> Result<AgentSettings> {
     };
     // IPv6 needs 1280 bytes, also inside the tunnel.
     let smallest_mtu = if Family::V6.part(&config.cluster_cidr).is_some() { 1350 } else { 576 };
-    settings.pod_mtu = match config.pod_mtu {
+    options.pod_mtu = match config.pod_mtu {
         Some(_) if config.pod_network == PodNetwork::Other => {
             bail!("pod-mtu has no effect with pod-network: other; set the MTU in that network plugin")
         }
@@ -193,8 +193,8 @@ fn settings(config: &AgentConfig) -> Result<AgentSettings> {
         }
         mtu => mtu,
     };
-    registries::fill(config, &mut settings)?;
-    Ok(settings)
+    registries::fill(config, &mut options)?;
+    Ok(options)
 }
 
 /// Parses the grace periods for graceful node shutdown.
@@ -545,6 +545,14 @@ mod tests {
         }
         let line = std::iter::once("agent").chain(arguments.iter().copied());
         AgentConfig::load(<Line as clap::Parser>::try_parse_from(line)?.args)
+    }
+
+    pub(super) fn default_options() -> NodeOptions {
+        NodeOptions::new("w1", "/nowhere".into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated)
+    }
+
+    fn settings(config: &AgentConfig) -> Result<NodeOptions> {
+        with_pod_settings(config, default_options())
     }
 
     #[test]

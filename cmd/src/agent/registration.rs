@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Taint;
 use pintle_api::{names, node_labels};
-use pintle_node::AgentOptions;
+use pintle_node::NodeOptions;
 use serde::{Deserialize, Serialize};
 
 use super::AgentConfig;
@@ -28,7 +28,7 @@ pub enum CloudProvider {
 ///
 /// # Errors
 /// A setting is invalid; the error names its key.
-pub fn fill(config: &AgentConfig, options: &mut AgentOptions) -> Result<()> {
+pub fn fill(config: &AgentConfig, options: &mut NodeOptions) -> Result<()> {
     for (key, value) in &config.node_labels {
         check_pair("node-labels", key, value)?;
         if !node_labels::may_set(key) {

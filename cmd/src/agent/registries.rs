@@ -4,23 +4,23 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
 use pintle_common::config::Runtime;
-use pintle_node::{AgentSettings, CredentialProviders};
+use pintle_node::{CredentialProviders, NodeOptions};
 
 use super::AgentConfig;
 
 /// Reads the configuration of the credential providers, and chooses the Docker configuration files.
-pub(super) fn fill(config: &AgentConfig, settings: &mut AgentSettings) -> Result<()> {
+pub(super) fn fill(config: &AgentConfig, options: &mut NodeOptions) -> Result<()> {
     match (&config.image_credential_provider_config, &config.image_credential_provider_bin_dir) {
         (None, None) => (),
         (Some(path), Some(bin_dir)) => {
-            settings.credential_providers = CredentialProviders::read(path, bin_dir)
+            options.credential_providers = CredentialProviders::read(path, bin_dir)
                 .map_err(|text| anyhow!("image-credential-provider-config: {text}"))?;
         }
         _ => bail!("set both image-credential-provider-config and image-credential-provider-bin-dir, or neither"),
     }
     if config.runtime == Runtime::Cri {
         let home = std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from);
-        settings.docker_config_files = docker_config_files(&config.data_dir, home.as_deref());
+        options.docker_config_files = docker_config_files(&config.data_dir, home.as_deref());
     }
     Ok(())
 }
@@ -48,7 +48,7 @@ mod tests {
                 image_credential_provider_bin_dir: bin_dir,
                 ..AgentConfig::default()
             };
-            fill(&config, &mut AgentSettings::default()).expect_err("refused").to_string()
+            fill(&config, &mut crate::agent::tests::default_options()).expect_err("refused").to_string()
         };
         assert!(refused(None).contains("set both"));
         assert!(refused(Some(dir.path().to_owned())).contains("absent.yaml"));

@@ -24,7 +24,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use pintle_common::exit::{self, Exit};
 use pintle_local::state::{DEFAULT, Layout};
-use pintle_node::{AgentOptions, RuntimeChoice};
+use pintle_node::{NodeOptions, RuntimeChoice};
 
 pub(crate) use self::steps::{InstallArgs, run};
 use self::systemd::Unit;
@@ -91,7 +91,7 @@ impl Installation {
     /// The node's name and the socket of its container runtime.
     pub(crate) fn require_runtime(&self) -> Result<(String, PathBuf)> {
         match self.agent.as_ref().map(crate::agent::options).transpose()? {
-            Some(AgentOptions { node_name, runtime: RuntimeChoice::Cri { socket }, .. }) => Ok((node_name, socket)),
+            Some(NodeOptions { node_name, runtime: RuntimeChoice::Cri { socket }, .. }) => Ok((node_name, socket)),
             _ => Err(exit::with(Exit::Usage, "this machine runs no containers; run this command on a node".to_owned())),
         }
     }

@@ -14,7 +14,7 @@ use pintle_common::join_token::{self, ServerToken};
 use pintle_common::pki::{self, Authority, Subject};
 use pintle_common::progress::{Output, Progress, Step};
 use pintle_node::join::{self, Identity};
-use pintle_node::{AgentOptions, JoinError, RuntimeChoice};
+use pintle_node::{JoinError, NodeOptions, RuntimeChoice};
 
 use super::check::{self, Check};
 use super::client::{Client, NodeReady};
@@ -117,7 +117,7 @@ pub(crate) async fn run(mut args: InstallArgs) -> Result<()> {
 }
 
 /// The agent's options, with the token. The token is used once, here, and is not written to the configuration.
-fn node_options(token: Option<String>, plan: &Plan) -> Result<Option<AgentOptions>> {
+fn node_options(token: Option<String>, plan: &Plan) -> Result<Option<NodeOptions>> {
     if token.is_some() && plan.server.is_some() {
         let text = "a token is for joining a cluster; add --join ADDRESS, or leave the token out to install a server";
         return Err(exit::with(Exit::Usage, text.to_owned()));
@@ -184,7 +184,7 @@ impl Installer {
         Ok(true)
     }
 
-    async fn node(&self, plan: &Plan, options: &AgentOptions, has_quorum: bool) -> Result<()> {
+    async fn node(&self, plan: &Plan, options: &NodeOptions, has_quorum: bool) -> Result<()> {
         let step = self.progress.begin("node certificate");
         let identity = self.identity(plan.server.as_ref(), options).await?;
         let client = Client::node(&identity, &options.servers, &self.group)?;
@@ -230,7 +230,7 @@ impl Installer {
         Ok(())
     }
 
-    async fn verify_networks(&self, client: &Client, plan: &Plan, options: &AgentOptions) -> Result<()> {
+    async fn verify_networks(&self, client: &Client, plan: &Plan, options: &NodeOptions) -> Result<()> {
         match cluster_networks::mismatch(client, &options.network).await {
             Ok(None) => (),
             Ok(Some(mismatch)) => {
@@ -249,7 +249,7 @@ impl Installer {
 
     /// The node's certificate: the existing one, unless it has expired; one from this server's CA; or one that the
     /// token obtains.
-    async fn identity(&self, server: Option<&ServerConfig>, options: &AgentOptions) -> Result<Identity> {
+    async fn identity(&self, server: Option<&ServerConfig>, options: &NodeOptions) -> Result<Identity> {
         let mut options = options.clone();
         let own_ca = server.filter(|_| options.trust.is_none());
         let authority = own_ca.map(|server| Authority::load(&server.pki_dir)).transpose()?;
@@ -259,7 +259,8 @@ impl Installer {
                 return issue_identity(authority, &options);
             }
         }
-        let held = self.retry(&options, async || Box::pin(join::identity(&options, &self.group)).await).await?;
+        let held =
+            self.retry(&options, async || Box::pin(join::load_or_bootstrap(&options, &self.group)).await).await?;
         if held.expires()? > clock::wall() {
             return Ok(held);
         }
@@ -270,7 +271,9 @@ impl Installer {
                 let text = format!("this node's certificate has expired; {NEW_TOKEN}");
                 return Err(exit::with(Exit::Usage, text));
             }
-            None => self.retry(&options, async || Box::pin(join::bootstrap(&options, &self.group)).await).await?,
+            None => {
+                self.retry(&options, async || Box::pin(join::bootstrap_identity(&options, &self.group)).await).await?
+            }
         };
         // An agent reads its certificate only when it starts. Its containers keep running.
         if Unit::Agent.is_running() {
@@ -282,7 +285,7 @@ impl Installer {
     /// Repeats `attempt` for a moment while the server is unreachable or not ready.
     async fn retry(
         &self,
-        options: &AgentOptions,
+        options: &NodeOptions,
         attempt: impl AsyncFn() -> Result<Identity, JoinError>,
     ) -> Result<Identity> {
         let deadline = clock::now() + JOIN_RETRY;
@@ -322,7 +325,7 @@ impl Installer {
 }
 
 /// Issues and stores a certificate for the node on a server's machine.
-fn issue_identity(authority: &Authority, options: &AgentOptions) -> Result<Identity> {
+fn issue_identity(authority: &Authority, options: &NodeOptions) -> Result<Identity> {
     let user = format!("system:node:{}", options.node_name);
     let leaf = authority.issue(&Subject { common_name: &user, organizations: &["system:nodes"], names: &[] })?;
     let identity = Identity::new(authority.certificate.clone().into(), leaf.certificate.into(), leaf.key);
@@ -349,7 +352,7 @@ async fn can_reach_quorum(config: &ServerConfig) -> bool {
     1 + results.iter().filter(|result| matches!(result, Ok(Ok(_)))).count() > config.members.len() / 2
 }
 
-fn join_error(error: JoinError, options: &AgentOptions) -> anyhow::Error {
+fn join_error(error: JoinError, options: &NodeOptions) -> anyhow::Error {
     let servers = options.servers.join(", ");
     let (code, text) = match error {
         JoinError::NoToken => {

@@ -35,11 +35,11 @@ pub(crate) async fn run(args: UninstallArgs) -> Result<()> {
     if let Some(config) = &installed.agent {
         let options = agent::options(config)?;
         let step = progress.begin("pods");
-        pintle_node::cleanup::remove_pods(&options).await.context("remove this node's pods")?;
+        pintle_node::cleanup::remove_agent_pods(&options).await.context("remove this node's pods")?;
         pintle_node::forget_secrets(&options.data_dir).context("remove the cached Secrets of this node's pods")?;
         progress.done(step, "containers and mounts removed");
         let step = progress.begin("network");
-        pintle_node::network::remove(&options).await.context("remove this node's network")?;
+        pintle_node::network::tear_down(&options).await.context("remove this node's network")?;
         progress.done(step, "interfaces and rules removed");
     }
     stop(Unit::Server, &progress)?;

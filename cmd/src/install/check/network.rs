@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use ipnet::IpNet;
 use pintle_api::family;
 use pintle_common::host;
-use pintle_node::AgentOptions;
+use pintle_node::NodeOptions;
 
 use super::Outcome;
 use crate::install::systemd::Unit;
@@ -27,7 +27,7 @@ pub(super) struct Ports {
     public: Vec<String>,
 }
 
-pub(super) fn ports_of(server: Option<&ServerConfig>, node: Option<&AgentOptions>) -> Ports {
+pub(super) fn ports_of(server: Option<&ServerConfig>, node: Option<&NodeOptions>) -> Ports {
     let mut ports = Ports::default();
     if let Some(server) = server {
         let addresses = [server.listen_api, server.listen_client, server.listen_peer];
@@ -49,7 +49,7 @@ pub(super) fn ports_of(server: Option<&ServerConfig>, node: Option<&AgentOptions
     ports
 }
 
-pub(super) fn address(configured: &[IpAddr], node: Option<&AgentOptions>) -> Outcome {
+pub(super) fn address(configured: &[IpAddr], node: Option<&NodeOptions>) -> Outcome {
     let cluster = node.iter().flat_map(|node| {
         [("--cluster-cidr", &node.network.cluster_cidr), ("--service-cidr", &node.network.service_cidr)]
     });
