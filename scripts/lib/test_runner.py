@@ -31,6 +31,7 @@ class Job:
     suite: Suite
     binary: Path
     tests: list[str]
+    is_whole_binary: bool
 
     def fingerprint(self) -> str:
         """Changes when the suite, or a program that it may start, is compiled again."""
@@ -88,16 +89,17 @@ def plan(binaries: dict[Suite, Path], wanted: str, left_out: list[str]) -> list[
             if test.startswith(suite.prefix) and wanted in name and not any(part in name for part in excluded):
                 tests.append(test)
         if tests:
-            jobs.append(Job(suite, binary, tests))
+            jobs.append(Job(suite, binary, tests, is_whole_binary=tests == tests_of[binary]))
     return jobs
 
 
 def run(job: Job) -> Outcome:
     began = time.monotonic()
+    selection = [] if job.is_whole_binary else ["--exact", *job.tests]
     # A file, not a pipe: a process that a test leaves behind would keep a pipe open.
     with tempfile.TemporaryFile() as log, tempfile.NamedTemporaryFile("r") as skip_log:
         code = subprocess.call(
-            [str(ROOT / "scripts/run-test"), str(job.binary), "--exact", *job.tests],
+            [str(ROOT / "scripts/run-test"), str(job.binary), *selection],
             cwd=job.suite.directory,
             env=os.environ | {"PINTLE_SKIP_LOG": skip_log.name},
             stdin=subprocess.DEVNULL,
