@@ -312,10 +312,9 @@ mod tests {
         let (markdown, json) = (report.markdown(Some("goals.svg")), report.json());
         assert!(markdown.contains("| 3 | put | 64 | 20 / 5 | 0.00 / 0.00 | 2.00 / 10.00 |"), "{markdown}");
         assert!(markdown.contains("\n![Selected results, relative to etcd](goals.svg)\n"), "{markdown}");
-        assert!(
-            markdown.contains("| resident | 60.00 | 100.00 | 0.60 |") && !markdown.contains("missed"),
-            "{markdown}"
-        );
+        // The page quotes this process's arguments, which name tests.
+        let results = markdown.split_once("wrote this page").expect("the introduction").1;
+        assert!(results.contains("| resident | 60.00 | 100.00 | 0.60 |") && !results.contains("missed"), "{markdown}");
         assert_eq!(
             (&json["rows"][0]["pintle"]["per_second"], &json["rows"][0]["etcd"]["p99_ms"]),
             (&json!(20.0), &json!(10.0))
