@@ -28,7 +28,6 @@ use crate::error::OpenError;
 use crate::limits;
 use crate::mvcc::key;
 use crate::mvcc::record::{corrupt, decode_checked};
-use crate::mvcc::view::View;
 pub(crate) use directories::current_dir;
 use directories::{FIRST, copy_checkpoint, first_generation, generation_dir, remove_others, write_current};
 
@@ -186,7 +185,7 @@ impl Engine {
             fs::remove_dir_all(&target)?;
         }
         let next = make(number, &target)?;
-        next.view()?; // a checkpoint without a readable state never becomes current
+        next.check_state()?; // a checkpoint without a readable state never becomes current
         write_current(&self.root, number)?;
         let before = self.current.swap(Arc::new(next));
         before.retired.store(true, Ordering::Release);
@@ -263,9 +262,9 @@ impl Generation {
         self.db().cf_handle(name).ok_or_else(|| corrupt("database: a column family is missing"))
     }
 
-    /// A consistent view of the state as it is now.
-    pub fn view(&self) -> io::Result<View<'_>> {
-        View::new(self)
+    fn check_state(&self) -> io::Result<()> {
+        let raw = self.db().get_pinned_cf(self.family(META)?, STATE_KEY).map_err(io::Error::other)?;
+        read_state(raw.as_deref()).map(drop)
     }
 
     pub fn write(&self, batch: WriteBatch) -> io::Result<()> {

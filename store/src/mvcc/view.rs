@@ -56,6 +56,13 @@ pub(crate) struct View<'a> {
 
 pub(crate) type RawIterator<'a> = DBRawIteratorWithThreadMode<'a, DB>;
 
+impl Generation {
+    /// A consistent view of the state as it is now.
+    pub fn view(&self) -> io::Result<View<'_>> {
+        View::new(self)
+    }
+}
+
 impl<'a> View<'a> {
     pub fn new(generation: &'a Generation) -> io::Result<Self> {
         let snapshot = generation.db().snapshot();

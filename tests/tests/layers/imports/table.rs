@@ -30,7 +30,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "budget cluster_info command consensus error version
          limits
          background bolt compaction lease metrics
-         engine+mvcc
+         mvcc::key mvcc::record engine mvcc
          auth check import planted quota
          apply audit
          cache census corruption options top watch
