@@ -11,6 +11,7 @@ mod extender;
 mod points;
 mod profile;
 mod sources;
+pub(crate) mod waiting;
 
 use std::any::{Any, TypeId};
 use std::borrow::Cow;
@@ -30,7 +31,7 @@ pub use points::{Build, NoArguments, Points, arguments};
 pub use profile::{Filters, Profile, Profiles};
 pub use sources::{Sources, Waker};
 
-use crate::queue::Waiting;
+use self::waiting::Waiting;
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 
 /// The data that plugins pass from one extension point to the next within a cycle, keyed by type.

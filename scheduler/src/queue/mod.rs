@@ -14,45 +14,10 @@ use pintle_base::clock::Instant;
 use pintle_base::task;
 use pintle_client::Key;
 
+pub use crate::framework::waiting::Waiting;
 use crate::framework::{Change, ClusterEvent, Profile, Profiles};
 use crate::limits;
 use crate::state::{Map, PodInfo, Set};
-
-/// A pod in the queue.
-#[derive(Clone)]
-pub struct Waiting {
-    pub pod: Arc<PodInfo>,
-    /// The time at which it entered its current sub-queue.
-    pub since: Instant,
-    /// Scheduling cycles so far.
-    pub attempts: u32,
-    /// The rank that the QueueSort plugin gave it.
-    pub rank: i64,
-    /// The plugins that turned it away, and the changes that may help it; meaningful while unschedulable.
-    rejected_by: Vec<&'static str>,
-    helped_by: ClusterEvent,
-    /// It failed with an error, not for lack of a node, so its backoff is never cut short.
-    after_error: bool,
-}
-
-impl Waiting {
-    fn new(pod: Arc<PodInfo>, now: Instant) -> Self {
-        Self {
-            pod,
-            since: now,
-            attempts: 0,
-            rank: 0,
-            rejected_by: Vec::new(),
-            helped_by: ClusterEvent::empty(),
-            after_error: false,
-        }
-    }
-
-    fn backoff_ends(&self, (first, most): (Duration, Duration)) -> Instant {
-        let doublings = self.attempts.saturating_sub(1).min(16);
-        self.since + first.saturating_mul(1 << doublings).min(most)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SubQueue {

@@ -71,7 +71,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "field requests
          limits
          state
-         framework+queue
+         framework
+         queue
          cycle extenders intake metrics
          plugins
          config options
