@@ -21,6 +21,7 @@ mod credential_providers;
 pub mod csi;
 pub mod devices;
 mod dra;
+mod evictions;
 pub mod images;
 pub mod join;
 pub mod limits;

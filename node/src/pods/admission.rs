@@ -12,11 +12,11 @@ use pintle_rules::placement::{HostPort, NodeQuery, host_ports, tolerates};
 use super::config;
 use super::plan::Verdict;
 use super::security;
+use crate::evictions::NodePressure;
 use crate::pod_spec::members;
 use crate::pod_spec::resources::{self, Amounts, CRITICAL, Qos};
 pub use crate::pod_spec::sysctls::Allowed;
 use crate::pod_spec::sysctls::{Namespace, dotted, namespace};
-use crate::pressure::NodePressure;
 
 #[doc(hidden)]
 pub use crate::compat::admission::*;

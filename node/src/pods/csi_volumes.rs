@@ -20,8 +20,8 @@ use super::{Context, expansion};
 use crate::csi::driver::MountParams;
 use crate::csi::mounting::Ownership;
 use crate::csi::source::{Policy, SecretName, Source, pod_info};
+use crate::evictions::Eviction;
 use crate::limits;
-use crate::pressure::Eviction;
 use crate::volumes::payload::TokenSpec;
 use crate::volumes::{PodDirs, Stage, group_of};
 

@@ -9,10 +9,10 @@ use pintle_base::clock;
 use pintle_client::SharedReflector;
 
 use super::Context;
+use crate::evictions::Eviction;
 use crate::limits;
 use crate::pod_spec::is_over;
 use crate::pod_spec::resources::CRITICAL;
-use crate::pressure::Eviction;
 use crate::shutdown::{Periods, Shutdown, Stage};
 
 /// Also the least time that Events and the node's status get to reach a server.

@@ -34,10 +34,10 @@ use super::{Context, Wanted, final_status, log_files, resize, start, status, sto
 use crate::cgroups::Limits;
 use crate::container_logs;
 use crate::csi::mounting::MountError;
+use crate::evictions::Eviction;
 use crate::pod_spec::is_over;
 use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
-use crate::pressure::Eviction;
 use crate::runtime::RuntimeError;
 use crate::volumes::{PodDirs, exclusive};
 use crate::{limits, metrics, tree};

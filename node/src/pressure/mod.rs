@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_client::object::reference;
 use pintle_client::{Key, SharedReflector};
 
+pub use crate::evictions::{Eviction, Evictions, NodePressure};
 use crate::pod_spec::is_over;
 use crate::pods::terminated::Release;
 use crate::pods::{Context, config};
@@ -41,48 +41,6 @@ pub use crate::compat::pressure::*;
 
 /// Interval at which the progress of pod workers is checked.
 const WORKER_POLL: Duration = Duration::from_millis(200);
-
-/// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodePressure {
-    pub memory: bool,
-    pub disk: bool,
-    pub pids: bool,
-}
-
-/// A request to evict a pod.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Eviction {
-    /// The reason and the message go into the pod's status.
-    pub reason: &'static str,
-    pub message: String,
-    /// The cap on the pod's termination grace period, in seconds.
-    pub grace: i64,
-}
-
-/// Pending evictions by pod uid. Pod workers take them from here.
-#[derive(Debug, Default)]
-pub struct Evictions(Mutex<BTreeMap<String, Eviction>>);
-
-impl Evictions {
-    pub fn request(&self, uid: &str, eviction: Eviction) {
-        self.0.lock().insert(uid.to_owned(), eviction);
-    }
-
-    pub fn take(&self, uid: &str) -> Option<Eviction> {
-        self.0.lock().remove(uid)
-    }
-
-    /// Returns the grace period of the pod's pending eviction.
-    pub(crate) fn grace(&self, uid: &str) -> Option<Duration> {
-        self.0.lock().get(uid).map(|eviction| Duration::from_secs(u64::try_from(eviction.grace).unwrap_or_default()))
-    }
-
-    /// Returns the uids of the pods whose worker has not yet taken the eviction.
-    pub fn waiting(&self) -> Vec<String> {
-        self.0.lock().keys().cloned().collect()
-    }
-}
 
 struct EvictionManager {
     context: Arc<Context>,

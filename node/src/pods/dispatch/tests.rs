@@ -16,10 +16,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::*;
 use crate::csi::Drivers;
 use crate::devices::Devices;
+use crate::evictions::Eviction;
 use crate::pods::config::{DnsSettings, NodeFacts};
 use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
-use crate::pressure::Eviction;
 use crate::runtime::{Runtime, SimulatedRuntime};
 
 const DEADLINE: Duration = Duration::from_secs(120);

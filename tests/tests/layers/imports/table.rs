@@ -94,7 +94,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "credential_providers metrics readiness retained_logs run_dir tree
+        "credential_providers evictions metrics readiness retained_logs run_dir tree
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
          devices dra images manifests nft options
@@ -102,7 +102,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          balancers+network+policies+proxy cgroups containerd
          psi volumes
          csi usage
-         pods+pressure
+         pods
+         pressure
          checkpoint cleanup machine
          streams
          agent",
