@@ -30,13 +30,14 @@ use pintle_netlink::address::{self, Lifetime};
 use pintle_netlink::link;
 use tokio::sync::watch;
 
+use crate::network::names::{BALANCERS_INTERFACE, BALANCERS_TABLE};
 use crate::network::{ChangeError, netlink_family};
 use crate::{limits, nft};
 use plan::Candidate;
 
 /// The interface that has the addresses. Its kind does not matter: packets never leave through it.
-pub(crate) const INTERFACE: &str = "pintle-lb";
-pub(crate) const TABLE: &str = "pintle-balancers";
+pub(crate) const INTERFACE: &str = BALANCERS_INTERFACE;
+const TABLE: &str = BALANCERS_TABLE;
 
 /// The caches from which address ownership is computed.
 pub struct Views {

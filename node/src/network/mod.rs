@@ -3,6 +3,7 @@
 
 mod alarm;
 mod cni;
+pub(crate) mod conntrack;
 mod error;
 pub(crate) mod firewall;
 pub(crate) mod host_ports;
@@ -12,6 +13,7 @@ pub(crate) mod leftovers;
 pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod mtu;
+pub(crate) mod names;
 mod removal;
 mod routes;
 pub(crate) mod tunnel;

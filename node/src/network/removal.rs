@@ -11,15 +11,14 @@ use pintle_api::family::Family;
 use pintle_base::error::Chain;
 use pintle_netlink::{self as netlink, address, link, neighbour, route};
 
+use super::names::{BALANCERS_INTERFACE, BALANCERS_TABLE, POLICIES_TABLE, PROXY_TABLE};
 use super::{cni, firewall, host_ports, local_addresses, netlink_family, networks, routes, tunnel};
 use crate::nft::{self, ListedChain};
 use crate::options::NodeOptions;
 use crate::program::ProgramError;
-use crate::{balancers, policies, proxy};
 
 /// All of pintle's nftables tables.
-pub(super) const TABLES: [&str; 5] =
-    [proxy::ruleset::TABLE, policies::TABLE, host_ports::TABLE, tunnel::TABLE, balancers::TABLE];
+pub(super) const TABLES: [&str; 5] = [PROXY_TABLE, POLICIES_TABLE, host_ports::TABLE, tunnel::TABLE, BALANCERS_TABLE];
 
 /// The parts of the node's network that could not be removed.
 #[derive(Debug, Default, thiserror::Error)]
@@ -53,11 +52,11 @@ pub async fn tear_down(options: &NodeOptions) -> Result<(), RemoveError> {
     let pods = [networks(&network.cluster_cidr), cni::written_ranges(&network.cni_conf_dir)].concat();
 
     // Addresses and interfaces go before the tables that protect them.
-    errors.note("the NDP proxy entries of load balancers", remove_proxy_entries(&of(balancers::INTERFACE)).await.err());
+    errors.note("the NDP proxy entries of load balancers", remove_proxy_entries(&of(BALANCERS_INTERFACE)).await.err());
     // A local cluster may have a bridge of the same name, with an address that is not one of pods.
     let is_pod_bridge = of(&network.bridge).iter().all(|ip| ip.is_ipv6() || pods.iter().any(|pods| pods.contains(ip)));
     let bridge = is_pod_bridge.then_some(network.bridge.as_str());
-    for interface in [balancers::INTERFACE, tunnel::INTERFACE].into_iter().chain(bridge) {
+    for interface in [BALANCERS_INTERFACE, tunnel::INTERFACE].into_iter().chain(bridge) {
         if nix::net::if_::if_nametoindex(interface).is_ok() {
             errors.note(&format!("the interface {interface}"), link::delete(interface).await.err());
         }

@@ -33,7 +33,6 @@ use crate::network::{Alarm, HostPorts, kernel};
 use crate::nft::{self, Content, Table};
 use crate::readiness::Readiness;
 use model::OverLimits;
-pub(crate) use model::TABLE;
 pub(crate) use substitute::effective;
 
 /// The caches that the rules are built from.

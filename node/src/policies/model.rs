@@ -19,13 +19,14 @@ use pintle_client::LabelQuery;
 use pintle_rules::policies::{self, Direction, NamedPort, PEER, Party, PortRange, Ports, Rule};
 
 use crate::limits;
+use crate::network::names::POLICIES_TABLE;
 use crate::nft::ranges::{self, Range};
 use crate::nft::{self, Content, Shape, Table, digest};
 use crate::options::BRIDGE;
 use crate::pod_spec::{is_over, members};
 
 /// The name of the table.
-pub const TABLE: &str = "pintle-policies";
+pub const TABLE: &str = POLICIES_TABLE;
 
 /// Returns the rules that every forwarded packet passes. Replies on allowed connections are accepted.
 fn forward(family: Family) -> Vec<String> {

@@ -11,7 +11,7 @@ mod settings;
 
 pub mod model;
 
-pub(crate) mod connections;
+mod connections;
 mod health;
 mod host;
 mod host_monitor;
@@ -31,7 +31,7 @@ use pintle_client::SharedReflector;
 use pintle_dataplane::isolation::Isolation;
 use tokio::sync::watch;
 
-use crate::network::Alarm;
+use crate::network::{Alarm, conntrack};
 use crate::program::ProgramError;
 use crate::readiness::Readiness;
 use crate::{limits, nft};
@@ -184,7 +184,7 @@ impl Proxy {
             Table::Loaded(_, loaded) => connections::stale(loaded, &wanted),
             Table::Unknown | Table::Adopted => connections::left_over(self.family, &wanted).await,
         };
-        connections::forget(self.family, &stale).await;
+        conntrack::forget(self.family, &stale).await;
         self.table = Table::Loaded(Box::new(settings), wanted);
         self.publish_health(checks);
         Ok(())

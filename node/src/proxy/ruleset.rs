@@ -20,19 +20,18 @@ use ipnet::IpNet;
 use super::model::{Back, Front, Model, PortRoute};
 pub use super::settings::Settings;
 use crate::limits;
+use crate::network::names::{MASQUERADE, PROXY_TABLE};
 use crate::network::tunnel;
 use crate::nft::{self, Content, Shape, Table, digest, ranges};
 
 /// The name of the table.
-pub const TABLE: &str = "pintle";
+pub const TABLE: &str = PROXY_TABLE;
 /// Maps by address, protocol and port, and by protocol and port.
 const SERVICE_MAPS: [&str; 2] = ["services", "empty-services"];
 const PORT_MAPS: [&str; 2] = ["nodeports", "empty-nodeports"];
 /// The set of (address, same address) for local endpoints. A pod that reaches itself through its Service needs SNAT, or
 /// it would drop the packet from its own address.
 const HAIRPINS: &str = "hairpins";
-/// Mark of packets whose source must become the node's address.
-pub(crate) const MASQUERADE: &str = "0x4000";
 
 fn front_name(front: &Front) -> String {
     format!("front-{}", digest(&[&format!("{front:?}")]))

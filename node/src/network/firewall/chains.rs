@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use pintle_api::family::Family;
 
+use crate::network::names::MASQUERADE;
 use crate::network::{iptables, networks};
 use crate::options::NodeOptions;
-use crate::proxy::ruleset::MASQUERADE;
 
 const FORWARD: (&str, &str) = ("FORWARD", "PINTLE-FORWARD");
 const INPUT: (&str, &str) = ("INPUT", "PINTLE-INPUT");

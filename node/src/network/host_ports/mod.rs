@@ -17,15 +17,14 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::supervise;
 use pintle_client::SharedReflector;
+use pintle_dataplane::endpoints::Protocol;
 use pintle_proto::cri_v1::PodSandboxState;
 use tokio::sync::{Notify, watch};
 
-use super::{Alarm, local_addresses, networks};
+use super::{Alarm, conntrack, local_addresses, networks};
 use crate::options::NodeOptions;
 use crate::pod_spec::is_over;
 use crate::program::ProgramError;
-use crate::proxy::connections;
-use crate::proxy::model::Protocol;
 use crate::readiness::Readiness;
 use crate::runtime::{Runtime, RuntimeError, label};
 use crate::{limits, nft};
@@ -267,8 +266,8 @@ impl Tables {
             let local = local_addresses().unwrap_or_default().into_iter().map(|(_, address)| address);
             let local: Vec<IpAddr> =
                 local.filter(|address| self.options.dns_addresses().all(|dns| dns != *address)).collect();
-            let stale = rules::stale_flows(&connections::list(family).await, &self.loaded, wanted, &local);
-            connections::forget(family, &Vec::from_iter(stale)).await;
+            let stale = rules::stale_flows(&conntrack::list(family).await, &self.loaded, wanted, &local);
+            conntrack::forget(family, &Vec::from_iter(stale)).await;
         }
     }
 }

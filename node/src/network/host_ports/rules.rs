@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use pintle_api::family::Family;
+use pintle_dataplane::endpoints::Protocol;
 
+use crate::network::conntrack::{Flow, Stale};
 use crate::nft::{self, Shape, Table};
 use crate::options::NodeOptions;
-use crate::proxy::connections::{Flow, Stale};
-use crate::proxy::model::Protocol;
 
 pub const TABLE: &str = "pintle-host-ports";
 

@@ -99,7 +99,9 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          container_logs plugins pressure_signals program shutdown
          devices dra images manifests nft options
          join runtime
-         balancers+network+policies+proxy cgroups containerd
+         cgroups containerd network
+         balancers policies
+         proxy
          psi volumes
          csi usage
          pods
