@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::file::{self, Saved};
 use super::owner::{Owner, SYSTEM_NAMESPACE};
 use super::settings::Settings;
-use super::{listing, plan, shipper};
+use super::{listing, plan};
 use crate::blocking::blocking;
 use crate::limits;
 
@@ -40,7 +40,7 @@ pub struct Backups {
     pub(super) store: Store,
     pub(super) group: Group,
     /// Part of the file names; 0 until [`Backups::start`].
-    cluster: watch::Sender<u32>,
+    pub(super) cluster: watch::Sender<u32>,
     /// Held while a backup is written.
     writing: tokio::sync::Mutex<()>,
     state: watch::Sender<BackupState>,
@@ -75,16 +75,6 @@ impl Backups {
             pending: parking_lot::Mutex::default(),
             has_pending: Notify::new(),
         })
-    }
-
-    pub fn start(self: &Arc<Self>, cluster: u32) {
-        self.cluster.send_replace(cluster);
-        if !self.settings.interval.is_zero() {
-            self.group.spawn_until_stopped("backup-schedule", Arc::clone(self).run_schedule());
-        }
-        if let Some(bucket) = self.settings.bucket.clone() {
-            self.group.spawn_until_stopped("backup-upload", Arc::clone(self).run_uploads(bucket));
-        }
     }
 
     /// Waits for [`Backups::start`]. The API can be ready a moment before the server has read the cluster's id.
@@ -210,26 +200,8 @@ impl Backups {
         });
     }
 
-    async fn run_schedule(self: Arc<Self>) {
-        if !self.settings.history.is_zero() {
-            // Recording takes a backup first if it has none to continue from; the schedule must not take a second one.
-            let (started, has_started) = tokio::sync::oneshot::channel();
-            self.group.spawn_until_stopped("backup-changes", shipper::run(Arc::clone(&self), started));
-            if has_started.await.is_err() {
-                return;
-            }
-        }
-        let mut backoff = retries();
-        loop {
-            let outcome = self.save_if_due().await;
-            self.report(Job::Backup, outcome.as_ref().err());
-            let pause = outcome.inspect(|_| backoff.reset()).unwrap_or_else(|_| backoff.next_delay());
-            clock::sleep(pause.min(limits::BACKUP_SCHEDULE_CHECK)).await;
-        }
-    }
-
     /// Takes a scheduled backup if one is due, and returns the time until the next.
-    async fn save_if_due(&self) -> Result<Duration> {
+    pub(super) async fn save_if_due(&self) -> Result<Duration> {
         let own = self.own_backups(&self.settings.local()).await?;
         let now = Timestamp::now();
         let last = own.iter().map(|name| name.time).max();
@@ -256,7 +228,7 @@ impl Backups {
         }
     }
 
-    async fn run_uploads(self: Arc<Self>, bucket: Bucket) {
+    pub(super) async fn run_uploads(self: Arc<Self>, bucket: Bucket) {
         let (mut backoff, mut is_reconciled) = (retries(), false);
         loop {
             let outcome = async {

@@ -116,7 +116,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          view
          shared
          api_address::plan api_address
-         backup::plan backup::settings backup::listing backup::owner backup::file backup::service+backup::shipper backup
+         backup::plan backup::settings backup::listing backup::owner backup::file backup::service backup::shipper
+         backup::tasks backup
          parts
          coordinator record
          upgrade::plan upgrade
