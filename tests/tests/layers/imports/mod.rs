@@ -24,15 +24,14 @@ pub fn violations(layers: &[&str], read: Read<'_>) -> Vec<String> {
     let mut scan = Scan { read, modules: Vec::new(), imports: Vec::new() };
     scan.file(&[], if read("lib.rs").is_some() { "lib.rs" } else { "main.rs" });
     let layer_of = |path: &[String]| {
-        let position = |name: String| layers.iter().position(|layer| layer.split('+').any(|module| module == name));
+        let position = |name: String| layers.iter().position(|layer| *layer == name);
         (1..=path.len()).rev().find_map(|length| position(path[..length].join("::")))
     };
     let mut found = Vec::new();
     for module in scan.modules.iter().filter(|module| module.len() == 1 && layer_of(module).is_none()) {
         found.push(format!("module {} is missing in the layer table", module[0]));
     }
-    let listed = layers.iter().flat_map(|layer| layer.split('+'));
-    for layer in listed.filter(|layer| !scan.modules.iter().any(|module| module.join("::") == *layer)) {
+    for layer in layers.iter().copied().filter(|layer| !scan.modules.iter().any(|module| module.join("::") == *layer)) {
         found.push(format!("layer {layer} is not a module"));
     }
     for Import { file, from, to } in &scan.imports {

@@ -1,7 +1,6 @@
 //! The order of the modules within each crate, lowest first. A module may import only those before it.
 //!
-//! `a+b` is one layer: two modules of one topic that import each other. `a::b` orders a folder within; the folder
-//! itself then follows its submodules.
+//! `a::b` orders a folder within; the folder itself then follows its submodules.
 
 /// A crate's folder and its layers.
 pub const MODULE_LAYERS: &[(&str, &str)] = &[

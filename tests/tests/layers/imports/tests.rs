@@ -74,6 +74,8 @@ fn the_table_must_match_the_modules() {
 }
 
 #[test]
-fn modules_of_one_layer_may_import_each_other() {
-    assert_eq!(scan(&["low+high"], "use crate::high::Top;"), [""; 0]);
+fn import_cycle_is_reported_in_either_order() {
+    for layers in [["low", "high"], ["high", "low"]] {
+        assert_eq!(scan(&layers, "use crate::high::Top;").len(), 1, "{layers:?}");
+    }
 }
