@@ -5,6 +5,7 @@ mod imports;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 /// Each crate and the crates of ours that it may depend on, lowest layer first.
@@ -200,14 +201,18 @@ const CONFINED: &[(&str, &[&str])] = &[
     ),
 ];
 
-fn dependencies() -> BTreeMap<String, Vec<String>> {
+fn metadata() -> serde_json::Value {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .output()
         .expect("run cargo metadata");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("metadata is JSON");
+    serde_json::from_slice(&output.stdout).expect("metadata is JSON")
+}
+
+fn dependencies() -> BTreeMap<String, Vec<String>> {
+    let metadata = metadata();
     let names = |package: &serde_json::Value| -> Vec<String> {
         let normal = |dependency: &&serde_json::Value| dependency["kind"].is_null();
         let list = package["dependencies"].as_array().into_iter().flatten().filter(normal);
@@ -239,6 +244,18 @@ fn imports_within_a_crate_only_point_downwards() {
             |file: &str| fs::read_to_string(format!("{}/../{folder}/src/{file}", env!("CARGO_MANIFEST_DIR"))).ok();
         let violations = imports::violations(&layers.split_whitespace().collect::<Vec<_>>(), &read);
         assert!(violations.is_empty(), "in {folder}/src:\n{}", violations.join("\n"));
+    }
+}
+
+#[test]
+fn product_code_does_not_use_compat() {
+    let metadata = metadata();
+    for package in metadata["packages"].as_array().expect("packages") {
+        let source = Path::new(package["manifest_path"].as_str().expect("manifest")).with_file_name("src");
+        if source.join("compat.rs").exists() || source.join("compat").exists() {
+            let uses = imports::compat_uses(&|file| fs::read_to_string(source.join(file)).ok());
+            assert!(uses.is_empty(), "in {}:\n{}", source.display(), uses.join("\n"));
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks the order of the modules within a crate, by reading the `crate::` and `super::` paths in its source.
 //!
 //! The scanner follows the `mod` declarations from the crate root. It ignores comments, literals and `#[cfg(test)]`
-//! items. The root itself and `compat` may import anything, and a module may re-export its old names from `compat`.
+//! items. The root itself and `compat` may import any layer. Other code names `compat` only to re-export old names.
 
 mod table;
 #[cfg(test)]
@@ -21,8 +21,7 @@ pub type Read<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// A module belongs to the longest entry that it starts with, so `a::b` can have another layer than the rest of `a`.
 /// A path that belongs to no entry is a violation too: a re-export at the crate root would hide its layer.
 pub fn violations(layers: &[&str], read: Read<'_>) -> Vec<String> {
-    let mut scan = Scan { read, modules: Vec::new(), imports: Vec::new() };
-    scan.file(&[], if read("lib.rs").is_some() { "lib.rs" } else { "main.rs" });
+    let scan = Scan::of_crate(read);
     let layer_of = |path: &[String]| {
         let position = |name: String| layers.iter().position(|layer| *layer == name);
         (1..=path.len()).rev().find_map(|length| position(path[..length].join("::")))
@@ -47,6 +46,15 @@ pub fn violations(layers: &[&str], read: Read<'_>) -> Vec<String> {
     found
 }
 
+/// Returns one message for each path into `compat` that is not a public re-export.
+///
+/// The scanner does not resolve names, so it misses an old name that is used through its re-export.
+pub fn compat_uses(read: Read<'_>) -> Vec<String> {
+    let imports = Scan::of_crate(read).imports.into_iter();
+    let uses = imports.filter(|import| import.to.first().is_some_and(|module| module == COMPAT));
+    uses.map(|Import { file, to, .. }| format!("{file}: product code uses {}", to.join("::"))).collect()
+}
+
 /// A path in the source. `from` and `to` start at the crate root.
 struct Import {
     file: String,
@@ -60,7 +68,13 @@ struct Scan<'a> {
     imports: Vec<Import>,
 }
 
-impl Scan<'_> {
+impl<'a> Scan<'a> {
+    fn of_crate(read: Read<'a>) -> Self {
+        let mut scan = Self { read, modules: Vec::new(), imports: Vec::new() };
+        scan.file(&[], if read("lib.rs").is_some() { "lib.rs" } else { "main.rs" });
+        scan
+    }
+
     fn file(&mut self, module: &[String], file: &str) {
         let source = (self.read)(file).unwrap_or_else(|| panic!("cannot read {file}"));
         self.items(module, file, &tokens::split(&source));
@@ -77,10 +91,12 @@ impl Scan<'_> {
                     self.child(&[module, &[(*name).to_owned()]].concat(), file, &rest[2..length]);
                     length
                 }
-                rest @ ["pub", "use", "crate", "::", COMPAT, ..] => item_length(rest),
+                rest @ (["pub", "use", "crate" | "self", "::", COMPAT, ..] | ["pub", "use", COMPAT, ..]) => {
+                    item_length(rest)
+                }
                 // A visibility, `pub(in crate::a)`, imports nothing.
                 ["(", "in", _, ..] => 3,
-                rest @ ["crate" | "super", "::" | "as", ..] => {
+                rest @ ["crate" | "super" | COMPAT, "::" | "as", ..] => {
                     let mut targets = Vec::new();
                     let length = expand(rest, module.to_vec(), &mut targets);
                     let import = |to| Import { file: file.to_owned(), from: module.to_vec(), to };

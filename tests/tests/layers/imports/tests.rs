@@ -1,6 +1,6 @@
 //! Tests of the scanner on a small crate with the modules `low` and `high`.
 
-use super::violations;
+use super::{compat_uses, violations};
 
 const ROOT: &str = "mod compat; mod high; mod low; pub use high::Top; #[cfg(test)] mod tests;";
 
@@ -77,5 +77,23 @@ fn the_table_must_match_the_modules() {
 fn import_cycle_is_reported_in_either_order() {
     for layers in [["low", "high"], ["high", "low"]] {
         assert_eq!(scan(&layers, "use crate::high::Top;").len(), 1, "{layers:?}");
+    }
+}
+
+#[test]
+fn compat_may_only_be_reexported() {
+    let uses = |source: &str| compat_uses(&|_| Some(format!("mod compat; {source}")));
+    for source in [
+        "use compat::Old;",
+        "pub(crate) use self::compat::Old;",
+        "fn f() -> compat::Old {}",
+        "mod a { use super::compat::Old; }",
+        "mod a { use crate::{b, compat::Old}; }",
+    ] {
+        assert_eq!(uses(source), ["lib.rs: product code uses compat::Old"], "{source}");
+    }
+    for source in ["pub use compat::{A, B};", "mod a { pub use crate::compat::a::*; }", "#[cfg(test)] use compat::Old;"]
+    {
+        assert_eq!(uses(source), [""; 0], "{source}");
     }
 }
