@@ -11,6 +11,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use pintle_cluster::data_dir::Scratch;
 use pintle_common::admin_api;
 use pintle_common::exit::{self, Exit};
@@ -108,11 +110,17 @@ pub(crate) async fn run(args: SupportArgs) -> Result<()> {
     collector.add("errors.txt", Ok(errors.clone()))?;
     progress.done(step, &format!("{} files in all, {} missing", collector.files, errors.lines().count()));
 
-    let archive = pintle_common::host::find("tar").context("`tar` is needed to create the archive; install it")?;
-    let mut tar = Command::new(archive);
-    output(tar.arg("-czf").arg(std::path::absolute(&file)?).arg("-C").arg(collector.scratch.join("")).arg("."))?;
+    write_archive(&collector.scratch.join(""), &file).with_context(|| format!("write {}", file.display()))?;
     println!("{}", file.display());
     eprintln!("It holds names, addresses and logs, and no Secrets or keys. Read it before you share it.");
+    Ok(())
+}
+
+/// Packs the content of `directory` into a new `.tar.gz` file.
+fn write_archive(directory: &Path, file: &Path) -> Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(fs::File::create_new(file)?, Compression::default()));
+    archive.append_dir_all(".", directory)?;
+    archive.into_inner()?.finish()?;
     Ok(())
 }
 
@@ -192,6 +200,20 @@ fn output(command: &mut Command) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn archive_holds_the_collected_files() -> Result<()> {
+        let collected = Scratch::temporary()?;
+        fs::write(collected.join("s1.log"), "ready")?;
+        let target = Scratch::temporary()?;
+        let file = target.join("bundle.tar.gz");
+
+        write_archive(&collected.join(""), &file)?;
+
+        tar::Archive::new(flate2::read::GzDecoder::new(fs::File::open(&file)?)).unpack(target.join("unpacked"))?;
+        assert_eq!(fs::read_to_string(target.join("unpacked/s1.log"))?, "ready");
+        Ok(())
+    }
 
     #[test]
     fn credentials_are_redacted_and_ordinary_text_stays() {
