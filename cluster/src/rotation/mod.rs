@@ -43,15 +43,13 @@ impl Coordinator {
     /// Refuses a rotation that could not finish.
     async fn begin_rotation(&self, view: &View, request: &RotationRequest) -> Result<RotationState, Status> {
         upgrade::plan::require_confirmed(view, "a key rotation")?;
-        let mut status = self.status().await;
-        let mut down: Vec<String> = plan::unresponsive(&status).collect();
-        for _ in 1..limits::ROTATION_FAILURE_THRESHOLD {
-            if !down.is_empty() {
-                status = self.status().await;
-                down = plan::unresponsive(&status).filter(|name| down.contains(name)).collect();
-            }
-        }
-        plan::check_servers(&down, &status.key_conflicts)?;
+        let probe = move || async move {
+            let status = self.status().await;
+            let down: Vec<String> = plan::unresponsive(&status).collect();
+            Probe { down, key_conflicts: status.key_conflicts }
+        };
+        let servers = probe_servers(probe).await;
+        plan::check_servers(&servers.down, &servers.key_conflicts)?;
         match request.kind {
             KeyKind::EncryptionKey if self.parts.encryption.replaceable_keys().is_none() => {
                 let text = "encryption-provider-config leaves Secrets to a KMS plugin or in plain text; rotate the key in \
@@ -111,5 +109,52 @@ impl Coordinator {
         let leaf =
             certificate.filter(is_due).map(|certificate| keys.reissue(certificate)).transpose().map_err(internal)?;
         Ok(leaf.map(|Leaf { certificate, key }| Credentials { ca: keys.certificate.clone(), certificate, key }))
+    }
+}
+
+/// The result of probing all servers.
+struct Probe {
+    down: Vec<String>,
+    key_conflicts: Vec<String>,
+}
+
+/// Repeats `probe` while a server fails it. Returns the servers that failed every time, and the latest conflicts.
+async fn probe_servers<F: Future<Output = Probe>>(mut probe: impl FnMut() -> F) -> Probe {
+    let mut result = probe().await;
+    for _ in 1..limits::ROTATION_FAILURE_THRESHOLD {
+        if result.down.is_empty() {
+            break;
+        }
+        let mut next = probe().await;
+        next.down.retain(|name| result.down.contains(name));
+        result = next;
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Probe, probe_servers};
+
+    /// Each of `rounds` names the servers that fail one probe. All rounds must be used.
+    async fn check(rounds: &[&str], want: &str) {
+        let mut remaining = rounds.iter();
+        let probe = || {
+            let down = remaining.next().expect("no further probe").split_whitespace().map(str::to_owned).collect();
+            std::future::ready(Probe { down, key_conflicts: Vec::new() })
+        };
+        let result = probe_servers(probe).await;
+        assert_eq!(result.down.join(" "), want, "{rounds:?}");
+        assert_eq!(remaining.next(), None, "{rounds:?}");
+    }
+
+    #[tokio::test]
+    async fn server_is_down_only_after_three_failed_probes_in_a_row() {
+        check(&[""], "").await;
+        check(&["s2", ""], "").await;
+        check(&["s2", "s3"], "").await;
+        check(&["s2", "s2", ""], "").await;
+        check(&["s2", "s2", "s2"], "s2").await;
+        check(&["s2 s3", "s3", "s2 s3"], "s3").await;
     }
 }
