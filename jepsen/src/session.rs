@@ -23,6 +23,8 @@ use crate::wire::Client;
 /// Timeout for recovery after faults.
 pub const WHOLE: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(100);
+/// The response of an API server whose watch cache is not filled yet.
+const CACHE_NOT_FILLED: &str = "429 Too Many Requests: storage is (re)initializing";
 
 /// Parameters of the workload.
 #[derive(Clone, Copy, Debug)]
@@ -104,14 +106,16 @@ impl<P: Port> Session<P> {
         Ok(())
     }
 
-    /// Sends a request, and repeats it after a 429 as Kubernetes clients do. An API server that has just started
-    /// responds so until its watch cache is filled.
+    /// Sends a request, and repeats it while an API server that has just started fills its watch cache. Any other 429
+    /// is a failure: without load, it means that a queue or a budget has not recovered.
     async fn send_with_retry(&self, member: usize, request: impl Fn(u64) -> Request) -> Outcome {
         let deadline = clock::now() + WHOLE;
         loop {
             let op = self.recorder.number();
             match self.recorder.send(op, &self.clients[member], member, &request(op), load::REQUEST_TIMEOUT).await {
-                Outcome::Refused(why) if why.starts_with("429") && clock::now() < deadline => clock::sleep(RETRY).await,
+                Outcome::Refused(why) if why == CACHE_NOT_FILLED && clock::now() < deadline => {
+                    clock::sleep(RETRY).await
+                }
                 outcome => return outcome,
             }
         }

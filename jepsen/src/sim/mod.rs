@@ -185,11 +185,13 @@ mod tests {
         delay: Duration,
         /// It responds with 429 until then.
         ready: clock::Instant,
+        /// The message of that response.
+        refusal: &'static str,
     }
 
     impl Busy {
         fn new(client: Client) -> Self {
-            Self { client, delay: Duration::ZERO, ready: clock::now() }
+            Self { client, delay: Duration::ZERO, ready: clock::now(), refusal: "" }
         }
     }
 
@@ -198,7 +200,7 @@ mod tests {
 
         async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
             if clock::now() < self.ready {
-                return Outcome::Refused("429 Too Many Requests: storage is (re)initializing".to_owned());
+                return Outcome::Refused(format!("429 Too Many Requests: {}", self.refusal));
             }
             clock::sleep(self.delay).await;
             self.client.ask(&Request::Put { key: "/theirs".into(), value: String::new(), lease: 0 }, limit).await;
@@ -259,9 +261,13 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let mut cluster = Cluster::new(1, 1, dir.path(), false)?;
         cluster.start(0).await?;
-        for (seconds, has_recovered) in [(2, true), (3600, false)] {
+        let starting = "storage is (re)initializing";
+        let overloaded = "too many requests, please try again later";
+        for (seconds, refusal, has_recovered) in [(2, starting, true), (3, overloaded, false), (3600, starting, false)]
+        {
             let recorder = Recorder::new(Writer::create(&dir.path().join(seconds.to_string()), &Opening::default())?);
-            let server = Busy { ready: clock::now() + Duration::from_secs(seconds), ..Busy::new(cluster.client(0)) };
+            let server =
+                Busy { ready: clock::now() + Duration::from_secs(seconds), refusal, ..Busy::new(cluster.client(0)) };
             let failures = Session::new(vec![server], recorder, PREFIX.to_owned()).look_whether_all_works().await;
             assert_eq!(failures.is_empty(), has_recovered, "{failures:?}");
         }
