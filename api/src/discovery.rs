@@ -9,6 +9,9 @@ use sha2::{Digest, Sha256};
 
 use crate::kinds::{Kind, Kinds, Subresource};
 
+#[doc(hidden)]
+pub use crate::compat::discovery::*;
+
 /// Group of the aggregated documents.
 pub const AGGREGATED_GROUP: &str = "apidiscovery.k8s.io";
 

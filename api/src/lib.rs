@@ -8,6 +8,7 @@
 pub mod amounts;
 pub mod apply;
 pub mod codec;
+mod compat;
 pub mod cron;
 pub mod defaults;
 pub mod discovery;

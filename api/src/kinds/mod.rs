@@ -23,6 +23,9 @@ use crate::schema::{self, Message};
 pub use custom::{CustomKind, Rules, Scale};
 pub use served::{Kinds, preference};
 
+#[doc(hidden)]
+pub use crate::compat::kinds::*;
+
 /// One kind in one version, shared through an `Arc`. Two are equal if group, version and kind are.
 #[derive(Debug)]
 pub struct Kind {

@@ -17,6 +17,9 @@ use serde_json::Value;
 use crate::status::Status;
 use crate::tree::Object;
 
+#[doc(hidden)]
+pub use crate::compat::patch::applied;
+
 /// Why a patch cannot be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {

@@ -21,7 +21,8 @@ use crate::kinds::Kind;
 use crate::meta::Meta;
 use crate::tree;
 
-use columns::Column;
+#[doc(hidden)]
+pub use columns::Column;
 pub use duration::human;
 
 /// The cells of one object, and the row's conditions if it has any.
