@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pintle_api::kinds::Kind;
 use pintle_base::task::Group;
 use rustls::server::danger::ClientCertVerifier;
 
 use crate::auth::audit::{Audit, Options, Sink, StartError};
 use crate::endpoints::edge::ClientCertificates;
+use crate::storage::watch_cache::{Cache, Interest, Object, Snapshot};
 use crate::webhook::Receiver;
 
 pub mod limits {
@@ -85,8 +87,33 @@ pub mod modules {
     }
 
     pub mod cache {
+        use pintle_api::kinds::Kind;
+        use pintle_api::selector::fields;
+        use serde_json::{Value, json};
+
         pub use crate::storage::keys as layout;
         pub use crate::storage::watch_cache::*;
+
+        /// Returns the part of an object that label and field selectors read.
+        pub fn view(kind: &Kind, tree: &Value) -> Value {
+            let mut view = json!({"metadata": {}});
+            for pointer in fields::pointers(kind).chain(["/metadata/name", "/metadata/namespace", "/metadata/labels"]) {
+                let Some(value) = tree.pointer(pointer) else { continue };
+                let mut target = &mut view;
+                for name in pointer.split('/').skip(1) {
+                    target = &mut target[name];
+                }
+                target.clone_from(value);
+            }
+
+            // Events are stored with the core group's field names, and `events.k8s.io` selects by its own.
+            for (stored, renamed) in [("involvedObject", "regarding"), ("reportingComponent", "reportingController")] {
+                if let Some(value) = view.get(stored).cloned() {
+                    view[renamed] = value;
+                }
+            }
+            view
+        }
     }
 
     pub mod connect {
@@ -135,5 +162,94 @@ impl Receiver {
     #[deprecated(note = "renamed to `post`")]
     pub async fn tell(&self, document: Bytes, timeout: Duration) -> Result<(), String> {
         self.post(document, timeout).await
+    }
+}
+
+impl Cache {
+    /// As [`Cache::snapshot`], but `None` if the kind has changed since `revision`, or the cache has not reached it.
+    #[doc(hidden)]
+    pub fn snapshot_at(
+        &self,
+        kind: &Kind,
+        interest: &Interest,
+        after: Option<&str>,
+        revision: i64,
+    ) -> Option<Snapshot> {
+        if !self.is_kind_loaded(kind) {
+            return None;
+        }
+
+        let current = self.snapshot(kind, interest, after)?;
+        // Read after the snapshot, so that it covers every write in it.
+        let changed_at = self.changed_at(kind)?;
+        (changed_at..=current.revision).contains(&revision).then_some(Snapshot { revision, objects: current.objects })
+    }
+}
+
+impl Object {
+    /// Returns the rest of [`json`](Self::json) after `kind` and `apiVersion`; `None` if it does not start with them.
+    #[doc(hidden)]
+    pub fn untyped_json(&self) -> Option<&[u8]> {
+        let mut item = Vec::new();
+        if !self.write_untyped(false, &mut item) {
+            return None;
+        }
+
+        // The item is an opening brace and a suffix of the JSON.
+        let json = self.json();
+        json.get(json.len() + 1 - item.len()..)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pintle_api::kinds::{self, Kind};
+    use serde_json::{Value, json};
+
+    use crate::cache::{Cache, Interest, Object, layout, view};
+
+    fn kind(name: &str) -> &'static Kind {
+        kinds::by_gvk("", "v1", name).expect("served")
+    }
+
+    fn pod(tree: Value) -> Object {
+        Object::from_tree(layout::slot(kind("Pod")).expect("stored"), "a/p", 7, tree).expect("an object")
+    }
+
+    #[test]
+    fn snapshot_at_needs_a_reached_revision_without_later_changes() {
+        let cache = Cache::stuck(7, vec![Arc::new(pod(json!({"metadata": {"name": "p"}})))]);
+        cache.hear(kind("Pod"), "a/q", 8, json!({"metadata": {"name": "q"}}));
+        cache.hear(kind("Secret"), "a/s", 9, json!({"metadata": {"name": "s"}}));
+
+        let at = |revision| {
+            let snapshot = cache.snapshot_at(kind("Pod"), &Interest::All, None, revision)?;
+            Some((snapshot.revision, snapshot.objects.len()))
+        };
+        assert_eq!([7, 8, 9, 10].map(at), [None, Some((8, 2)), Some((9, 2)), None]);
+    }
+
+    #[test]
+    fn untyped_json_starts_after_kind_and_api_version() {
+        let typed = pod(json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"}}));
+        assert_eq!(typed.untyped_json(), Some(br#""metadata":{"name":"p","resourceVersion":"7"}}"#.as_slice()));
+        assert_eq!(pod(json!({"metadata": {"name": "p"}})).untyped_json(), None);
+    }
+
+    #[test]
+    fn view_has_only_labels_and_selectable_fields() {
+        let selectable = json!({"metadata": {"name": "p", "labels": {"a": "b"}}, "spec": {"nodeName": "n"}});
+        let mut tree = selectable.clone();
+        tree["metadata"]["uid"] = json!("u");
+        tree["spec"]["priority"] = json!(1);
+        assert_eq!(view(kind("Pod"), &tree), selectable);
+    }
+
+    #[test]
+    fn view_of_an_event_has_the_field_names_of_both_groups() {
+        let found = view(kind("Event"), &json!({"involvedObject": {"name": "p"}}));
+        assert_eq!(found, json!({"metadata": {}, "involvedObject": {"name": "p"}, "regarding": {"name": "p"}}));
     }
 }
