@@ -68,6 +68,17 @@ pub mod limits {
     pub const ACME_ANSWER: usize = crate::limits::ACME_RESPONSE_BYTES;
 }
 
+pub mod csr_plan {
+    /// The signer of nodes' client certificates.
+    pub const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+
+    /// The subject of a node's certificate. No function returns it: see [`Claim`](crate::csr::plan::Claim).
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct NodeSubject {
+        pub common_name: String,
+    }
+}
+
 pub mod ingresses {
     #[deprecated(note = "renamed to `IngressService`")]
     pub type Entrance = crate::ingresses::IngressService;

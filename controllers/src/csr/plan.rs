@@ -11,6 +11,9 @@ use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::prelude::FromDer;
 
+#[doc(hidden)]
+pub use crate::compat::csr_plan::*;
+
 pub const NODES: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";
 const RETAIN_FINISHED: Duration = Duration::from_secs(3600);
