@@ -1,6 +1,8 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+pub mod model;
 pub mod options;
+pub mod resources;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -160,11 +162,8 @@ pub mod limits {
     pub const EVENTS_REMEMBERED: usize = 1024;
     #[deprecated(note = "has no effect: the size of responses is not limited while a node joins")]
     pub const JOIN_BODY: usize = 1 << 20;
-}
-
-pub mod model {
-    #[deprecated(note = "renamed to `PortRoute`")]
-    pub type Way = crate::proxy::model::PortRoute;
+    #[deprecated(note = "has no effect")]
+    pub const IMAGE_PULL: Duration = Duration::from_secs(600);
 }
 
 pub mod network {

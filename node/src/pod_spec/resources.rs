@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 
 use super::members::{self, Role};
 
+#[doc(hidden)]
+pub use crate::compat::resources::*;
+
 /// The scheduling period of CPU quotas, microseconds.
 pub(crate) const CPU_PERIOD: i64 = 100_000;
 /// Smallest quota the kernel takes, microseconds.

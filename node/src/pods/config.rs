@@ -21,6 +21,9 @@ use crate::runtime::label;
 pub use super::names::{DnsSettings, HostResolver};
 pub use crate::volumes::ReadyMount;
 
+#[doc(hidden)]
+pub use super::names::{dns, fqdn, hostname, hosts_file};
+
 /// The node's settings that go into pod configurations.
 #[derive(Clone, Debug, Default)]
 pub struct NodeFacts {
