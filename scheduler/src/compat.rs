@@ -1,10 +1,12 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cycle::Verdict;
 use crate::framework::Rejection;
-use crate::state::{AffinityTerm, Counts, PodIndex, PodInfo, Simulation, Snapshot, TermKind};
+use crate::state::{AffinityTerm, Counts, NodeInfo, PodIndex, PodInfo, Simulation, Snapshot, TermKind};
 use crate::trial::Trial;
 
 impl Trial {
@@ -16,6 +18,12 @@ impl Trial {
 }
 
 impl Snapshot {
+    /// Returns the nodes that have a pod with pod affinity or anti-affinity. Scans all pods.
+    #[doc(hidden)]
+    pub fn affine_nodes(&self) -> impl Iterator<Item = &Arc<NodeInfo>> {
+        self.nodes.iter().filter(|node| node.pods.iter().any(|pod| pod.has_pod_affinity()))
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `index_of`")]
     pub fn place_of(&self, name: &str) -> Option<usize> {
@@ -59,4 +67,33 @@ pub mod state {
 
     #[deprecated(note = "renamed to `Simulation`")]
     pub type Thought<'a> = crate::state::Simulation<'a>;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{from_value, json};
+
+    use crate::state::{Cache, PodInfo, Snapshot};
+
+    /// Nodes `a` and `b`, each with a pod of its name. Only pod `b` has anti-affinity.
+    fn snapshot() -> Snapshot {
+        let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}});
+        let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+        let mut cache = Cache::default();
+        for (name, affinity) in [("a", json!({})), ("b", apart)] {
+            let spec = json!({"nodeName": name, "affinity": affinity, "containers": []});
+            let pod = json!({"metadata": {"namespace": "ns", "name": name, "uid": name}, "spec": spec});
+            cache.set_node(&from_value(json!({"metadata": {"name": name}})).expect("a node"));
+            cache.set_pod(&Arc::new(PodInfo::new(Arc::new(from_value(pod).expect("a pod")))));
+        }
+        cache.copy()()
+    }
+
+    #[test]
+    fn affine_nodes_omit_nodes_without_pod_affinity() {
+        let names: Vec<_> = snapshot().affine_nodes().map(|node| node.name.clone()).collect();
+        assert_eq!(names, ["b"]);
+    }
 }
