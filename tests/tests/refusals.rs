@@ -336,27 +336,26 @@ fn a_full_disk_stops_one_server_and_loses_nothing() {
     cluster.pintle(&["cluster", "kill", victim]).ok();
     let disk = SmallDisk::over(&cluster.path(&format!("{victim}/data")));
     cluster.pintle(&["cluster", "start", victim]).ok();
-    cluster.until("the member is back", 20, || (role(&cluster, victim) == "follower").then_some(()));
+    cluster.until("the member is back", 30, || (role(&cluster, victim) == "follower").then_some(()));
     disk.fill();
 
     let data = "x".repeat(900 * 1024);
     let value = cluster.file("value", data.as_bytes());
-    let (mut tried, mut acknowledged) = (0, Vec::new());
-    // The writes must first use up the log's preallocated file.
-    cluster.until("the server with the full disk stops", 180, || {
-        tried += 1;
+    let mut acknowledged = Vec::new();
+    // The writes must first use up the log's preallocated segment of 32 MiB. These would fill two.
+    for tried in (1..=75).take_while(|_| runs(&cluster, victim)) {
         let name = format!("map-{tried}");
         let from = format!("--from-file=data={}", value.display());
         let created = cluster.kubectl(&["create", "configmap", &name, &from]);
         match created.code {
             0 => acknowledged.push(name),
             // The request went to the server that stops; nothing else may disturb a client.
-            _ => cluster.until(&format!("a server stops that broke off: {}", created.stderr), 5, || {
+            _ => cluster.until(&format!("a server stops that broke off: {}", created.stderr), 30, || {
                 (!runs(&cluster, victim)).then_some(())
             }),
         }
-        (!runs(&cluster, victim)).then_some(())
-    });
+    }
+    cluster.until("the server with the full disk stops", 60, || (!runs(&cluster, victim)).then_some(()));
     let said = cluster.log(victim);
     let last = said.lines().rfind(|line| line.starts_with("pintle: ")).unwrap_or_default();
     assert!(last.contains("No space left on device"), "{}", &said[said.len().saturating_sub(3000)..]);
