@@ -7,9 +7,11 @@ use bytes::Bytes;
 use pintle_api::kinds::Kind;
 use pintle_base::task::Group;
 use rustls::server::danger::ClientCertVerifier;
+use serde_json::Value;
 
 use crate::auth::audit::{Audit, Options, Sink, StartError};
 use crate::endpoints::edge::ClientCertificates;
+use crate::storage::keys;
 use crate::storage::watch_cache::{Cache, Interest, Object, Snapshot};
 use crate::webhook::Receiver;
 
@@ -187,6 +189,15 @@ impl Cache {
 }
 
 impl Object {
+    /// Returns the part of the object that selectors read. For a custom resource, that is the whole object.
+    #[doc(hidden)]
+    pub fn view(&self) -> &Value {
+        self.view_or_init(|| match keys::stored_kind(self.slot) {
+            Some(kind) => modules::cache::view(kind, &self.tree()),
+            None => Arc::unwrap_or_clone(self.tree()),
+        })
+    }
+
     /// Returns the rest of [`json`](Self::json) after `kind` and `apiVersion`; `None` if it does not start with them.
     #[doc(hidden)]
     pub fn untyped_json(&self) -> Option<&[u8]> {
@@ -245,6 +256,7 @@ mod tests {
         tree["metadata"]["uid"] = json!("u");
         tree["spec"]["priority"] = json!(1);
         assert_eq!(view(kind("Pod"), &tree), selectable);
+        assert_eq!(pod(tree).view(), &selectable);
     }
 
     #[test]

@@ -37,6 +37,22 @@ impl Snapshot {
     }
 }
 
+/// Rebuilds the indexes, which takes time linear in the number of pods.
+impl Clone for Snapshot {
+    fn clone(&self) -> Self {
+        let mut copy = Self::default();
+        for node in &self.nodes {
+            copy.set(node.id, Some(Arc::clone(node)));
+        }
+        copy.order(self.nodes.iter().map(|node| node.id).collect());
+
+        copy.image_nodes.clone_from(&self.image_nodes);
+        copy.namespaces.clone_from(&self.namespaces);
+        copy.nominations.clone_from(&self.nominations);
+        copy
+    }
+}
+
 impl PodIndex {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `terms_matching`")]
@@ -89,6 +105,16 @@ mod tests {
             cache.set_pod(&Arc::new(PodInfo::new(Arc::new(from_value(pod).expect("a pod")))));
         }
         cache.copy()()
+    }
+
+    #[test]
+    fn cloned_snapshot_is_independent() {
+        let original = snapshot();
+        let mut copy = original.clone();
+        assert_eq!(copy.index_of("b"), original.index_of("b"));
+
+        copy.lift_pod("b", "b");
+        assert_eq!((original.affine_nodes().count(), copy.affine_nodes().count()), (1, 0));
     }
 
     #[test]

@@ -4,15 +4,13 @@ pub mod patch;
 
 use std::sync::Arc;
 
-use crate::kinds::{KINDS, Kind, Subresource, by_gvk};
+use crate::kinds::{Kind, Subresource, by_gvk};
 
 impl Subresource {
     /// Returns the kind of the body, if it is built in. [`Kind::body_of`] also covers custom resources.
     #[doc(hidden)]
     pub fn body(&self) -> Option<&'static Kind> {
-        let parent = KINDS.iter().find(|kind| kind.subresources().contains(self))?;
-        let (group, version, kind) = parent.gvk_of(self);
-        by_gvk(group, version, kind).map(Arc::as_ref)
+        by_gvk(self.group, self.version, self.kind).map(Arc::as_ref)
     }
 }
 

@@ -38,10 +38,13 @@ pub struct Kind {
     short_names: Vec<Cow<'static, str>>,
     categories: Vec<Cow<'static, str>>,
     pub namespaced: bool,
-    verbs: &'static [&'static str],
-    subresources: &'static [Subresource],
+    #[doc(hidden)]
+    pub verbs: &'static [&'static str],
+    #[doc(hidden)]
+    pub subresources: &'static [Subresource],
     storage_prefix: Cow<'static, str>,
-    message: &'static str,
+    #[doc(hidden)]
+    pub message: &'static str,
     /// The rules from the CRD, for a custom kind.
     rules: Option<Arc<dyn Rules>>,
 }
@@ -67,9 +70,12 @@ struct Row {
 pub struct Subresource {
     pub name: &'static str,
     /// Group, version and kind of its body; all empty if that is the object itself.
-    group: &'static str,
-    version: &'static str,
-    kind: &'static str,
+    #[doc(hidden)]
+    pub group: &'static str,
+    #[doc(hidden)]
+    pub version: &'static str,
+    #[doc(hidden)]
+    pub kind: &'static str,
     pub verbs: &'static [&'static str],
 }
 

@@ -16,7 +16,7 @@ pub struct Column {
 }
 
 impl Column {
-    pub fn to_value(self) -> Value {
+    pub fn to_value(&self) -> Value {
         json!({"name": self.name, "type": self.of, "format": self.format, "description": self.description, "priority": self.priority})
     }
 }

@@ -85,7 +85,7 @@ static DEFAULT: &[Column] = &[columns::NAME, columns::CREATED_AT];
 pub fn columns(kind: &Kind) -> Vec<Value> {
     match kind.rules() {
         Some(rules) => [columns::NAME.to_value()].into_iter().chain(rules.columns().iter().cloned()).collect(),
-        None => find(kind).map_or(DEFAULT, |table| table.columns).iter().copied().map(Column::to_value).collect(),
+        None => find(kind).map_or(DEFAULT, |table| table.columns).iter().map(Column::to_value).collect(),
     }
 }
 

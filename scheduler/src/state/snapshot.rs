@@ -114,7 +114,7 @@ impl Snapshot {
     }
 
     /// Replaces the node with this `id`. After nodes were added or removed, [`order`](Self::order) must follow.
-    pub(super) fn set(&mut self, id: NodeId, new: Option<Arc<NodeInfo>>) {
+    pub(crate) fn set(&mut self, id: NodeId, new: Option<Arc<NodeInfo>>) {
         let at = id as usize;
         if self.by_id.len() <= at {
             self.by_id.resize(at + 1, None);
@@ -139,7 +139,7 @@ impl Snapshot {
         self.by_name.extend(new.map(|new| (new.name.clone(), id)));
     }
 
-    pub(super) fn order(&mut self, ids: Vec<NodeId>) {
+    pub(crate) fn order(&mut self, ids: Vec<NodeId>) {
         self.nodes = ids.into_iter().filter_map(|id| self.by_id(id).cloned()).collect();
         self.indices.resize(self.by_id.len(), 0);
         for (index, node) in self.nodes.iter().enumerate() {

@@ -60,6 +60,8 @@ struct Derived {
     protobuf: OnceLock<Bytes>,
     /// Decompressed on demand for callers that borrow the JSON. The server itself does not.
     plain: OnceLock<Box<Plain>>,
+    /// The selectable fields as a tree, for callers that borrow them. The server itself does not.
+    view: OnceLock<Box<Value>>,
     /// For a custom resource, its conversions to the most recently requested versions.
     presented: Mutex<Vec<Presented>>,
 }
@@ -352,6 +354,10 @@ impl Object {
                 })
             }),
         }
+    }
+
+    pub(crate) fn view_or_init(&self, make: impl FnOnce() -> Value) -> &Value {
+        self.derived().view.get_or_init(|| Box::new(make()))
     }
 
     fn derived(&self) -> &Derived {
