@@ -16,45 +16,15 @@
 // Floats are used only for charts and rates.
 #![allow(clippy::cast_precision_loss)]
 
-pub mod check;
-pub mod clocks;
-pub mod cluster;
-mod compat;
-mod describe;
-pub mod disks;
 #[cfg(feature = "drill")]
 pub mod drill;
-pub mod evaluation;
-pub mod export;
-pub mod failover;
-pub mod faults;
-mod findings;
-pub mod guard;
-pub mod history;
-pub mod hosts;
-pub mod links;
-pub mod load;
-pub mod local;
-pub mod login;
-pub mod mix;
-pub mod model;
-pub mod nodes;
-pub mod objects;
-mod operator;
-pub mod page;
-pub mod port;
-pub mod recorder;
-pub mod results;
-pub mod run;
-pub mod session;
-pub mod shell;
-pub mod shrink;
 pub mod sim;
-pub mod story;
-pub mod summary;
-mod whole;
-pub mod wire;
-pub mod writers;
 
 #[doc(hidden)]
-pub use compat::judge;
+pub use pintle_harness::judge;
+#[doc(inline)]
+pub use pintle_harness::{
+    check, clocks, cluster, disks, evaluation, export, failover, faults, guard, history, hosts, links, load, local,
+    login, mix, model, nodes, objects, page, port, recorder, results, run, session, shell, shrink, story, summary,
+    wire, writers,
+};

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use pintle_base::ports;
 use pintle_base::task::Group;
 use pintle_base::testing::{asserts_speed, skip};
-use pintle_jepsen::writers::{self, Log};
+use pintle_harness::writers::{self, Log};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -377,10 +377,10 @@ impl Cluster {
     }
 
     /// Returns a handle to this cluster for `pintle-jepsen`.
-    pub fn jepsen_handle(&self) -> pintle_jepsen::cluster::Cluster {
+    pub fn jepsen_handle(&self) -> pintle_harness::cluster::Cluster {
         // Fails harmlessly if another test of this process has already installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        pintle_jepsen::cluster::Cluster {
+        pintle_harness::cluster::Cluster {
             pintle: pintle(),
             name: self.name.clone(),
             home: Some(self.home.path().to_owned()),

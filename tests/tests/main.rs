@@ -4,7 +4,6 @@
 mod acme;
 mod balancers;
 mod bench_store;
-mod bolt;
 mod cloud;
 mod cluster;
 mod conformance;

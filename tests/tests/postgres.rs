@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pintle_base::testing::skip;
-use pintle_jepsen::disks::{self, Disk};
+use pintle_harness::disks::{self, Disk};
 use pintle_tests::driver::Driver;
 use pintle_tests::{Cluster, KillOnDrop, can_run_containers, ran, root};
 use serde_json::json;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use pintle_base::testing::skip;
-use pintle_jepsen::disks::Disk;
+use pintle_harness::disks::Disk;
 use pintle_proto::etcdserverpb::kv_client::KvClient;
 use pintle_proto::etcdserverpb::{PutRequest, RangeRequest};
 use pintle_tests::store::Store;

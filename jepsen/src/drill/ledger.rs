@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use crate::describe::count;
+use pintle_harness::describe::count;
 
 /// What the client learned about a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

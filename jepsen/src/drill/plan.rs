@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use pintle_harness::describe::count;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-use crate::describe::count;
 use crate::guard::Cure;
 
 /// With fewer, the loss of one server ends the quorum.

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use pintle_harness::describe::count;
 use serde::{Deserialize, Serialize};
 
 use super::plan::Plan;
-use crate::describe::count;
 use crate::evaluation::{Evaluation, Outcome};
 use crate::page::duration;
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pintle_base::clock;
+use pintle_harness::operator::Operation;
 use pintle_raft::simulated::{Dice, Weather};
 
 use super::cluster::Cluster;
-use crate::operator::Operation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Act {

@@ -26,9 +26,9 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_harness::findings::Findings;
 use pintle_raft::simulated::Dice;
 
-use crate::findings::Findings;
 use crate::history::{CURRENT_FORMAT, Event, FaultState, Opening, Writer};
 use crate::load;
 use crate::objects::{Objects, check_recovery};

@@ -258,7 +258,9 @@ pub fn slow_readers(port: u16, readers: usize, each: u32, prefix: &'static str) 
     let enough = readers as u64 * u64::from(each);
     Attack::start(readers, enough, move |_, done| async move {
         let mut stream = connect(port, Some(0)).await?;
-        let (key, range_end) = (Bytes::from(prefix), pintle_store::prefix_end(prefix.as_bytes()));
+        let key = Bytes::from(prefix);
+        // The keys are text, so none has this byte.
+        let range_end = Bytes::from([prefix.as_bytes(), b"\xff"].concat());
         let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() }.encode_to_vec();
         for number in 0..each {
             let id = 2 * number + 1;

@@ -152,9 +152,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pintle-wire",
         ],
     ),
+    // These two use a server only as a process, so that a change to its crates does not recompile them.
+    ("pintle-harness", &["pintle-client", "pintle-proto", "pintle-base"]),
+    ("pintle-tests", &["pintle-harness", "pintle-client", "pintle-proto", "pintle-base"]),
     (
         "pintle-jepsen",
         &[
+            "pintle-harness",
             "pintle-common",
             "pintle-apiserver",
             "pintle-controllers",
@@ -196,6 +200,7 @@ const CONFINED: &[(&str, &[&str])] = &[
             "pintle-local",
             "pintle-bench",
             "pintle-tests",
+            "pintle-harness",
             "pintle-jepsen",
         ],
     ),
@@ -262,7 +267,7 @@ fn product_code_does_not_use_compat() {
 #[test]
 fn every_crate_has_a_layer() {
     for name in dependencies().keys() {
-        let known = LAYERS.iter().any(|(layer, _)| layer == name) || name == "pintle-tests";
+        let known = LAYERS.iter().any(|(layer, _)| layer == name);
         assert!(known, "{name} is missing in the layer table");
     }
 }

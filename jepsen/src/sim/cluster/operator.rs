@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use pintle_base::rng;
+use pintle_harness::operator::{Members, admin};
 use pintle_raft::offline::Founding;
 use pintle_raft::{LogId, Peer};
 use pintle_store::snapshot::{RestoreOptions, restore};
 
 use super::{CLUSTER, Cluster, engine};
-use crate::operator::{Members, admin};
 
 impl Cluster {
     fn peer_url(&self, member: usize) -> String {

@@ -113,7 +113,9 @@ pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Res
     Ok(judgements)
 }
 
-pub(crate) fn save(dir: &Path, name: &str, text: &str) -> Result<()> {
+/// Internal.
+#[doc(hidden)]
+pub fn save(dir: &Path, name: &str, text: &str) -> Result<()> {
     let path = dir.join(name);
     std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
 }
@@ -161,8 +163,9 @@ fn junit(parts: &[Part<'_>]) -> String {
     text
 }
 
-/// The test case for a run as a whole.
-pub(crate) fn verdict_case(outcome: Outcome, sentence: &str) -> String {
+/// Internal. The test case for a run as a whole.
+#[doc(hidden)]
+pub fn verdict_case(outcome: Outcome, sentence: &str) -> String {
     let element = match outcome {
         Outcome::Passed => return "<testcase name=\"verdict\"/>\n".to_owned(),
         Outcome::Violated => "failure",

@@ -97,8 +97,9 @@ impl<P: Port> Session<P> {
         Ok(())
     }
 
-    /// Adds a [lagging watch](load::lagging_watch) on each member. Call it right after [`begin`](Self::begin).
-    pub(crate) fn add_lagging_watches(&self, watches: &Group) -> Result<()> {
+    /// Internal. Adds a [lagging watch](load::lagging_watch) on each member. Call it right after [`begin`](Self::begin).
+    #[doc(hidden)]
+    pub fn add_lagging_watches(&self, watches: &Group) -> Result<()> {
         for (member, (client, next)) in self.clients.iter().zip(&self.watched).enumerate() {
             let watch = Watch::new(u32::try_from(self.clients.len() + member)?, *next.lock(), self.recorder.clone());
             load::lagging_watch(watch, member, client.clone(), &self.prefix, watches);
@@ -153,9 +154,10 @@ impl<P: Port> Session<P> {
         unhealed
     }
 
-    /// Records each member's hash at `revision`, and returns the failures. A hash covers the history since the last
+    /// Internal. Records each member's hash at `revision`, and returns the failures. A hash covers the history since the last
     /// compaction, so all are requested again if the store compacts between them.
-    pub(crate) async fn record_hashes(&self, revision: i64) -> Vec<String> {
+    #[doc(hidden)]
+    pub async fn record_hashes(&self, revision: i64) -> Vec<String> {
         let deadline = clock::now() + WHOLE;
         let responses = loop {
             let responses = join_all(self.clients.iter().map(|client| request_hash(client.store(), revision))).await;

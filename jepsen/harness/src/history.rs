@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 pub use crate::compat::history::*;
 use crate::findings::Findings;
 
-/// The format that runs write.
-pub(crate) const CURRENT_FORMAT: u32 = 2;
+/// Internal. The format that runs write.
+#[doc(hidden)]
+pub const CURRENT_FORMAT: u32 = 2;
 /// The format of earlier releases, which has no notes.
 pub(crate) const RECORDS_ONLY_FORMAT: u32 = 1;
 

@@ -18,17 +18,17 @@ const AXIS: f64 = 30.0;
 /// Least distance between two labels of the time axis.
 const TICK_WIDTH: f64 = 60.0;
 /// Height of a lane, and of the bars in it.
-pub(crate) const LANE: f64 = 20.0;
+pub const LANE: f64 = 20.0;
 const BAR: f64 = 16.0;
 
 /// A fault. Times are microseconds since the run began.
-pub(crate) struct Band {
+pub struct Band {
     pub name: String,
     pub from: u64,
     pub to: u64,
 }
 
-pub(crate) struct Chart {
+pub struct Chart {
     svg: String,
     bands: Vec<Band>,
     /// Times of violations, with their rules.
@@ -121,7 +121,6 @@ impl Chart {
     }
 
     /// Draws a duration as a bar from 0, with `text` after it.
-    #[cfg(feature = "drill")]
     pub fn span(&mut self, lane: usize, colour: &str, length: u64, text: &str) {
         self.bar(lane, colour, (0, length), "");
         let (x, y) = (self.x(length) + 5.0, self.top + LANE * lane as f64 + 12.0);

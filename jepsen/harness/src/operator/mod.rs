@@ -46,15 +46,15 @@ pub enum Operation {
 
 /// What an operator can do to the members.
 pub trait Members {
-    async fn start(&mut self, member: usize) -> Result<()>;
+    fn start(&mut self, member: usize) -> impl Future<Output = Result<()>>;
 
     /// Waits until a member knows a leader.
-    async fn serves(&mut self, member: usize) -> Result<()>;
+    fn serves(&mut self, member: usize) -> impl Future<Output = Result<()>>;
 
     fn has_exited(&mut self, member: usize) -> Result<bool>;
 
     /// Kills a member. If it has exited by itself, returns why.
-    async fn kill(&mut self, member: usize) -> Result<Option<String>>;
+    fn kill(&mut self, member: usize) -> impl Future<Output = Result<Option<String>>>;
 
     /// Cuts all links between members, or restores them.
     fn isolate_all(&mut self, is_cut: bool);
@@ -66,15 +66,15 @@ pub trait Members {
     fn set_founders(&mut self, member: usize, founders: &[usize]) -> Result<()>;
 
     /// Creates the data directories of wiped members from a snapshot, for a cluster with these initial members.
-    async fn restore(&mut self, restored: &[usize], founders: &[usize], snapshot: &Path) -> Result<()>;
+    fn restore(&mut self, restored: &[usize], founders: &[usize], snapshot: &Path) -> impl Future<Output = Result<()>>;
 
     fn snapshot_path(&self) -> Result<PathBuf>;
 
     /// Removes a member from the cluster, with a request to the member `through`.
-    async fn remove(&mut self, member: usize, through: usize) -> Result<()>;
+    fn remove(&mut self, member: usize, through: usize) -> impl Future<Output = Result<()>>;
 
     /// Adds a wiped member to the cluster, starts it, and waits until it votes.
-    async fn join(&mut self, member: usize, through: usize) -> Result<()>;
+    fn join(&mut self, member: usize, through: usize) -> impl Future<Output = Result<()>>;
 }
 
 /// The result of an operation.

@@ -171,9 +171,10 @@ impl Objects {
     }
 }
 
-/// Checks the recovery of the store and of the API, and returns the store's failures. The checks run concurrently,
+/// Internal. Checks the recovery of the store and of the API, and returns the store's failures. The checks run concurrently,
 /// because the load has stopped: one that waited for the other would record that time as an outage.
-pub(crate) async fn check_recovery(store: &Session<impl Port>, api: Option<&mut Objects>) -> Vec<String> {
+#[doc(hidden)]
+pub async fn check_recovery(store: &Session<impl Port>, api: Option<&mut Objects>) -> Vec<String> {
     let api = OptionFuture::from(api.map(Objects::look_whether_all_works));
     tokio::join!(store.look_whether_all_works(), api).0
 }

@@ -106,8 +106,9 @@ impl Recorder {
         Ok(new)
     }
 
-    /// Ends the history of a run that has completed, with what the run found.
-    pub(crate) fn finish_with(self, findings: Findings) -> Result<Ran> {
+    /// Internal. Ends the history of a run that has completed, with what the run found.
+    #[doc(hidden)]
+    pub fn finish_with(self, findings: Findings) -> Result<Ran> {
         self.note(Note::Findings(findings.clone()));
         let opening = self.inner.lock().writer.opening().clone();
 

@@ -2,7 +2,9 @@
 //!
 //! Always holds: text from processes or users is escaped, and never becomes markup.
 
-pub(crate) mod chart;
+/// Internal.
+#[doc(hidden)]
+pub mod chart;
 mod panels;
 mod timeline;
 
@@ -65,8 +67,9 @@ pub(crate) fn page_with_proofs(parts: &[Part<'_>], proofs: &[Vec<Proof>]) -> Str
     document(&format!("{title}: fault injection"), &body)
 }
 
-/// A whole page around the markup `body`.
-pub(crate) fn document(title: &str, body: &str) -> String {
+/// Internal. A whole page around the markup `body`.
+#[doc(hidden)]
+pub fn document(title: &str, body: &str) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
          <title>{0}</title><style>{STYLE}</style></head><body>\n<h1>{0}</h1>\n{body}</body></html>\n",
@@ -89,8 +92,9 @@ fn headline(outcome: Outcome, sentence: &str) -> String {
     format!("<p class=\"verdict {class}\">{}</p>\n", escape(sentence))
 }
 
-/// The verdict, and the further reasons for it.
-pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) -> String {
+/// Internal. The verdict, and the further reasons for it.
+#[doc(hidden)]
+pub fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) -> String {
     let mut items: Vec<String> = reasons.iter().skip(1).map(|reason| format!("<li>{}</li>", escape(reason))).collect();
     items.dedup();
     let (shown, folded) = items.split_at(items.len().min(SHOWN_REASONS));
@@ -102,8 +106,9 @@ pub(crate) fn verdict(Evaluation { outcome, sentence, reasons }: &Evaluation) ->
     headline(*outcome, sentence) + &further
 }
 
-/// A table of text. The columns in `numbers` are aligned right.
-pub(crate) fn table(head: &[&str], numbers: &[usize], rows: impl Iterator<Item = Vec<String>>) -> String {
+/// Internal. A table of text. The columns in `numbers` are aligned right.
+#[doc(hidden)]
+pub fn table(head: &[&str], numbers: &[usize], rows: impl Iterator<Item = Vec<String>>) -> String {
     let cell = |tag: &str, column: usize, text: &str| {
         let class = if numbers.contains(&column) { " class=\"number\"" } else { "" };
         format!("<{tag}{class}>{}</{tag}>", escape(text))
@@ -216,12 +221,15 @@ fn comparison(first: &Ran, second: &Ran) -> String {
     format!("<details{open}><summary>Time without a write (median, longest)</summary>{table}</details>\n")
 }
 
-pub(crate) fn duration(micros: u64) -> String {
+/// Internal.
+#[doc(hidden)]
+pub fn duration(micros: u64) -> String {
     seconds(Duration::from_micros(micros))
 }
 
-/// An RFC 3339 time to the second, or the text itself if it is none.
-pub(crate) fn start_time(begun: &str) -> String {
+/// Internal. An RFC 3339 time to the second, or the text itself if it is none.
+#[doc(hidden)]
+pub fn start_time(begun: &str) -> String {
     begun.parse::<jiff::Timestamp>().map_or_else(|_| begun.to_owned(), |time| time.strftime("%F %T UTC").to_string())
 }
 

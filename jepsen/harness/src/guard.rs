@@ -66,8 +66,9 @@ impl Cure {
         shell
     }
 
-    /// Runs the command, and waits for it. It stays in this process group, so that it can ask for a password.
-    pub(crate) async fn run(&self) -> Result<()> {
+    /// Internal. Runs the command, and waits for it. It stays in this process group, so that it can ask for a password.
+    #[doc(hidden)]
+    pub async fn run(&self) -> Result<()> {
         // A file, because a server that the command starts in the background would keep a pipe open.
         let errors = tempfile::tempfile().context("create a temporary file")?;
         let mut shell = tokio::process::Command::from(self.shell());

@@ -9,7 +9,7 @@ const LISTED: usize = 4;
 const VALUE_CHARS: usize = 24;
 
 /// A number with a noun in the singular or its regular plural.
-pub(crate) fn count(number: u64, noun: &str) -> String {
+pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
