@@ -19,6 +19,10 @@ FEATURE_ANCHOR = "pintle"
 BLACK_BOX = "blackbox"
 
 
+class UsageError(Exception):
+    pass
+
+
 class CompileError(Exception):
     """Cargo has failed, and has printed why."""
 
@@ -38,14 +42,23 @@ class Suite:
         return self.directory, self.kind, self.target
 
 
+def black_box_modules(main: Path) -> list[str]:
+    """The modules that `main` declares. Cargo would silently ignore any other file beside it."""
+    modules = re.findall(r"^mod (\w+);$", main.read_text(), re.MULTILINE)
+    for path in main.parent.iterdir():
+        is_rust = path.suffix == ".rs" or any(path.glob("*.rs"))
+        if is_rust and path != main and path.stem not in modules:
+            raise UsageError(f"{path} would never run; add the line `mod {path.stem};` to {main}")
+    return modules
+
+
 def suites_of_target(package: dict[str, Any], target: dict[str, Any]) -> list[Suite]:
     directory = Path(package["manifest_path"]).parent
     kind = target["kind"][0]
     if target["name"] == BLACK_BOX:
-        modules = re.findall(r"^mod (\w+);$", Path(target["src_path"]).read_text(), re.MULTILINE)
         return [
             Suite(f"{directory.name}/{module}", package["name"], directory, kind, BLACK_BOX, f"{module}::")
-            for module in modules
+            for module in black_box_modules(Path(target["src_path"]))
         ]
 
     suffix = target["name"] if kind == "test" else "unit"

@@ -1,5 +1,6 @@
 """Selects, compiles and runs test suites for scripts/test, which describes the settings."""
 
+import hashlib
 import json
 import os
 import re
@@ -11,19 +12,15 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from pathlib import Path
 
-from suites import ROOT, CompileError, Suite, all_suites, compile_suites
+from suites import ROOT, CompileError, Suite, UsageError, all_suites, compile_suites
 
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
 DURATIONS = TARGET / "tests.json"
 # The suites that an unfinished `make test-all` has passed. The Makefile removes the file at the end.
 PROGRESS = TARGET / "test-all.json"
 # These measure rates, which another suite would distort, or need both cores of a small machine for their clusters.
-ALONE = {"tests/hostile", "tests/store_fair", "tests/slice", "tests/conformance", "tests/jepsen_operations"}
+ALONE = {"tests/hostile", "tests/store_fair", "tests/slice", "tests/readme", "tests/conformance", "tests/jepsen_operations"}
 SHOWN_OUTPUT_CHARACTERS = 60_000
-
-
-class UsageError(Exception):
-    pass
 
 
 @dataclass(frozen=True)
@@ -38,12 +35,14 @@ class Job:
         pintle = Path(os.environ["PINTLE_BINARY"])
         files = [self.binary, pintle, pintle.with_name("pintle-jepsen")] if self.suite.prefix else [self.binary]
         times = [file.stat().st_mtime_ns for file in files if file.exists()]
-        return f"{self.binary} {len(self.tests)} {times}"
+        return f"{self.suite.name} {self.binary} {times}"
 
 
 @dataclass(frozen=True)
 class Outcome:
-    code: int
+    # Why the suite has failed; empty if it has passed.
+    failure: str
+    passed: int
     seconds: int
     output: str
     # Lines "TEST<tab>REASON".
@@ -77,9 +76,20 @@ def list_tests(binary: Path) -> list[str]:
     return [line.removesuffix(": test") for line in listing.splitlines() if line.endswith(": test")]
 
 
+def check_every_test_has_a_suite(binaries: dict[Suite, Path], tests_of: dict[Path, list[str]]) -> None:
+    """A test of the black-box binary that is in none of its suites would never run."""
+    prefixes = tuple(suite.prefix for suite in all_suites() if suite.prefix)
+    for binary in {binary for suite, binary in binaries.items() if suite.prefix}:
+        for test in tests_of[binary]:
+            if not test.startswith(prefixes):
+                raise UsageError(f"{test} is in no suite; move it into a module that main.rs declares as `mod NAME;`")
+
+
 def plan(binaries: dict[Suite, Path], wanted: str, left_out: list[str]) -> list[Job]:
     """A job for each suite that has tests to run."""
     tests_of = {binary: list_tests(binary) for binary in set(binaries.values())}
+    check_every_test_has_a_suite(binaries, tests_of)
+
     jobs = []
     for suite, binary in binaries.items():
         excluded = [line.split()[1] for line in left_out if line.startswith(f"{suite.name} ")]
@@ -113,19 +123,26 @@ def run(job: Job) -> Outcome:
     for test, reason in re.findall(r"^test (.*) \.\.\. (ignored(?:, .*)?)$", output, re.MULTILINE):
         skips.append(f"{test}\t{reason}")
     skips = [line.removeprefix(job.suite.prefix) for line in skips]
-    return Outcome(code, round(time.monotonic() - began), output, skips)
+
+    summaries = re.findall(r"^test result: ok\. (\d+) passed; 0 failed; (\d+) ignored", output, re.MULTILINE)
+    passed, ignored = map(int, summaries[-1] if summaries else (0, 0))
+    failure = ""
+    if code != 0:
+        failure = f"exit code {code}"
+    elif passed + ignored != len(job.tests):
+        failure = f"exited before all of its {len(job.tests)} tests had run"
+    return Outcome(failure, passed, round(time.monotonic() - began), output, skips)
 
 
 def report(suite: Suite, outcome: Outcome) -> None:
-    if outcome.code != 0:
-        print(f"FAILED  {outcome.seconds:4} s  {suite.name}, exit code {outcome.code}")
+    if outcome.failure:
+        print(f"FAILED  {outcome.seconds:4} s  {suite.name}, {outcome.failure}")
         print(outcome.output[-SHOWN_OUTPUT_CHARACTERS:], flush=True)
         return
 
     skipped = {line.split("\t")[0] for line in outcome.skips}
     note = f" ({len(skipped)} skipped)" if skipped else ""
-    results = re.findall(r"^test result: ok\. (\d+ passed)", outcome.output, re.MULTILINE)
-    print(f"ok      {outcome.seconds:4} s  {suite.name}{note}: {results[-1] if results else 'no summary'}", flush=True)
+    print(f"ok      {outcome.seconds:4} s  {suite.name}{note}: {outcome.passed} passed", flush=True)
 
 
 def record_skips(suite: Suite, skips: list[str]) -> None:
@@ -146,15 +163,32 @@ def read_json(path: Path) -> dict:
         return {}
 
 
-def run_all(jobs: list[Job], is_resumable: bool) -> list[str]:
-    """Returns the names of the suites that have failed."""
+def sources_digest() -> str | None:
+    """A hash of the clone's files, because tests also read scripts, pages and data. None if git cannot list them."""
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    try:
+        listing = subprocess.check_output(command, cwd=ROOT, stderr=subprocess.DEVNULL)
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        return None
+
+    digest = hashlib.sha256()
+    for name in sorted(listing.split(b"\0")):
+        path = ROOT / os.fsdecode(name)
+        if path.is_file():
+            digest.update(name + hashlib.sha256(path.read_bytes()).digest())
+    return digest.hexdigest()
+
+
+def run_all(jobs: list[Job], sources: str | None) -> list[str]:
+    """Returns the names of the suites that have failed. With `sources`, resumes a run that had the same ones."""
     durations = read_json(DURATIONS)
-    progress = read_json(PROGRESS) if is_resumable else {}
+    passed = read_json(PROGRESS).get(sources, [])
+    # Taken now: a binary that is compiled during the run has not been tested.
+    fingerprints = {job.suite: job.fingerprint() for job in jobs}
     pending = []
     for job in jobs:
-        if job.fingerprint() + job.suite.name in progress:
+        if fingerprints[job.suite] in passed:
             print(f"ok              {job.suite.name}: passed in the last, unfinished run")
-            record_skips(job.suite, progress[job.fingerprint() + job.suite.name])
         else:
             pending.append(job)
     # A suite without a recorded duration counts as slow.
@@ -173,11 +207,12 @@ def run_all(jobs: list[Job], is_resumable: bool) -> list[str]:
                 record_skips(job.suite, outcome.skips)
                 durations[job.suite.name] = outcome.seconds
                 DURATIONS.write_text(json.dumps(durations, indent=1))
-                if outcome.code != 0:
+                if outcome.failure:
                     failed.append(job.suite.name)
-                elif is_resumable:
-                    progress[job.fingerprint() + job.suite.name] = outcome.skips
-                    PROGRESS.write_text(json.dumps(progress, indent=1))
+                # What a skipped test lacked may be there next time.
+                elif sources and not outcome.skips:
+                    passed.append(fingerprints[job.suite])
+                    PROGRESS.write_text(json.dumps({sources: passed}, indent=1))
         finally:
             # After Ctrl-C, no further suite starts.
             pool.shutdown(cancel_futures=True)
@@ -193,6 +228,7 @@ def main() -> int:
     if runs_all:
         os.environ["PINTLE_TEST_SPEED"] = "1"
     left_out = [] if runs_all or pattern else long_tests()
+    sources = sources_digest() if runs_all and not pattern else None
     subprocess.run([ROOT / "scripts/skips", "clear", "test"], check=True)
 
     began = time.monotonic()
@@ -205,7 +241,7 @@ def main() -> int:
         raise UsageError("the selected suites have no tests")
 
     began = time.monotonic()
-    failed = run_all(jobs, is_resumable=runs_all and not wanted)
+    failed = run_all(jobs, sources)
     record_time("run tests", began, len(failed))
     tests = sum(len(job.tests) for job in jobs)
     print(f"test: {tests} tests of {len(jobs)} suites in {time.monotonic() - began:.0f} s, {len(failed)} failed")

@@ -209,21 +209,57 @@ fn each_module_of_the_black_box_binary_is_a_suite() {
 }
 
 #[test]
-fn test_all_asserts_speed_and_resumes_with_the_suites_that_have_not_passed() {
+fn black_box_test_outside_every_suite_fails_the_run() {
     let checkout = Checkout::new();
     checkout.tiny_workspace(TINY_MAIN);
-    checkout.write("cmd/tests/tiny.rs", TINY_TESTS);
+    checkout.write("cmd/tests/blackbox/main.rs", "mod tiny;\n#[test] fn stray() {}");
+    checkout.write("cmd/tests/blackbox/tiny.rs", TINY_TESTS);
+    assert!(checkout.run("scripts/test").fails().contains("stray is in no suite"));
+
+    checkout.write("cmd/tests/blackbox/undeclared.rs", "#[test] fn fails() { panic!() }");
+    assert!(checkout.run("scripts/test").fails().contains("add the line `mod undeclared;`"));
+}
+
+#[test]
+fn suite_that_exits_early_with_code_zero_fails() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace("fn main() {} #[test] fn exits() { std::process::exit(0) }");
+
+    let tested = checkout.run("scripts/test");
+    assert!(tested.code == 1 && tested.stdout.contains("exited before all of its 1 tests"), "{tested:?}");
+}
+
+#[test]
+fn interrupt_stops_the_running_suite() {
+    let checkout = Checkout::new();
+    checkout.write("suite", "#!/bin/sh\necho $$ > suite.pid\nkill -INT $RUNNER\nexec sleep 400\n");
+
+    let interrupted = checkout.run("RUNNER=$$ exec scripts/run-test ./suite");
+    assert!(matches!(interrupted.code, 130 | 143), "{interrupted:?}");
+    checkout.run("test -s suite.pid && test ! -e /proc/$(cat suite.pid)").ok();
+}
+
+#[test]
+fn test_all_asserts_speed_and_resumes_with_the_suites_that_have_not_passed() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace("fn main() {} #[test] fn passes() {}");
+    checkout.write("cmd/tests/tiny.rs", "#[test] #[ignore] fn is_ignored() {}");
     checkout.write("store/src/lib.rs", r#"#[test] fn slow() { std::env::var("PINTLE_TEST_SPEED").unwrap_err(); }"#);
-    checkout.run("scripts/test").ok();
+    checkout.write(".gitignore", "/target\n/cache\n");
+    checkout.run("git init && scripts/test").ok();
     assert_eq!(checkout.run("TEST_ALL=1 scripts/test").code, 1);
 
-    checkout.write("store/src/lib.rs", "#[test] fn quick() {}");
-    let resumed = checkout.run("TEST_ALL=1 scripts/test").ok();
-    assert!(resumed.contains("cmd/tiny: passed in the last") && resumed.contains("store/unit: 1 passed"), "{resumed}");
-    assert!(checkout.run("scripts/skips list test").ok().starts_with("2 skipped"));
+    let resumed = checkout.run("TEST_ALL=1 scripts/test").stdout;
+    for line in ["cmd/unit: passed in the last", "cmd/tiny (1 skipped): 0 passed", "failed: store/unit"] {
+        assert!(resumed.contains(line), "{line}: {resumed}");
+    }
 
-    checkout.write("cmd/tests/tiny.rs", "#[test] fn fails() { panic!() }");
-    assert_eq!(checkout.run("TEST_ALL=1 scripts/test").code, 1, "an edited suite runs again");
+    let selected = checkout.run("TEST_ALL=1 TEST_ONLY=cmd/unit scripts/test").ok();
+    assert!(selected.contains("cmd/unit: 1 passed"), "a selected suite always runs: {selected}");
+
+    checkout.write("data.txt", "a test may read this");
+    let edited = checkout.run("TEST_ALL=1 scripts/test").stdout;
+    assert!(edited.contains("cmd/unit: 1 passed"), "{edited}");
 }
 
 #[test]
