@@ -41,7 +41,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[derive(Parser)]
 #[command(name = "pintle-jepsen", version)]
 struct Cli {
-    /// The pintle binary; by default target/release/pintle, then one beside this binary, then one in PATH
+    /// The pintle binary; by default that of the same build in target/, then target/release/pintle, then one beside this
+    /// binary, then one in PATH
     #[arg(long, global = true)]
     pintle: Option<PathBuf>,
     /// Name of the local cluster that `failover` uses
@@ -224,7 +225,13 @@ fn find_pintle(named: Option<PathBuf>) -> Result<PathBuf> {
     let beside = std::env::current_exe().ok().map(|program| program.with_file_name("pintle"));
     let in_path = std::env::var_os("PATH").map(|path| std::env::split_paths(&path).collect::<Vec<_>>());
     let in_path = in_path.unwrap_or_default().into_iter().map(|dir| dir.join("pintle"));
-    let mut candidates = std::iter::once(PathBuf::from("target/release/pintle")).chain(beside).chain(in_path);
+
+    // `make up` builds only the dev profile, so the release build beside it may be stale.
+    let target = std::fs::canonicalize("target").ok();
+    let same_build = beside.clone().filter(|path| target.is_some_and(|target| path.starts_with(target)));
+    let release = PathBuf::from("target/release/pintle");
+
+    let mut candidates = same_build.into_iter().chain([release]).chain(beside).chain(in_path);
     candidates.find(|path| path.is_file()).context("no pintle binary found; name one with --pintle PATH")
 }
 
