@@ -55,7 +55,7 @@ up: setup-run $(if $(RELEASE),build,build-dev) ## Start three servers and two no
 ifeq ($(RELEASE),)
 	@echo "up: this is the quick build, which is less optimised; for measurements, use make up RELEASE=1"
 endif
-	target/$(UP_BUILD)/pintle cluster up
+	target/$(UP_BUILD)/pintle cluster up --wait 4m
 	@scripts/link-tools $(UP_BUILD)
 
 down: ## Stop that cluster and remove it

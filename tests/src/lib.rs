@@ -24,7 +24,8 @@ use tempfile::TempDir;
 const COMMAND_SECONDS: u64 = 300;
 
 /// The election timeouts of a [steady](Cluster::steady) cluster, like etcd's defaults.
-const STEADY_ELECTIONS: [(&str, &str); 2] = [("PINTLE_ELECTION_MIN_MS", "1000"), ("PINTLE_ELECTION_MAX_MS", "2000")];
+pub const STEADY_ELECTIONS: [(&str, &str); 2] =
+    [("PINTLE_ELECTION_MIN_MS", "1000"), ("PINTLE_ELECTION_MAX_MS", "2000")];
 /// etcdctl's timeouts for a steady cluster or store. A later flag overrides them.
 const STEADY_ETCDCTL: [&str; 2] = ["--dial-timeout=20s", "--command-timeout=20s"];
 

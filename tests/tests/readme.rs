@@ -4,8 +4,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pintle_base::testing::skip;
-use pintle_tests::{can_run_containers, home, pintle, ran, root};
+use pintle_base::testing::{asserts_speed, skip};
+use pintle_tests::{STEADY_ELECTIONS, can_run_containers, home, pintle, ran, root};
 
 /// Targets that README names and that are not run here: this test is part of the first, the others take minutes.
 const NOT_HERE: [&str; 3] = ["make test", "make failover", "make bench"];
@@ -46,9 +46,11 @@ fn readme_is_true() {
     let script: Vec<String> =
         run.map(|line| format!("echo \"+ {}\"\n{line}", line.replace(['"', '$', '`'], "'"))).collect();
     let script = format!("set -euo pipefail\n{}\ncommand -v pintle\n", script.join("\n"));
+    let elections = if asserts_speed() { Vec::new() } else { STEADY_ELECTIONS.to_vec() };
     let output = ran(Command::new("timeout")
-        .args(["--kill-after=5", "400", "bash", "-c", &script])
+        .args(["--kill-after=5", "600", "bash", "-c", &script])
         .current_dir(&clone)
+        .envs(elections)
         .env("CARGO_TARGET_DIR", clone.join("target"))
         .env("PINTLE_CLUSTER_ISOLATED", "true")
         .env("PINTLE_HOME", home.path())

@@ -214,6 +214,6 @@ async fn lists_without_end_leave_everybody_else_at_least_half_of_what_they_had()
     for (what, before, after) in
         [("puts", alone.puts, beside.puts), ("renewals", alone.renewals, beside.renewals), gets]
     {
-        assert!(after * 2 >= before, "{what}: {after} beside lists, {before} alone");
+        pintle_base::assert_speed!(after * 2 >= before, "{what}: {after} beside lists, {before} alone");
     }
 }

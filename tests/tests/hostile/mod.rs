@@ -127,7 +127,7 @@ impl Target {
             }
         }
         println!("{what}: {seen:?}");
-        assert!(best >= 0.5, "{what}: others are slowed: {seen:?}");
+        pintle_base::assert_speed!(best >= 0.5, "{what}: others are slowed: {seen:?}");
         assert!(!self.store.log(0).contains("panicked"), "{what}: {}", self.store.log(0));
     }
 }
