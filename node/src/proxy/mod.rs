@@ -11,7 +11,7 @@ mod settings;
 
 pub mod model;
 
-mod connections;
+pub(crate) mod connections;
 mod health;
 mod host;
 mod host_monitor;
