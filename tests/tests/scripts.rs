@@ -8,6 +8,8 @@ use std::process::Command;
 use pintle_tests::{Ran, home, ran, root};
 use tempfile::TempDir;
 
+const GIT: &str = "GIT_CONFIG_GLOBAL=/dev/null git -c user.name=test -c user.email=test@example.com";
+
 /// A copy of the scripts, with a cache directory of its own.
 struct Checkout(TempDir);
 
@@ -41,6 +43,10 @@ impl Checkout {
         for name in
             ["TEST_NAME", "TEST_ALL", "PINTLE_TEST_SPEED", "CARGO_INCREMENTAL", "PINTLE_COMMIT", "SOURCE_DATE_EPOCH"]
         {
+            command.env_remove(name);
+        }
+        // In a git hook, these name the developer's own repository.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("GIT_")) {
             command.env_remove(name);
         }
         ran(command.env("XDG_CACHE_HOME", self.path("cache")))
@@ -284,6 +290,18 @@ fn rust_api_check_fails_on_removals_and_on_additions_that_are_not_hidden() {
 }
 
 #[test]
+fn ci_run_locks_its_checkout_and_leaves_the_repository_of_a_hook_alone() {
+    let checkout = Checkout::new();
+    checkout.write(".ci/run", &fs::read_to_string(root().join(".ci/run")).expect("read .ci/run"));
+    checkout.write("scripts/skips", "#!/bin/sh\n");
+    checkout.write("Makefile", "setup check test timings:\n\t! flock --nonblock ../gate.lock true\n");
+    checkout.run(&format!("git init -b main && git add . && {GIT} commit -m test")).ok();
+
+    checkout.run("GIT_DIR=$PWD/.git .ci/run").ok();
+    assert_eq!(checkout.run("git branch --show-current").ok(), "main\n");
+}
+
+#[test]
 fn make_builds_after_plain_cargo() {
     let checkout = Checkout::new();
     checkout.tiny_workspace(TINY_MAIN);
@@ -301,8 +319,7 @@ fn the_version_follows_commits_and_edits() {
     checkout.write("cmd/build.rs", &fs::read_to_string(root().join("cmd/build.rs")).expect("read build.rs"));
     let version = || checkout.run("scripts/cargo run --quiet").ok();
     let commit = |date: &str| {
-        let git = "GIT_CONFIG_GLOBAL=/dev/null git -c user.name=test -c user.email=test@example.com";
-        checkout.run(&format!("GIT_COMMITTER_DATE={date} {git} commit --allow-empty -m test")).ok();
+        checkout.run(&format!("GIT_COMMITTER_DATE={date} {GIT} commit --allow-empty -m test")).ok();
         checkout.run("git rev-parse HEAD").ok()[..8].to_owned()
     };
     checkout.run("git init && git add Cargo.* cmd store").ok();
