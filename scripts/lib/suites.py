@@ -5,6 +5,7 @@ black-box binary ("tests/slice").
 """
 
 import json
+import os
 import re
 import subprocess
 from dataclasses import dataclass
@@ -98,6 +99,13 @@ def cargo_commands(suites: list[Suite]) -> list[list[str]]:
     return commands
 
 
+def check_location(binary: Path) -> None:
+    """With a target triple, cargo builds elsewhere, and the tests would start whichever pintle was built before."""
+    above_profile = binary.parents[2]
+    if "-linux-" in above_profile.name and above_profile != Path(os.environ["CARGO_TARGET_DIR"]):
+        raise UsageError(f"cargo has built {binary}; unset CARGO_BUILD_TARGET and cargo's build.target")
+
+
 def compile_suites(suites: list[Suite], whole_workspace: bool) -> dict[Suite, Path]:
     """Returns the test binary of each suite."""
     commands = cargo_commands(suites)
@@ -113,6 +121,7 @@ def compile_suites(suites: list[Suite], whole_workspace: bool) -> dict[Suite, Pa
 
         for message in map(json.loads, cargo.stdout.splitlines()):
             if message.get("executable") and message["profile"]["test"]:
+                check_location(Path(message["executable"]))
                 target = message["target"]
                 directory = Path(message["manifest_path"]).parent
                 binaries[directory, target["kind"][0], target["name"]] = Path(message["executable"])

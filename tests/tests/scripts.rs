@@ -302,6 +302,15 @@ fn ci_run_locks_its_checkout_and_leaves_the_repository_of_a_hook_alone() {
 }
 
 #[test]
+fn target_triple_is_refused_because_the_binary_would_be_stale() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+
+    let refused = checkout.run("CARGO_BUILD_TARGET=$(rustc --print host-tuple) scripts/test").fails();
+    assert!(refused.contains("unset CARGO_BUILD_TARGET"), "{refused}");
+}
+
+#[test]
 fn make_builds_after_plain_cargo() {
     let checkout = Checkout::new();
     checkout.tiny_workspace(TINY_MAIN);
