@@ -311,6 +311,31 @@ fn target_triple_is_refused_because_the_binary_would_be_stale() {
 }
 
 #[test]
+fn rust_api_record_refuses_breaking_changes() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace(TINY_MAIN);
+    checkout.write("tests/released/rust-api.txt", "");
+    let changes = [
+        ("pub fn a() {}", "pub fn a(_: u8) {}"),
+        ("pub const fn b() {}", "pub fn b() {}"),
+        ("pub trait C {}", "pub trait C: Clone {}"),
+        ("impl C for String {}", ""),
+        ("pub struct D<T>(T);", "pub struct D<T: Clone>(T);"),
+        ("pub struct E; type Item = u8;", "pub struct E; type Item = u16;"),
+        ("pub use std::time::Instant as F;", "pub use std::time::SystemTime as F;"),
+    ];
+    let iterator = "impl Iterator for E { type Item = Item; fn next(&mut self) -> Option<Item> { None } }";
+    checkout.write("store/src/lib.rs", &(changes.map(|change| change.0).concat() + iterator));
+    checkout.run("scripts/rust-api record").ok();
+
+    checkout.write("store/src/lib.rs", &(changes.map(|change| change.1).concat() + iterator));
+    for command in ["record", "check"] {
+        let refused = checkout.run(&format!("scripts/rust-api {command}"));
+        assert!(refused.code == 1 && refused.stdout.contains("rust-api: 7 of "), "{refused:?}");
+    }
+}
+
+#[test]
 fn make_builds_after_plain_cargo() {
     let checkout = Checkout::new();
     checkout.tiny_workspace(TINY_MAIN);
