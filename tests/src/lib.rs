@@ -57,7 +57,8 @@ pub fn free_ports(count: usize) -> Vec<u16> {
 pub fn tools() -> PathBuf {
     std::env::var_os("PINTLE_TOOLS").map(PathBuf::from).unwrap_or_else(|| {
         let home = PathBuf::from(std::env::var_os("HOME").expect("HOME is set"));
-        home.join(".cache/pintle/tools")
+        let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
+        cache.join("pintle/tools")
     })
 }
 

@@ -14,7 +14,7 @@
 //! Not exact: tokio chooses at random in which order it wakes several waiters of one watch channel, and lets that be
 //! seeded only where it is built as unstable. So a seed repeats what is drawn for faults, network, disks, clients and
 //! election timeouts, but two of its runs drift apart in time. A run that fails names its seed;
-//! `PINTLE_RAFT_SEED=<seed> cargo test --release -p pintle-raft sim::nothing` runs that seed alone, many times over,
+//! `PINTLE_RAFT_SEED=<seed> TEST_ONLY=raft/unit TEST_NAME=sim::nothing make test` repeats that seed
 //! until it fails again; `RAFT_TEST_LOG=debug` shows what happens. `PINTLE_RAFT_SEEDS=<count>` runs more seeds.
 
 mod histories;
@@ -55,7 +55,7 @@ fn run(seed: u64) -> Report {
     let report = simulate(seed, |cluster| random(cluster, seed, LENGTH));
     assert!(
         report.violations.is_empty(),
-        "PINTLE_RAFT_SEED={seed} cargo test --release -p pintle-raft sim::nothing\n{}",
+        "PINTLE_RAFT_SEED={seed} TEST_ONLY=raft/unit TEST_NAME=sim::nothing make test\n{}",
         report.violations.join("\n")
     );
     report

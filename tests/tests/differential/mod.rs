@@ -157,7 +157,7 @@ fn report(
     let before: Vec<String> = before.iter().map(|step| shorten(&format!("{step:?}"), 600)).collect();
     format!(
         "seed {seed}, step {at}: pintle and {} differ, at revision {} compacted at {}\nbefore:\n  {}\nstep: {}\n\
-         pintle: {}\n{}: {}\nagain: {}PINTLE_DIFF_SEED={seed} PINTLE_DIFF_OPS={} scripts/cargo test --release --locked \
+         pintle: {}\n{}: {}\nagain: {}PINTLE_DIFF_SEED={seed} PINTLE_DIFF_OPS={} scripts/cargo test --locked \
          --workspace --test blackbox -- --nocapture {}\n{}",
         programs.theirs.name,
         pair.world.revision,
