@@ -56,6 +56,19 @@ fn read(path: &Path, check: bool) -> Result<Buckets, BoltError> {
     Ok(found)
 }
 
+/// Reads every item, like [`read`], but keeps none.
+fn count_items(path: &Path) -> Result<usize, BoltError> {
+    let bolt = Bolt::open(path)?;
+    let mut count = 0;
+    for name in bolt.buckets()? {
+        for item in bolt.bucket(&name)?.expect("a bucket that was named") {
+            item?;
+            count += 1;
+        }
+    }
+    Ok(count)
+}
+
 fn read_bytes(raw: &[u8]) -> Result<Buckets, BoltError> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(raw).unwrap();
@@ -351,11 +364,8 @@ fn bit_flips_are_rejected_or_change_only_a_key_or_value() {
         let at = if turn % 2 == 0 { next(raw.len()) } else { next(raw.len() / PAGE) * PAGE + next(400) };
         let flip = |file: &File| file.write_all_at(&[sum[at] ^ (1 << (turn % 8))], at as u64).unwrap();
         flip(file.as_file());
-        match read(file.path(), false) {
-            Ok(found) => {
-                let count: usize = found.values().map(BTreeMap::len).sum();
-                assert!(count <= items, "{at}: {count} items");
-            }
+        match count_items(file.path()) {
+            Ok(count) => assert!(count <= items, "{at}: {count} items"),
             Err(_) => refused += 1,
         }
         if turn % 40 == 0 {
