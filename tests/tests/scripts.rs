@@ -238,11 +238,12 @@ fn suite_that_exits_early_with_code_zero_fails() {
 #[test]
 fn interrupt_stops_the_running_suite() {
     let checkout = Checkout::new();
-    checkout.write("suite", "#!/bin/sh\necho $$ > suite.pid\nkill -INT $RUNNER\nexec sleep 400\n");
+    checkout
+        .write("suite", "#!/bin/sh\nkill -INT $RUNNER\nfor second in $(seq 120); do sleep 1; done\necho finished\n");
 
     let interrupted = checkout.run("RUNNER=$$ exec scripts/run-test ./suite");
     assert!(matches!(interrupted.code, 130 | 143), "{interrupted:?}");
-    checkout.run("test -s suite.pid && test ! -e /proc/$(cat suite.pid)").ok();
+    assert_eq!(interrupted.stdout, "");
 }
 
 #[test]
