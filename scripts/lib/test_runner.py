@@ -247,6 +247,8 @@ def main() -> int:
     print(f"test: {tests} tests of {len(jobs)} suites in {time.monotonic() - began:.0f} s, {len(failed)} failed")
     if left_out:
         print(f"test: left to make test-all: rates, latencies, and the {len(left_out)} entries of tests/long.txt")
+    elif os.environ.get("PINTLE_TEST_SPEED") != "1":
+        print("test: left to make test-all: rates and latencies")
     for name in failed:
         print(f"test: failed: {name}; repeat it with: TEST_ONLY='^{name}$' make test{'-all' if runs_all else ''}")
     return 1 if failed else 0

@@ -182,6 +182,7 @@ fn one_test_compiles_only_its_crate_and_tolerates_warnings() {
 
     let tested = checkout.run("TEST_ONLY=store/unit TEST_NAME=passes scripts/test").ok();
     assert!(tested.contains("1 passed"), "{tested}");
+    assert!(tested.contains("left to make test-all: rates and latencies"), "{tested}");
     checkout.run("ls -d target/debug/incremental/pintle_store-*").ok();
     assert!(checkout.run("TEST_ONLY=store/unit TEST_NAME=typo scripts/test").fails().contains("no test has typo"));
     assert!(checkout.run("TEST_ONLY=typo scripts/test").fails().contains("there are: cmd/unit store/unit"));
