@@ -187,6 +187,16 @@ fn is_empty(part: &[u8]) -> bool {
     part.iter().all(|byte| *byte == 0)
 }
 
+/// Compares whole blocks, because every start scans the megabytes of zeros in a preallocated segment.
+fn length_without_trailing_zeros(mut bytes: &[u8]) -> usize {
+    static ZEROS: [u8; 4096] = [0; 4096];
+
+    while let Some(rest) = bytes.strip_suffix(&ZEROS) {
+        bytes = rest;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
+
 /// Position of the write that follows one which ends at `end`.
 pub(super) fn next_offset(end: u64) -> u64 {
     let left = SECTOR as u64 - end % SECTOR as u64;
@@ -305,7 +315,7 @@ pub(super) fn scan<E: From<String>>(
         (at, sequence) = (next, sequence.saturating_add(1));
     }
     let rest = from(at);
-    let written = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let written = length_without_trailing_zeros(rest);
     if written > 0 {
         check_torn_write(rest, written, at, sequence, head.salt)?;
     }
@@ -457,6 +467,17 @@ mod tests {
             broken[at] ^= 4;
             let why = read(&broken).expect_err("damage");
             assert!(why.contains("at byte 512"), "{at}: {why}");
+        }
+    }
+
+    #[test]
+    fn last_nonzero_byte_is_found_on_both_sides_of_a_block_boundary() {
+        for zeros in [0, 1, 4095, 4096, 4097, 8192, 10_000] {
+            assert_eq!(length_without_trailing_zeros(&vec![0; zeros]), 0);
+
+            let mut bytes = vec![0; 5000 + zeros];
+            bytes[4999] = 1;
+            assert_eq!(length_without_trailing_zeros(&bytes), 5000, "{zeros} zeros");
         }
     }
 
