@@ -345,6 +345,9 @@ fn truncated_files_are_rejected() {
 #[test]
 fn bit_flips_are_rejected_or_change_only_a_key_or_value() {
     let (_, mut buckets) = victim();
+    // Every flip reads all items. Long keys give the tree its two levels of branches with a tenth of them.
+    let long_keys = numbered(3000, 10).map(|(key, value)| (key.repeat(25), value));
+    buckets.extend([bucket("a", long_keys), bucket("short keys", numbered(1000, 10))]);
     buckets.extend([bucket("leaves of many pages", numbered(100, 1000))]);
     let raw = written(&buckets);
     let sum = with_sum(raw.clone());
