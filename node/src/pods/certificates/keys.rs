@@ -3,6 +3,8 @@
 use p521::ecdsa::signature::Signer;
 use p521::elliptic_curve::Generate;
 use p521::elliptic_curve::common::getrandom::SysRng;
+use p521::pkcs8::der::asn1::{AnyRef, BitStringRef, ObjectIdentifier};
+use p521::pkcs8::der::{Encode, Tag, TagNumber};
 use p521::pkcs8::{EncodePrivateKey, EncodePublicKey};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
@@ -38,29 +40,24 @@ pub(super) fn generate(key_type: &str) -> Result<Key, Error> {
 
 /// rcgen has no P-521 with ring, so the request is assembled here (RFC 2986, section 4).
 fn p521() -> Result<Key, Error> {
-    const SEQUENCE: u8 = 0x30;
-    const BIT_STRING: u8 = 0x03;
-    const VERSION_AND_EMPTY_SUBJECT: &[u8] = &[0x02, 0x01, 0x00, SEQUENCE, 0x00];
-    const NO_ATTRIBUTES: &[u8] = &[0xa0, 0x00];
-    const ECDSA_WITH_SHA512: &[u8] = &[SEQUENCE, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x04];
+    const ECDSA_WITH_SHA512: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.4.3.4");
+
     let key = p521::SecretKey::try_generate()?;
+    let version = 0u8.to_der()?;
+    let subject = sequence(&[])?;
     let public = key.public_key().to_public_key_der()?;
-    let info = element(SEQUENCE, &[VERSION_AND_EMPTY_SUBJECT, public.as_bytes(), NO_ATTRIBUTES]);
+    let attributes = AnyRef::new(TagNumber(0).context_specific(true), &[])?.to_der()?;
+    let info = sequence(&[&version, &subject, public.as_bytes(), &attributes])?;
+
+    let algorithm = sequence(&[&ECDSA_WITH_SHA512.to_der()?])?;
     let signature: p521::ecdsa::Signature = p521::ecdsa::SigningKey::from(&key).try_sign(&info)?;
-    let bits = element(BIT_STRING, &[&[0], signature.to_der().as_bytes()]);
-    let stub = element(SEQUENCE, &[&info, ECDSA_WITH_SHA512, &bits]);
+    let signature = BitStringRef::from_bytes(signature.to_der().as_bytes())?.to_der()?;
+    let stub = sequence(&[&info, &algorithm, &signature])?;
     Ok(Key { private: to_pem("PRIVATE KEY", key.to_pkcs8_der()?.as_bytes().to_vec()), stub })
 }
 
-/// A DER element of less than 64 KiB.
-fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let head = match content.len().to_be_bytes() {
-        [.., 0, length @ ..0x80] => vec![tag, length],
-        [.., 0, length] => vec![tag, 0x81, length],
-        [.., high, low] => vec![tag, 0x82, high, low],
-    };
-    [head, content].concat()
+fn sequence(encoded_fields: &[&[u8]]) -> Result<Vec<u8>, Error> {
+    Ok(AnyRef::new(Tag::Sequence, &encoded_fields.concat())?.to_der()?)
 }
 
 pub(super) fn to_pem(tag: &str, der: Vec<u8>) -> String {
