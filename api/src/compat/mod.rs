@@ -5,6 +5,14 @@ pub mod patch;
 use std::sync::Arc;
 
 use crate::kinds::{Kind, Subresource, by_gvk};
+use crate::schema::{Field, Message};
+
+impl Message {
+    /// Calls `visit` for every JSON member in output order.
+    pub fn visit_flat(&self, visit: &mut impl FnMut(&'static Field)) {
+        self.flat().for_each(visit);
+    }
+}
 
 impl Subresource {
     /// Returns the kind of the body, if it is built in. [`Kind::body_of`] also covers custom resources.
@@ -40,6 +48,19 @@ pub mod kinds {
     /// Returns the built-in kinds of a group and version, sorted by resource name.
     pub fn in_version(group: &str, version: &str) -> Vec<&'static Kind> {
         Kinds::built_in().in_version(group, version).into_iter().map(Arc::as_ref).collect()
+    }
+}
+
+pub mod validate {
+    use serde_json::Value;
+
+    use crate::kinds::Kind;
+    use crate::status::FieldError;
+    use crate::validate::change;
+
+    /// The errors of [`change`] for the approval subresource of a CertificateSigningRequest.
+    pub fn certificate_approval(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+        change(kind, "approval", new, old).errors
     }
 }
 

@@ -239,11 +239,6 @@ impl Message {
         self.flat.iter().map(|(owner, index)| &get(*owner).fields[usize::from(*index)])
     }
 
-    /// Calls `visit` for every JSON member in output order.
-    pub fn visit_flat(&self, visit: &mut impl FnMut(&'static Field)) {
-        self.flat().for_each(visit);
-    }
-
     /// The member at a [`Self::position`].
     pub fn flat_field(&self, position: usize) -> &'static Field {
         let (owner, index) = self.flat[position];

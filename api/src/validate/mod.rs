@@ -57,6 +57,7 @@ mod workload_status;
 
 use serde_json::Value;
 
+pub use crate::compat::validate::*;
 use crate::kinds::Kind;
 use crate::status::{FieldError, Path};
 use crate::{defaults, strategy};
@@ -160,11 +161,6 @@ pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// The errors of [`change`] for the status subresource.
 pub fn update_status(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     change(kind, "status", new, old).errors
-}
-
-/// The errors of [`change`] for the approval subresource of a CertificateSigningRequest.
-pub fn certificate_approval(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    change(kind, "approval", new, old).errors
 }
 
 /// The errors in the spec of a write to `pods/ephemeralcontainers`.

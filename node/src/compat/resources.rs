@@ -3,7 +3,14 @@
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::pod_spec::members;
-use crate::pod_spec::resources::Amounts;
+use crate::pod_spec::resources::{Amounts, Qos};
+
+impl Qos {
+    /// Returns the container's `oom_score_adj`; 1000 is killed first.
+    pub fn oom_score(self, container: &Container, node_memory: i64) -> i64 {
+        self.oom_score_of(Amounts::requests(container).units("memory").unwrap_or(0), node_memory)
+    }
+}
 
 impl Amounts {
     /// Returns the first resource whose amount is positive and greater than in `available`.
@@ -28,7 +35,14 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
-    use crate::pods::resources::{Amounts, containers, is_init, is_sidecar};
+    use crate::pods::resources::{Amounts, Qos, containers, is_init, is_sidecar};
+
+    #[test]
+    fn oom_score_follows_the_memory_request() {
+        let container = json!({"name": "app", "resources": {"requests": {"memory": "1Gi"}}});
+        let container = serde_json::from_value(container).expect("a container");
+        assert_eq!(Qos::Burstable.oom_score(&container, 4 << 30), 750);
+    }
 
     #[test]
     fn exceeding_names_the_first_insufficient_resource() {

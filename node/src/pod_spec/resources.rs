@@ -236,12 +236,8 @@ impl Qos {
         format!("{}/pod{uid}", self.cgroup(root))
     }
 
-    /// Returns the container's `oom_score_adj`; 1000 is killed first.
-    pub fn oom_score(self, container: &Container, node_memory: i64) -> i64 {
-        self.oom_score_of(Amounts::requests(container).units("memory").unwrap_or(0), node_memory)
-    }
-
-    fn oom_score_of(self, request: i64, node_memory: i64) -> i64 {
+    /// Returns the `oom_score_adj` for a memory request; 1000 is killed first.
+    pub(crate) fn oom_score_of(self, request: i64, node_memory: i64) -> i64 {
         match self {
             Self::Guaranteed => -997,
             Self::BestEffort => 1000,
