@@ -6,6 +6,7 @@
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export PINTLE_TOOLS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/pintle/tools
 CARGO := scripts/cargo
+CLIPPY := $(CARGO) clippy --locked --workspace --all-targets --keep-going -- -D warnings
 PINTLE := target/release/pintle
 UP_BUILD := $(if $(RELEASE),release,debug)
 BENCH_SCRIPTS := tools/bench/scripts
@@ -63,18 +64,11 @@ down: ## Stop that cluster and remove it
 
 check: setup-build setup-check link ## Check formatting, lints, types and licences (ADVISORIES=1 adds security advisories; needs the internet)
 	@scripts/skips clear check
-	$(CARGO) fmt --all --check
-	@scripts/part "lint scripts and dependencies" scripts/lint
-	@scripts/part "dashboard: types, built files" scripts/page check
-	@scripts/part "lint Rust" $(CARGO) clippy --locked --workspace --all-targets --keep-going -- -D warnings
+	@scripts/part lint scripts/parallel '$(CLIPPY)' '$(CARGO) fmt --all --check' 'scripts/lint && scripts/page check'
 	@scripts/skips list check
 
 test: setup-build setup-run setup-test link ## Run the tests, except the long ones (TEST_ONLY=store/unit runs one suite)
-	@scripts/test || { scripts/skips list test; exit 1; }
-ifeq ($(TEST_ONLY),)
-	@scripts/part "examples in doc comments" scripts/doc-test
-	@scripts/part "public Rust API" scripts/rust-api check
-endif
+	@scripts/test $(if $(TEST_ONLY),,scripts/doc-test 'scripts/rust-api check') || { scripts/skips list test; exit 1; }
 	@scripts/skips list test
 
 test-all: ## Run the long tests too, with rates, fuzzing and planted bugs; continues an unfinished run

@@ -4,11 +4,12 @@ import hashlib
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -134,6 +135,18 @@ def run(job: Job) -> Outcome:
     return Outcome(failure, passed, round(time.monotonic() - began), output, skips)
 
 
+def run_check(command: str) -> bool:
+    began = time.monotonic()
+    ran = subprocess.run(shlex.split(command), cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+    seconds = round(time.monotonic() - began)
+    if ran.returncode != 0:
+        print(f"FAILED  {seconds:4} s  {command}\n{ran.stdout.decode(errors='replace')}", flush=True)
+        return False
+
+    print(f"ok      {seconds:4} s  {command}", flush=True)
+    return True
+
+
 def report(suite: Suite, outcome: Outcome) -> None:
     if outcome.failure:
         print(f"FAILED  {outcome.seconds:4} s  {suite.name}, {outcome.failure}")
@@ -241,8 +254,15 @@ def main() -> int:
         raise UsageError("the selected suites have no tests")
 
     began = time.monotonic()
-    failed = run_all(jobs, sources)
-    record_time("run tests", began, len(failed))
+    with ThreadPoolExecutor() as pool:
+        checks = {command: pool.submit(run_check, command) for command in sys.argv[1:]}
+        # They would distort rates and latencies.
+        if runs_all:
+            wait(checks.values())
+        failed = run_all(jobs, sources)
+    failed_checks = [command for command, check in checks.items() if not check.result()]
+    record_time("run tests", began, len(failed + failed_checks))
+
     tests = sum(len(job.tests) for job in jobs)
     print(f"test: {tests} tests of {len(jobs)} suites in {time.monotonic() - began:.0f} s, {len(failed)} failed")
     if left_out:
@@ -251,7 +271,9 @@ def main() -> int:
         print("test: left to make test-all: rates and latencies")
     for name in failed:
         print(f"test: failed: {name}; repeat it with: TEST_ONLY='^{name}$' make test{'-all' if runs_all else ''}")
-    return 1 if failed else 0
+    for command in failed_checks:
+        print(f"test: failed: {command}")
+    return 1 if failed or failed_checks else 0
 
 
 if __name__ == "__main__":

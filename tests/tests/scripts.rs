@@ -158,6 +158,27 @@ fn tests_leave_the_built_binary_alone_and_report_their_skips() {
 }
 
 #[test]
+fn failed_check_fails_the_run_of_passing_suites() {
+    let checkout = Checkout::new();
+    checkout.tiny_workspace("fn main() {} #[test] fn passes() {}");
+    checkout.run("scripts/test 'ls target/debug/pintle'").ok();
+
+    let tested = checkout.run("scripts/test 'ls missing' true");
+    assert!(tested.code == 1 && tested.stdout.contains("test: failed: ls missing"), "{tested:?}");
+    assert!(tested.stdout.contains("cmd/unit: 1 passed"), "{tested:?}");
+}
+
+#[test]
+fn parallel_commands_all_finish_and_one_failure_counts() {
+    let checkout = Checkout::new();
+    checkout.run("scripts/parallel true true").ok();
+
+    let errors = checkout.run("scripts/parallel 'exit 255' 'sleep 1; touch finished'").fails();
+    assert_eq!(errors.trim(), "failed: exit 255");
+    assert!(checkout.path("finished").exists());
+}
+
+#[test]
 fn long_tests_run_only_on_request() {
     let checkout = Checkout::new();
     checkout.tiny_workspace("fn main() {} #[test] fn fails() { panic!() }");
