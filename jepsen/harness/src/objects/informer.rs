@@ -7,7 +7,8 @@ use http::Method;
 use pintle_base::clock;
 use serde_json::Value;
 
-use super::wire::{Server, WHOLE, revision};
+use super::wire::{Server, WHOLE, WatchEnd, revision};
+use crate::history::Outcome;
 
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -24,11 +25,13 @@ struct Informer<F> {
     handler: F,
     /// The last state of each object, by name.
     known: HashMap<String, Value>,
+    /// The revision of the next list, if not the latest. The oldest available one skips no change after a restore.
+    list_at: Option<i64>,
 }
 
 /// Runs until it is dropped.
 pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(WatchEvent<'_>) + Send) {
-    let mut informer = Informer { path: path.clone(), handler, known: HashMap::new() };
+    let mut informer = Informer { path: path.clone(), handler, known: HashMap::new(), list_at: None };
     let mut after = 0;
     for server in servers.iter().cycle() {
         if after == 0 {
@@ -42,8 +45,11 @@ pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(WatchEv
                     informer.take(object, kind == "DELETED");
                 }
             };
-            let is_too_old = server.events(&path, from, show).await.unwrap_or(false);
-            after = if is_too_old { 0 } else { after };
+            let end = server.events(&path, from, show).await.unwrap_or(WatchEnd::Closed);
+            if let WatchEnd::Expired { oldest } = end {
+                informer.list_at = oldest.filter(|oldest| *oldest > after);
+                after = 0;
+            }
         }
         clock::sleep(RETRY).await;
     }
@@ -51,7 +57,16 @@ pub async fn run(servers: Vec<Server>, path: String, handler: impl FnMut(WatchEv
 
 impl<F: FnMut(WatchEvent<'_>)> Informer<F> {
     async fn list(&mut self, server: &Server) -> Option<i64> {
-        let list = server.call(Method::GET, &self.path, WHOLE, &Value::Null).await.ok()?;
+        let path = match self.list_at {
+            Some(at) => format!("{}?resourceVersion={at}&resourceVersionMatch=Exact", self.path),
+            None => self.path.clone(),
+        };
+        let response = server.call(Method::GET, &path, WHOLE, &Value::Null).await;
+        if matches!(&response, Err(Outcome::Refused(why)) if why.starts_with("410")) {
+            self.list_at = None;
+        }
+
+        let list = response.ok()?;
         let items = list["items"].as_array()?;
         let listed: HashSet<Option<&str>> = items.iter().map(|item| item["metadata"]["uid"].as_str()).collect();
         for (_, object) in self.known.extract_if(|_, object| !listed.contains(&object["metadata"]["uid"].as_str())) {

@@ -61,6 +61,16 @@ pub fn remote(connection: Connection) -> Api {
     }))
 }
 
+/// How a watch has ended without an error.
+pub enum WatchEnd {
+    Closed,
+    /// Its revision is compacted (410).
+    Expired {
+        /// The oldest revision that is still available, if the server names it.
+        oldest: Option<i64>,
+    },
+}
+
 /// The Kubernetes API of one member.
 #[derive(Clone)]
 pub struct Server {
@@ -113,17 +123,16 @@ impl Server {
         Err(if status.is_client_error() { Outcome::Refused(said) } else { Outcome::Unknown(said) })
     }
 
-    /// Watches a collection from after a revision, and passes each event to `show`. Returns true if that revision is
-    /// compacted (410).
+    /// Watches a collection from after a revision, and passes each event to `show`.
     ///
     /// # Errors
     /// If the watch breaks.
-    pub async fn events(&self, path: &str, after: i64, mut show: impl FnMut(&str, &Value) + Send) -> Result<bool> {
+    pub async fn events(&self, path: &str, after: i64, mut show: impl FnMut(&str, &Value) + Send) -> Result<WatchEnd> {
         let path = format!("{path}?watch=true&allowWatchBookmarks=true&resourceVersion={after}");
         let request = Call::builder().uri(path).body(Full::<Bytes>::default())?;
         let response = self.api.clone().call(request).await?;
         if response.status() == StatusCode::GONE {
-            return Ok(true);
+            return Ok(WatchEnd::Expired { oldest: None });
         }
         if !response.status().is_success() {
             bail!("{}", response.status());
@@ -142,13 +151,15 @@ impl Server {
                 let event: Value = serde_json::from_slice(&line).context("read an event")?;
                 line.clear();
                 match event["type"].as_str() {
-                    Some("ERROR") if event["object"]["code"] == 410 => return Ok(true),
+                    Some("ERROR") if event["object"]["code"] == 410 => {
+                        return Ok(WatchEnd::Expired { oldest: oldest_revision(&event["object"]) });
+                    }
                     Some("ERROR") | None => bail!("{event}"),
                     Some(kind) => show(kind, &event["object"]),
                 }
             }
         }
-        Ok(false)
+        Ok(WatchEnd::Closed)
     }
 
     fn object(&self, key: &str, value: &str, revision: i64) -> Value {
@@ -216,6 +227,12 @@ impl Server {
     }
 }
 
+/// Reads the 9 from a Status with the message `too old resource version: 5 (9)`.
+fn oldest_revision(status: &Value) -> Option<i64> {
+    let (_, oldest) = status["message"].as_str()?.strip_suffix(')')?.rsplit_once('(')?;
+    oldest.parse().ok()
+}
+
 /// The revision of an object or of a list.
 pub fn revision(object: &Value) -> i64 {
     object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -238,10 +255,15 @@ impl Port for Server {
             "DELETED" => watch.show(revision(object), vec![Change::Delete(self.item(object).key)]),
             _ => watch.show(revision(object), vec![Change::Put(self.item(object))]),
         };
-        if self.events(&self.collection(), watch.next() - 1, show).await? {
-            let all = Keys { key: String::new(), end: Some(String::new()) };
-            let Ok(list) = self.list(&all, 0, false).await else { bail!("the member does not answer") };
-            watch.skip_to(revision(&list) + 1);
+        match self.events(&self.collection(), watch.next() - 1, show).await? {
+            WatchEnd::Closed => (),
+            // A restore expires all watches at once, so no other watch would show the writes that this one skips.
+            WatchEnd::Expired { oldest: Some(oldest) } if oldest >= watch.next() => watch.skip_to(oldest + 1),
+            WatchEnd::Expired { .. } => {
+                let all = Keys { key: String::new(), end: Some(String::new()) };
+                let Ok(list) = self.list(&all, 0, false).await else { bail!("the member does not answer") };
+                watch.skip_to(revision(&list) + 1);
+            }
         }
         Ok(())
     }
