@@ -33,7 +33,16 @@ fn a_whole_cluster_keeps_its_invariants() {
         return skip(reason);
     }
     let home = home();
-    let output = passes(home.path(), "cut-leader,replace-follower,kill-node,cut-node", &["--nodes", "2"]);
+    let faults = "cut-leader,replace-follower,restore,kill-node,cut-node,rotate-ca";
+    let output = passes(home.path(), faults, &["--nodes", "2"]);
+
+    // The run has far too few writes to reach such a revision without a restore.
+    let (_, rest) = output.stdout.split_once("revisions continue from ").expect("the evidence of a restore");
+    let first: i64 = rest.split(';').next().and_then(|number| number.parse().ok()).expect("a revision");
+    assert!(first > 1_000_000, "{output:?}");
+    let rotated = "the CA is replaced, and 3 of 3 servers reject the old certificate";
+    assert!(output.stdout.contains(rotated), "{output:?}");
+
     let checked = output.stdout.lines().find_map(|line| line.strip_prefix("workloads: checked "));
     let report = std::fs::read_to_string(home.path().join("out/report.html")).expect("a report");
     assert!(checked.is_some_and(|checked| report.contains(checked)), "{output:?}");

@@ -371,12 +371,16 @@ impl Run {
     }
 
     fn stage(&mut self) -> Stage<'_> {
+        let mut watched = vec![self.session.watched_keys("")];
+        watched.extend(self.objects.as_ref().map(Objects::watched_keys));
+
         Stage {
             nodes: &mut self.nodes,
             clients: &self.session.clients,
             random: &mut self.random,
             cluster: self.cluster.as_mut(),
             upgrade_to: self.upgrade_to.as_deref(),
+            watched,
             findings: &mut self.troubles,
         }
     }

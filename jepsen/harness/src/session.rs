@@ -37,6 +37,20 @@ pub struct Load {
     pub compacts: bool,
 }
 
+/// The keys of one history, and the progress of their watches.
+pub(crate) struct WatchedKeys {
+    /// Their prefix in the store.
+    pub prefix: String,
+    positions: Vec<Arc<Mutex<i64>>>,
+}
+
+impl WatchedKeys {
+    /// The revision that the fastest watch has reached, and so the checker's model.
+    pub fn shown_revision(&self) -> i64 {
+        self.positions.iter().map(|next| *next.lock() - 1).max().unwrap_or(0)
+    }
+}
+
 pub struct Session<P> {
     /// One for each member.
     pub clients: Vec<P>,
@@ -53,6 +67,11 @@ impl<P: Port> Session<P> {
 
     pub fn all_keys(&self) -> Keys {
         Keys { key: self.prefix.clone(), end: Some(after(&self.prefix)) }
+    }
+
+    /// `root` is what precedes the session's keys in the store.
+    pub(crate) fn watched_keys(&self, root: &str) -> WatchedKeys {
+        WatchedKeys { prefix: format!("{root}{}", self.prefix), positions: self.watched.clone() }
     }
 
     fn all(&self) -> Request {

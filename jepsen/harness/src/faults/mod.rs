@@ -4,6 +4,7 @@
 //! counters of the links.
 
 mod heal;
+mod restore;
 mod schedule;
 mod stage;
 mod table;
@@ -22,7 +23,7 @@ use crate::disks::Disk;
 use crate::links::NetworkConditions;
 use crate::nodes::Nodes;
 use crate::operator::admin::{self, leader};
-use crate::operator::{self, Performed};
+use crate::operator::{self, Operation, Performed};
 use crate::wire::{Client, Member};
 pub(crate) use schedule::is_group;
 pub use schedule::{ALL, PAIRS, Schedule};
@@ -67,7 +68,15 @@ impl Fault {
     /// If it could not be injected, or there is no evidence.
     pub async fn make(&self, nodes: &mut Nodes, clients: &[Client], random: &mut SmallRng) -> Result<Made> {
         let mut findings = Vec::new();
-        let mut stage = Stage { nodes, clients, random, cluster: None, upgrade_to: None, findings: &mut findings };
+        let mut stage = Stage {
+            nodes,
+            clients,
+            random,
+            cluster: None,
+            upgrade_to: None,
+            watched: Vec::new(),
+            findings: &mut findings,
+        };
         let made = self.inject(&mut stage).await?;
         findings.pop().map_or(Ok(made), |finding| Err(anyhow::Error::msg(finding)))
     }
@@ -151,6 +160,7 @@ impl Fault {
             }
             Act::Replace => replace(nodes, clients, leader, members[0], &said).await?,
             Act::FillDisk => format!("its last {} MB are taken", nodes.disk(members[0])?.fill()? / 1_000_000),
+            Act::Operate(Operation::Restore) if stage.cluster.is_some() => return stage.restore_cluster(leader).await,
             Act::Operate(operation) => {
                 let Performed { members, evidence, finding } = operation.perform(stage, clients).await?;
                 stage.findings.extend(finding);
@@ -159,6 +169,11 @@ impl Fault {
             Act::BackUp => stage.back_up(leader).await?,
             Act::Upgrade => stage.upgrade(leader).await?,
             Act::RotateKeys => stage.whole()?.rotate_keys(leader).await?,
+            Act::RotateCa => {
+                let Performed { members, evidence, finding } = stage.whole()?.rotate_ca(leader).await?;
+                stage.findings.extend(finding);
+                return Ok(Made { members, evidence });
+            }
             Act::Node(fault) => {
                 let number = random.random_range(0..usize::from(u8::MAX));
                 let cluster = stage.whole()?;

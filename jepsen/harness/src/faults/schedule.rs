@@ -210,7 +210,7 @@ mod tests {
         let has = |names: &[&str], wanted: [&str; 4]| wanted.map(|name| names.contains(&name));
         let wanted = ["restore", "remove-leader", "kill-node", "jump-clock-leader"];
         assert_eq!(has(&names(store, &[]), wanted), [true, true, false, false]);
-        assert_eq!(has(&names(Setup { is_whole: true, ..store }, &[ALL]), wanted), [false, true, true, true]);
+        assert_eq!(has(&names(Setup { is_whole: true, ..store }, &[ALL]), wanted), [true; 4]);
         let upgrading = names(Setup { upgrades: true, ..store }, &["kill-leader"]);
         assert!(upgrading[0] == "upgrade" && upgrading[1..].iter().all(|name| *name == "kill-leader"));
     }

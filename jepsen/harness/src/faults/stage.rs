@@ -11,7 +11,7 @@ use super::END;
 use crate::links::NetworkConditions;
 use crate::nodes::Nodes;
 use crate::operator::{Members, admin};
-use crate::session::WHOLE;
+use crate::session::{WHOLE, WatchedKeys};
 use crate::shell;
 use crate::whole::WholeCluster;
 use crate::wire::Client;
@@ -24,6 +24,8 @@ pub(crate) struct Stage<'a> {
     pub cluster: Option<&'a mut WholeCluster>,
     /// The binary under test, if the members start with an earlier one.
     pub upgrade_to: Option<&'a Path>,
+    /// One entry for each history.
+    pub watched: Vec<WatchedKeys>,
     /// Violations that the history does not show.
     pub findings: &'a mut Vec<String>,
 }

@@ -56,6 +56,7 @@ pub(super) enum Act {
     BackUp,
     Upgrade,
     RotateKeys,
+    RotateCa,
     Node(NodeFault),
 }
 
@@ -113,7 +114,7 @@ pub(crate) static TABLE: &[Fault] = &[
     fault("many-leases", "5,000 leases renewed on one stream", Whom::Any, Act::Operate(HoldManyLeases), 1),
     fault("lose-majority", "a majority down for longer than a lease's TTL", Whom::Any, Act::Operate(LoseMajority), 3),
     fault("remove-leader", "the leader removed, restarted and joined again", Whom::Any, Act::Operate(RemoveLeader), 3),
-    fault("restore", "a restore, and then an old member started", Whom::Any, Act::Operate(Restore), 3),
+    fault("restore", "a restore from a snapshot", Whom::Any, Act::Operate(Restore), 3),
     fault("wipe-founder", "the sole founder started without its data", Whom::Any, Act::Operate(WipeFounder), 3),
     fault("back-up-leader", "a backup taken at the leader", Whom::Leader, Act::BackUp, 1),
     fault(UPGRADE, "a rolling upgrade (with --previous)", Whom::All, Act::Upgrade, 1),
@@ -127,6 +128,7 @@ pub(crate) static TABLE: &[Fault] = &[
         1,
     ),
     fault("kill-agent", "a node's agent killed (with --nodes)", Whom::Any, Act::Node(KillAgent), 1),
+    fault("rotate-ca", "the CA rotated (with --nodes)", Whom::All, Act::RotateCa, 1),
 ];
 
 /// All faults.
@@ -154,7 +156,8 @@ impl Fault {
     /// Whether it is over when it has been injected, with nothing left to wait for.
     pub(super) fn is_momentary(&self) -> bool {
         // If all members stop, the measurement is how soon the whole cluster is back.
-        self.ends_all() || matches!(self.act, Act::Operate(_) | Act::BackUp | Act::Upgrade | Act::RotateKeys)
+        self.ends_all()
+            || matches!(self.act, Act::Operate(_) | Act::BackUp | Act::Upgrade | Act::RotateKeys | Act::RotateCa)
     }
 
     /// Whether it runs without being named.
@@ -194,9 +197,9 @@ impl Fault {
             _ if self.members > able.members => Some(format!("{} members", self.members)),
             Act::Kill | Act::Operate(LoseMajority) if !able.ends => Some("--kill and --start".to_owned()),
             Act::Kill | Act::MoveLeader | Act::Operate(HoldManyLeases | LoseMajority) => None,
-            Act::Node(_) | Act::RotateKeys if !setup.is_whole => Some("--nodes".to_owned()),
+            Act::Node(_) | Act::RotateKeys | Act::RotateCa if !setup.is_whole => Some("--nodes".to_owned()),
             Act::Upgrade if !setup.upgrades => Some("--previous".to_owned()),
-            Act::Storm | Act::DropLarge | Act::Operate(Restore | WipeFounder) if setup.is_whole => {
+            Act::Storm | Act::DropLarge | Act::Operate(WipeFounder) if setup.is_whole => {
                 Some("a run without --nodes".to_owned())
             }
             Act::Terminate | Act::Pause | Act::Roll if able.ends && able.signals => None,

@@ -24,7 +24,7 @@ use crate::history::{Opening, Outcome, Writer};
 use crate::port::Port;
 use crate::recorder::Recorder;
 use crate::run::Ran;
-use crate::session::{Load, Session, WHOLE as LIMIT};
+use crate::session::{Load, Session, WHOLE as LIMIT, WatchedKeys};
 use crate::wire::Client;
 pub use wire::{Api, Unanswered};
 pub(crate) use wire::{Server, WHOLE};
@@ -85,6 +85,10 @@ impl Objects {
 
     pub(crate) fn servers(&self) -> &[Server] {
         &self.session.clients
+    }
+
+    pub(crate) fn watched_keys(&self) -> WatchedKeys {
+        self.session.watched_keys("/registry/podtemplates/")
     }
 
     /// Adds the result of checking the workloads' invariants.

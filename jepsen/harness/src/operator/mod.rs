@@ -125,7 +125,7 @@ async fn stop_for_a_while(members: &mut impl Members, majority: &[usize]) -> Res
 }
 
 /// Kills members that had no reason to exit.
-async fn kill_healthy(members: &mut impl Members, which: &[usize]) -> Result<()> {
+pub(crate) async fn kill_healthy(members: &mut impl Members, which: &[usize]) -> Result<()> {
     for member in which {
         // It is left as it is, so that the run reports its exit.
         anyhow::ensure!(!members.has_exited(*member)?, "m{member} has exited");
@@ -231,7 +231,7 @@ async fn restore(
 }
 
 /// Saves the data of the isolated member that has applied the most. Fails if that changes meanwhile.
-async fn save_final_state(clients: &[Client], path: &Path) -> Result<i64> {
+pub(crate) async fn save_final_state(clients: &[Client], path: &Path) -> Result<i64> {
     let before = applied(clients).await?;
     clock::sleep(SETTLED).await;
     let newest = (0..clients.len()).max_by_key(|member| before[*member]).context("there is no member")?;
@@ -241,6 +241,6 @@ async fn save_final_state(clients: &[Client], path: &Path) -> Result<i64> {
 }
 
 /// The applied index and the revision of each member.
-async fn applied(clients: &[Client]) -> Result<Vec<(u64, i64)>> {
+pub(crate) async fn applied(clients: &[Client]) -> Result<Vec<(u64, i64)>> {
     futures::future::try_join_all(clients.iter().map(admin::applied)).await
 }

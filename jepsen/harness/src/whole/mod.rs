@@ -5,26 +5,30 @@
 //!
 //! Always holds: the cluster is removed when this is dropped, or by the guard if the run is killed.
 
+mod credentials;
 mod machines;
 mod servers;
 pub mod workloads;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use pintle_base::task::Group;
 use serde_json::Value;
 
+use self::credentials::{Credentials, SharedCredentials};
 pub use self::machines::NodeFault;
 use crate::cluster::Cluster;
 use crate::guard::{Cure, Guard};
-use crate::nodes::{Layout, Nodes};
+use crate::nodes::{Elsewhere, Layout, Nodes};
 use crate::objects::{Access, Server};
 use crate::shell::{self, quoted};
 use crate::{local, wire};
 
 const NAME: &str = "jepsen";
+const CA_FILE: &str = "pki/ca.crt";
 /// The number under which the guard knows the cluster's removal. No member has it.
 const REMOVAL: usize = usize::MAX;
 
@@ -37,6 +41,8 @@ pub struct WholeCluster {
     node_count: usize,
     /// The API of each server.
     apis: Vec<Server>,
+    /// `None` until the cluster is created.
+    credentials: Option<SharedCredentials>,
     /// The nodes that are cut off, by the process id of their agent.
     cut: Vec<u64>,
     guard: Guard,
@@ -62,6 +68,7 @@ impl WholeCluster {
             members: Vec::new(),
             node_count: shape.nodes,
             apis: Vec::new(),
+            credentials: None,
             cut: Vec::new(),
             guard: guard.clone(),
         };
@@ -69,19 +76,31 @@ impl WholeCluster {
         let (servers, nodes) = (format!("--servers={}", shape.layout.members), format!("--agents={}", shape.nodes));
         let up = ["up", &servers, &nodes, "--runtime=cri", "--port=0", "--no-kubeconfig", "--wait=180"];
         cluster.manage_with(shape.first, &up).await?;
-        let local = Cluster { pintle: cluster.pintle.clone(), name: NAME.to_owned(), home: Some(cluster.home.clone()) };
-        let found = local::members(&local).await?;
-        let access = found.api.context("a local cluster has an API")?;
+
+        let (found, credentials) = cluster.discover().await?;
+        let tls = cluster.credentials.insert(SharedCredentials::new(credentials)).client_config();
+        let security = wire::Security(Some(Arc::clone(&tls)));
+        let access = Access { servers: found.api.context("a local cluster has an API")?.servers, tls };
+
         for (api, endpoint) in access.connect(group)?.into_iter().zip(&found.endpoints) {
-            let store = wire::Client::new(endpoint, &found.security)?;
+            let store = wire::Client::new(endpoint, &security)?;
             cluster.apis.push(Server { api, store, namespace: String::new() });
         }
         let configs: Vec<_> = found.endpoints.into_iter().zip((0..).map(|server| cluster.config(server))).collect();
-        let nodes = Nodes::servers(shape.first, &configs, found.security, shape.layout, guard)?;
+        let nodes = Nodes::servers(shape.first, &configs, security, shape.layout, guard)?;
         for server in 0..nodes.count() {
             cluster.take_over(server, &nodes, group).await?;
         }
         Ok((cluster, nodes, access))
+    }
+
+    /// Finds the servers' addresses, and issues an administrator's certificate from the current CA.
+    async fn discover(&self) -> Result<(Elsewhere, Credentials)> {
+        let local = Cluster { pintle: self.pintle.clone(), name: NAME.to_owned(), home: Some(self.home.clone()) };
+        let found = local::members(&local).await?;
+
+        let tls = found.security.0.clone().context("a local cluster uses TLS")?;
+        Ok((found, Credentials::new(tls, &self.path(CA_FILE))?))
     }
 
     pub fn home(&self) -> &Path {

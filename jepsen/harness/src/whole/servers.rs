@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -15,10 +15,14 @@ use pintle_base::task::Group;
 use serde_json::{Value, json};
 use tower::Service;
 
-use super::WholeCluster;
+use super::credentials::Credentials;
+use super::{CA_FILE, WholeCluster};
+use crate::load::REQUEST_TIMEOUT;
 use crate::nodes::Nodes;
 use crate::objects::WHOLE;
+use crate::operator::Performed;
 use crate::operator::admin::retry;
+use crate::wire::{Client, Security};
 use crate::{clocks, shell};
 
 /// The route that `pintle join` uses.
@@ -31,12 +35,12 @@ fn name(server: usize) -> String {
     format!("s{}", server + 1)
 }
 
-fn read_yaml(path: &std::path::Path) -> Result<Value> {
+fn read_yaml(path: &Path) -> Result<Value> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     serde_saphyr::from_str(&text).with_context(|| format!("parse {}", path.display()))
 }
 
-fn write_yaml(path: &std::path::Path, document: &Value) -> Result<()> {
+fn write_yaml(path: &Path, document: &Value) -> Result<()> {
     fs::write(path, serde_saphyr::to_string(document)?).with_context(|| format!("write {}", path.display()))
 }
 
@@ -117,11 +121,61 @@ impl WholeCluster {
         Ok(format!("a backup of {} kB is verified", bytes / 1000))
     }
 
-    /// The CA stays, because the run's own clients would need new certificates.
+    /// Makes a stopped server the only member of a cluster with the data of `snapshot`.
+    pub async fn restore(&self, server: usize, snapshot: &Path, data_dir: &Path) -> Result<()> {
+        let mut command = Command::new(&self.pintle);
+        shell::output(command.arg("restore").arg(snapshot).arg("--config").arg(self.config(server))).await?;
+
+        // The old data of repeated restores would fill the server's small disk.
+        for entry in fs::read_dir(data_dir)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with("replaced-") {
+                fs::remove_dir_all(entry.path()).context("remove the data from before the restore")?;
+            }
+        }
+        Ok(())
+    }
+
     pub async fn rotate_keys(&self, server: usize) -> Result<String> {
         self.administer(server, &["rotate", "service-account-key", "--grace=1s", ROTATION_TIMEOUT]).await?;
         self.administer(server, &["rotate", "encryption-key", ROTATION_TIMEOUT]).await?;
         Ok("the service account key and the encryption key are rotated".to_owned())
+    }
+
+    /// Rotates the CA in two steps. In between, while both CAs are accepted, the run's clients get a new certificate.
+    pub async fn rotate_ca(&self, server: usize) -> Result<Performed> {
+        let shared = self.credentials.as_ref().context("the cluster is not created")?;
+        let old_security = Security(Some(shared.current().tls));
+        let ca_file = self.path(CA_FILE);
+        let old_ca = fs::read_to_string(&ca_file)?;
+
+        self.administer(server, &["rotate", "ca", "--keep-old", ROTATION_TIMEOUT]).await?;
+        let (found, renewed) = self.discover().await?;
+        shared.replace(renewed);
+
+        self.administer(server, &["rotate", "ca", ROTATION_TIMEOUT]).await?;
+        ensure!(!fs::read_to_string(&ca_file)?.contains(old_ca.trim()), "the old CA is still in {CA_FILE}");
+        // From now on the clients reject a server that still has a certificate of the old CA.
+        shared.replace(Credentials::new(shared.current().tls, &ca_file)?);
+
+        let new_security = Security(Some(shared.client_config()));
+        let mut accepting = Vec::new();
+        for (member, endpoint) in found.endpoints.iter().enumerate() {
+            // The new certificate goes first, so that an outage does not pass for a rejection.
+            let client = Client::new(endpoint, &new_security)?;
+            retry("connect with the new certificate", || client.status(REQUEST_TIMEOUT)).await?;
+            if Client::new(endpoint, &old_security)?.status(REQUEST_TIMEOUT).await.is_ok() {
+                accepting.push(member);
+            }
+        }
+
+        let count = found.endpoints.len();
+        let rejecting = count - accepting.len();
+        Ok(Performed {
+            members: (0..count).collect(),
+            evidence: format!("the CA is replaced, and {rejecting} of {count} servers reject the old certificate"),
+            finding: accepting.first().map(|member| format!("m{member} accepts a certificate of the retired CA")),
+        })
     }
 
     /// Completes an upgrade, after the servers.
