@@ -21,7 +21,7 @@ use crate::data_dir::FORMAT;
 use crate::settings::Settings;
 use crate::view::{FORMAT_KEY, ID, ROTATION, Rotation, SERVERS, SETTINGS, ServerRecord, View};
 
-const PREFIX: &str = "/pintle/cluster/";
+pub(crate) const PREFIX: &str = "/pintle/cluster/";
 const PREFIX_END: &str = "/pintle/cluster0";
 
 const RETRY: Duration = Duration::from_millis(500);

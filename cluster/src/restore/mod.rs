@@ -8,4 +8,5 @@ pub mod namespace;
 pub mod plan;
 pub mod point_in_time;
 pub mod replica;
+pub mod rotation;
 pub mod snapshot;

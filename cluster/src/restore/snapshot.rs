@@ -12,6 +12,8 @@ use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
 
 use crate::backup::SYSTEM_NAMESPACE;
+use crate::shared;
+use crate::view::{ROTATION, Rotation};
 
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
 /// The magic prefix of kube-apiserver's protobuf encoding.
@@ -20,16 +22,26 @@ const PROTOBUF: &[u8] = b"k8s\0";
 /// The facts about a snapshot that a restore needs.
 pub struct Contents {
     pub revision: i64,
+    /// The running or last key rotation.
+    pub rotation: Option<Rotation>,
     /// `None` if it is encrypted.
     ca_certificate: Option<String>,
 }
 
+pub(super) fn rotation_key() -> Bytes {
+    format!("{}{ROTATION}", shared::PREFIX).into()
+}
+
 /// Reads the whole file, and refuses one that is damaged or holds no pintle cluster.
 pub fn inspect(file: &Path) -> Result<Contents> {
-    let (mut namespace, mut published_ca): (Option<Bytes>, Option<Bytes>) = (None, None);
+    let rotation_key = rotation_key();
+    let mut namespace: Option<Bytes> = None;
+    let mut published_ca: Option<Bytes> = None;
+    let mut rotation: Option<Bytes> = None;
     let revision = snapshot::scan(file, &mut |key, value| match &key[..] {
         SYSTEM_NAMESPACE => namespace = value,
         PUBLISHED_CA => published_ca = value,
+        key if key == &rotation_key[..] => rotation = value,
         _ => (),
     });
     let revision = revision.context("this is neither a backup nor an intact snapshot of the store")?;
@@ -44,7 +56,9 @@ pub fn inspect(file: &Path) -> Result<Contents> {
         Some(_) => {
             let config_map: Option<Value> = published_ca.and_then(|value| serde_json::from_slice(&value).ok());
             let ca_certificate = config_map.and_then(|it| it["data"]["ca.crt"].as_str().map(str::to_owned));
-            Ok(Contents { revision, ca_certificate })
+            // Servers also ignore a record that they cannot decode.
+            let rotation = rotation.and_then(|value| serde_json::from_slice(&value).ok());
+            Ok(Contents { revision, rotation, ca_certificate })
         }
     }
 }

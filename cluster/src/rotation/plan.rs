@@ -208,6 +208,17 @@ pub fn acknowledged_at_start(view: &View, id: u64, loaded: u64) -> u64 {
     recorded.min(loaded)
 }
 
+/// The record for data that is restored with the keys of `latest`. `None` if the `restored` record is as new.
+pub fn after_restore(restored: Option<&Rotation>, latest: &Rotation) -> Option<Rotation> {
+    if restored.is_some_and(|restored| restored.serial >= latest.serial) {
+        return None;
+    }
+
+    // The last step for the other keys rewrites objects, and the restore has undone that.
+    let is_finished = latest.kind == KeyKind::Ca && latest.phase == Phase::Retire;
+    Some(Rotation { is_finished, ..latest.clone() })
+}
+
 /// The phase that a server has yet to apply.
 pub fn phase_to_apply(view: &View, acknowledged: u64) -> Option<&Rotation> {
     view.rotation.as_ref().filter(|rotation| rotation.serial > acknowledged)

@@ -32,7 +32,7 @@ pub(crate) fn print_details(cluster: &ClusterStatus) {
         println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
     }
     if let Some(key) = cluster.unfinished_rotation {
-        println!("A key rotation is unfinished, and the old key is still accepted. Finish it: pintle rotate {key}");
+        println!("A key rotation is unfinished, and the old key may still be in use. Finish it: pintle rotate {key}");
     }
     if cluster.is_upgrade_unconfirmed {
         println!("The last upgrade can still be undone. When all servers run it: pintle upgrade confirm");

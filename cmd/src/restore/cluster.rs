@@ -2,16 +2,18 @@
 //! data directory of a survivor.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
+use pintle_backup::Secret;
 use pintle_cluster::backup::{file, listing};
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::Scratch;
 use pintle_cluster::restore::point_in_time::Backup;
-use pintle_cluster::restore::{history, plan, replica};
+use pintle_cluster::restore::{history, plan, replica, rotation};
+use pintle_cluster::view::Rotation;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::Progress;
 use pintle_raft as raft;
@@ -68,7 +70,7 @@ impl Restore<'_> {
         let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
         if let Some(time) = time {
             backup.roll_forward(&snapshot, time, self.scratch, self.progress).await?;
-            self.take_latest_keys(&backup, &mut bundle).await?;
+            self.take_latest_keys(&backup, &mut bundle, &snapshot).await?;
         } else {
             backup.warn_of_later_changes(&snapshot, self.progress).await;
         }
@@ -77,18 +79,66 @@ impl Restore<'_> {
     }
 
     /// Going back in time must not bring a retired key back, and nodes have only the latest CA.
-    async fn take_latest_keys(&self, backup: &Backup<'_>, bundle: &mut Bundle) -> Result<()> {
+    async fn take_latest_keys(&self, backup: &Backup<'_>, bundle: &mut Bundle, snapshot: &Path) -> Result<()> {
         let Backup { target, secret, manifest } = *backup;
         let all = listing::backups(target).await?;
         let Some(latest) = plan::latest_rotation(&all, manifest.cluster, manifest.taken) else { return Ok(()) };
         let source = Source { target: target.clone(), file: Some(latest.to_string()) };
         let (name, path) = source.fetch(Timestamp::MAX, &self.args.reading, self.scratch, self.progress).await?;
-        let secret = secret.clone();
-        let latest = blocking(move || file::manifest(&path, &secret)).await.context(format!("read {name}"))?.bundle;
-        if let Some(latest) = latest.filter(|latest| latest.keys.keyring.serial > bundle.keys.keyring.serial) {
-            bundle.keys = latest.keys;
+
+        let read_manifest = {
+            let path = path.clone();
+            let secret = secret.clone();
+            move || file::manifest(&path, &secret)
+        };
+        let latest = blocking(read_manifest).await.context(format!("read {name}"))?.bundle;
+        let Some(latest) = latest.filter(|latest| latest.keys.keyring.serial > bundle.keys.keyring.serial) else {
+            return Ok(());
+        };
+        let earlier = std::mem::replace(&mut bundle.keys, latest.keys);
+
+        let step = self.progress.begin("keys");
+        let carry_over = async {
+            match self.read_rotation(&name, path, secret).await {
+                Ok(Some(latest)) => rotation::carry_over(snapshot, &latest, self.scratch).await,
+                Ok(None) => Ok(false),
+                // The keys are enough to start the cluster.
+                Err(error) => {
+                    self.progress.note(&format!("warning: {error:#}"));
+                    Ok(false)
+                }
+            }
+        };
+        let is_carried_over = self.progress.during(&step, carry_over).await?;
+        self.progress.done(step, &format!("from {name}"));
+
+        // Only the last rotation has a record, and others may have preceded it.
+        if is_carried_over && earlier.service_account_key != bundle.keys.service_account_key {
+            self.progress.note(
+                "warning: restored token Secrets are signed with an earlier key; `pintle rotate service-account-key` \
+                 renews them",
+            );
+        }
+        if is_carried_over && earlier.keyring.encryption.active != bundle.keys.keyring.encryption.active {
+            self.progress.note(
+                "warning: restored Secrets are encrypted with an earlier key, or not at all; `pintle rotate \
+                 encryption-key` encrypts them again",
+            );
         }
         Ok(())
+    }
+
+    async fn read_rotation(&self, name: &str, backup: PathBuf, secret: &Secret) -> Result<Option<Rotation>> {
+        let snapshot = self.scratch.join("rotation-snapshot");
+        let read = async {
+            history::unpack(name, backup, secret.clone(), snapshot.clone()).await?;
+            rotation::read(&snapshot).await
+        };
+        let rotation = read.await;
+
+        // Frees the space early; the scratch directory is removed in any case.
+        let _ = fs::remove_file(&snapshot);
+        rotation
     }
 
     /// Everything in the log of a stopped server, whether or not it knew that it was committed. Works on a copy.

@@ -136,7 +136,23 @@ impl<'a> Destination<'a> {
         if let Some(aside) = aside {
             self.progress.note(&format!("The data from before the restore is in {}.", aside.display()));
         }
+        self.warn_of_rotations(&contents, &Authority::load(&config.pki_dir)?);
         Ok(config)
+    }
+
+    fn warn_of_rotations(&self, contents: &snapshot::Contents, keys: &Authority) {
+        let rotation = contents.rotation.as_ref();
+        if rotation.map_or(0, |rotation| rotation.serial) < keys.keyring.serial {
+            self.progress.note(
+                "warning: keys were rotated after this data was saved, so its token Secrets may be rejected and old keys \
+                 still in use; repeat each later `pintle rotate` once the cluster runs",
+            );
+        }
+        if let Some(rotation) = rotation.filter(|rotation| !rotation.is_finished) {
+            let key = rotation.kind;
+            self.progress
+                .note(&format!("warning: once the cluster runs, finish a rotation with `pintle rotate {key}`"));
+        }
     }
 
     /// In `source` and in this server's backup directory. An unreadable one must not prevent a restore.

@@ -101,6 +101,62 @@ fn a_rotated_service_account_key_ends_old_tokens_and_can_skip_a_dead_node() {
     servers.until("the Secret has a valid token again", || is_accepted(&in_secret()));
 }
 
+/// Restores the only server, starts it, and returns the output of the restore.
+fn restore(servers: &Servers, arguments: &str) -> String {
+    servers.stop("a");
+    let restored = servers.run(&format!("restore {arguments} --directory a"));
+    let output = restored.stderr.clone() + &restored.ok();
+    servers.start("a");
+    output
+}
+
+#[test]
+fn restore_to_before_an_unfinished_ca_rotation_keeps_it_unfinished() {
+    let servers = Servers::found("a", "");
+    servers.create('a', "before");
+    until_recorded(&servers, 'a');
+    let moment = now();
+    servers.shell("cp a/admin.kubeconfig old").ok();
+    servers.at('a', "rotate ca --keep-old").ok();
+    servers.write("new", &servers.at('a', "user add ann --role view").ok());
+
+    contains(&restore(&servers, &format!("--to {moment}")), "finish a rotation with `pintle rotate ca`");
+    contains(&servers.at('a', "status").stdout, "Finish it: pintle rotate ca");
+
+    servers.at('a', "rotate ca").ok();
+    assert!(is_refused(&servers, "old"));
+    servers.kubectl_as("new", "auth whoami").ok();
+}
+
+#[test]
+fn token_secrets_restored_from_before_a_rotation_are_renewed_with_the_current_key() {
+    let servers = Servers::found("a", "");
+    servers.apply('a', TOKEN_SECRET);
+    let is_token_accepted = || {
+        let token = servers.kubectl('a', "get secret robot -o go-template={{.data.token|base64decode}}").stdout;
+        let server = format!("-s https://{} --certificate-authority a/pki/ca.crt", servers.api('a'));
+        token.starts_with("ey")
+            && servers.kubectl_as("/dev/null", &format!("{server} --token {token} auth whoami")).code == 0
+    };
+    servers.until("the Secret has a token", is_token_accepted);
+    servers.at('a', "backup save early.backup").ok();
+    until_recorded(&servers, 'a');
+    let moment = now();
+    servers.at('a', "rotate service-account-key --grace 0").ok();
+    let key = servers.read("a/pki/sa.key");
+
+    contains(&restore(&servers, &format!("--to {moment}")), "token Secrets are signed with an earlier key");
+    contains(&servers.at('a', "status").stdout, "Finish it: pintle rotate service-account-key");
+    servers.at('a', "rotate service-account-key").ok();
+    servers.until("the Secret has a valid token again", is_token_accepted);
+    assert!(servers.read("a/pki/sa.key") == key, "the rotation has made another key");
+
+    // A single file does not say what was rotated after it.
+    contains(&restore(&servers, "early.backup"), "repeat each later `pintle rotate`");
+    servers.at('a', "rotate service-account-key --grace 0").ok();
+    servers.until("the Secret has a valid token once more", is_token_accepted);
+}
+
 #[test]
 fn a_rotated_encryption_key_rewrites_secrets_and_reaches_every_server() {
     let servers = Servers::found("a", "security: {encryption-provider-config: HOME/encryption.yaml}");
