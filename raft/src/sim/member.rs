@@ -43,6 +43,8 @@ impl Member {
         let mut options = Options::new(peer.id, 0x51, dir, vec![listen], peers.to_vec(), Peering::Plain);
         options.snapshot_entries = 60;
         options.entries_kept = 20;
+        // Each start reads whole segments, and small ones also roll over during a run.
+        options.log_file_bytes = 64 << 10;
         let seed = seed ^ peer.id.wrapping_mul(0x5851_f42d_4c95_7f2d);
         let (world, net) = (Arc::clone(world), Arc::clone(net));
         Self { options, world, net, disk: Arc::default(), running: Mutex::new(None), seed }
