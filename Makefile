@@ -114,8 +114,8 @@ timings: ## Show how long each step of the last `make check test` took
 fuzz: setup-build ## Fuzz every decoder and the state machine (FUZZ_SECONDS=600 per target)
 	FUZZ_SECONDS=$${FUZZ_SECONDS:-60} scripts/fuzz
 
-differential: setup-tools build ## Compare the store with etcd on a million random operations; `make test` does 50,000
-	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test blackbox -- differential:: --nocapture --test-threads=1
+differential: setup-tools build ## Compare the store with etcd on a million random operations; `make test-all` does 50,000
+	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test blackbox -- differential::pintle_answers --nocapture --test-threads=1
 
 differential-api: setup-tools setup-api build ## Compare the API with a real kube-apiserver, which is built the first time (CORPUS=/folder adds manifests); needs root and Go
 	scripts/build-kubernetes kube-apiserver > /dev/null

@@ -26,6 +26,8 @@ jobs:
     env:
       XDG_CACHE_HOME: /var/cache/ci
       ADVISORIES: "1"
+      # Only the nightly run tries new inputs, so that the verdict on a commit is repeatable.
+      PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_number || 1 }}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -43,6 +43,16 @@ const SHOWN: usize = 12;
 
 #[test]
 fn pintle_answers_as_etcd_does() {
+    compare_with_installed_etcd(1, OPERATIONS);
+}
+
+/// The gate's part: one seed, which also has users and roles.
+#[test]
+fn sample_of_operations_matches_etcd() {
+    compare_with_installed_etcd(0, STEPS);
+}
+
+fn compare_with_installed_etcd(first_seed: u64, operations: u64) {
     let path = match pintle_tests::etcd::real() {
         Ok(programs) => programs.join("etcd"),
         Err(why) => return skip(why),
@@ -50,20 +60,20 @@ fn pintle_answers_as_etcd_does() {
     let version = pintle_tests::ran(pintle_tests::etcd::command(&path).arg("--version")).ok();
     let series = [("3.5.", Reference::V3_5), ("3.6.", Reference::V3_6), ("3.7.", Reference::V3_7)];
     let found = series.into_iter().find(|(series, _)| version.starts_with(&format!("etcd Version: {series}")));
-    compare(found.unwrap_or_else(|| panic!("an unknown etcd: {version}")).1, path, OPERATIONS);
+    compare(found.unwrap_or_else(|| panic!("an unknown etcd: {version}")).1, path, first_seed, operations);
 }
 
 #[test]
 fn pintle_answers_as_etcd_3_4_does() {
-    compare(Reference::V3_4, pintle_tests::tools().join("bookworm/usr/bin/etcd"), OPERATIONS / 5);
+    compare(Reference::V3_4, pintle_tests::tools().join("bookworm/usr/bin/etcd"), 1, OPERATIONS / 5);
 }
 
-fn compare(reference: Reference, path: PathBuf, operations: u64) {
+fn compare(reference: Reference, path: PathBuf, first_seed: u64, operations: u64) {
     if !path.exists() {
         return skip(format!("{} is missing; `make setup` fetches it", path.display()));
     }
     let operations = number("PINTLE_DIFF_OPS").unwrap_or(operations);
-    let first = number("PINTLE_DIFF_SEED").unwrap_or(1);
+    let first = number("PINTLE_DIFF_SEED").unwrap_or(first_seed);
     let forced = std::env::var("PINTLE_DIFF_AUTH").ok().map(|value| value == "1");
     // Every fourth run has users and roles, too; 3.4 lacks a call for it.
     let with_users = |seed: u64| forced.unwrap_or(reference != Reference::V3_4 && seed.is_multiple_of(4));
