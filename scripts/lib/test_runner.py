@@ -20,7 +20,15 @@ DURATIONS = TARGET / "tests.json"
 # The suites that an unfinished `make test-all` has passed. The Makefile removes the file at the end.
 PROGRESS = TARGET / "test-all.json"
 # These measure rates, which another suite would distort, or need both cores of a small machine for their clusters.
-ALONE = {"tests/hostile", "tests/store_fair", "tests/slice", "tests/readme", "tests/conformance", "tests/jepsen_operations"}
+ALONE = {
+    "tests/conformance",
+    "tests/hostile",
+    "tests/jepsen_operations",
+    "tests/operations",
+    "tests/readme",
+    "tests/slice",
+    "tests/store_fair",
+}
 SHOWN_OUTPUT_CHARACTERS = 60_000
 
 
