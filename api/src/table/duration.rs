@@ -15,7 +15,8 @@ pub fn human(duration: SignedDuration) -> String {
     if seconds < 0 {
         return "0s".to_owned();
     }
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = minutes / 60;
     let days = hours / 24;
     match (minutes, hours) {
         (..2, _) => format!("{seconds}s"),
