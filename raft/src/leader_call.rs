@@ -1,16 +1,20 @@
 //! Calls to the state machine's owner on the leader that need no log entry, such as lease renewals. Their bytes are
 //! opaque here (I1).
 //!
-//! Always holds: the handler runs only after a quorum has confirmed, since the call arrived, that its member leads in
-//! the given term, and after that member has applied everything that was committed before.
+//! There are two kinds of handler. The ordinary one sees the state as a linearizable read would. An *unconfirmed* one
+//! runs as soon as a call arrives, and uses [`Node::confirm_term`] itself, so that a slow apply need not delay it.
 
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::future::join_all;
+use openraft::EntryPayload;
+use pintle_base::clock;
 
 use crate::history::Tag;
 use crate::node::Node;
 use crate::refusal::{Refused, refused};
+use crate::{limits, wire};
 
 /// Why a call to the leader has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,22 +59,81 @@ impl Node {
     }
 
     pub async fn serve_leader_call(&self, request: Bytes) -> Result<Bytes, Refused> {
-        if self.admits_legacy_releases() {
-            return Err(Refused::Invalid("the upgrade is not confirmed".to_owned()));
-        }
-        let (Some(term), Some(handler)) = (self.led_term(), self.leader_handler.get()) else {
-            return Err(Refused::NotLeader(None));
+        let term = self.led_term().ok_or(Refused::NotLeader(None))?;
+        let handler = match self.unconfirmed_handler.get() {
+            Some(handler) => handler,
+            None if self.admits_legacy_releases() => {
+                return Err(Refused::Invalid("the upgrade is not confirmed".to_owned()));
+            }
+            None => {
+                let handler = self.leader_handler.get().ok_or(Refused::NotLeader(None))?;
+                let index = self.read_index_in_term(term).await?;
+                self.applied_or_stopped(index).await?;
+                handler
+            }
         };
+        handler(term, request).await.ok_or_else(|| Refused::Unknown("the call failed on the leader".to_owned()))
+    }
+
+    /// Confirms with a quorum that this member leads in `term`. Every command that a linearizable read must see has
+    /// then been applied here, or is in the result.
+    pub async fn confirm_term(&self, term: u64) -> Result<Vec<Bytes>, Refused> {
+        let index = self.read_index_in_term(term).await?;
+
+        let is_slow = clock::timeout(limits::LEADER_CALL_APPLY_WAIT, self.applying.reached(index)).await.is_err();
+        if is_slow && let Some(commands) = self.unapplied_commands(index) {
+            return Ok(commands);
+        }
+        self.applied_or_stopped(index).await?;
+        Ok(Vec::new())
+    }
+
+    /// Whether every other member, asked now, runs a release that has calls to the leader. Use inside Raft's runtime
+    /// only.
+    pub async fn all_members_serve_calls(&self) -> bool {
+        let membership = self.membership();
+        // A member whose removal is not committed can still be elected.
+        if membership.log_id().as_ref().is_some_and(|id| id.index > self.applying.last()) {
+            return false;
+        }
+
+        let others: Vec<u64> = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.me().id).collect();
+        let probes: Vec<_> = others.into_iter().map(|id| self.member_serves_calls(id)).collect();
+        !join_all(probes).await.contains(&false)
+    }
+
+    /// A follower responds with a refusal, whereas an older release fails the call as unimplemented.
+    async fn member_serves_calls(&self, id: u64) -> bool {
+        let Some(link) = self.link(id) else { return false };
+        matches!(clock::timeout(limits::RELEASE_PROBE_TIMEOUT, link.call_leader(Bytes::new())).await, Ok(Ok(_)))
+    }
+
+    /// The caller has seen this member lead in `term`.
+    async fn read_index_in_term(&self, term: u64) -> Result<u64, Refused> {
         let index = self.read_index_as_leader().await?;
         // The confirmation lies between two readings of the same term, so it was for that term.
-        if self.led_term() != Some(term) {
-            return Err(Refused::NotLeader(None));
+        if self.led_term() == Some(term) { Ok(index) } else { Err(Refused::NotLeader(None)) }
+    }
+
+    async fn applied_or_stopped(&self, index: u64) -> Result<(), Refused> {
+        self.stop.run_until_cancelled(self.applying.reached(index)).await.ok_or(Refused::Stopped)
+    }
+
+    /// The commands up to the committed `index` that are not applied yet; `None` unless all of them are in memory.
+    fn unapplied_commands(&self, index: u64) -> Option<Vec<Bytes>> {
+        let from = self.applying.next();
+        let to = index + 1;
+        let entries = self.log.upgrade()?.entries_in_memory(from, to);
+        if entries.len() as u64 != to.saturating_sub(from) {
+            return None;
         }
-        tokio::select! {
-            biased;
-            () = self.applying.reached(index) => (),
-            () = self.stop.cancelled() => return Err(Refused::Stopped),
+
+        let mut commands = Vec::new();
+        for entry in &entries {
+            if let EntryPayload::Normal(batch) = &entry.payload {
+                commands.extend(wire::decode_batch(batch).ok()?);
+            }
         }
-        handler(term, request).await.ok_or_else(|| Refused::Unknown("the call failed on the leader".to_owned()))
+        Some(commands)
     }
 }

@@ -91,7 +91,13 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     fn read_index(&self) -> BoxFuture<'_, Result<(), ReadFailure>>;
     /// Calls the leader's handler once, without a log entry.
     fn call_leader(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, LeaderCallError>>;
+    /// Sets the handler, which runs as soon as a call arrives at a member that believes that it leads.
     fn serve_leader_calls(&self, handler: LeaderHandler);
+    /// Confirms with a quorum that this member still leads in `term`. Returns the commands that a linearizable read
+    /// must see and that may not be applied here yet.
+    fn confirm_term(&self, term: u64) -> BoxFuture<'_, Result<Vec<Bytes>, LeaderCallError>>;
+    /// Whether every member, asked now, runs a release that knows lease windows.
+    fn all_members_know_windows(&self) -> BoxFuture<'_, bool>;
     /// Whether members may run a release that knows neither lease windows nor imports.
     fn admits_legacy_releases(&self) -> bool;
     fn standing(&self) -> Standing;
@@ -120,7 +126,16 @@ impl Consensus for Handle {
     }
 
     fn serve_leader_calls(&self, handler: LeaderHandler) {
-        Self::serve_leader_calls(self, handler);
+        self.serve_unconfirmed_calls(handler);
+    }
+
+    fn confirm_term(&self, term: u64) -> BoxFuture<'_, Result<Vec<Bytes>, LeaderCallError>> {
+        Self::confirm_term(self, term).boxed()
+    }
+
+    fn all_members_know_windows(&self) -> BoxFuture<'_, bool> {
+        // Windows and calls to the leader came with the same release.
+        self.all_members_serve_calls().boxed()
     }
 
     fn admits_legacy_releases(&self) -> bool {

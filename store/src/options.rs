@@ -15,8 +15,8 @@ pub struct StoreOptions {
     pub member_id: u64,
     /// Time that a request waits for a leader and its quorum. etcd's is 5 s and two election timeouts.
     pub request_timeout: Duration,
-    /// Minimum lease TTL in seconds; shorter ones are raised to it. It must exceed the longest time without a leader,
-    /// in which no lease can be renewed.
+    /// Minimum lease TTL in seconds; shorter ones are raised to it. A client gives up on a lease that is shorter than
+    /// an election, though the store keeps it.
     pub lease_ttl_min: i64,
     /// The retention of auto-compaction, which the leader runs. With `None` only clients compact.
     pub auto_compaction: Option<AutoCompaction>,

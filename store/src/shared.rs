@@ -26,6 +26,7 @@ use crate::corruption::Corruption;
 use crate::engine::Engine;
 use crate::error::{OpenError, StoreError};
 use crate::lease::LeaseTimes;
+use crate::lease_file::LeaseFile;
 use crate::limits;
 use crate::metrics::{self, Metrics};
 use crate::mvcc::head::Heads;
@@ -55,8 +56,11 @@ pub(crate) struct Shared {
     pub engine: Arc<Engine>,
     pub watches: Arc<Watches>,
     pub leases: LeaseTimes,
+    pub lease_file: LeaseFile,
     /// Renewals that wait to be sent to the leader.
     pub renewals: OnceLock<mpsc::Sender<QueuedRenewals>>,
+    /// Leases whose renewal is slow, and which the leader is to extend meanwhile.
+    pub extensions: OnceLock<mpsc::Sender<Vec<i64>>>,
     pub import: ArcSwap<ImportRecord>,
     pub cluster_info: ClusterInfo,
     pub corruption: Corruption,
@@ -112,11 +116,14 @@ impl Shared {
         // Nothing after this fails, so the thread is always stopped by `drop`.
         let scrub = Arc::new(Scrub::new(&metrics.counters));
         let thread = scrub.start(Arc::clone(&engine)).map_err(failed)?;
+        let lease_file = LeaseFile::new(dir);
         let shared = Arc::new(Self {
             watches: Arc::new(Watches::new(Arc::clone(&engine), state.revision, state.compact_revision)),
             engine,
-            leases: LeaseTimes::default(),
+            leases: LeaseTimes::resuming(&lease_file.read()),
+            lease_file,
             renewals: OnceLock::new(),
+            extensions: OnceLock::new(),
             import: ArcSwap::default(),
             cluster_info: ClusterInfo::default(),
             corruption: Corruption::new(&state),

@@ -31,6 +31,7 @@ impl Store {
         self.start_renewals(group);
         tick_lease_clock(self, group);
         expire_leases(self, group);
+        checkpoint_leases(self, group);
         compact_automatically(self, group);
         watch_space(self, group);
         reclaim_after_compaction(self, group);
@@ -84,12 +85,29 @@ pub(crate) fn expire_leases(store: &Store, group: &task::Group) {
     group.spawn_until_stopped("store-lease-expiry", async move {
         let mut ticker = clock::ticker(crate::limits::LEASE_TICK);
         let leadership = store.leadership();
+        let mut was_stalled = false;
         loop {
             ticker.tick().await;
             let now = *leadership.borrow();
-            if !now.leading || store.is_importing() {
+            if !now.leading || store.is_importing() || !store.shared().leases.has_due() {
+                was_stalled = false;
                 continue;
             }
+
+            // Renewals may be stuck behind a slow apply, or behind a partition that this member notices only after its
+            // election timeout. An expiry that was proposed now would commit as soon as that ends.
+            let began = clock::now();
+            if store.barrier().await.is_err() {
+                was_stalled = true;
+                continue;
+            }
+            if std::mem::take(&mut was_stalled) || began.elapsed() > limits::LEASE_TICK {
+                store.shared().leases.give_grace(store.options().request_timeout);
+            }
+            if *leadership.borrow() != now {
+                continue;
+            }
+
             let mut proposals: FuturesUnordered<_> = store
                 .shared()
                 .leases
@@ -104,6 +122,29 @@ pub(crate) fn expire_leases(store: &Store, group: &task::Group) {
                     Ok(_) | Err(StoreError::LeaseNotFound | StoreError::Fenced { .. }) => (),
                     Err(error) => tracing::debug!(%error, "failed to revoke an expired lease, will retry"),
                 }
+            }
+        }
+    });
+}
+
+/// Saves the remaining times of leases periodically, and when the member stops.
+fn checkpoint_leases(store: &Store, group: &task::Group) {
+    let (store, stop) = (store.clone(), group.token());
+    group.spawn("store-lease-checkpoints", async move {
+        while !stop.is_cancelled() {
+            stop.run_until_cancelled(clock::sleep(limits::LEASE_CHECKPOINT_INTERVAL)).await;
+            // During an import, holders renew at the source, which changes no stamp here.
+            if store.is_importing() {
+                continue;
+            }
+            let checkpoints = store.shared().leases.checkpoints();
+            if checkpoints.is_empty() {
+                continue;
+            }
+
+            let file = store.shared().lease_file.clone();
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.write(checkpoints)).await {
+                tracing::warn!(%error, "failed to save the remaining times of leases; a restart will prolong them");
             }
         }
     });

@@ -2,7 +2,7 @@
 //! ([`super::renewal`]).
 
 use futures::{StreamExt, TryStreamExt, stream};
-use pintle_base::rng;
+use pintle_base::{clock, rng};
 use pintle_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -10,6 +10,7 @@ use pintle_proto::etcdserverpb::{
 use pintle_proto::store_v1::LeaseGrant;
 
 use crate::auth::Actor;
+use crate::calls::lessor::DEFERRED;
 use crate::calls::read::Extent;
 use crate::command::Operation;
 use crate::error::StoreError;
@@ -18,6 +19,9 @@ use crate::mvcc::view::Source;
 use crate::readers::Reading;
 use crate::store::Store;
 use crate::{check, limits};
+
+/// Responses to renewals. Only the last one can be an error.
+type KeepAlives = Vec<Result<LeaseKeepAliveResponse, StoreError>>;
 
 impl Store {
     /// Grants a lease; id 0 lets the store choose one.
@@ -49,30 +53,69 @@ impl Store {
 
     /// Renews a lease to its full time. A TTL of 0 says that there is no such lease.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, StoreError> {
-        self.lease_keep_alive_batch(vec![id]).await.next().unwrap_or(Err(StoreError::Malformed))
+        let (mut responses, deferred) = self.lease_keep_alive_batch(vec![id]).await;
+        responses.append(&mut self.finish_keep_alives(deferred).await);
+        responses.pop().unwrap_or(Err(StoreError::Malformed))
     }
 
-    /// Renews leases together. The responses are in the order of `ids`, and end with the first error.
-    pub(crate) async fn lease_keep_alive_batch(
-        &self,
-        ids: Vec<i64>,
-    ) -> impl Iterator<Item = Result<LeaseKeepAliveResponse, StoreError>> + use<> {
+    /// Renews leases together. Returns the responses in the order of `ids`, and apart from them the leases that wait
+    /// for a slow log. Pass those to [`Self::finish_keep_alives`].
+    pub(crate) async fn lease_keep_alive_batch(&self, ids: Vec<i64>) -> (KeepAlives, Vec<i64>) {
         self.metrics().counters.leases_renewed.inc_by(ids.len() as u64);
-        let (header, mut ttls) = (self.header(self.revision()), Vec::new());
-        let error = self.renew(&ids, &mut ttls).await.err();
-        let responses = ids.into_iter().zip(ttls).map(move |(id, ttl)| LeaseKeepAliveResponse { header, id, ttl });
-        responses.map(Ok).chain(error.map(Err))
+        let mut responses = Vec::with_capacity(ids.len());
+        let deferred = self.try_keep_alive(ids, &mut responses).await;
+        (responses, deferred)
+    }
+
+    /// Repeats deferred renewals until the request times out. The leader paces that, by waiting before it defers.
+    pub(crate) async fn finish_keep_alives(&self, mut deferred: Vec<i64>) -> KeepAlives {
+        let deadline = clock::now() + self.options().request_timeout;
+        let mut responses = Vec::new();
+        while !deferred.is_empty() {
+            if clock::now() >= deadline {
+                responses.push(Err(StoreError::Unknown));
+                break;
+            }
+            deferred = self.try_keep_alive(deferred, &mut responses).await;
+        }
+        responses
+    }
+
+    /// Makes one attempt, appends its responses, and returns the deferred leases.
+    async fn try_keep_alive(&self, ids: Vec<i64>, responses: &mut KeepAlives) -> Vec<i64> {
+        let header = self.header(self.revision());
+        let mut ttls = Vec::new();
+        let error = Box::pin(self.renew(&ids, &mut ttls)).await.err();
+
+        let mut deferred = Vec::new();
+        for (id, ttl) in ids.into_iter().zip(ttls) {
+            if ttl == DEFERRED {
+                deferred.push(id);
+            } else {
+                responses.push(Ok(LeaseKeepAliveResponse { header, id, ttl }));
+            }
+        }
+        responses.extend(error.map(Err));
+        deferred
     }
 
     /// Appends the TTL of each lease to `ttls`, until a renewal fails.
     async fn renew(&self, ids: &[i64], ttls: &mut Vec<i64>) -> Result<(), StoreError> {
-        if !ids.is_empty()
-            && self.may_skip_log(ids).await
-            && let Some(mut renewed) = self.renew_at_leader(ids.to_vec()).await?
+        // Every rejection is left to the log, because this member's users and keys may be stale.
+        if ids.is_empty() || self.is_importing() || !self.may_renew(ids).await {
+            return self.log_renewals(ids, ttls).await;
+        }
+        // The member's own leases open no window, so that they do not outlast a dead leader.
+        if !matches!(self.actor(), Actor::Member)
+            && let Some(mut renewed) = self.extend_during(ids, self.renew_at_leader(ids.to_vec())).await?
         {
             ttls.append(&mut renewed);
             return Ok(());
         }
+        self.extend_during(ids, self.log_renewals(ids, ttls)).await
+    }
+
+    async fn log_renewals(&self, ids: &[i64], ttls: &mut Vec<i64>) -> Result<(), StoreError> {
         let logged = stream::iter(ids.to_vec()).map(|id| self.log_renewal(id, None));
         let mut logged = logged.buffered(limits::LEASE_RENEWALS_LOGGED);
         while let Some(ttl) = logged.try_next().await? {
@@ -81,13 +124,8 @@ impl Store {
         Ok(())
     }
 
-    /// Every rejection is left to the log, because this member's users and keys may be stale. The member's own leases
-    /// open no window, so that they do not outlast a dead leader.
-    async fn may_skip_log(&self, ids: &[i64]) -> bool {
-        let is_legacy = self.shared().consensus().is_ok_and(|consensus| consensus.admits_legacy_releases());
-        if is_legacy || self.is_importing() || matches!(self.actor(), Actor::Member) {
-            return false;
-        }
+    /// Whether the handle's identity may write all keys of these leases, by this member's state.
+    async fn may_renew(&self, ids: &[i64]) -> bool {
         let mut restricted = None;
         let is_known = self.permitted(|grant| {
             restricted = Some(grant.clone()).filter(|grant| grant.administer().is_err());
@@ -133,7 +171,7 @@ impl Store {
     async fn time_to_live(&self, id: i64) -> Result<Option<(i64, i64)>, StoreError> {
         let leases = &self.shared().leases;
         let Some((granted, left)) = leases.time_to_live(id) else { return Ok(None) };
-        let at_leader = match leases.may_have_unlogged_renewals(id) {
+        let at_leader = match leases.may_differ_at_leader(id) {
             true => self.time_to_live_at_leader(id).await?,
             false => None,
         };

@@ -4,6 +4,7 @@ mod auth;
 mod cluster;
 mod import;
 mod lease;
+mod lessor;
 mod quota;
 pub(crate) mod read;
 mod renewal;

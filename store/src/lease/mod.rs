@@ -5,7 +5,7 @@
 //! the latest renewal that the window allowed. docs/internals/adr/0047 has the argument.
 //!
 //! Always holds: on a member that leads, a lease's deadline is at least its TTL after the last acknowledged renewal was
-//! sent.
+//! sent. No election timeout enters into that.
 
 mod clock;
 #[cfg(test)]
@@ -17,6 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pintle_base::clock::Instant;
 use pintle_proto::store_v1::{LeaseExpire, LeaseRecord};
+use prost::Message;
 
 use self::clock::LeaseClock;
 use crate::limits;
@@ -33,6 +34,10 @@ struct Table {
     leases: BTreeMap<i64, LeaseTime>,
     /// Expiry queue: leases ordered by the time of their next check.
     due: BTreeSet<(Duration, i64)>,
+    /// Leases that need a new window, with the term in which they were renewed.
+    wanted_windows: BTreeMap<i64, u64>,
+    /// Checkpoints of the previous process, by lease and stamp, until the state or the log yields that record.
+    checkpoints: BTreeMap<(i64, u64), Duration>,
 }
 
 struct LeaseTime {
@@ -40,13 +45,15 @@ struct LeaseTime {
     deadline: Duration,
     /// When the leader next checks the lease: at its deadline, or when the expiry proposal is retried.
     due: Duration,
-    /// Until when some leader may renew the lease without logging it; `None` if none ever could.
+    /// Until when some leader may renew the lease without logging it; `None` if `deadline` covers all renewals.
     unlogged_until: Option<Duration>,
     /// Set on the leader that opened it.
     window: Option<Window>,
     /// This member has proposed the expiry of this record.
     is_expiring: bool,
     had_grace: bool,
+    /// The deadline comes from a checkpoint, so it lacks the time for which this member was down.
+    is_resumed: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -62,12 +69,47 @@ pub(crate) enum Renewal {
     /// Holds the TTL in seconds.
     Done(i64),
     NotFound,
-    /// No window is open.
+    /// No window is open. The lease is among [`LeaseTimes::take_wanted_windows`].
     MustBeLogged,
 }
 
+/// An upper bound of a lease's remaining time. It holds for as long as the lease has this stamp.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Checkpoint {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(uint64, tag = "2")]
+    stamp: u64,
+    /// Exceeds the TTL by the rest of the window, if one is open.
+    #[prost(uint64, tag = "3")]
+    remaining_millis: u64,
+}
+
 impl LeaseTimes {
-    /// Loads all leases of a state, each with its full TTL. The state does not say which windows are open.
+    /// An empty table, whose leases will continue from `checkpoints`.
+    pub fn resuming(checkpoints: &[Checkpoint]) -> Self {
+        let checkpoints =
+            checkpoints.iter().map(|it| ((it.id, it.stamp), Duration::from_millis(it.remaining_millis))).collect();
+        Self { table: Mutex::new(Table { checkpoints, ..Table::default() }) }
+    }
+
+    /// Checkpoints of all leases that are long enough to need one.
+    pub fn checkpoints(&self) -> Vec<Checkpoint> {
+        let table = self.table.lock();
+        let now = table.clock.now();
+
+        let long = table.leases.iter().filter(|(_, lease)| lease.ttl() >= limits::LEASE_CHECKPOINT_INTERVAL);
+        let checkpoints = long.map(|(id, lease)| {
+            let renewed = lease.unlogged_until.map(|until| until + lease.ttl());
+            let remaining = lease.deadline.max(renewed.unwrap_or_default()).saturating_sub(now);
+            let remaining_millis = u64::try_from(remaining.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+            Checkpoint { id: *id, stamp: lease.record.stamp, remaining_millis }
+        });
+        checkpoints.collect()
+    }
+
+    /// Loads all leases of a state. The state has no times, so a lease without a checkpoint gets its full TTL, and its
+    /// window counts as just opened.
     pub fn load(&self, leases: Vec<(i64, LeaseRecord)>) {
         let mut table = self.table.lock();
         table.leases.clear();
@@ -96,9 +138,8 @@ impl LeaseTimes {
         self.table.lock().clock.set_running(false);
     }
 
-    /// Accounts for the renewals that earlier leaders did not log. Clients also need time to find the new leader, so no
-    /// lease expires within `grace`, unless its TTL is shorter or it has had a grace period since its last logged
-    /// renewal.
+    /// Accounts for the renewals that earlier leaders did not log. Clients also need time to find the new leader, so
+    /// leases get `grace` as in [`Self::give_grace`].
     pub fn leader_elected(&self, grace: Duration) {
         let mut table = self.table.lock();
         table.clock.set_running(true);
@@ -106,13 +147,33 @@ impl LeaseTimes {
         let Table { leases, due, .. } = &mut *table;
         for (id, lease) in leases {
             let renewed = lease.unlogged_until.map(|until| until.min(now) + lease.ttl());
-            let mut deadline = lease.deadline.max(renewed.unwrap_or_default());
-            let graced = now + grace.min(lease.ttl());
-            if deadline < graced && !lease.had_grace {
-                (deadline, lease.had_grace) = (graced, true);
+            lease.deadline = lease.deadline.max(renewed.unwrap_or_default());
+            lease.give_grace(now, grace);
+            lease.schedule(*id, lease.deadline, due);
+        }
+    }
+
+    /// Lets no lease expire within `grace`, unless its TTL is shorter or it has had a grace period since its last
+    /// renewal.
+    pub fn give_grace(&self, grace: Duration) {
+        let mut table = self.table.lock();
+        let now = table.clock.now();
+        let Table { leases, due, .. } = &mut *table;
+        for (id, lease) in leases.iter_mut().filter(|(_, lease)| !lease.is_expiring) {
+            lease.give_grace(now, grace);
+            lease.schedule(*id, lease.deadline, due);
+        }
+    }
+
+    /// Gives leases their full TTL on this member. That promises nothing to a client, so it is always safe.
+    pub fn extend(&self, ids: &[i64]) {
+        let mut table = self.table.lock();
+        let now = table.clock.now();
+        let Table { leases, due, .. } = &mut *table;
+        for id in ids {
+            if let Some(lease) = leases.get_mut(id) {
+                lease.extend(*id, now, due);
             }
-            lease.deadline = deadline;
-            lease.schedule(*id, deadline, due);
         }
     }
 
@@ -120,19 +181,27 @@ impl LeaseTimes {
     pub fn renew(&self, id: i64, term: u64) -> Renewal {
         let mut table = self.table.lock();
         let now = table.clock.now();
-        let Table { leases, due, .. } = &mut *table;
+        let Table { leases, due, wanted_windows, .. } = &mut *table;
         let Some(lease) = leases.get_mut(&id) else { return Renewal::NotFound };
-        // Also without a window, so that the lease does not expire while its renewal waits for a slow log.
-        if !lease.is_expiring {
-            lease.deadline = now + lease.ttl();
-            lease.schedule(id, lease.deadline, due);
+        lease.extend(id, now, due);
+
+        let open_for = match lease.window {
+            Some(window) if window.term == term => window.closes.saturating_duration_since(pintle_base::clock::now()),
+            _ => Duration::ZERO,
+        };
+        if open_for < limits::LEASE_WINDOW_RESERVE {
+            wanted_windows.insert(id, term);
         }
-        match lease.window {
-            Some(window) if window.term == term && pintle_base::clock::now() < window.closes => {
-                Renewal::Done(lease.record.ttl_seconds)
-            }
-            _ => Renewal::MustBeLogged,
-        }
+        if open_for.is_zero() { Renewal::MustBeLogged } else { Renewal::Done(lease.record.ttl_seconds) }
+    }
+
+    pub fn wants_windows(&self) -> bool {
+        !self.table.lock().wanted_windows.is_empty()
+    }
+
+    /// Takes the leases that were renewed while their window was closed or about to close, each with the term.
+    pub fn take_wanted_windows(&self) -> BTreeMap<i64, u64> {
+        std::mem::take(&mut self.table.lock().wanted_windows)
     }
 
     /// Opens the window of a lease, after a renewal that was fenced by `term` and `proposed` then has been applied.
@@ -141,7 +210,14 @@ impl LeaseTimes {
         // Since then, the lease may have become due again, or its id may have gone to a new lease.
         if let Some(lease) = table.leases.get_mut(&id).filter(|it| !it.is_expiring && it.unlogged_until.is_some()) {
             lease.window = Some(Window { term, closes: proposed + limits::LEASE_WINDOW });
+            table.wanted_windows.remove(&id);
         }
+    }
+
+    /// Whether [`Self::take_due`] would return anything.
+    pub fn has_due(&self) -> bool {
+        let table = self.table.lock();
+        table.due.first().is_some_and(|(at, _)| *at <= table.clock.now())
     }
 
     /// Returns a bounded number of expired leases. Each stays queued and is returned again after a delay, because its
@@ -170,9 +246,9 @@ impl LeaseTimes {
         Some((lease.record.ttl_seconds, i64::try_from(left).unwrap_or(i64::MAX)))
     }
 
-    /// Whether the leader may know a later deadline than this member.
-    pub fn may_have_unlogged_renewals(&self, id: i64) -> bool {
-        self.table.lock().leases.get(&id).is_some_and(|lease| lease.unlogged_until.is_some())
+    /// Whether the leader may know another deadline than this member.
+    pub fn may_differ_at_leader(&self, id: i64) -> bool {
+        self.table.lock().leases.get(&id).is_some_and(|lease| lease.unlogged_until.is_some() || lease.is_resumed)
     }
 
     /// All ids, in order.
@@ -187,9 +263,20 @@ impl Table {
         let (unlogged_until, window) = self.remove(id).map_or((None, None), |old| (old.unlogged_until, old.window));
         let unlogged_until = if opens_window { Some(now + limits::LEASE_WINDOW) } else { unlogged_until };
         let deadline = now + ttl_of(record);
-        let lease =
-            LeaseTime { record, deadline, due: deadline, unlogged_until, window, is_expiring: false, had_grace: false };
-        self.due.insert((deadline, id));
+        let mut lease = LeaseTime {
+            record,
+            deadline,
+            due: deadline,
+            unlogged_until,
+            window,
+            is_expiring: false,
+            had_grace: false,
+            is_resumed: false,
+        };
+        if let Some(remaining) = self.checkpoints.remove(&(id, record.stamp)) {
+            lease.resume(now, remaining);
+        }
+        self.due.insert((lease.due, id));
         self.leases.insert(id, lease);
     }
 
@@ -203,6 +290,31 @@ impl Table {
 impl LeaseTime {
     fn ttl(&self) -> Duration {
         ttl_of(self.record)
+    }
+
+    /// Continues from a [`Checkpoint`]. The lease must not be in the expiry queue yet.
+    fn resume(&mut self, now: Duration, remaining: Duration) {
+        self.deadline = now + remaining.min(self.ttl());
+        self.due = self.deadline;
+        self.unlogged_until = remaining.checked_sub(self.ttl()).map(|rest| now + rest);
+        self.is_resumed = true;
+    }
+
+    /// Once the expiry is proposed, only the log can save the lease.
+    fn extend(&mut self, id: i64, now: Duration, queue: &mut BTreeSet<(Duration, i64)>) {
+        if !self.is_expiring {
+            self.deadline = now + self.ttl();
+            self.had_grace = false;
+            self.schedule(id, self.deadline, queue);
+        }
+    }
+
+    fn give_grace(&mut self, now: Duration, grace: Duration) {
+        let graced = now + grace.min(self.ttl());
+        if self.deadline < graced && !self.had_grace {
+            self.deadline = graced;
+            self.had_grace = true;
+        }
     }
 
     fn schedule(&mut self, id: i64, at: Duration, queue: &mut BTreeSet<(Duration, i64)>) {

@@ -136,3 +136,40 @@ async fn new_leader_covers_unlogged_renewals_and_abandoned_lease_still_expires()
     }
     assert_eq!(elections, 10 + 20 + 1, "the rest of the window, the TTL, and what the one grace period added");
 }
+
+#[tokio::test(start_paused = true)]
+async fn next_window_is_wanted_before_current_one_closes() {
+    let leader = granted(&[10]);
+    open_window(10, &[&leader]);
+    assert_eq!((leader.renew(1, 1), leader.wants_windows()), (Renewal::Done(10), false));
+
+    pass((limits::LEASE_WINDOW - limits::LEASE_WINDOW_RESERVE).as_secs() + 1, &[&leader]).await;
+    assert_eq!(leader.renew(1, 1), Renewal::Done(10));
+    assert_eq!(leader.take_wanted_windows(), BTreeMap::from([(1, 1)]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_applies_to_loaded_and_replayed_leases_with_same_stamp() {
+    let before = granted(&[300, 300, 300]);
+    pass(100, &[&before]).await;
+
+    let after = LeaseTimes::resuming(&before.checkpoints());
+    after.load(vec![(1, record(300, 1)), (2, record(300, 8))]);
+    after.changed(3, Some(record(300, 3)), false);
+    after.leader_elected(GRACE);
+    assert_eq!([1, 2, 3].map(|id| left(&after, id)), [200, 300, 200]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_covers_later_renewals_in_open_window() {
+    let before = granted(&[300]);
+    open_window(300, &[&before]);
+    pass(10, &[&before]).await;
+
+    let after = LeaseTimes::resuming(&before.checkpoints());
+    after.load(vec![(1, record(300, 9))]);
+    after.leader_elected(GRACE);
+    pass(limits::LEASE_WINDOW.as_secs(), &[&after]).await;
+    after.leader_elected(GRACE);
+    assert_eq!(left(&after, 1), 290);
+}

@@ -43,6 +43,12 @@ pub(crate) struct LocalLog {
     pub learner: [AtomicBool; 2],
     /// Whether a release up to `db24b0b` founded the cluster.
     pub is_legacy: AtomicBool,
+    /// Whether all members of such a cluster run a later release.
+    pub is_upgraded: AtomicBool,
+    /// While a test holds this, proposals wait.
+    pub stall: tokio::sync::Mutex<()>,
+    /// Commands that count as committed and not applied.
+    pub unapplied: Mutex<Vec<Bytes>>,
     handler: OnceLock<LeaderHandler>,
 }
 
@@ -150,6 +156,9 @@ impl LocalLog {
             leaderless: AtomicBool::new(false),
             learner: Default::default(),
             is_legacy: AtomicBool::new(false),
+            is_upgraded: AtomicBool::new(false),
+            stall: tokio::sync::Mutex::default(),
+            unapplied: Mutex::default(),
             handler: OnceLock::new(),
         }
     }
@@ -190,6 +199,9 @@ impl Consensus for LocalLog {
             if self.leaderless.load(Ordering::SeqCst) {
                 return Err(ProposeFailure::NotSent);
             }
+            if self.stall.try_lock().is_err() {
+                drop(self.stall.lock().await);
+            }
             Ok(self.entry(&[command]).remove(0))
         }
         .boxed()
@@ -211,6 +223,14 @@ impl Consensus for LocalLog {
 
     fn serve_leader_calls(&self, handler: LeaderHandler) {
         self.handler.get_or_init(|| handler);
+    }
+
+    fn confirm_term(&self, _: u64) -> BoxFuture<'_, Result<Vec<Bytes>, LeaderCallError>> {
+        std::future::ready(Ok(self.unapplied.lock().clone())).boxed()
+    }
+
+    fn all_members_know_windows(&self) -> BoxFuture<'_, bool> {
+        std::future::ready(self.is_upgraded.load(Ordering::SeqCst)).boxed()
     }
 
     fn admits_legacy_releases(&self) -> bool {

@@ -8,6 +8,7 @@ pub(crate) mod history;
 mod import;
 mod incidents;
 mod kubernetes;
+mod leases;
 pub(crate) mod local;
 mod model;
 mod quota;

@@ -1,16 +1,21 @@
 //! The store on real Raft: one member with its log, TLS and client port, stopped and started again.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use pintle_base::task::Group;
 use pintle_proto::etcdserverpb::kv_client::KvClient;
 use pintle_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
-use pintle_raft::{Handle, Options, Peer, Tls};
+use pintle_raft::{Applied, Committed, Handle, Options, Peer, StateMachine, Tls};
+use tokio::sync::{Mutex, Notify};
 
+use crate::auth::Actor;
 use crate::etcd;
+use crate::machine::StoreMachine;
 use crate::options::StoreOptions;
 use crate::store::Store;
 use crate::watch::WatchOptions;
@@ -25,6 +30,46 @@ struct Running {
     store: Store,
     raft: Handle,
     group: Group,
+    gate: Arc<Gate>,
+}
+
+#[derive(Default)]
+struct Gate {
+    /// While a test holds this, nothing is applied.
+    closed: Mutex<()>,
+    /// Notified when an entry has to wait.
+    reached: Notify,
+}
+
+struct GatedMachine {
+    machine: StoreMachine,
+    gate: Arc<Gate>,
+}
+
+impl StateMachine for GatedMachine {
+    fn applied(&self) -> io::Result<Applied> {
+        self.machine.applied()
+    }
+
+    fn apply(&mut self, entry: Committed) -> io::Result<Vec<Bytes>> {
+        if self.gate.closed.try_lock().is_err() {
+            self.gate.reached.notify_one();
+            drop(self.gate.closed.blocking_lock());
+        }
+        self.machine.apply(entry)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.machine.flush()
+    }
+
+    fn checkpoint(&mut self, dir: &Path) -> io::Result<()> {
+        self.machine.checkpoint(dir)
+    }
+
+    fn install(&mut self, dir: &Path) -> io::Result<()> {
+        self.machine.install(dir)
+    }
 }
 
 async fn start(dir: &Path, address: SocketAddr, tls: Tls) -> Running {
@@ -33,9 +78,11 @@ async fn start(dir: &Path, address: SocketAddr, tls: Tls) -> Running {
     let (store, machine) = Store::open(&dir.join("state"), options).expect("open");
     let peer = Peer { id: 1, name: "one".to_owned(), peer_addr: address.to_string(), ..Peer::default() };
     let options = Options::new(1, 1, dir.join("raft"), vec![address], vec![peer], tls);
+    let gate = Arc::new(Gate::default());
+    let machine = GatedMachine { machine, gate: Arc::clone(&gate) };
     let raft = pintle_raft::start(options, machine, &group).await.expect("start");
     store.attach(raft.clone(), &group);
-    Running { store, raft, group }
+    Running { store, raft, group, gate }
 }
 
 impl Running {
@@ -84,6 +131,33 @@ async fn acknowledged_writes_survive_single_member_restart() {
         assert_eq!((response.kvs[0].value.as_ref(), response.header.unwrap().revision), (&b"1"[..], 2));
         assert_eq!(running.store.lease_leases().await.unwrap().leases.len(), 1);
         assert_eq!(running.store.put(put("2")).await.unwrap().header.unwrap().revision, 3);
+        running.stop().await;
+    })
+    .await
+    .expect("in time");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_apply_delays_only_renewal_of_lease_that_it_revokes() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], pintle_base::ports::free().unwrap()));
+    tokio::time::timeout(DEADLINE * 4, async {
+        let running = start(dir.path(), address, Authority::new().tls("one")).await;
+        let client = running.store.acting_for(Actor::Anonymous, None);
+        for id in [1, 2] {
+            client.lease_grant(LeaseGrantRequest { ttl: 600, id }).await.unwrap();
+            client.lease_keep_alive(id).await.unwrap();
+        }
+
+        let closed = running.gate.closed.lock().await;
+        // The revocation takes effect even if its response times out.
+        let _ = tokio::join!(client.lease_revoke(2), async {
+            running.gate.reached.notified().await;
+            assert_eq!(client.lease_keep_alive(1).await.unwrap().ttl, 600);
+            assert_eq!(client.lease_keep_alive_batch(vec![2]).await.1, [2]);
+            drop(closed);
+        });
+        assert_eq!(client.lease_keep_alive(2).await.unwrap().ttl, 0);
         running.stop().await;
     })
     .await
