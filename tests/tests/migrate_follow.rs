@@ -2,16 +2,21 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use pintle_base::testing::skip;
 use pintle_tests::store::Store;
-use pintle_tests::{KillOnDrop, Ran, etcd, pintle, ran};
+use pintle_tests::{KillOnDrop, Ran, etcd, pintle, ran, tool};
 use serde_json::Value;
 
 const ROOT: &str = "--user=root:secret";
+/// The id of the lease whose revocation ends the hold, as in the manual.
+const HOLD: &str = "70696e746c654844";
+/// Long enough for a holder on a busy machine to keep its lock.
+const LOCK_TTL: u64 = 10;
 
 struct Migration {
     source: Store,
@@ -23,6 +28,9 @@ struct Follower {
     process: KillOnDrop,
     log: PathBuf,
 }
+
+/// The background process of a switchover, which is killed on drop.
+struct Monitor(Pid);
 
 impl Migration {
     fn start(members: usize) -> Option<Self> {
@@ -49,7 +57,7 @@ impl Migration {
     }
 
     fn run(&self, mode: &str, more: &[&str]) -> Ran {
-        ran(etcd::command(&pintle()).args(self.arguments(mode, more)))
+        ran(etcd::command(&pintle()).env("TMPDIR", self.target.home.path()).args(self.arguments(mode, more)))
     }
 
     /// Returns once the target has caught up.
@@ -99,6 +107,41 @@ impl Follower {
     }
 }
 
+impl Monitor {
+    fn of(summary: &str) -> Self {
+        let pid = summary.split_once("Process ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+        Self(Pid::from_raw(pid.unwrap_or_else(|| panic!("no process in: {summary}"))))
+    }
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = kill(self.0, Signal::SIGKILL);
+    }
+}
+
+/// Returns a client that holds the lock `name` until it is killed.
+fn lock(store: &Store, name: &str) -> KillOnDrop {
+    let mut command = Command::new(tool("sid", "etcdctl"));
+    command.arg(format!("--endpoints=http://127.0.0.1:{}", store.members[0].client));
+    command.args(["lock", name]).arg(format!("--ttl={LOCK_TTL}")).stdout(Stdio::null());
+    let holder = KillOnDrop(command.spawn().expect("start"));
+    store.until("the lock is taken", || has_prefix(store, name));
+    holder
+}
+
+fn has_prefix(store: &Store, prefix: &str) -> bool {
+    !store.etcdctl(&["get", "--prefix", prefix]).ok().is_empty()
+}
+
+/// Waits until a new lease has expired that lasts longer than a lock.
+fn outlast_locks(store: &Store) {
+    let lease = grant(store, &(2 * LOCK_TTL).to_string());
+    store.etcdctl(&["put", "timer", "1", &format!("--lease={lease}")]).ok();
+    store.until("a new lease expires", || !has_prefix(store, "timer"));
+}
+
 fn grant(store: &Store, seconds: &str) -> String {
     store.etcdctl(&["lease", "grant", seconds]).ok().split(' ').nth(1).expect("an id").to_owned()
 }
@@ -142,7 +185,9 @@ fn a_store_under_load_moves_with_its_revisions_and_leases_through_a_failover_of_
         is_over.store(true, Ordering::Relaxed);
         switched
     });
-    assert_has(&switched.ok(), &format!("Switched over at revision {}", migration.revision()));
+    let summary = switched.ok();
+    let _monitor = Monitor::of(&summary);
+    assert_has(&summary, &format!("Switched over at revision {}", migration.revision()));
     assert!(migration.is_same(&[]));
     assert_has(&source.etcdctl(&["put", "late", "1"]).fails(), "corrupt cluster");
     let (code, output) = follower.ended(target);
@@ -154,7 +199,9 @@ fn a_store_under_load_moves_with_its_revisions_and_leases_through_a_failover_of_
     target.etcdctl(&["lease", "revoke", &held]).ok();
     assert_eq!(target.etcdctl(&["get", "lock"]).ok(), "");
 
-    assert_has(&migration.run("--switch-over", &[]).ok(), "Switched over already");
+    let summary = migration.run("--switch-over", &[]).ok();
+    let _second_monitor = Monitor::of(&summary);
+    assert_has(&summary, "Switched over already");
     source.etcdctl(&["alarm", "disarm"]).ok();
     source.etcdctl(&["put", "late", "1"]).ok();
     assert_has(&migration.run("--switch-over", &[]).fails(), "the source was written to after the switchover");
@@ -240,7 +287,66 @@ fn a_target_that_is_not_empty_or_differs_is_not_opened_and_the_source_stays_writ
     }
     let refused = migration.run("--switch-over", &[]).fails();
     assert_has(&refused, &format!("the hashes of revision {revision} differ"));
-    assert_has(&refused, "the source takes writes again");
+    assert!(!refused.contains("stopping writes"), "the hashes are compared before the freeze: {refused}");
     migration.source.etcdctl(&["put", "other", "2"]).ok();
     assert_has(&migration.target.etcdctl(&["put", "own", "1"]).fails(), "read-only");
+}
+
+#[test]
+fn switchover_compares_a_source_that_writes_deletes_and_compacts_meanwhile() {
+    let Some(migration) = Migration::start(1) else { return };
+    let _follower = migration.follow(&[]);
+    let is_over = AtomicBool::new(false);
+    let first = migration.revision();
+    let switched = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for round in (0..1000_i64).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                // These fail once the source is frozen.
+                let _ = migration.source.etcdctl(&["put", "busy/1", "1"]);
+                let _ = migration.source.etcdctl(&["put", "busy/2", ""]);
+                let _ = migration.source.etcdctl(&["del", "--prefix", "busy/"]);
+                let _ = migration.source.etcdctl(&["compact", &(first + round).to_string()]);
+            }
+        });
+        migration.source.until("there is history to compact", || migration.revision() > first + 30);
+        let switched = migration.run("--switch-over", &[]);
+        is_over.store(true, Ordering::Relaxed);
+        switched
+    });
+    assert_has(&switched.ok(), "equal changes since");
+    let hash = |store: &Store| store.json(&["endpoint", "hashkv"])[0]["HashKV"]["hash"].as_u64().expect("a hash");
+    assert_eq!(hash(&migration.source), hash(&migration.target));
+}
+
+#[test]
+fn lock_of_a_client_on_the_source_is_kept_until_the_client_or_the_source_stops() {
+    let Some(mut migration) = Migration::start(1) else { return };
+    let _stays = lock(&migration.source, "stays");
+    let dies = lock(&migration.source, "dies");
+    let _monitor = Monitor::of(&migration.run("--switch-over", &[]).ok());
+
+    drop(dies);
+    migration.target.until("the dead client's lock is free", || !has_prefix(&migration.target, "dies"));
+    assert!(has_prefix(&migration.target, "stays"), "a second client could take the lock");
+
+    migration.source.kill_all();
+    migration.target.until("the other lock is free", || !has_prefix(&migration.target, "stays"));
+}
+
+#[test]
+fn lock_of_a_client_on_the_source_survives_a_killed_command_and_a_restarted_target() {
+    let Some(mut migration) = Migration::start(1) else { return };
+    let _stays = lock(&migration.source, "stays");
+    drop(Monitor::of(&migration.run("--switch-over", &[]).ok()));
+    migration.target.kill_all();
+    migration.target.start_all();
+    migration.target.until("the target is back", || migration.target.etcdctl(&["put", "own", "1"]).code == 0);
+
+    outlast_locks(&migration.target);
+    assert!(has_prefix(&migration.target, "stays"), "a second client could take the lock");
+    migration.target.until("it names the remedy", || migration.target.log(0).contains(&format!("revoke {HOLD}")));
+
+    migration.source.kill_all();
+    migration.target.etcdctl(&["lease", "revoke", HOLD]).ok();
+    migration.target.until("the lock is free", || !has_prefix(&migration.target, "stays"));
 }

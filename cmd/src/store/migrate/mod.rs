@@ -39,8 +39,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub const HELP: &str = "\
 With --follow, it loads a snapshot of a running etcd into an empty store, and then copies every revision, with leases,
-users and roles. The target serves reads meanwhile. --switch-over stops the source's writes, compares hashes, and opens
-the target. The same command continues an interrupted migration.
+users and roles. The target serves reads meanwhile. --switch-over compares hashes, stops the source's writes, and opens
+the target. Leases do not expire there while the source may renew them; a background process ends that hold.
+The same command continues an interrupted migration.
 
     pintle store migrate --follow --from-etcd http://etcd:2379 --to http://store:2379
     pintle store migrate --switch-over --from-etcd http://etcd:2379 --to http://store:2379
@@ -80,6 +81,9 @@ pub struct MigrateArgs {
     /// Like --follow until the target has caught up; then stop the source's writes, and open the target
     #[arg(long, conflicts_with_all = COPY_FLAGS, conflicts_with = "follow")]
     pub switch_over: bool,
+    /// Run as the background process of --switch-over, which passes the configuration on standard input
+    #[arg(long, hide = true)]
+    pub monitor_source: bool,
     /// Write into a store that already has keys; keys that the source lacks are left in place
     #[arg(long)]
     pub overwrite: bool,
@@ -120,6 +124,9 @@ pub async fn run(mut globals: Globals, args: MigrateArgs) -> Done {
         globals.endpoints = Some(to.clone());
     }
     let settings = pintle_etcdctl::settings(globals)?;
+    if args.monitor_source {
+        return follow::monitor::run(&settings).await;
+    }
     if args.follow || args.switch_over {
         if source::is_file(&args.from_etcd) {
             return Err(Failure::bad_args("only a running etcd can be followed; for a file, use `snapshot restore`"));

@@ -3,19 +3,21 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use futures::stream::ReadyChunks;
 use futures::{StreamExt, stream};
-use pintle_base::clock;
+use pintle_etcdctl::client::Client;
 use pintle_proto::etcdserverpb::watch_client::WatchClient;
 use pintle_proto::etcdserverpb::watch_request::RequestUnion;
-use pintle_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use pintle_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use pintle_proto::mvccpb::Event;
 use pintle_proto::mvccpb::event::EventType;
 use pintle_proto::store_v1::import_step::Step;
 use pintle_proto::store_v1::{ImportChange, ImportChanges};
 use pintle_raft::limits::COMMAND_BYTES;
 use prost::Message;
+use tonic::Streaming;
 
-use super::session::{Error, Session};
+use super::session::{self, Error, Session};
 
 /// The size of a step, unless it has only one revision.
 pub(super) const STEP_BYTES: usize = 1 << 20;
@@ -34,38 +36,58 @@ pub(super) async fn during<T>(session: &Session, work: impl Future<Output = Resu
 
 /// Copies revisions until an error occurs.
 async fn copy(session: &Session) -> Result<Infallible, Error> {
-    let failed = |status| Error::of_status("watch the source", status);
-    let channel = session.source.channel(Some(clock::now() + session.source.settings.command_timeout)).await;
-    let channel = channel.map_err(|error| Error::of("connect to the source", &error))?;
-    let identity = session.source.identity().await.requiring_leader();
-    let (all, start_revision) = (Bytes::from_static(b"\0"), session.revision() + 1);
-    let create =
-        WatchCreateRequest { key: all.clone(), range_end: all, start_revision, ..WatchCreateRequest::default() };
-    let requests = stream::iter([WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }]);
-    let mut watch = WatchClient::with_interceptor(channel, identity).max_decoding_message_size(usize::MAX);
-    let responses = watch.watch(requests.chain(stream::pending())).await.map_err(failed)?.into_inner();
-    let mut responses = responses.ready_chunks(RESPONSES_AT_ONCE);
-    while let Some(ready) = responses.next().await {
-        let mut events = Vec::new();
-        for response in ready {
-            let response = response.map_err(failed)?;
-            if response.compact_revision > 0 {
-                let (compacted, revision) = (response.compact_revision, session.revision());
-                let why = format!("the source has compacted revision {compacted}, and the target is at {revision}");
-                return Err(Error::NeedsLoad(why));
-            } else if response.canceled {
-                return Err(Error::Transient(format!("the source cancelled the watch: {}", response.cancel_reason)));
-            }
-            events.extend(response.events);
-        }
-        for step in steps(events) {
+    let mut revisions = Revisions::after("source", &session.source, session.revision()).await?;
+    loop {
+        for step in steps(revisions.read().await?) {
             if step.encoded_len() > LARGEST_STEP {
                 return Err(Error::NeedsLoad(format!("revision {} is too large to follow", session.revision() + 1)));
             }
             session.apply(Step::Changes(step)).await?;
         }
     }
-    Err(Error::Transient("the source ended the watch".to_owned()))
+}
+
+/// A watch on all keys of the source or the target.
+pub(super) struct Revisions {
+    side: &'static str,
+    responses: ReadyChunks<Streaming<WatchResponse>>,
+}
+
+impl Revisions {
+    pub async fn after(side: &'static str, client: &Client, revision: i64) -> Result<Self, Error> {
+        let channel = session::channel(side, client).await?;
+        let identity = client.identity().await.requiring_leader();
+        let mut watch = WatchClient::with_interceptor(channel, identity).max_decoding_message_size(usize::MAX);
+
+        let (all, start_revision) = (Bytes::from_static(b"\0"), revision + 1);
+        let create =
+            WatchCreateRequest { key: all.clone(), range_end: all, start_revision, ..WatchCreateRequest::default() };
+        let requests = stream::iter([WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }]);
+        let responses = watch.watch(requests.chain(stream::pending())).await;
+        let responses = responses.map_err(|status| Error::of_status(&format!("watch the {side}"), status))?;
+        Ok(Self { side, responses: responses.into_inner().ready_chunks(RESPONSES_AT_ONCE) })
+    }
+
+    /// Waits for a response, and returns the events that have arrived: whole revisions, or none.
+    pub async fn read(&mut self) -> Result<Vec<Event>, Error> {
+        let side = self.side;
+        let Some(ready) = self.responses.next().await else {
+            return Err(Error::Transient(format!("the {side} ended the watch")));
+        };
+        let mut events = Vec::new();
+        for response in ready {
+            let response = response.map_err(|status| Error::of_status(&format!("watch the {side}"), status))?;
+            let compacted = response.compact_revision;
+            if compacted > 0 {
+                let why = format!("the {side} has compacted revision {compacted}, which the migration has not reached");
+                return Err(Error::NeedsLoad(why));
+            } else if response.canceled {
+                return Err(Error::Transient(format!("the {side} cancelled the watch: {}", response.cancel_reason)));
+            }
+            events.extend(response.events);
+        }
+        Ok(events)
+    }
 }
 
 /// Groups events into steps of whole revisions. etcd never splits a revision across watch responses.

@@ -16,9 +16,19 @@ use super::session::{Error, Session, probe};
 const LOOKUPS_AT_ONCE: usize = 64;
 const LEASES_PER_STEP: usize = 10_000;
 
-pub(super) async fn copy(session: &Session) -> Result<(), Error> {
+/// Compacts the target at most up to `revision`, which it must have.
+pub(super) async fn copy(session: &Session, revision: i64) -> Result<(), Error> {
     copy_auth(session).await?;
-    tokio::try_join!(copy_leases(session), copy_compaction(session)).map(drop)
+    tokio::try_join!(copy_leases(session), copy_compaction(session, revision)).map(drop)
+}
+
+/// Like [`copy`], but never makes a frozen source wait for a snapshot. Returns the number of the source's leases.
+pub(super) async fn copy_while_frozen(session: &Session, revision: i64) -> Result<usize, Error> {
+    let (leases, ()) = tokio::try_join!(copy_leases(session), copy_compaction(session, revision))?;
+    if !is_auth_current(session).await? {
+        return Err(Error::Fatal("users or roles changed during the switchover; run this again".to_owned()));
+    }
+    Ok(leases)
 }
 
 /// Whether authentication is enabled at the source, and the revision of its users and roles.
@@ -37,21 +47,23 @@ fn auth_version(status: &AuthStatusResponse) -> (bool, u64) {
 }
 
 async fn copy_auth(session: &Session) -> Result<(), Error> {
-    let is_current = async || {
-        let target = session.ask_target("read the auth status", AuthStatusRequest {}).await?;
-        Ok(source_auth(session).await? == auth_version(&target))
-    };
-    if is_current().await? {
+    if is_auth_current(session).await? {
         return Ok(());
     }
     load::reload_auth(session).await?;
-    match is_current().await? {
+    match is_auth_current(session).await? {
         true => Ok(()),
         false => Err(Error::Transient("users or roles keep changing at the source".to_owned())),
     }
 }
 
-async fn copy_leases(session: &Session) -> Result<(), Error> {
+async fn is_auth_current(session: &Session) -> Result<bool, Error> {
+    let target = session.ask_target("read the auth status", AuthStatusRequest {}).await?;
+    Ok(source_auth(session).await? == auth_version(&target))
+}
+
+/// Returns the number of the source's leases.
+async fn copy_leases(session: &Session) -> Result<usize, Error> {
     let ids = |list: LeaseLeasesResponse| list.leases.iter().map(|lease| lease.id).collect::<BTreeSet<i64>>();
     let (source, target) = tokio::try_join!(
         session.ask_source("list the leases", LeaseLeasesRequest {}),
@@ -72,18 +84,18 @@ async fn copy_leases(session: &Session) -> Result<(), Error> {
     for step in grants.chain(ends) {
         session.apply(Step::Leases(step)).await?;
     }
-    Ok(())
+    Ok(source.len())
 }
 
 /// etcd reports its compact revision only with a hash of all data, so this searches for the oldest readable revision.
-async fn copy_compaction(session: &Session) -> Result<(), Error> {
+async fn copy_compaction(session: &Session, up_to: i64) -> Result<(), Error> {
     let is_readable = async |revision: i64| match session.source.send(probe(revision)).await {
         Ok(_) => Ok(true),
         Err(error) if error.has_message("etcdserver: mvcc: required revision has been compacted") => Ok(false),
         Err(error) => Err(Error::of("read the compact revision at the source", &error)),
     };
-    let (mut compacted, mut readable) = (session.compact_revision.get().max(1), session.revision());
-    // A compaction beyond the target's revision is copied once the target has caught up.
+    let (mut compacted, mut readable) = (session.compact_revision.get().max(1), up_to);
+    // A compaction beyond `up_to` is copied once the target has caught up.
     if is_readable(compacted).await? || !is_readable(readable).await? {
         return Ok(());
     }

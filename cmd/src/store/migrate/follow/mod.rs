@@ -2,13 +2,17 @@
 //! (docs/internals/adr/0048).
 //!
 //! A run claims the target, [`load`]s a snapshot unless the target can continue, and then copies the source's
-//! [`events`] and [`metadata`]. [`switch`] ends that. The progress is in the target, so every run can continue another.
+//! [`events`] and [`metadata`]. To end that, it has [`verify`] compare both sides, and [`switch`] open the target with
+//! its leases on [`hold`]. The progress is in the target, so every run can continue another.
 
 mod events;
+mod hold;
 mod load;
 mod metadata;
+pub(super) mod monitor;
 mod session;
 mod switch;
+mod verify;
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -24,11 +28,14 @@ use pintle_proto::store_v1::import_step::Step;
 use tokio_util::sync::CancellationToken;
 
 use self::session::{Error, Session};
+use self::verify::Comparison;
 
 /// The interval of progress reports, and of the polls for what a watch does not show.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// An unreachable store is retried for this many command timeouts: a minute by default.
 const RETRY_TIMEOUTS: u32 = 12;
+/// Each comparison hashes all data of the source, so a run does not start over for ever.
+const MOST_COMPARISONS: u32 = 5;
 
 const SUPERSEDED: &str = "another `pintle store migrate` has taken over";
 
@@ -42,6 +49,7 @@ struct Run {
     needs_load: Cell<bool>,
     /// Whether this run has loaded a snapshot, and has not caught up since.
     is_behind_its_load: Cell<bool>,
+    comparisons: Cell<u32>,
     last_success: Cell<clock::Instant>,
     interrupted: CancellationToken,
 }
@@ -59,6 +67,7 @@ pub(super) async fn run(source: Settings, mut target: Settings, switches_over: b
         has_claimed: Cell::new(false),
         needs_load: Cell::new(false),
         is_behind_its_load: Cell::new(false),
+        comparisons: Cell::new(0),
         last_success: Cell::new(clock::now()),
         interrupted: signals.token(),
     };
@@ -105,18 +114,39 @@ impl Run {
             };
         }
         let may_be_frozen = Cell::new(false);
-        let verify = async {
-            self.catch_up(&session).await?;
-            switch::check_source(&session).await?;
-            may_be_frozen.set(true);
-            switch::freeze_and_verify(&session).await
-        };
+        let verify = self.verify(&session, &may_be_frozen);
         let verified = self.unless_interrupted(events::during(&session, verify)).await;
         match verified {
             Ok(verified) => switch::open_target(&session, verified).await,
             Err(error) if may_be_frozen.get() => Err(switch::abort(&session, &error).await),
             Err(error) => Err(error),
         }
+    }
+
+    /// Compares both sides, and freezes the source for its last changes. Revisions must be copied meanwhile.
+    async fn verify(&self, session: &Session, may_be_frozen: &Cell<bool>) -> Result<switch::Verified, Error> {
+        self.catch_up(session, None).await?;
+        switch::check_source(session).await?;
+        if self.comparisons.replace(self.comparisons.get() + 1) >= MOST_COMPARISONS {
+            return Err(Error::Fatal(format!(
+                "the comparison was interrupted {MOST_COMPARISONS} times; the same command continues the migration"
+            )));
+        }
+
+        let comparison = Comparison::after(session.revision());
+        let work = async {
+            let common = comparison.compare_hashes(session).await?;
+            self.catch_up(session, Some(&comparison)).await?;
+            // Again, because the hashes can take minutes.
+            switch::check_source(session).await?;
+            session.confirm_claim().await?;
+            may_be_frozen.set(true);
+            switch::freeze_and_verify(session, &comparison, common).await
+        };
+        let verified = comparison.during(session, work).await;
+        // The time of the hashes does not count as time in which a store was unreachable.
+        self.last_success.set(clock::now());
+        verified
     }
 
     async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
@@ -163,7 +193,7 @@ impl Run {
             if session.is_superseded().await? {
                 return Err(Error::Fatal(SUPERSEDED.to_owned()));
             }
-            metadata::copy(session).await?;
+            metadata::copy(session, session.revision()).await?;
             let (source, target) = (session.source_header().await?.revision, session.revision());
             self.last_success.set(clock::now());
             // Under load the target never equals the source, so reaching the previous poll's revision counts too.
@@ -179,7 +209,7 @@ impl Run {
     }
 
     /// Leaves as little as possible to do while the source is frozen.
-    async fn catch_up(&self, session: &Session) -> Result<(), Error> {
+    async fn catch_up(&self, session: &Session, comparison: Option<&Comparison>) -> Result<(), Error> {
         const SHORT_ROUND: Duration = Duration::from_millis(500);
         const MOST_ROUNDS: usize = 10;
         for _ in 0..MOST_ROUNDS {
@@ -191,7 +221,12 @@ impl Run {
                     source - session.revision()
                 );
             }
-            metadata::copy(session).await?;
+            if let Some(comparison) = comparison {
+                while clock::timeout(POLL_INTERVAL, comparison.reached(source)).await.is_err() {
+                    eprintln!("comparing: revision {} of {source}", comparison.revision());
+                }
+            }
+            metadata::copy(session, source).await?;
             self.is_behind_its_load.set(false);
             self.last_success.set(clock::now());
             if began.elapsed() < SHORT_ROUND {

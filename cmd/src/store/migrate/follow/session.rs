@@ -66,12 +66,6 @@ pub(super) struct Session {
 
 impl Session {
     pub async fn connect(source: &Settings, target: &Settings, id: u64) -> Result<Self, Error> {
-        let connect = async |side: &str, settings: &Settings| {
-            Client::new(settings.clone()).await.map_err(|failure| {
-                let text = format!("connect to the {side}: {}", failure.text);
-                if failure.text.contains("deadline exceeded") { Error::Transient(text) } else { Error::Fatal(text) }
-            })
-        };
         let (source, target) = (connect("source", source).await?, connect("target", target).await?);
         let (revision, compact_revision) = (watch::Sender::new(0), Cell::new(0));
         let session = Self { source, target, id, target_id: 0, revision, compact_revision };
@@ -135,8 +129,7 @@ impl Session {
     }
 
     async fn import(&self) -> Result<ImportClient<InterceptedService<Channel, Identity>>, Error> {
-        let channel = self.target.channel(Some(clock::now() + self.target.settings.command_timeout)).await;
-        let channel = channel.map_err(|error| Error::of("connect to the target", &error))?;
+        let channel = channel("target", &self.target).await?;
         Ok(ImportClient::with_interceptor(channel, self.target.identity().await))
     }
 
@@ -157,6 +150,19 @@ impl Session {
         self.compact_revision.set(status.compact_revision.max(self.compact_revision.get()));
         Ok(status)
     }
+}
+
+pub(super) async fn connect(side: &str, settings: &Settings) -> Result<Client, Error> {
+    Client::new(settings.clone()).await.map_err(|failure| {
+        let text = format!("connect to the {side}: {}", failure.text);
+        if failure.text.contains("deadline exceeded") { Error::Transient(text) } else { Error::Fatal(text) }
+    })
+}
+
+/// Returns the client's connection, for the calls that [`Client::send`] cannot make.
+pub(super) async fn channel(side: &str, client: &Client) -> Result<Channel, Error> {
+    let channel = client.channel(Some(clock::now() + client.settings.command_timeout)).await;
+    channel.map_err(|error| Error::of(&format!("connect to the {side}"), &error))
 }
 
 /// The cheapest read at `revision`.

@@ -1,16 +1,18 @@
-//! The switchover: freezes the source, copies the rest, compares hashes, and opens the target.
+//! The switchover: freezes the source, copies and compares the rest, holds the leases, and opens the target.
 //!
 //! Always holds: this run's alarm is disarmed only if this run has certainly not opened the target, and that of an earlier
 //! run only after this one's claim has fenced it. So source and target never both take writes.
 
 use pintle_base::clock;
 use pintle_proto::etcdserverpb::alarm_request::AlarmAction;
-use pintle_proto::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest};
+use pintle_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use pintle_proto::store_v1::ImportRecord;
 use pintle_proto::store_v1::import_step::Step;
 
+use super::hold::{self, MonitorConfig};
 use super::metadata;
 use super::session::{Error, Session};
+use super::verify::{CommonHash, Comparison};
 
 /// The bits of an alarm's member id that come from the session. The others come from the target's cluster id.
 const SESSION_BITS: u64 = 0xffff_ffff;
@@ -18,7 +20,9 @@ const SESSION_BITS: u64 = 0xffff_ffff;
 /// A frozen source, with which the target agrees.
 pub(super) struct Verified {
     revision: i64,
-    hash: u32,
+    common: CommonHash,
+    /// Set if leases are on hold.
+    monitor: Option<MonitorConfig>,
     frozen: clock::Instant,
 }
 
@@ -34,13 +38,18 @@ pub(super) async fn check_source(session: &Session) -> Result<(), Error> {
 /// Returns the summary for the user.
 pub(super) async fn open_target(
     session: &Session,
-    Verified { revision, hash, frozen }: Verified,
+    Verified { revision, common, monitor, frozen }: Verified,
 ) -> Result<String, Error> {
     match session.apply(Step::Finish(revision)).await {
         Ok(_) => Ok(format!(
-            "Switched over at revision {revision}, with hash {hash} on both sides. Writes paused for {:.2} s.\n\
-             Point the clients at the target now. The source rejects writes; do not disarm its alarm.",
-            frozen.elapsed().as_secs_f64()
+            "Switched over at revision {revision}, with hash {} on both sides at revision {}, and equal changes since. \
+             Writes paused for {:.2} s.\n\
+             Point the clients at the target now, close their connections to the source, and stop it. The source \
+             rejects writes; do not disarm its alarm.{}",
+            common.hash,
+            common.revision,
+            frozen.elapsed().as_secs_f64(),
+            monitor.as_ref().map(MonitorConfig::start).unwrap_or_default()
         )),
         Err(error @ Error::Fatal(_)) => Err(abort(session, &error).await),
         Err(error) => Err(Error::Fatal(format!(
@@ -50,33 +59,31 @@ pub(super) async fn open_target(
     }
 }
 
-/// Revisions must be copied meanwhile. After an error or a cancellation, call [`abort`].
-pub(super) async fn freeze_and_verify(session: &Session) -> Result<Verified, Error> {
+/// Revisions must be copied and compared meanwhile. After an error or a cancellation, call [`abort`].
+pub(super) async fn freeze_and_verify(
+    session: &Session,
+    comparison: &Comparison,
+    common: CommonHash,
+) -> Result<Verified, Error> {
+    let monitor = MonitorConfig::read(session).await?;
+
     eprintln!("stopping writes at the source");
     let frozen = clock::now();
     set_alarm(session, own_alarm(session), AlarmAction::Activate).await?;
     let revision = session.source_header().await?.revision;
-    let reached = clock::timeout(session.source.settings.command_timeout, session.reached(revision)).await;
+    let reached = clock::timeout(session.source.settings.command_timeout, comparison.reached(revision)).await;
     reached.map_err(|_| Error::Fatal(format!("the target did not reach revision {revision} in time")))?;
-    metadata::copy(session).await?;
-    // With a revision, etcd may return the hash that it kept from a compaction.
-    let (source, target) =
-        tokio::try_join!(session.ask_source("hash the data", HashKvRequest { revision: 0 }), async {
-            session.target_status().await?;
-            session.ask_target("hash the data", HashKvRequest { revision: 0 }).await
-        })?;
+
+    let has_leases = metadata::copy_while_frozen(session, revision).await? > 0;
+    if has_leases {
+        hold::begin(session).await?;
+    }
+
     let is_frozen = corrupt_alarms(session).await?.contains(&own_alarm(session));
     if !is_frozen || session.source_header().await?.revision != revision {
         return Err(Error::Fatal("the source's alarm was disarmed during the switchover".to_owned()));
     }
-    if source.hash != target.hash {
-        return Err(Error::Fatal(format!(
-            "the hashes of revision {revision} differ: {} at the source, {} at the target. Compare the source's members \
-             with `etcdctl endpoint hashkv --cluster`, and migrate to an empty target",
-            source.hash, target.hash
-        )));
-    }
-    Ok(Verified { revision, hash: source.hash, frozen })
+    Ok(Verified { revision, common, monitor: has_leases.then_some(monitor), frozen })
 }
 
 /// Makes the source writable again, and returns the error for the user.
@@ -122,7 +129,13 @@ pub(super) async fn review(session: &Session, record: &ImportRecord) -> Result<S
     if corrupt_alarms(session).await?.is_empty() {
         eprintln!("warning: the source's alarm was disarmed, so it takes writes that the target will not get");
     }
-    Ok(format!("Switched over already, at revision {revision}. The source has not changed since."))
+
+    let mut summary = format!("Switched over already, at revision {revision}. The source has not changed since.");
+    // The earlier run may have been killed before it started its monitor. A second one does no harm.
+    if session.ask_target("read the hold", hold::marker_request()).await?.granted_ttl > 0 {
+        summary += &MonitorConfig::read(session).await?.start();
+    }
+    Ok(summary)
 }
 
 fn own_alarm(session: &Session) -> u64 {
