@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
 use pintle_proto::raft_v1::consensus_client::ConsensusClient;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
@@ -42,7 +43,15 @@ fn connection(peer: &Record, client_tls: &ClientTls, traffic: &Traffic) -> Conne
         (peer.peer_addr.clone(), peer.name.clone(), client_tls.clone(), traffic.clone());
     let connector = tower::service_fn(move |_: http::Uri| {
         let connecting = tls::connect(addr.clone(), name.clone(), client_tls.clone(), traffic.clone());
-        async move { connecting.await.map(TokioIo::new) }
+        // The channel polls its connector only while a request waits. In a task, a handshake outlasts short requests.
+        let connecting = AbortOnDropHandle::new(tokio::spawn(connecting));
+        let addr = addr.clone();
+        async move {
+            match connecting.await {
+                Ok(connected) => connected.map(TokioIo::new),
+                Err(error) => Err(ConnectError { addr, reason: error.to_string(), refused: false }),
+            }
+        }
     });
     // The address is the connector's business; the URI only has to be one.
     let channel = Endpoint::from_static("http://peer.pintle")

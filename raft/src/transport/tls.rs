@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
+use pintle_base::clock;
 use pintle_base::current::Current;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,10 +18,14 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
+use super::address_check::{self, AddressCheck};
+use super::dial::{self, Provisional};
+use super::resolve::Resolver;
+use super::throttle::LogThrottle;
 use crate::limits;
 use crate::machine::Peer;
 use crate::metrics::Traffic;
-use crate::options::{Peering, Tls};
+use crate::options::Peering;
 
 /// Prefix of a server's name in the common name of its certificate.
 pub const CERTIFICATE_NAME_PREFIX: &str = "system:pintle:server:";
@@ -64,112 +69,141 @@ impl ClientTls {
 pub(crate) struct ServerTls {
     tls: Option<Current<rustls::ServerConfig>>,
     named: bool,
+    address_check: AddressCheck,
+    members: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    throttle: Arc<LogThrottle>,
 }
 
 impl ServerTls {
-    pub fn new(peering: &Peering) -> Self {
-        let config = |tls: &Tls| Some(tls.server.clone());
-        match peering {
-            Peering::Named(tls) => Self { tls: config(tls), named: true },
-            Peering::Trusting(tls) => Self { tls: config(tls), named: false },
-            Peering::Plain => Self { tls: None, named: false },
+    /// `members` returns the current peer addresses, each in the format of [`crate::Peer::peer_addr`].
+    pub fn new(peering: &Peering, members: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Self {
+        let (tls, named) = match peering {
+            Peering::Named(tls) => (Some(tls.server.clone()), true),
+            Peering::Trusting(tls) => (Some(tls.server.clone()), false),
+            Peering::Plain => (None, false),
+        };
+        let address_check = AddressCheck::installed();
+        Self { tls, named, address_check, members: Arc::new(members), throttle: Arc::default() }
+    }
+
+    async fn check_address(&self, leaf: &CertificateDer<'_>, from: IpAddr) -> io::Result<()> {
+        if self.address_check == AddressCheck::Skip {
+            return Ok(());
         }
+        let members = (self.members)();
+        let resolver = Resolver::system();
+        let Err(reason) = address_check::verify(leaf, from, &members, &resolver).await else { return Ok(()) };
+        if self.address_check == AddressCheck::Enforce {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+        }
+        if self.throttle.admits(from, &reason) {
+            tracing::warn!(%from, reason, "accepted a peer whose certificate is for another host");
+        }
+        Ok(())
     }
 }
 
 /// Connects to the first of `addresses`, in the format of [`crate::Peer::peer_addr`], that completes the handshake.
+/// The name lookup, TCP and TLS each have a timeout of their own.
 pub(super) async fn connect(
     addresses: String,
     name: String,
     client_tls: ClientTls,
     traffic: Traffic,
 ) -> Result<PeerStream<Encrypted>, ConnectError> {
-    // All at once: one that is silent must not keep the others waiting.
+    let recorded: Vec<String> = addresses.split(',').map(str::to_owned).collect();
     let configured = client_tls.configured.lock().get(&name).cloned();
-    let is_recorded = |addr: &str| addresses.split(',').any(|recorded| recorded == addr);
-    let candidates = addresses.split(',').chain(configured.as_deref().filter(|addr| !is_recorded(addr)));
-    let mut attempts: FuturesUnordered<_> =
-        candidates.map(|addr| connect_to(addr, &name, &client_tls).map_ok(move |stream| (addr, stream))).collect();
-    let mut reasons = Vec::new();
-    let mut refused = true;
-    let connected = async {
-        while let Some(attempt) = attempts.next().await {
-            match attempt {
-                Ok(stream) => return Some(stream),
-                Err(error) => {
-                    refused &= error.kind() == io::ErrorKind::ConnectionRefused;
-                    reasons.push(error.to_string());
-                }
-            }
-        }
-        None
-    };
-    match pintle_base::clock::timeout(limits::CONNECT_TIMEOUT, connected).await {
-        Ok(Some((addr, stream))) => {
-            if is_recorded(addr) {
+    let mut candidates = recorded.clone();
+    candidates.extend(configured.filter(|addr| !recorded.contains(addr)));
+
+    let connected = dial::hedged(|| connect_to_any(candidates.clone(), name.clone(), client_tls.clone())).await;
+    match connected {
+        Ok(Dialled { addr, stream, provisional }) => {
+            if recorded.contains(&addr) {
                 client_tls.configured.lock().remove(&name);
             }
-            return Ok(PeerStream { peer: Caller { name: None, traffic }, stream });
+            Ok(PeerStream { peer: Caller { name: None, traffic }, stream, provisional })
         }
-        Ok(None) => {}
-        Err(_) => {
-            refused = false;
-            reasons.push(format!("no response within {:?}", limits::CONNECT_TIMEOUT));
-        }
-    }
-    drop(attempts);
-    Err(ConnectError { addr: addresses, reason: reasons.join("; "), refused })
-}
-
-/// Connects to the first address of a host name that accepts. The error is "refused" only if all addresses refused.
-async fn dial(name: &str) -> io::Result<TcpStream> {
-    let mut failed: Option<io::Error> = None;
-    for address in tokio::net::lookup_host(name).await? {
-        match TcpStream::connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) if failed.as_ref().is_none_or(|before| before.kind() == io::ErrorKind::ConnectionRefused) => {
-                failed = Some(error);
-            }
-            Err(_) => (),
+        Err(error) => {
+            let refused = error.kind() == io::ErrorKind::ConnectionRefused;
+            Err(ConnectError { addr: addresses, reason: error.to_string(), refused })
         }
     }
-    Err(failed.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address")))
 }
 
 type Encrypted = tokio_rustls::client::TlsStream<TcpStream>;
 
+struct Dialled {
+    addr: String,
+    stream: Either<Encrypted, TcpStream>,
+    provisional: Provisional,
+}
+
+/// Dials all candidates at once: one that is silent must not keep the others waiting.
+async fn connect_to_any(candidates: Vec<String>, name: String, client_tls: ClientTls) -> io::Result<Dialled> {
+    let attempts = FuturesUnordered::new();
+    for addr in candidates {
+        attempts.push(connect_to(addr, name.clone(), client_tls.clone()));
+    }
+    dial::first_success(attempts).await
+}
+
 /// Connects to one address. If certificates name members, verifies that the peer is `name`.
-async fn connect_to(addr: &str, name: &str, client_tls: &ClientTls) -> io::Result<Either<Encrypted, TcpStream>> {
-    let tcp = dial(addr).await?;
-    tcp.set_nodelay(true)?;
-    let Some(config) = &client_tls.tls else { return Ok(Either::Right(tcp)) };
-    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
-    let server = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+async fn connect_to(addr: String, name: String, client_tls: ClientTls) -> io::Result<Dialled> {
+    let (tcp, provisional) = dial::tcp(&Resolver::system(), &addr).await?;
+    let Some(config) = &client_tls.tls else { return Ok(Dialled { addr, stream: Either::Right(tcp), provisional }) };
+
+    let server = ServerName::try_from(address_check::host(&addr).to_owned()).map_err(io::Error::other)?;
     let mut config = (*config.get()).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = TlsConnector::from(Arc::new(config)).connect(server, tcp).await?;
+    let handshake = TlsConnector::from(Arc::new(config)).connect(server, tcp);
+    let stream = clock::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| handshake_timed_out())?;
+    let stream = stream.map_err(explain)?;
+
     let found = common_name(stream.get_ref().1.peer_certificates());
-    let expected = found.as_deref().and_then(|cn| cn.strip_prefix(CERTIFICATE_NAME_PREFIX)) == Some(name);
+    let expected = found.as_deref().and_then(|cn| cn.strip_prefix(CERTIFICATE_NAME_PREFIX)) == Some(name.as_str());
     if client_tls.named && !expected {
         let found = found.unwrap_or_default();
         return Err(io::Error::other(format!("member {name} was expected, the certificate names {found:?}")));
     }
-    Ok(Either::Left(stream))
+    Ok(Dialled { addr, stream: Either::Left(stream), provisional })
 }
 
-/// Does the server's part of the handshake; a certificate that is to name a member must be a server's.
+/// Does the server's part of the handshake, and logs a refusal. A certificate that is to name a member must be a
+/// server's.
 pub(crate) async fn accept(server_tls: ServerTls, tcp: TcpStream) -> io::Result<Accepted> {
+    // A dual-stack socket reports IPv4 peers with mapped addresses.
+    let from = tcp.peer_addr()?.ip().to_canonical();
+    let accepted = authenticate(&server_tls, tcp, from).await;
+    // A connection that merely ends is a health check, or an attempt that another has overtaken.
+    if let Err(error) = &accepted
+        && matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::PermissionDenied)
+        && server_tls.throttle.admits(from, &error.to_string())
+    {
+        tracing::warn!(%from, %error, "rejected a connection to the peer port");
+    }
+    accepted
+}
+
+async fn authenticate(server_tls: &ServerTls, tcp: TcpStream, from: IpAddr) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
-    let Some(config) = server_tls.tls else {
-        return Ok(PeerStream { peer: Caller::default(), stream: Either::Right(tcp) });
+    let provisional = Provisional::default();
+    let Some(config) = &server_tls.tls else {
+        return Ok(PeerStream { peer: Caller::default(), stream: Either::Right(tcp), provisional });
     };
+
     let mut config = (*config.get()).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let handshake = TlsAcceptor::from(Arc::new(config)).accept(tcp);
-    let stream =
-        pintle_base::clock::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await.map_err(io::Error::other)??;
+    let stream = clock::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| handshake_timed_out())?;
+    let stream = stream.map_err(explain)?;
+
     if !server_tls.named {
-        return Ok(PeerStream { peer: Caller::default(), stream: Either::Left(stream) });
+        let leaf = stream.get_ref().1.peer_certificates().unwrap_or_default().first().cloned();
+        if let Some(leaf) = leaf {
+            server_tls.check_address(&leaf, from).await?;
+        }
+        return Ok(PeerStream { peer: Caller::default(), stream: Either::Left(stream), provisional });
     }
     let common_name = common_name(stream.get_ref().1.peer_certificates());
     let name = common_name.as_deref().and_then(|cn| cn.strip_prefix(CERTIFICATE_NAME_PREFIX));
@@ -180,7 +214,20 @@ pub(crate) async fn accept(server_tls: ServerTls, tcp: TcpStream) -> io::Result<
             format!("certificate of {found:?} is no server's"),
         ));
     };
-    Ok(PeerStream { peer: Caller::of(name.into()), stream: Either::Left(stream) })
+    Ok(PeerStream { peer: Caller::of(name.into()), stream: Either::Left(stream), provisional })
+}
+
+fn handshake_timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no TLS handshake within {:?}", limits::HANDSHAKE_TIMEOUT))
+}
+
+/// Names the usual cause of a handshake that fails at its first byte.
+fn explain(error: io::Error) -> io::Error {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    if matches!(cause, Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))) {
+        return io::Error::new(error.kind(), "the peer does not use TLS; peer URLs must be all http or all https");
+    }
+    error
 }
 
 /// The common name of the first certificate, if it can be read.
@@ -210,6 +257,7 @@ impl Caller {
 pub(crate) struct PeerStream<S> {
     peer: Caller,
     stream: Either<S, TcpStream>,
+    provisional: Provisional,
 }
 
 pub(crate) type Accepted = PeerStream<tokio_rustls::server::TlsStream<TcpStream>>;
@@ -224,6 +272,7 @@ impl Connected for Accepted {
 
 impl<S: AsyncRead + Unpin> AsyncRead for PeerStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.provisional.check()?;
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         self.peer.traffic.received(buf.filled().len() - before);
@@ -283,13 +332,13 @@ mod tests {
         let silent = full.local_addr().unwrap();
         let mut waiting = Vec::new();
         let timeout = std::time::Duration::from_millis(100);
-        while let Ok(stream) = pintle_base::clock::timeout(timeout, TcpStream::connect(silent)).await {
+        while let Ok(stream) = clock::timeout(timeout, TcpStream::connect(silent)).await {
             waiting.push(stream.unwrap());
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = format!("{silent},{}", listener.local_addr().unwrap());
         let connecting = connect(addresses, String::new(), ClientTls::new(&Peering::Plain, &[]), Traffic::default());
-        let began = pintle_base::clock::now();
+        let began = clock::now();
         assert!(connecting.await.is_ok());
         // A probe waits so long, which is less than a connection may take.
         pintle_base::assert_speed!(began.elapsed() < limits::PROBE_TIMEOUT, "{:?}", began.elapsed());
