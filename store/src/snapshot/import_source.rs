@@ -1,5 +1,6 @@
 //! Reads a snapshot file as the steps of an import (docs/internals/adr/0048). Blocks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -23,14 +24,14 @@ impl ImportSource {
         let (mut load, mut changes) = (ImportLoad { revision: 1, compact_revision: 0 }, 0);
         self.rows(schema::META, &mut |key, value| {
             if [schema::COMPACT_SCHEDULED, schema::COMPACT_FINISHED].contains(&&key[..]) {
-                let compacted = ChangeKey::parse(&value).ok_or_else(|| damaged(schema::META))?;
-                load.compact_revision = load.compact_revision.max(compacted.main);
+                load.compact_revision = load.compact_revision.max(schema::parse_compaction(&value)?);
             }
             Ok(())
         })?;
-        self.rows(schema::KEY, &mut |key, _| {
-            load.revision = ChangeKey::parse(&key).ok_or_else(|| damaged(schema::KEY))?.main;
-            changes += 1;
+        self.rows(schema::KEY, &mut |key, value| {
+            let position = ChangeKey::parse(&key).ok_or_else(|| damaged(schema::KEY))?;
+            load.revision = position.main;
+            changes += u64::from(!position.is_revision_bump(&value));
             Ok(())
         })?;
         load.revision = load.revision.max(load.compact_revision);
@@ -41,6 +42,9 @@ impl ImportSource {
     pub fn changes(&self, visit: &mut dyn FnMut(ImportChange) -> io::Result<()>) -> io::Result<()> {
         self.rows(schema::KEY, &mut |position, value| {
             let position = ChangeKey::parse(&position).ok_or_else(|| damaged(schema::KEY))?;
+            if position.is_revision_bump(&value) {
+                return Ok(());
+            }
             let (key, stored) = parse_change(position, &value)?;
             let mut change =
                 ImportChange { revision: position.main, sub: position.sub, key, ..ImportChange::default() };
@@ -50,6 +54,48 @@ impl ImportSource {
             }
             visit(change)
         })
+    }
+
+    /// Internal. Returns the `HashKV` at `revision` of a store that has imported the snapshot and is compacted at
+    /// `compacted`, or `None` if the snapshot has no revision bump. etcd hashes the row of a bump, which is not imported.
+    #[doc(hidden)]
+    pub fn hash_without_bumps(&self, revision: i64, compacted: i64) -> io::Result<Option<u32>> {
+        // The same choice of compacted changes as in `mvcc::hash`.
+        let mut retained = self.live_at(revision)?;
+        if retained.is_empty() {
+            retained = self.live_at(compacted)?;
+        }
+
+        let mut hash = crc32c::crc32c(schema::KEY);
+        let mut is_bumped = false;
+        self.rows(schema::KEY, &mut |key, value| {
+            let position = ChangeKey::parse(&key).ok_or_else(|| damaged(schema::KEY))?;
+            let is_recent = position.main > compacted && position.main <= revision;
+            if position.is_revision_bump(&value) {
+                is_bumped = true;
+            } else if is_recent || retained.contains(&(position.main, position.sub)) {
+                hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, &key), &value);
+            }
+            Ok(())
+        })?;
+        Ok(is_bumped.then_some(hash))
+    }
+
+    /// Returns the position of the last change of each key that exists at `revision`.
+    fn live_at(&self, revision: i64) -> io::Result<BTreeSet<(i64, i64)>> {
+        let mut live: BTreeMap<Bytes, (i64, i64)> = BTreeMap::new();
+        self.changes(&mut |change| {
+            if change.revision > revision {
+                return Ok(());
+            }
+            if change.version > 0 {
+                live.insert(change.key, (change.revision, change.sub));
+            } else {
+                live.remove(&change.key);
+            }
+            Ok(())
+        })?;
+        Ok(live.into_values().collect())
     }
 
     pub fn auth(&self) -> io::Result<ImportAuth> {

@@ -259,7 +259,7 @@ impl<'a> Restoring<'a> {
         let mut compacted = 0;
         self.rows(schema::META, &mut |key, value| {
             if [schema::COMPACT_SCHEDULED, schema::COMPACT_FINISHED].contains(&key) {
-                compacted = ChangeKey::parse(value).ok_or_else(|| damaged(schema::META))?.main.max(compacted);
+                compacted = schema::parse_compaction(value)?.max(compacted);
             }
             Ok(())
         })?;
@@ -293,20 +293,27 @@ impl<'a> Restoring<'a> {
         let mut changed = BTreeSet::new();
         self.rows(schema::KEY, &mut |raw, value| {
             let position = ChangeKey::parse(raw).ok_or_else(|| damaged(schema::KEY))?;
-            let (key, version) = parse_change(position, value)?;
+            if last.is_some_and(|last| (last.main, last.sub) >= (position.main, position.sub)) {
+                return Err(damaged(schema::KEY));
+            }
             if last.is_none_or(|last| last.main != position.main) {
                 changed.clear();
             }
-            let follows = last.is_none_or(|last| (last.main, last.sub) < (position.main, position.sub));
-            if !follows || !changed.insert(key.clone()) {
-                return Err(damaged(schema::KEY));
+            last = Some(position);
+            if position.is_revision_bump(value) {
+                return Ok(());
+            }
+
+            let (key, version) = parse_change(position, value)?;
+            if !changed.insert(key.clone()) {
+                return Err(changed_twice(position.main));
             }
             batch.put_cf(rev, key::revision(position.main, position.sub), encode_change(&key, &version));
             batch.put_cf(kv, key::version(&key, position.main), version.encode());
             if position.main > self.found.compact_revision {
                 recent.add(&key, &version);
             }
-            (changes, last) = (changes + 1, Some(position));
+            changes += 1;
             if batch.size_in_bytes() >= limits::RESTORE_BATCH {
                 self.generation.write(std::mem::take(&mut batch))?;
                 progress(changes);
@@ -445,6 +452,15 @@ pub(super) fn parse_change(position: ChangeKey, value: &[u8]) -> io::Result<(Byt
 
 pub(super) fn unreadable(error: BoltError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+/// etcd accepts some transactions that change a key twice. This store has one version of a key for each revision.
+fn changed_twice(revision: i64) -> io::Error {
+    let text = format!(
+        "snapshot: revision {revision} changes a key twice; compact the source past it and save another snapshot, or \
+         copy the keys without their history with `pintle store migrate --from-etcd FILE`"
+    );
+    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 fn too_large() -> io::Error {

@@ -17,14 +17,17 @@ pub fn scan(file: &Path, visit: &mut dyn FnMut(Bytes, Option<Bytes>)) -> io::Res
     for row in bolt.bucket(schema::META).map_err(unreadable)?.into_iter().flatten() {
         let (key, value) = row.map_err(unreadable)?;
         if [schema::COMPACT_SCHEDULED, schema::COMPACT_FINISHED].contains(&&key[..]) {
-            revision = revision.max(ChangeKey::parse(&value).ok_or_else(|| damaged(schema::META))?.main);
+            revision = revision.max(schema::parse_compaction(&value)?);
         }
     }
     for row in bolt.bucket(schema::KEY).map_err(unreadable)?.into_iter().flatten() {
         let (position, value) = row.map_err(unreadable)?;
         let position = ChangeKey::parse(&position).ok_or_else(|| damaged(schema::KEY))?;
-        let (key, version) = parse_change(position, &value)?;
         revision = revision.max(position.main);
+        if position.is_revision_bump(&value) {
+            continue;
+        }
+        let (key, version) = parse_change(position, &value)?;
         visit(key, version.live.map(|live| live.value));
     }
     Ok(revision)

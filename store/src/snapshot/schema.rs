@@ -66,6 +66,20 @@ impl ChangeKey {
         let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
         (main > 0 && sub >= 0).then_some(Self { main, sub, deleted })
     }
+
+    /// Whether the row only raises the revision, and changes no key. `etcdutl snapshot restore --bump-revision` writes
+    /// such a row, and etcd's compactions retain it.
+    pub fn is_revision_bump(self, value: &[u8]) -> bool {
+        value.is_empty() && self.sub == 0 && !self.deleted
+    }
+}
+
+/// Decodes a compact revision. Unlike the revision of a change it can be 0, which etcd accepts as its first compaction.
+pub(super) fn parse_compaction(value: &[u8]) -> io::Result<i64> {
+    if value == key::etcd_revision(0, 0, false) {
+        return Ok(0);
+    }
+    ChangeKey::parse(value).map(|position| position.main).ok_or_else(|| damaged(META))
 }
 
 /// etcd's record of a lease.

@@ -23,7 +23,7 @@ use crate::command::Operation;
 use crate::engine::{Engine, EngineOptions};
 use crate::mvcc::hash::hash_kv;
 use crate::mvcc::view::Source;
-use crate::snapshot::{RestoreOptions, Restored, STATE_DIR, restore};
+use crate::snapshot::{ImportSource, RestoreOptions, Restored, STATE_DIR, restore, scan};
 
 fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
@@ -261,7 +261,7 @@ fn inconsistent_rows_and_too_large_revisions_are_rejected() {
     };
     let damaged = "snapshot: a row of bucket key cannot be read";
     let twice = [(position(2, 0), kv("k", 2, 2, 1)), (position(2, 1), kv("k", 2, 2, 1))];
-    assert_eq!(refused(&twice), damaged);
+    assert!(refused(&twice).contains("revision 2 changes a key twice; compact the source"));
     let put_and_deleted =
         [(position(2, 0), kv("k", 2, 2, 1)), ([&position(2, 0)[..], b"t"].concat(), kv("l", 0, 0, 0))];
     assert_eq!(refused(&put_and_deleted), damaged);
@@ -290,5 +290,29 @@ fn invalid_content_with_valid_checksum_is_rejected() {
         write_bucket(&file, bucket, &[(key, value)]);
         let refused = try_restore(&file, &RestoreOptions::default()).expect_err("refused");
         assert_eq!(refused, format!("snapshot: a row of bucket {bucket} cannot be read"));
+    }
+}
+
+#[test]
+fn revision_bump_of_etcdutl_and_compaction_at_zero_are_read() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let file = dir.path().join("file");
+    let rows = [
+        (position(2, 0), kv("k", 2, 2, 1)),
+        (position(1002, 0), Vec::new()),
+        (position(1003, 0), kv("l", 1003, 1003, 1)),
+    ];
+    for (count, compacted, revision, changes) in [(1, 0, 2, 1), (2, 1002, 1002, 1), (3, 1002, 1003, 2)] {
+        let meta = vec![(b"scheduledCompactRev".to_vec(), position(compacted, 0))];
+        write_buckets(&file, &[("key".to_owned(), rows[..count].to_vec()), ("meta".to_owned(), meta)]);
+        let restored = try_restore(&file, &RestoreOptions::default()).expect("restored");
+        assert_eq!((restored.revision, restored.compact_revision, restored.keys), (revision, compacted, changes));
+        assert_eq!(scan(&file, &mut |key, _| assert!(!key.is_empty())).expect("scanned"), revision);
+
+        let source = ImportSource::open(&file).expect("open");
+        let (load, total) = source.outline().expect("outline");
+        assert_eq!((load.revision, load.compact_revision, total), (revision, compacted, changes));
+        let hash = source.hash_without_bumps(revision, compacted).expect("hash");
+        assert_eq!(hash, (count > 1).then_some(restored.hash));
     }
 }

@@ -150,6 +150,10 @@ fn row(name: &[u8], value: Bytes) -> Option<Row> {
     };
     let number = |at: usize| Some(i64::from_be_bytes(*revision.get(at..)?.first_chunk()?));
     let revision = (revision[8] == b'_').then_some(Revision(number(0)?, number(9)?))?;
+    // `etcdutl snapshot restore --bump-revision` writes an empty row. Like a deletion, it adds a revision and no key.
+    if value.is_empty() && !deleted && revision.1 == 0 {
+        return Some(Row { revision, deleted: true, pair: KeyValue::default() });
+    }
     let pair = KeyValue::decode(value).ok().filter(|pair| !pair.key.is_empty())?;
     Some(Row { revision, deleted, pair })
 }

@@ -66,6 +66,20 @@ pub(super) async fn reload_auth(session: &Session) -> Result<(), Error> {
     import_auth(session, &download(session).await?).await
 }
 
+/// Returns the hash that the target must have if the source was once restored with `--bump-revision`, and otherwise
+/// `None`. The hash of such a source covers a row that is no key, and that only a snapshot shows.
+pub(super) async fn hash_without_bumps(session: &Session, revision: i64, compacted: i64) -> Result<Option<u32>, Error> {
+    eprintln!("checking whether the source was restored with --bump-revision, which changes its hash");
+    let snapshot = download(session).await?;
+    let hash = snapshot.read(move |contents| contents.hash_without_bumps(revision, compacted)).await?;
+    let (found, _) = snapshot.read(ImportSource::outline).await?;
+    // etcd reports -1 before its first compaction.
+    if hash.is_some() && (found.revision < revision || found.compact_revision > compacted.max(0)) {
+        return Err(Error::Transient(format!("the source's snapshot lacks changes up to revision {revision}")));
+    }
+    Ok(hash)
+}
+
 async fn import_auth(session: &Session, snapshot: &Snapshot) -> Result<(), Error> {
     session.apply(Step::Auth(snapshot.read(ImportSource::auth).await?)).await?;
     session.target.authenticate().await.map_err(|error| Error::of("log in to the target", &error))
