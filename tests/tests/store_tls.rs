@@ -360,3 +360,69 @@ fn files_that_cannot_be_used_are_refused_at_start_with_their_flag() {
         assert!(log.contains(text) && log.contains(&file(&store, name)), "{text}: {log}");
     }
 }
+
+/// Makes `NAME.crt` and `NAME.key` with OpenSSL: a P-521 certificate for `ip` that is its own CA.
+fn self_signed(store: &Store, name: &str, ip: &str) -> String {
+    let arguments = format!(
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -subj /CN={name} -addext subjectAltName=IP:{ip} \
+         -keyout {name}.key -out {name}.crt"
+    );
+    ran(Command::new("openssl").args(arguments.split(' ')).current_dir(store.home.path())).ok();
+    fs::read_to_string(file(store, &format!("{name}.crt"))).expect("read")
+}
+
+fn peer_files(store: &Store, name: &str) -> Vec<String> {
+    mutual(store, name).iter().map(|flag| flag.replacen("--", "--peer-", 1)).collect()
+}
+
+#[test]
+fn self_signed_p521_certificates_work_and_refusals_are_logged() {
+    let mut store = Store::new(1).steady();
+    let trusted = [self_signed(&store, "member", "127.0.0.1"), self_signed(&store, "elsewhere", "127.0.0.9")];
+    fs::write(file(&store, "ca.crt"), trusted.concat()).expect("write");
+    self_signed(&store, "stranger", "127.0.0.1");
+    let flags = [mutual(&store, "member"), peer_files(&store, "member")].concat();
+    start(&mut store, 0, true, &flags);
+    served(&store, 0);
+    assert_eq!(etcdctl(&store, 0, &identity(&store, "elsewhere"), &["put", "a", "1"]).ok(), "OK\n");
+
+    let responds = |name: &str, port: u16| {
+        let [ca, certificate, key] =
+            ["ca.crt".to_owned(), format!("{name}.crt"), format!("{name}.key")].map(|name| file(&store, &name));
+        let url = format!("https://127.0.0.1:{port}/health");
+        curl(&["--cacert", &ca, "--cert", &certificate, "--key", &key, &url]).code == 0
+    };
+    assert!(!responds("stranger", store.members[0].client));
+    assert!(responds("member", store.members[0].peer));
+    assert!(!responds("elsewhere", store.members[0].peer));
+    for text in ["CN=stranger", "rejected a connection to the client port", "neither for 127.0.0.1"] {
+        store.until(text, || store.log(0).contains(text));
+    }
+}
+
+#[test]
+fn scheme_change_of_one_member_is_refused_and_that_of_all_works() {
+    let mut store = Store::new(3).steady();
+    let home = store.home.path().to_owned();
+    Authority::new(&home).issue("member", 1);
+    let mut flags = mutual(&store, "member");
+    let client = identity(&store, "member");
+    (0..3).for_each(|at| start(&mut store, at, false, &flags));
+    (0..3).for_each(|at| served(&store, at));
+    etcdctl(&store, 0, &client, &["put", "a", "1"]).ok();
+
+    let members = etcdctl(&store, 0, &client, &["member", "list"]).ok();
+    let fields: Vec<&str> = members.split(", ").collect();
+    let url = format!("--peer-urls={}", fields[3].replace("http://", "https://"));
+    let refusal = etcdctl(&store, 0, &client, &["member", "update", fields[0].trim(), &url]).fails();
+    assert!(refusal.contains("restart all members together with https"), "{refusal}");
+
+    for at in 0..3 {
+        store.signal(at, nix::sys::signal::Signal::SIGKILL);
+        store.ended(at);
+    }
+    flags.extend(peer_files(&store, "member"));
+    (0..3).for_each(|at| start(&mut store, at, true, &flags));
+    store.until("the data is served again", || etcdctl(&store, 0, &client, &["get", "a"]).stdout == "a\n1\n");
+    assert!(!etcdctl(&store, 0, &client, &["member", "list"]).ok().contains("http://"));
+}

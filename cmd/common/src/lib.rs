@@ -19,4 +19,7 @@ pub mod output;
 pub mod pki;
 pub mod progress;
 pub mod signals;
+/// Internal. TLS with the certificates that etcd accepts.
+#[doc(hidden)]
+pub mod store_tls;
 pub mod yaml;

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use pintle_base::text;
 use pintle_client::remote::unverified::AnyServer;
-use pintle_common::pki;
+use pintle_common::{pki, store_tls};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -142,22 +142,26 @@ fn read(path: &str) -> Result<String> {
 }
 
 fn config(files: &TlsFiles) -> Result<Arc<ClientConfig>> {
-    let builder = ClientConfig::builder();
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(store_tls::provider())).with_safe_default_protocol_versions()?;
     let builder = if files.skip_verify {
         let anybody = AnyServer::verifier(builder.crypto_provider());
         builder.dangerous().with_custom_certificate_verifier(anybody)
+    } else if let Some(path) = &files.authorities {
+        let verifier = store_tls::Verifier::from_pem(&read(path)?).with_context(|| format!("authorities of {path}"))?;
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
     } else {
-        let roots = match &files.authorities {
-            Some(path) => pki::roots(&read(path)?).with_context(|| format!("authorities of {path}"))?,
-            None => pki::system_roots("--cacert")?,
-        };
-        builder.with_root_certificates(roots)
+        builder.with_root_certificates(pki::system_roots("--cacert")?)
     };
     let mut config = match (&files.certificate, &files.key) {
         (None, None) => builder.with_no_client_auth(),
-        (Some(certificate), Some(key)) => builder
-            .with_client_auth_cert(pki::certificates(&read(certificate)?)?, pki::private_key(&read(key)?)?)
-            .with_context(|| format!("use the certificate {certificate}"))?,
+        (Some(certificate), Some(key)) => {
+            let chain = pki::certificates(&read(certificate)?).with_context(|| format!("read {certificate}"))?;
+            let private = pki::private_key(&read(key)?).with_context(|| format!("read {key}"))?;
+            let identity =
+                store_tls::identity(chain, &private).with_context(|| format!("use the certificate {certificate}"))?;
+            builder.with_client_cert_resolver(identity)
+        }
         (certificate, key) => {
             let shown = |path: &Option<String>| path.clone().unwrap_or_default();
             bail!("KeyFile and CertFile must both be present[key: {}, cert: {}]", shown(key), shown(certificate));

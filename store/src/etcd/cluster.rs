@@ -8,6 +8,7 @@ use pintle_proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use super::{acting, leader, require_voter};
+use crate::error::StoreError;
 use crate::store::Store;
 
 pub(super) struct Cluster {
@@ -48,6 +49,7 @@ impl ClusterService for Cluster {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let store = self.admit(&request)?;
         let request = request.into_inner();
+        check_scheme(&store, &request.peer_ur_ls)?;
         let added = store.add_member(&request.peer_ur_ls, request.is_learner).await?;
         let member = Some(member(added, store.options().scheme));
         Ok(Response::new(MemberAddResponse { header: store.header(0), member, members: self.members() }))
@@ -67,6 +69,10 @@ impl ClusterService for Cluster {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let store = self.admit(&request)?;
         let request = request.into_inner();
+        // A sole member has nobody to be cut off from, and takes the new scheme from its flags when it restarts.
+        if store.members().len() > 1 {
+            check_scheme(&store, &request.peer_ur_ls)?;
+        }
         store.update_member(request.id, &request.peer_ur_ls).await?;
         Ok(Response::new(MemberUpdateResponse { header: store.header(0), members: self.members() }))
     }
@@ -79,6 +85,23 @@ impl ClusterService for Cluster {
         promoted.inspect_err(|error| self.store.metrics().not_promoted(error))?;
         Ok(Response::new(MemberPromoteResponse { header: self.store.header(0), members: self.members() }))
     }
+}
+
+/// Refuses peer URLs with the scheme that the cluster does not use: the others could not reach a member there.
+fn check_scheme(store: &Store, urls: &[String]) -> Result<(), StoreError> {
+    let scheme = store.options().scheme;
+    let other = if scheme == "https" { "http" } else { "https" };
+    let prefix = format!("{other}://");
+    // The servers of a Kubernetes cluster use TLS whatever the URL says.
+    if !store.options().members_by_url || !urls.iter().any(|url| url.starts_with(&prefix)) {
+        return Ok(());
+    }
+    let reason = format!(
+        "the members use {scheme} between each other, and would not reach one that uses {other}. To change the scheme, \
+         restart all members together with {other} in --listen-peer-urls, --initial-advertise-peer-urls and \
+         --initial-cluster; `member update` is not needed"
+    );
+    Err(StoreError::Refused { reason })
 }
 
 fn member(member: crate::consensus::Member, scheme: &str) -> Member {

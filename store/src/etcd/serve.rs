@@ -6,8 +6,8 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -22,6 +22,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use pintle_base::current::Current;
 use pintle_base::{clock, task};
+use pintle_raft::LogThrottle;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -196,16 +197,31 @@ where
     match clock::timeout(limits::HANDSHAKE, acceptor.accept(stream).into_fallible()).await {
         Ok(Ok(stream)) => {
             let (front, name) = match admit(stream.get_ref().1.peer_certificates().unwrap_or_default()) {
-                Admission::Refused => (refusing().into(), None),
+                Admission::Refused => {
+                    log_rejection(known.peer.address, "its certificate gives no access to the store");
+                    (refusing().into(), None)
+                }
                 Admission::As(name) => (front, name.map(|name| CommonName(name.into()))),
             };
             requests(front, stream, ConnectionInfo { name, ..known }, stop).await;
         }
         Ok(Err((error, stream))) => {
-            tracing::debug!(%error, "client handshake failed");
+            // Errors of TLS have this kind. A connection that merely ends is usually a health check.
+            if error.kind() == io::ErrorKind::InvalidData {
+                log_rejection(known.peer.address, &error.to_string());
+            } else {
+                tracing::debug!(%error, "client handshake failed");
+            }
             linger(stream).await;
         }
         Err(_) => tracing::debug!("client handshake took too long"),
+    }
+}
+
+fn log_rejection(from: SocketAddr, error: &str) {
+    static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+    if THROTTLE.admits(from.ip(), error) {
+        tracing::warn!(%from, error, "rejected a connection to the client port");
     }
 }
 

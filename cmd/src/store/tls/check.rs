@@ -5,15 +5,11 @@
 //! expired list still applies.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use pintle_base::text;
 use pintle_common::pki;
-use pintle_wire::tls::{ClientAuth, verify_client_with, verify_server_with};
-use rustls::client::danger::ServerCertVerifier;
 use rustls::server::ParsedCertificate;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
@@ -60,14 +56,13 @@ pub struct Rules {
 }
 
 impl Rules {
-    fn check(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
+    pub fn check(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
         if !self.revoked.0.is_empty() {
             for certificate in std::iter::once(leaf).chain(others) {
                 let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
                     return Err(CertificateError::BadEncoding.into());
                 };
                 if self.revoked.0.contains(&bare(parsed.raw_serial())) {
-                    tracing::warn!(serial = parsed.raw_serial_as_string(), "refused a certificate that is revoked");
                     return Err(CertificateError::Revoked.into());
                 }
             }
@@ -85,28 +80,8 @@ impl Rules {
             }
         };
         if !allowed {
-            tracing::warn!(
-                name = pki::common_name(leaf),
-                "client certificate authentication failed: it is not allowed"
-            );
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         Ok(())
-    }
-
-    /// Requires a client certificate that passes `inner` and these rules.
-    pub fn for_clients(self, inner: Arc<dyn ClientCertVerifier>) -> Arc<dyn ClientCertVerifier> {
-        verify_client_with(ClientAuth::Required, inner.root_hint_subjects().to_vec(), move |client| {
-            inner.verify_client_cert(client.leaf, client.intermediates, client.now)?;
-            self.check(client.leaf, client.intermediates)
-        })
-    }
-
-    /// Requires a server certificate that passes `inner` and these rules.
-    pub fn for_servers(self, inner: Arc<dyn ServerCertVerifier>) -> Arc<dyn ServerCertVerifier> {
-        verify_server_with(move |server, name| {
-            inner.verify_server_cert(server.leaf, server.intermediates, name, &[], server.now)?;
-            self.check(server.leaf, server.intermediates)
-        })
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use pintle_raft::AddressCheck;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, crypto::ring as provider, version};
 
 use super::super::config::words;
@@ -18,6 +19,8 @@ pub struct Files {
     pub revoked: Option<PathBuf>,
     pub need_client: bool,
     pub allowed: Allowed,
+    /// For peers only.
+    pub address_check: AddressCheck,
     pub protocol: Protocol,
     /// Whether to generate a self-signed certificate if none is given.
     pub auto: bool,
@@ -82,6 +85,7 @@ impl Files {
             revoked: path(given, "peer-crl-file"),
             need_client: given.switch("peer-client-cert-auth")?,
             allowed: allowed(given, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?,
+            address_check: address_check(given)?,
             auto: given.switch("peer-auto-tls")?,
             dialling: match ["peer-client-cert-file", "peer-client-key-file"].map(|name| path(given, name)) {
                 [Some(certificate), Some(key)] => Some((certificate, key)),
@@ -149,6 +153,18 @@ impl Files {
 
 fn path(given: &FlagValues, name: &'static str) -> Option<PathBuf> {
     given.some(name).map(PathBuf::from)
+}
+
+fn address_check(given: &FlagValues) -> Result<AddressCheck> {
+    const SKIP: &str = "peer-skip-client-san-verification";
+    if given.switch(SKIP)? {
+        return Ok(AddressCheck::Skip);
+    }
+    // Earlier releases never compared the names in a separate client certificate, so a working cluster may have any.
+    if given.some("peer-client-cert-file").is_some() && !given.is_given(SKIP) {
+        return Ok(AddressCheck::Warn);
+    }
+    Ok(AddressCheck::Enforce)
 }
 
 fn allowed(given: &FlagValues, cn_flag: &'static str, host_flag: &'static str) -> Result<Allowed> {

@@ -9,12 +9,10 @@ use anyhow::{Context, Result, bail};
 use pintle_base::{clock, text};
 use pintle_client::remote::unverified::AnyServer;
 use pintle_common::pki;
-use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::{CryptoProvider, ring as provider};
-use rustls::server::WebPkiClientVerifier;
-use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::CertificateDer;
+use pintle_common::store_tls::{self, Verifier};
+use rustls::crypto::CryptoProvider;
+use rustls::{ClientConfig, ServerConfig};
+use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Files;
@@ -31,15 +29,12 @@ pub fn server(files: &Files) -> Result<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&files.protocol.versions)
         .context("--cipher-suites, --tls-min-version and --tls-max-version leave no usable cipher suite")?;
-    let builder = match roots(files)? {
-        Some(roots) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            let verifier = verifier.with_context(|| files.flag("trusted-ca-file"))?;
-            builder.with_client_cert_verifier(rules(files)?.for_clients(verifier))
-        }
+    let builder = match verifier(files)? {
+        Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
         None => builder.with_no_client_auth(),
     };
-    builder.with_single_cert(chain, key).with_context(|| unusable(files))
+    let identity = store_tls::identity(chain, &key).with_context(|| unusable(files))?;
+    Ok(builder.with_cert_resolver(identity))
 }
 
 /// Settings for dialling the other members.
@@ -49,26 +44,39 @@ pub fn client(files: &Files) -> Result<ClientConfig> {
         .with_protocol_versions(&files.protocol.versions)
         .context("--cipher-suites, --tls-min-version and --tls-max-version leave no usable cipher suite")?
         .dangerous();
-    let builder = match roots(files)? {
-        Some(roots) => {
-            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            let verifier = verifier.with_context(|| files.flag("trusted-ca-file"))?;
-            builder.with_custom_certificate_verifier(rules(files)?.for_servers(verifier))
+    let (chain, key) = own(files)?;
+    let builder = match verifier(files)? {
+        Some(verifier) => {
+            warn_if_refused(files, &verifier, &chain);
+            builder.with_custom_certificate_verifier(Arc::new(verifier))
         }
         None => builder.with_custom_certificate_verifier(AnyServer::verifier(&provider)),
     };
-    let (chain, key) = own(files)?;
-    builder.with_client_auth_cert(chain, key).with_context(|| unusable(files))
+    let identity = store_tls::identity(chain, &key).with_context(|| unusable(files))?;
+    Ok(builder.with_client_cert_resolver(identity))
+}
+
+/// Warns of a certificate that this member would refuse from a peer. It is no error: the others may trust other CAs.
+fn warn_if_refused(files: &Files, verifier: &Verifier, chain: &[CertificateDer<'_>]) {
+    let (Some(file), Some((leaf, intermediates))) = (&files.certificate, chain.split_first()) else { return };
+    if let Err(error) = verifier.check_client(leaf, intermediates, UnixTime::now()) {
+        tracing::warn!(
+            file = %file.display(),
+            %error,
+            advice = store_tls::advice(&error),
+            "members with the same settings will refuse this member's certificate"
+        );
+    }
 }
 
 fn provider(protocol: &Protocol) -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider { cipher_suites: protocol.suites.clone(), ..provider::default_provider() })
+    Arc::new(CryptoProvider { cipher_suites: protocol.suites.clone(), ..store_tls::provider() })
 }
 
 fn unusable(files: &Files) -> String {
     let shown = |path: &Option<std::path::PathBuf>| path.as_deref().unwrap_or(Path::new("")).display().to_string();
     format!(
-        "{} {} and {} {}: they cannot be used together; give a certificate and the key it was made for (P-256, P-384, Ed25519 or RSA)",
+        "{} {} and {} {}: they cannot be used together; give a certificate and the key it was made for",
         files.flag("cert-file"),
         shown(&files.certificate),
         files.flag("key-file"),
@@ -85,7 +93,7 @@ fn own(files: &Files) -> Result<Own> {
     let chain = pki::certificates(&text(certificate, &files.flag("cert-file"))?)
         .with_context(|| broken(&files.flag("cert-file"), certificate, "a certificate in PEM"))?;
     let private = pki::private_key(&text(key, &files.flag("key-file"))?)
-        .with_context(|| broken(&files.flag("key-file"), key, "a private key in PEM"))?;
+        .with_context(|| broken(&files.flag("key-file"), key, "a private key in PEM, without a passphrase"))?;
     if chain.first().is_some_and(|leaf| !is_valid_now(leaf)) {
         tracing::warn!(file = %certificate.display(), "this certificate is not valid today: anyone who verifies it will reject it; renew it");
     }
@@ -96,11 +104,11 @@ fn own(files: &Files) -> Result<Own> {
 pub fn pair(certificate: &Path, key: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let chain = pki::certificates(&text(certificate, "certificate")?)?;
     let private = pki::private_key(&text(key, "key")?)?;
-    CertifiedKey::from_der(chain.clone(), private, &provider::default_provider()).context("use the key")?;
+    store_tls::identity(chain.clone(), &private).context("use the key")?;
     Ok(chain)
 }
 
-fn roots(files: &Files) -> Result<Option<RootCertStore>> {
+fn verifier(files: &Files) -> Result<Option<Verifier>> {
     let Some(path) = &files.authorities else { return Ok(None) };
     let flag = files.flag("trusted-ca-file");
     let text = text(path, &flag)?;
@@ -109,8 +117,11 @@ fn roots(files: &Files) -> Result<Option<RootCertStore>> {
     if !certificates.iter().any(is_valid_now) {
         bail!("{flag} {}: no certificate in it is valid today; renew the authority's", path.display());
     }
-    let roots = pki::roots(&text).with_context(|| broken(&flag, path, "certificates of authorities in PEM"))?;
-    Ok(Some(roots))
+    let verifier =
+        Verifier::from_pem(&text).with_context(|| broken(&flag, path, "certificates of authorities in PEM"))?;
+    let rules = rules(files)?;
+    let verifier = verifier.with_rules(move |leaf, intermediates| rules.check(leaf, intermediates));
+    Ok(Some(verifier.with_log(path.display().to_string())))
 }
 
 fn rules(files: &Files) -> Result<Rules> {
