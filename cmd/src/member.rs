@@ -36,6 +36,11 @@ pub const LOCK: &str = "lock";
 /// Locks the data directory until the process exits, so that no second server writes to it.
 pub fn claim(directory: &Path) -> Result<Flock<File>> {
     pki::private_directory(directory)?;
+    lock(directory)
+}
+
+/// Like [`claim`], for a directory that exists and whose mode stays as it is.
+pub(crate) fn lock(directory: &Path) -> Result<Flock<File>> {
     let path = directory.join(LOCK);
     let file = File::create(&path).with_context(|| format!("open {}", path.display()))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| match error {

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::config::Config;
 use super::listen::{self, Listener};
 use super::url::{Url, shown};
-use super::{discovery, join, tls};
+use super::{data_dir, discovery, join, tls};
 use crate::member;
 
 /// Returns the minimum lease TTL: 1.5 election timeouts, rounded up to seconds, so that a lease cannot expire during an
@@ -39,11 +39,13 @@ pub async fn run(mut config: Config) -> Result<()> {
         join::check(&config)?;
     }
     refuse_etcd_data_dir(&config.data_dir)?;
-    let _in_use = member::claim(&config.data_dir)?;
+    data_dir::prepare(&config.data_dir)?;
+    let _in_use = member::lock(&config.data_dir)?;
     member::raise_file_limit()?;
     warn_of_plain_text(&config);
     let clients = tls::clients(&config)?;
     let peering = tls::peering(&config)?;
+    config.peer_tls.address_check.install();
     let backup = config.backup.as_ref().map(|backup| backup.prepare(&config.name, &config.data_dir)).transpose()?;
     let (ports, mut listeners) = (ports(&config), Vec::new());
     for (url, kind) in &ports {
