@@ -18,7 +18,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api foreign-clients \
-	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
+	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
 FIRST_TARGETS := up down test check test-all build package setup reference timings
@@ -156,6 +156,9 @@ operations: setup-run setup-test build ## Run the long operations tests: 200 kil
 
 jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)
 	ETCD=$(ETCD) scripts/jepsen
+
+availability: setup-run build ## Compare elections, failed writes and outages with etcd 3.7 on slow hardware (AVAILABILITY="--time 5s --conditions sync=100ms"); needs root
+	target/release/pintle-jepsen availability --beside $(BENCH_ETCD) --out target/availability $(AVAILABILITY)
 
 drill: setup-migration build ## Compare the failover of three servers with that of upstream's control plane (ROUNDS=10, an hour); needs root and Go
 	tests/drill/run

@@ -147,11 +147,37 @@ fn simulated_members_keep_their_promises() {
 #[test]
 fn simulated_members_survive_their_operators() {
     let home = home();
-    for fault in ["many-leases", "lose-majority", "remove-leader", "restore", "wipe-founder"] {
-        let arguments = ["sim", "--seed", "1", "--time", "30s", "--faults", fault, "--out"];
+    for fault in ["many-leases", "lose-majority", "remove-leader", "restore", "wipe-founder", "crash-in-change"] {
+        let arguments = ["sim", "--seed", "1", "--time", "30s", "--conditions", "none", "--faults", fault, "--out"];
         let output = ran(Command::new(program()).args(arguments).arg(home.path().join(fault)));
         assert!(output.code == 0 && !output.stdout.contains(" 0 faults"), "{fault}: {output:?}");
     }
+}
+
+#[test]
+fn simulated_members_fail_over_on_slow_disks_and_networks() {
+    let home = home();
+    for conditions in ["sync=250ms", "rtt=250ms,jitter=20ms,loss=1%"] {
+        let mut command = Command::new(program());
+        command.args(["sim", "--seed", "1", "--time", "60s", "--faults", "cut-power-leader,cut-leader"]);
+        let output = ran(command.args(["--conditions", conditions, "--out"]).arg(home.path().join("out")));
+        assert!(output.code == 0 && output.stdout.contains(conditions), "{output:?}");
+    }
+}
+
+#[test]
+fn availability_table_counts_the_election_after_a_kill() {
+    let home = home();
+    let out = home.path().join("out");
+    let mut command = jepsen(home.path(), &["availability", "--conditions", "sync=10ms", "--faults", "kill-leader"]);
+    let output = ran(command.args(["--time", "3s", "--out"]).arg(&out));
+    assert_eq!(output.code, 0, "{output:?}");
+
+    let table = std::fs::read_to_string(out.join("availability.md")).expect("a table");
+    let row = table.lines().find_map(|line| line.strip_prefix("| sync=10ms | kill-leader |")).expect("a row");
+    let cells: Vec<&str> = row.split_terminator('|').collect();
+    assert!(cells.len() == 2 && cells.iter().all(|cell| !cell.starts_with(" 0 /")), "{table}");
+    assert_eq!(left(home.path()), Vec::<PathBuf>::new());
 }
 
 #[test]
@@ -165,6 +191,7 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     };
     check(&["--time", "soon"], 2, "soon is no time; write 500ms, 90s, 2m or 1h");
     check(&["--expect", "losses=0"], 2, "nothing is called losses");
+    check(&["--conditions", "disk=1s"], 2, "there is no condition disk");
     check(&["--members", "0"], 2, "0 is not in 1..=7");
     check(&["--faults", "earthquake"], 2, "there is no fault earthquake; there are kill-leader,");
     check(&["--faults", "kill-node"], 2, "kill-node needs --nodes");

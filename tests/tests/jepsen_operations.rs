@@ -28,6 +28,23 @@ fn a_store_survives_its_operators() {
 }
 
 #[test]
+fn store_survives_bit_rot_interrupted_changes_and_a_slow_apply() {
+    passes(home().path(), "bit-rot,crash-in-change,slow-apply", &[]);
+}
+
+#[test]
+fn store_fails_over_under_lasting_conditions() {
+    let mut conditions = "sync=100ms,rtt=130ms,jitter=5ms,loss=0.5%".to_owned();
+    match can_run_containers() {
+        Ok(()) => conditions.push_str(",lookup=1s,cpu=50%"),
+        Err(reason) => skip(format!("in part, no slow lookups or CPU limits: {reason}")),
+    }
+
+    let output = passes(home().path(), "kill-leader,pause-leader,cut-leader", &["--conditions", &conditions]);
+    assert!(output.stdout.contains("survives the loss of any one member"), "{output:?}");
+}
+
+#[test]
 fn a_whole_cluster_keeps_its_invariants() {
     if let Err(reason) = can_run_containers() {
         return skip(reason);

@@ -52,6 +52,7 @@ pub mod run {
     use anyhow::Result;
     use tokio_util::sync::CancellationToken;
 
+    use crate::conditions::Conditions;
     use crate::evaluation::Expectations;
     use crate::faults::Schedule;
     use crate::guard::Guard;
@@ -131,6 +132,7 @@ pub mod run {
                 previous,
                 is_comparison,
                 expect: Expectations::default(),
+                conditions: Conditions::default(),
             }
         }
     }

@@ -22,14 +22,16 @@ use parking_lot::Mutex;
 use pintle_base::clock;
 use serde::{Deserialize, Serialize};
 
+use crate::conditions::cpu::remove_cgroup;
 use crate::disks;
 use crate::shell::check_status;
 
 /// Directories of runs begin with this.
 const DIRECTORY: &str = "pintle-jepsen-";
 const NOTES: &str = "left";
-/// Prefix of a mount point in the notes file. Lines without a prefix are processes.
+/// Prefixes of a mount point and of a cgroup in the notes file. Lines without a prefix are processes.
 const MOUNT: &str = "mount ";
+const CGROUP: &str = "cgroup ";
 /// Prefixes of a [`Cure`], and of the number of a member that no longer needs one.
 const CURE: &str = "cure ";
 const CURED: &str = "cured ";
@@ -128,6 +130,11 @@ impl Guard {
     /// If the notes file cannot be written.
     pub fn mount(&self, at: &Path) -> Result<()> {
         self.note(&format!("{MOUNT}{}", at.display()))
+    }
+
+    /// Records a cgroup before it is created.
+    pub(crate) fn cgroup(&self, dir: &Path) -> Result<()> {
+        self.note(&format!("{CGROUP}{}", dir.display()))
     }
 
     /// Records how to restore an external member, before a fault is injected into it.
@@ -229,6 +236,9 @@ fn clean_up(dir: &Path) -> usize {
     for at in mounts {
         // It may be unmounted already.
         let _ = Command::new("umount").arg("-l").arg(at).stderr(Stdio::null()).status();
+    }
+    for cgroup in notes.lines().filter_map(|line| line.strip_prefix(CGROUP)) {
+        remove_cgroup(Path::new(cgroup));
     }
     let _ = fs::remove_dir_all(dir);
     left.len()

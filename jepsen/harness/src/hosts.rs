@@ -64,11 +64,14 @@ pub struct Hosts {
 #[derive(Clone)]
 struct Clients(mpsc::UnboundedSender<(SocketAddr, oneshot::Sender<io::Result<std::net::TcpStream>>)>);
 
-/// Runs `work` on a new thread, after `go` has moved that thread to another network namespace.
-fn apart<T: Send>(go: impl FnOnce() -> nix::Result<()> + Send, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+/// Runs `work` on a new thread, after `go` has changed the namespaces or the seccomp filter of that thread.
+pub(crate) fn apart<T: Send>(
+    go: impl FnOnce() -> nix::Result<()> + Send,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            go().context("change to another network namespace")?;
+            go().context("set up namespaces or a seccomp filter")?;
             work()
         });
         thread.join().map_err(|_| anyhow!("a thread panicked"))?
@@ -107,7 +110,7 @@ impl Host {
         )
     }
 
-    fn enter(&self) -> nix::Result<()> {
+    pub(crate) fn enter(&self) -> nix::Result<()> {
         setns(&*self.namespace, CloneFlags::CLONE_NEWNET)
     }
 

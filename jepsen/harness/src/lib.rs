@@ -7,10 +7,12 @@
 // Floats are used only for charts and rates.
 #![allow(clippy::cast_precision_loss)]
 
+pub mod availability;
 pub mod check;
 pub mod clocks;
 pub mod cluster;
 mod compat;
+pub mod conditions;
 pub mod describe;
 pub mod disks;
 pub mod evaluation;
@@ -32,6 +34,7 @@ pub mod objects;
 pub mod operator;
 pub mod page;
 pub mod port;
+pub mod progress;
 pub mod recorder;
 pub mod results;
 pub mod run;

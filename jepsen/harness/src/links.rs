@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_base::{clock, rng};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -40,19 +40,30 @@ const AGAIN: Duration = Duration::from_millis(10);
 /// Attempts to identify a connecting member, [`AGAIN`] apart. A connection that is still unidentified is forwarded
 /// without faults.
 const KNOWN_WITHIN: usize = 50;
+/// Linux's shortest retransmission timeout.
+const RETRANSMISSION: Duration = Duration::from_millis(200);
 
 /// The network conditions from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetworkConditions {
     pub cut: bool,
     pub delay: Duration,
-    /// Packet links only: random extra delay of up to this much, which reorders packets.
+    /// Random extra delay of up to this much. On packet links it reorders packets.
     pub spread: Duration,
     /// Per thousand packets.
     pub lost: u32,
     pub doubled: u32,
     /// Larger packets are lost.
     pub largest: Option<usize>,
+}
+
+impl NetworkConditions {
+    /// The delay of a chunk in the TCP proxy, where a loss costs a retransmission.
+    fn chunk_delay(&self) -> Duration {
+        let delay = self.delay + self.spread * rng::below(1000) as u32 / 1000;
+        let is_lost = rng::below(1000) < u64::from(self.lost);
+        if is_lost { delay + self.delay * 2 + RETRANSMISSION } else { delay }
+    }
 }
 
 #[derive(Default)]
@@ -99,6 +110,8 @@ pub struct Links {
     ways: Arc<HashMap<(usize, usize), Way>>,
     processes: Arc<watch::Sender<Vec<Option<u32>>>>,
     census: Arc<Mutex<Census>>,
+    /// The delay, spread and loss that all links have without a fault.
+    lasting: Arc<Mutex<NetworkConditions>>,
 }
 
 /// Cached owners of the open sockets.
@@ -117,6 +130,7 @@ impl Links {
             ways: Arc::new(pairs.filter(|(from, to)| from != to).map(|pair| (pair, way())).collect()),
             processes: Arc::new(watch::Sender::new(vec![None; members])),
             census: Arc::default(),
+            lasting: Arc::default(),
         }
     }
 
@@ -134,15 +148,27 @@ impl Links {
         self.processes.send_modify(|processes| processes[member] = process);
     }
 
+    /// Sets the delay, spread and loss that faults add to, and that healing returns to.
+    pub(crate) fn set_lasting(&self, lasting: NetworkConditions) {
+        *self.lasting.lock() = lasting;
+        self.heal();
+    }
+
     pub fn set(&self, from: usize, to: usize, weather: NetworkConditions) {
+        let lasting = *self.lasting.lock();
         if let Some(way) = self.ways.get(&(from, to)) {
-            way.weather.send_replace(weather);
+            way.weather.send_replace(NetworkConditions {
+                delay: weather.delay + lasting.delay,
+                spread: weather.spread + lasting.spread,
+                lost: weather.lost + lasting.lost,
+                ..weather
+            });
         }
     }
 
     pub fn heal(&self) {
-        for way in self.ways.values() {
-            way.weather.send_replace(NetworkConditions::default());
+        for (from, to) in self.ways.keys() {
+            self.set(*from, *to, NetworkConditions::default());
         }
     }
 
@@ -222,6 +248,11 @@ impl Links {
         for way in [there, back].into_iter().flatten() {
             open(&way.weather).await;
         }
+        // The kernel has accepted the connection at once, but a handshake takes a round trip.
+        let round_trip = self.lasting.lock().delay * 2;
+        if !round_trip.is_zero() {
+            clock::sleep(round_trip).await;
+        }
         let Ok(target) = TcpStream::connect(real).await else { return };
         let _ = (stream.set_nodelay(true), target.set_nodelay(true));
         let ((read_here, write_here), (read_there, write_there)) = (stream.into_split(), target.into_split());
@@ -255,11 +286,19 @@ async fn carry(mut from: impl AsyncReadExt + Unpin, mut to: impl AsyncWriteExt +
     let (pieces, mut queue) = mpsc::channel::<(clock::Instant, Vec<u8>)>(PIECES);
     let read = async {
         let mut buffer = vec![0; PIECE_BYTES];
-        while let Ok(count) = from.read(&mut buffer).await {
-            let delay = way.map_or(Duration::ZERO, |way| way.weather.borrow().delay);
-            if count == 0 || pieces.send((clock::now() + delay, buffer[..count].to_vec())).await.is_err() {
-                return;
+        let mut due = clock::now();
+        loop {
+            // An error closes the connection too.
+            let count = from.read(&mut buffer).await.unwrap_or(0);
+            let delay = way.map_or(Duration::ZERO, |way| way.weather.borrow().chunk_delay());
+            due = due.max(clock::now() + delay);
+            if count == 0 || pieces.send((due, buffer[..count].to_vec())).await.is_err() {
+                break;
             }
+        }
+        // The close is delayed like data, and does not overtake it.
+        if due > clock::now() {
+            clock::sleep_until(due + AGAIN).await;
         }
     };
     let write = async {
@@ -376,6 +415,20 @@ mod tests {
         assert!(latest > Some(delay) && latest < Some(delay + spread), "{latest:?}");
         // Clients are no members.
         assert_eq!(links.fate(2, 0, 500, &mut random), [Some(Duration::ZERO), None]);
+    }
+
+    #[test]
+    fn lasting_delay_adds_to_faults_and_outlives_them() {
+        let links = Links::new(2);
+        let delay = Duration::from_millis(30);
+        let slow = NetworkConditions { delay, ..NetworkConditions::default() };
+        let arrival = || links.fate(0, 1, 100, &mut SmallRng::seed_from_u64(1))[0];
+
+        links.set_lasting(slow);
+        links.set(0, 1, slow);
+        assert_eq!(arrival(), Some(delay * 2));
+        links.heal();
+        assert_eq!(arrival(), Some(delay));
     }
 
     #[tokio::test]

@@ -15,6 +15,7 @@ use crate::check::Verdict;
 use crate::clocks;
 #[doc(hidden)]
 pub use crate::compat::run::*;
+use crate::conditions::Conditions;
 use crate::evaluation::{Expectations, seconds};
 use crate::faults::{Fault, JUMP, Made, Schedule, Setup, Stage, UPGRADE, is_group};
 use crate::findings::Findings;
@@ -24,7 +25,9 @@ use crate::load;
 use crate::login::Login;
 use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
 use crate::objects::{Access, Objects, check_recovery};
+use crate::operator::survive_each_loss;
 use crate::port::Port;
+use crate::progress;
 use crate::recorder::Recorder;
 use crate::session::{Load, Session, WHOLE};
 use crate::summary::{INTERRUPTED, MORE_TIME, Summary};
@@ -101,6 +104,8 @@ pub struct RunConfig {
     pub is_comparison: bool,
     /// The limits that the run must meet. Its histories record them for later reports.
     pub expect: Expectations,
+    /// They hold for the whole run, on members that it starts.
+    pub conditions: Conditions,
 }
 
 impl RunConfig {
@@ -118,6 +123,7 @@ impl RunConfig {
         let is_whole = self.nodes.is_some();
         let upgrades = self.previous.is_some();
         anyhow::ensure!(is_pintle || !is_whole && !upgrades, "nodes and upgrades need pintle's own members");
+        self.conditions.check_permissions()?;
 
         let setup = Setup { is_pintle: is_pintle && !self.is_comparison, is_whole, upgrades };
         Schedule::with(self.seed, self.system.able(self.members), setup, &self.faults)
@@ -171,7 +177,12 @@ pub async fn execute(
     let schedule = config.schedule()?;
     let links = Group::new("links");
     let clocks = schedule.faults().iter().any(|fault| fault.name == JUMP);
-    let Placed { nodes, cluster, api, system } = place(config, clocks, guard, &links).await?;
+    let mut placed = place(config, clocks, guard, &links).await?;
+    if !config.conditions.is_none() {
+        placed.nodes.impose(config.conditions, &links)?;
+        placed.system.push_str(&format!(" with {}", config.conditions));
+    }
+    let Placed { nodes, cluster, api, system } = placed;
     let prefix = match nodes.able.own {
         true => "/pintle-jepsen/".to_owned(),
         false => format!("/pintle-jepsen/{:08x}/", rng::below(u64::from(u32::MAX))),
@@ -258,7 +269,8 @@ async fn place(config: &RunConfig, clocks: bool, guard: &Guard, links: &Group) -
         });
     };
     println!("starting the cluster and its workloads");
-    let shape = Shape { pintle: &program.path, first: &first.path, nodes, layout: &layout };
+    let shape =
+        Shape { pintle: &program.path, first: &first.path, nodes, layout: &layout, conditions: config.conditions };
     let (cluster, nodes, api) = WholeCluster::up(&shape, guard, links).await?;
     Ok(Placed { nodes, cluster: Some(cluster), api: Some(api), system })
 }
@@ -272,7 +284,9 @@ impl Run {
         history: &Path,
         [load, watches]: [&Group; 2],
     ) -> Result<Vec<String>> {
-        self.begin().await?;
+        if let Some(failure) = self.begin().await? {
+            return Ok(vec![failure]);
+        }
         // Servers compact their store themselves.
         let compacts = self.nodes.able.own && self.cluster.is_none();
         let what = Load { rate: config.rate, value_bytes: config.value_bytes, seed: config.seed, compacts };
@@ -303,15 +317,50 @@ impl Run {
                 self.record_omission(&mut number, FaultState::Failed, "the workload", &doubt);
             }
         }
+        if let Err(error) = self.nodes.confirm_conditions() {
+            self.record_omission(&mut number, FaultState::Failed, "a condition", &error.to_string());
+        }
+
+        // Nothing is recorded from here on, so the last kills do not count against `--expect gap`.
+        watches.stop(load::REQUEST_TIMEOUT * 2).await.context("watches do not end")?;
+        if unhealed.is_empty() && !self.stop.is_cancelled() {
+            unhealed.extend(self.check_resilience().await.err().map(|error| format!("{error:#}")));
+        }
         Ok(unhealed)
     }
 
-    async fn begin(&mut self) -> Result<()> {
+    /// Starts the members. Returns a violation if they run, but do not serve under the conditions.
+    async fn begin(&mut self) -> Result<Option<String>> {
         for member in (0..self.nodes.count()).filter(|_| self.nodes.able.own).collect::<Vec<_>>() {
             self.nodes.start(member).await?;
         }
+
+        let conditions = self.nodes.conditions();
         for member in 0..self.nodes.count() {
-            self.nodes.serves(member, WHOLE).await?;
+            let Err(error) = self.nodes.serves(member, WHOLE).await else { continue };
+            if conditions.is_none() || self.nodes.has_ended(member)?.is_some() {
+                return Err(error);
+            }
+            return Ok(Some(format!("{error:#}")));
+        }
+        if conditions.is_none() {
+            return Ok(None);
+        }
+        Ok(progress::wait_for_all(&self.session.clients).await.err().map(|error| format!("{error:#}")))
+    }
+
+    /// Checks that the idle cluster keeps its leader under the conditions, and survives the loss of any one member.
+    async fn check_resilience(&mut self) -> Result<()> {
+        let clients = self.session.clients.clone();
+        if !self.nodes.conditions().is_none() {
+            progress::wait_for_stable_leader(&clients).await?;
+        }
+
+        if self.nodes.able.ends && clients.len() >= 3 {
+            survive_each_loss(&mut self.stage(), &clients).await?;
+            println!("          the cluster survives the loss of any one member");
+        } else {
+            println!("          the loss of each member is not tested: that needs 3 members that can be killed");
         }
         Ok(())
     }
@@ -401,6 +450,7 @@ impl Run {
         self.record(&event(state, &evidence));
         if state == FaultState::Confirmed {
             self.pause(lasts).await;
+            self.check_progress_during(which).await;
         }
         let has_recovered = self.stage().heal(which).await?;
         if state == FaultState::Confirmed {
@@ -419,6 +469,19 @@ impl Run {
         }
         self.troubles[known_troubles..].iter().for_each(|text| println!("          VIOLATION, {text}"));
         Ok(has_recovered)
+    }
+
+    /// Waits for a commit while a fault lasts. A pair of faults may take the quorum away.
+    async fn check_progress_during(&mut self, faults: &[&Fault]) {
+        let [fault] = faults else { return };
+        if !fault.leaves_quorum(self.nodes.count()) {
+            return;
+        }
+
+        let committed = self.stop.run_until_cancelled(progress::wait_for_quorum(&self.session.clients)).await;
+        if let Some(Err(error)) = committed {
+            self.troubles.push(format!("with {}, {error:#}", fault.what));
+        }
     }
 
     /// Injects faults in order, each while the earlier ones last.

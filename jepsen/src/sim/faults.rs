@@ -53,12 +53,13 @@ const ACTS: [(&str, Act); 12] = [
     ("lose-disk", Act::LoseDisk),
 ];
 
-const OPERATIONS: [(&str, Act); 5] = [
+const OPERATIONS: [(&str, Act); 6] = [
     ("many-leases", Act::Operate(Operation::HoldManyLeases)),
     ("lose-majority", Act::Operate(Operation::LoseMajority)),
     ("remove-leader", Act::Operate(Operation::RemoveLeader)),
     ("restore", Act::Operate(Operation::Restore)),
     ("wipe-founder", Act::Operate(Operation::WipeFounder)),
+    ("crash-in-change", Act::Operate(Operation::CrashInChange)),
 ];
 /// Operations take long, so only one in this many faults is one.
 const OPERATION_INTERVAL: u32 = 16;
@@ -120,6 +121,8 @@ impl fmt::Display for Faults {
 
 /// Longest sync of a slow disk.
 const SLOW: Duration = Duration::from_millis(400);
+/// A longer fault is healed only after a commit. Shorter ones may end in the middle of an election.
+const LONG_FAULT: Duration = Duration::from_secs(3);
 
 /// The chosen faults and their duration.
 pub(super) struct Draw {
@@ -138,6 +141,12 @@ impl Draw {
             chosen => chosen[usize::try_from(dice.below(chosen.len() as u64)).unwrap_or(0)].clone(),
         };
         Self { faults, lasts: dice.millis(50, 6_000) }
+    }
+
+    /// Whether a cluster of `members` has to commit a write before the fault is healed.
+    pub fn requires_progress(&self, members: usize) -> bool {
+        let [(_, act)] = self.faults.0[..] else { return false };
+        members >= 3 && self.lasts >= LONG_FAULT && !matches!(act, Act::CrashAll | Act::Operate(_))
     }
 
     /// Injects the faults, and returns the affected members.

@@ -12,6 +12,7 @@
 
 mod api;
 mod cluster;
+mod conditions;
 mod faults;
 mod holders;
 mod leaders;
@@ -26,7 +27,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_harness::conditions::Conditions;
 use pintle_harness::findings::Findings;
+use pintle_harness::operator::survive_each_loss;
+use pintle_harness::progress;
 use pintle_raft::simulated::Dice;
 
 use crate::history::{CURRENT_FORMAT, Event, FaultState, Opening, Writer};
@@ -60,12 +64,17 @@ pub struct Plan {
     pub command: String,
 }
 
-/// Simulates a cluster below `dir` and leaves its history at `history`. Not to be called by a task.
+/// Simulates a cluster below `dir` and leaves its history at `history`. The seed decides the lasting conditions.
+/// Not to be called by a task.
 ///
 /// # Errors
 /// If the simulation itself fails: no memory for files, a history that cannot be written.
 pub fn run(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
-    on_simulated_clock(plan.seed, simulate(plan, dir, history))
+    run_under(plan, conditions::draw(plan.seed), dir, history)
+}
+
+fn run_under(plan: &Plan, conditions: Conditions, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
+    on_simulated_clock(plan.seed, simulate(plan, conditions, dir, history))
 }
 
 fn on_simulated_clock<T>(seed: u64, simulation: impl Future<Output = Result<T>>) -> Result<T> {
@@ -85,7 +94,7 @@ fn members_seed(seed: u64) -> u64 {
     !seed
 }
 
-async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
+async fn simulate(plan: &Plan, conditions: Conditions, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
     let opening = Opening {
         format: CURRENT_FORMAT,
         begun: jiff::Timestamp::now().to_string(),
@@ -98,10 +107,19 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
         objects: false,
     };
     let mut cluster = Cluster::new(plan.members, plan.seed, dir, plan.api)?;
+    conditions::impose(conditions, &cluster);
     for member in 0..plan.members {
         cluster.start(member).await?;
     }
-    cluster.is_whole().await?;
+    if let Err(error) = cluster.is_whole().await {
+        // Members that elect no leader under the conditions are a finding, and the other seeds go on.
+        for member in 0..plan.members {
+            cluster.crash(member).await;
+        }
+        let findings = Findings { violations: vec![format!("at the first start: {error:#}")], checked_workloads: None };
+        let ran = Recorder::new(Writer::create(history, &opening)?).finish_with(findings)?;
+        return Ok(vec![(ran, history.to_owned())]);
+    }
     let clients = || (0..plan.members).map(|member| cluster.client(member)).collect();
     let mut objects = match plan.api {
         true => {
@@ -144,7 +162,9 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
     Ok(std::iter::once((ran, history.to_owned())).chain(objects).collect())
 }
 
+/// Injects the faults, and checks the progress during and after them.
 async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Result<()> {
+    let clients: Vec<_> = (0..plan.members).map(|member| cluster.client(member)).collect();
     let mut dice = Dice::new(plan.seed, 3);
     let deadline = clock::now() + plan.time;
     for fault in 1.. {
@@ -161,13 +181,22 @@ async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Res
         };
         tell(FaultState::Confirmed);
         clock::sleep(draw.lasts).await;
+        if draw.requires_progress(plan.members)
+            && let Err(error) = progress::wait_for_quorum(&clients).await
+        {
+            cluster.troubles.lock().push(format!("during {}: {error:#}", draw.faults));
+        }
+
         heal(cluster).await?;
+        progress::wait_for_all(&clients).await.with_context(|| format!("after {}", draw.faults))?;
         tell(FaultState::Healed);
         if !cluster.troubles.lock().is_empty() {
-            break;
+            return Ok(());
         }
     }
-    Ok(())
+
+    survive_each_loss(cluster, &clients).await?;
+    progress::wait_for_stable_leader(&clients).await
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Error, Result, bail};
 use parking_lot::Mutex;
 use pintle_base::planted::{self, Bug};
+use pintle_harness::conditions::Conditions;
 
-use super::{Faults, Plan, run, seeds};
+use super::{Faults, Plan, run_under, seeds};
 use crate::evaluation::{Expectations, Outcome, evaluate};
 
 /// Seeds without a bug, in which nothing may show.
@@ -89,12 +90,13 @@ fn kept(seed: u64) -> PathBuf {
 fn look(seed: u64, dir: &Path, faults: &[Faults], keeps: bool) -> Result<Option<String>> {
     let dir = dir.join(format!("seed-{seed}"));
     std::fs::create_dir_all(&dir)?;
-    let command = format!("pintle-jepsen sim --seed {seed} --time {}s", TIME.as_secs());
+    let command = format!("pintle-jepsen sim --seed {seed} --time {}s --conditions none", TIME.as_secs());
     let faults = faults.to_vec();
     let plan = Plan { seed, time: TIME, members: 3, rate: 100, value_bytes: 16, api: false, faults, command };
     // A member that does not start again is a finding, not a failure of the simulation.
     let history = dir.join("history.jsonl");
-    let ran = run(&plan, &dir, &history);
+    // Fast members get through the most faults and requests within the budget.
+    let ran = run_under(&plan, Conditions::default(), &dir, &history);
     if keeps {
         std::fs::copy(&history, kept(seed))?;
     }

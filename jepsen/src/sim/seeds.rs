@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context, Result, anyhow};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
+use pintle_harness::conditions::Conditions;
 
-use super::{Plan, run};
+use super::{Plan, conditions, run_under};
 use crate::evaluation::{Expectations, Outcome, evaluate};
 use crate::results;
 
@@ -50,6 +51,12 @@ fn threads() -> u64 {
 /// # Errors
 /// If a simulation itself fails.
 pub fn run_all(plan: &Plan, count: u64, dir: &Path, out: &Path) -> Result<Total> {
+    run_all_under(plan, None, count, dir, out)
+}
+
+/// Internal. Like [`run_all`], optionally with the same conditions for all seeds.
+#[doc(hidden)]
+pub fn run_all_under(plan: &Plan, fixed: Option<Conditions>, count: u64, dir: &Path, out: &Path) -> Result<Total> {
     let (next, total) = (AtomicU64::new(0), Mutex::new(Total::default()));
     let work = || -> Result<()> {
         loop {
@@ -58,8 +65,10 @@ pub fn run_all(plan: &Plan, count: u64, dir: &Path, out: &Path) -> Result<Total>
                 return Ok(());
             }
             let seed = plan.seed.wrapping_add(number);
-            let command = format!("pintle-jepsen sim --seed {seed} {}", plan.command);
-            one(&Plan { seed, command, ..plan.clone() }, dir, out, &total).with_context(|| format!("seed {seed}"))?;
+            let conditions = fixed.unwrap_or_else(|| conditions::draw(seed));
+            let command = format!("pintle-jepsen sim --seed {seed} {} --conditions {conditions}", plan.command);
+            one(&Plan { seed, command, ..plan.clone() }, conditions, dir, out, &total)
+                .with_context(|| format!("seed {seed}"))?;
         }
     };
     on_all_cores(count, work)?;
@@ -78,13 +87,13 @@ pub(super) fn on_all_cores(most: u64, work: impl Fn() -> Result<()> + Copy + Sen
     })
 }
 
-fn one(plan: &Plan, dir: &Path, out: &Path, total: &Mutex<Total>) -> Result<()> {
+fn one(plan: &Plan, conditions: Conditions, dir: &Path, out: &Path, total: &Mutex<Total>) -> Result<()> {
     let name = format!("seed-{}", plan.seed);
     let (files, kept) = (dir.join(&name), out.join(&name));
     std::fs::create_dir_all(&files)?;
     std::fs::create_dir_all(&kept).with_context(|| format!("create {}", kept.display()))?;
     let history = kept.join("history.jsonl");
-    let runs = run(plan, &files, &history)?;
+    let runs = run_under(plan, conditions, &files, &history)?;
     std::fs::remove_dir_all(&files)?;
     let verdict: Vec<_> = runs.iter().map(|(ran, _)| evaluate(ran, &Expectations::default())).collect();
     let shows = verdict.iter().find(|verdict| verdict.outcome != Outcome::Passed);
@@ -97,7 +106,8 @@ fn one(plan: &Plan, dir: &Path, out: &Path, total: &Mutex<Total>) -> Result<()> 
         total.violated += u64::from(verdict.outcome == Outcome::Violated);
         total.unknown += u64::from(verdict.outcome == Outcome::Unknown);
     }
-    println!("seed {}: {}", plan.seed, verdict.sentence);
+    let suffix = if conditions.is_none() { String::new() } else { format!(" Conditions: {conditions}.") };
+    println!("seed {}: {}{suffix}", plan.seed, verdict.sentence);
     if verdict.outcome == Outcome::Passed {
         std::fs::remove_dir_all(&kept)?;
     } else {

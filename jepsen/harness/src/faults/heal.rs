@@ -8,6 +8,7 @@ use pintle_base::clock;
 
 use super::{Fault, Stage};
 use crate::nodes::Nodes;
+use crate::progress;
 use crate::session::WHOLE;
 
 /// Time within which a restarted external member must open its port, and how often it is started again if it does not.
@@ -21,6 +22,9 @@ impl Stage<'_> {
         let may_end = faults.iter().any(|fault| fault.may_end());
         start_members(self.nodes, may_end, self.findings).await?;
         let mut failures = wait_for_members(self.nodes, may_end).await?;
+        if failures.is_empty() {
+            failures.extend(progress::wait_for_all(self.clients).await.err().map(|error| format!("{error:#}")));
+        }
         if let Some(cluster) = &mut self.cluster {
             failures.extend(cluster.heal_nodes(faults.iter().any(|fault| fault.kills_an_agent())).await?);
         }
@@ -80,7 +84,7 @@ async fn wait_for_members(nodes: &mut Nodes, may_end: bool) -> Result<Vec<String
 
 /// Repeats the start command until an external member opens its port. Its old process, which is invisible from here,
 /// may have been silent but still alive, and have kept the new one from starting.
-async fn start_until_open(nodes: &mut Nodes, member: usize) -> Result<()> {
+pub(super) async fn start_until_open(nodes: &mut Nodes, member: usize) -> Result<()> {
     for _ in 0..STARTS {
         if nodes.serves(member, OPENS).await.is_ok() {
             break;

@@ -3,6 +3,7 @@
 //! Always holds: a fault is "confirmed" only with independent evidence: the kernel's state of a process, or the
 //! counters of the links.
 
+mod bit_rot;
 mod heal;
 mod restore;
 mod schedule;
@@ -162,10 +163,16 @@ impl Fault {
             Act::FillDisk => format!("its last {} MB are taken", nodes.disk(members[0])?.fill()? / 1_000_000),
             Act::Operate(Operation::Restore) if stage.cluster.is_some() => return stage.restore_cluster(leader).await,
             Act::Operate(operation) => {
+                if operation == Operation::CrashInChange {
+                    // On loopback, a change is over before a signal can interrupt it.
+                    let all: Vec<usize> = (0..nodes.count()).collect();
+                    weather(nodes, &all, NetworkConditions { delay: DELAY, ..NetworkConditions::default() }).await;
+                }
                 let Performed { members, evidence, finding } = operation.perform(stage, clients).await?;
                 stage.findings.extend(finding);
                 return Ok(Made { members, evidence });
             }
+            Act::RotBit => return stage.rot_bit().await,
             Act::BackUp => stage.back_up(leader).await?,
             Act::Upgrade => stage.upgrade(leader).await?,
             Act::RotateKeys => stage.whole()?.rotate_keys(leader).await?,

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use serde_json::Value;
 
 use super::END;
+use super::heal::start_until_open;
 use crate::links::NetworkConditions;
 use crate::nodes::Nodes;
 use crate::operator::{Members, admin};
@@ -78,7 +79,11 @@ impl Stage<'_> {
 
 impl Members for Stage<'_> {
     async fn start(&mut self, member: usize) -> Result<()> {
-        self.nodes.start(member).await
+        self.nodes.start(member).await?;
+        if !self.nodes.able.own {
+            start_until_open(self.nodes, member).await?;
+        }
+        Ok(())
     }
 
     async fn serves(&mut self, member: usize) -> Result<()> {
@@ -126,15 +131,23 @@ impl Members for Stage<'_> {
         }
     }
 
+    fn peer_url(&self, member: usize) -> Result<String> {
+        self.nodes.peer_url(member)
+    }
+
+    async fn add_learner(&mut self, member: usize, through: usize) -> Result<()> {
+        let url = self.nodes.renew(member)?;
+        admin::add_learner(&self.clients[through], &url).await.map(drop)
+    }
+
     async fn join(&mut self, member: usize, through: usize) -> Result<()> {
         if let Some(cluster) = &self.cluster {
             cluster.add_server(member, through).await?;
             self.nodes.start(member).await?;
             return cluster.wait_until_it_votes(member, through).await;
         }
-        let url = self.nodes.renew(member)?;
-        admin::add_learner(&self.clients[through], &url).await?;
+        self.add_learner(member, through).await?;
         self.nodes.start(member).await?;
-        admin::promote(&self.clients[through], &url).await
+        admin::promote(&self.clients[through], &self.nodes.peer_url(member)?).await
     }
 }

@@ -1,7 +1,9 @@
 //! The table of faults: what each does, to which members, and what it needs. Pure.
 
 use crate::nodes::Capabilities;
-use crate::operator::Operation::{self, HoldManyLeases, LoseMajority, RemoveLeader, Restore, WipeFounder};
+use crate::operator::Operation::{
+    self, CrashInChange, HoldManyLeases, LoseMajority, RemoveLeader, Restore, SlowApply, WipeFounder,
+};
 use crate::whole::NodeFault::{self, KillAgent, PowerOff};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub(super) enum Act {
     SlowDisk,
     /// Reads and writes end with an error, while the member runs on.
     FailDisk,
+    /// One bit flips in a file of the data directory.
+    RotBit,
     /// An hour ahead.
     JumpClock,
     /// Restarted, one after the other, as for an upgrade.
@@ -129,6 +133,9 @@ pub(crate) static TABLE: &[Fault] = &[
     ),
     fault("kill-agent", "a node's agent killed (with --nodes)", Whom::Any, Act::Node(KillAgent), 1),
     fault("rotate-ca", "the CA rotated (with --nodes)", Whom::All, Act::RotateCa, 1),
+    fault("bit-rot", "a bit flipped in a file of one member", Whom::Any, Act::RotBit, 3),
+    fault("crash-in-change", "the leader killed inside membership changes", Whom::Any, Act::Operate(CrashInChange), 3),
+    fault("slow-apply", "a write that takes seconds to apply (if named)", Whom::Any, Act::Operate(SlowApply), 1),
 ];
 
 /// All faults.
@@ -157,7 +164,10 @@ impl Fault {
     pub(super) fn is_momentary(&self) -> bool {
         // If all members stop, the measurement is how soon the whole cluster is back.
         self.ends_all()
-            || matches!(self.act, Act::Operate(_) | Act::BackUp | Act::Upgrade | Act::RotateKeys | Act::RotateCa)
+            || matches!(
+                self.act,
+                Act::Operate(_) | Act::RotBit | Act::BackUp | Act::Upgrade | Act::RotateKeys | Act::RotateCa
+            )
     }
 
     /// Whether it runs without being named.
@@ -165,9 +175,21 @@ impl Fault {
         match self.act {
             // A shifted clock slows down every clock read of a member.
             Act::JumpClock => false,
+            // Its keys take long to create.
+            Act::Operate(SlowApply) => false,
             Act::Operate(_) => setup.is_pintle,
             // External members may be in use.
             _ => able.own || !self.ends_all(),
+        }
+    }
+
+    /// Whether a healthy, connected majority of `members` is left, which has to commit writes while the fault lasts.
+    pub(crate) fn leaves_quorum(&self, members: usize) -> bool {
+        match self.act {
+            Act::Kill | Act::Terminate | Act::Pause | Act::CutPower => members >= 3 && self.whom != Whom::All,
+            Act::Cut { inward, outward } => inward && outward,
+            Act::Bridge | Act::Split | Act::Slow => true,
+            _ => false,
         }
     }
 
@@ -199,12 +221,14 @@ impl Fault {
             Act::Kill | Act::MoveLeader | Act::Operate(HoldManyLeases | LoseMajority) => None,
             Act::Node(_) | Act::RotateKeys | Act::RotateCa if !setup.is_whole => Some("--nodes".to_owned()),
             Act::Upgrade if !setup.upgrades => Some("--previous".to_owned()),
-            Act::Storm | Act::DropLarge | Act::Operate(WipeFounder) if setup.is_whole => {
+            Act::Storm | Act::DropLarge | Act::Operate(WipeFounder | CrashInChange) if setup.is_whole => {
                 Some("a run without --nodes".to_owned())
             }
             Act::Terminate | Act::Pause | Act::Roll if able.ends && able.signals => None,
             _ if !able.own => Some(process()),
-            Act::Operate(_) | Act::BackUp if !setup.is_pintle => Some("a run without --beside".to_owned()),
+            Act::Operate(_) | Act::RotBit | Act::BackUp if !setup.is_pintle => {
+                Some("a run without --beside".to_owned())
+            }
             Act::JumpClock if !able.clocks => Some("a C compiler, and members that are no Go programs".to_owned()),
             Act::Storm | Act::DropLarge if !able.hosts => Some("root, /dev/net/tun and ip".to_owned()),
             Act::CutPower | Act::FillDisk | Act::HangDisk | Act::SlowDisk | Act::FailDisk if !able.disks => {

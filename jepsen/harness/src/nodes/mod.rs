@@ -14,7 +14,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use pintle_base::task::Group;
 use pintle_base::{clock, ports};
@@ -22,6 +22,8 @@ use pintle_base::{clock, ports};
 use self::foreign::Foreign;
 use self::process::Process;
 use crate::clocks::{self, Clock};
+use crate::conditions::Conditions;
+use crate::conditions::lookups::with_host_name;
 use crate::disks::Disk;
 use crate::guard::Guard;
 use crate::hosts::Hosts;
@@ -111,6 +113,7 @@ pub struct Nodes {
     /// One for each member, which all its clients share. Empty without a login.
     sessions: Vec<Arc<LoginSession>>,
     pub able: Capabilities,
+    conditions: Conditions,
 }
 
 struct Node {
@@ -156,7 +159,14 @@ impl Nodes {
             (0..members).map(|member| format!("m{member}=http://{}", advertised(member))).collect();
         let able =
             Capabilities { members, ends: true, signals: true, own: true, hosts: hosts.is_some(), disks, clocks };
-        let mut nodes = Self { members: Vec::new(), links, security: Security::default(), sessions: Vec::new(), able };
+        let mut nodes = Self {
+            members: Vec::new(),
+            links,
+            security: Security::default(),
+            sessions: Vec::new(),
+            conditions: Conditions::default(),
+            able,
+        };
         for member in 0..members {
             let (mut peer, client) = (at(ports[3 * member + 1]), at(ports[3 * member + 2]));
             let mut serves = client;
@@ -207,6 +217,7 @@ impl Nodes {
             links: Links::new(members),
             security,
             sessions: Vec::new(),
+            conditions: Conditions::default(),
             able: Capabilities { members, ends: true, signals: true, own: true, hosts: false, disks, clocks },
         })
     }
@@ -225,8 +236,59 @@ impl Nodes {
             links: Links::new(count),
             security: members.security.clone(),
             sessions: Vec::new(),
+            conditions: Conditions::default(),
             able: Capabilities { members: count, ends, signals: members.signals, ..Capabilities::default() },
         }
+    }
+
+    /// Sets the lasting conditions of local members, before their first start.
+    pub(crate) fn impose(&mut self, conditions: Conditions, group: &Group) -> Result<()> {
+        self.conditions = conditions;
+        self.links.set_lasting(conditions.network());
+        for member in 0..self.count() {
+            self.here_mut(member)?.impose(conditions, group)?;
+        }
+
+        // Servers have their peers' addresses in their configuration files instead.
+        let has_peer_urls = self.peer_url(0).is_ok();
+        if has_peer_urls && !conditions.lookup.is_zero() {
+            self.use_host_names()?;
+        }
+        Ok(())
+    }
+
+    fn use_host_names(&mut self) -> Result<()> {
+        let all: Vec<usize> = (0..self.count()).collect();
+        for member in &all {
+            let address = with_host_name(self.peer_url(*member)?.trim_start_matches("http://"))?;
+            self.here_mut(*member)?.set_flag("--initial-advertise-peer-urls", &format!("http://{address}"));
+        }
+        all.iter().try_for_each(|member| self.set_initial_cluster(*member, &all, "new"))
+    }
+
+    pub(crate) fn conditions(&self) -> Conditions {
+        self.conditions
+    }
+
+    /// Fails if members that have served evaded a condition, for example by syncing with `O_DSYNC`.
+    pub(crate) fn confirm_conditions(&self) -> Result<()> {
+        let processes = || (0..self.count()).filter_map(|member| self.here(member));
+        let syncs: u64 = processes().filter_map(|process| Some(process.sync_delay.as_ref()?.count())).sum();
+        let lookups: u64 = processes().filter_map(|process| Some(process.name_server.as_ref()?.count())).sum();
+
+        ensure!(syncs > 0 || self.conditions.sync.is_zero(), "no sync was delayed");
+        ensure!(lookups > 0 || self.conditions.lookup.is_zero(), "no name lookup was delayed");
+        Ok(())
+    }
+
+    /// Removes the flags that tune local members.
+    pub(crate) fn use_default_settings(&mut self) -> Result<()> {
+        for member in 0..self.count() {
+            for name in ["--heartbeat-interval", "--election-timeout", "--snapshot-count"] {
+                self.here_mut(member)?.remove_flag(name);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn with_login(self, login: Option<&Login>) -> Self {
@@ -309,6 +371,7 @@ impl Nodes {
     /// # Errors
     /// If it does not run or does not end within `limit`.
     pub async fn end(&mut self, member: usize, signal: Signal, limit: Duration) -> Result<String> {
+        let limit = limit.saturating_add(self.conditions.start_allowance());
         let endpoint = self.members[member].client.clone();
         match &mut self.members[member].runs {
             Runs::Here(process) => {
@@ -481,6 +544,7 @@ impl Nodes {
     /// # Errors
     /// If it exits or takes longer than `limit`. The error has the last line of its log.
     pub async fn serves(&mut self, member: usize, limit: Duration) -> Result<()> {
+        let limit = limit.saturating_add(self.conditions.start_allowance());
         let client = self.client(member)?;
         let deadline = clock::now() + limit;
         loop {

@@ -10,9 +10,14 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pintle_base::clock;
+use pintle_base::task::Group;
 
 use super::{Layout, Program};
 use crate::clocks::Clock;
+use crate::conditions::Conditions;
+use crate::conditions::cpu::CpuLimit;
+use crate::conditions::lookups::NameServer;
+use crate::conditions::syncs::{self, SyncDelay};
 use crate::disks::Disk;
 use crate::guard::Guard;
 use crate::hosts::{self, Host};
@@ -26,6 +31,9 @@ pub(super) struct Process {
     pub host: Option<Host>,
     pub disk: Option<Disk>,
     pub clock: Option<Clock>,
+    pub sync_delay: Option<SyncDelay>,
+    pub name_server: Option<NameServer>,
+    cpu_limit: Option<CpuLimit>,
     guard: Guard,
     pub child: Option<Child>,
     pub paused: bool,
@@ -47,10 +55,28 @@ impl Process {
             host: None,
             disk: layout.disks.then(mount).transpose()?,
             clock: layout.clocks.then(|| Clock::new(&file("-clock"))).transpose()?,
+            sync_delay: None,
+            name_server: None,
+            cpu_limit: None,
             guard: guard.clone(),
             child: None,
             paused: false,
         })
+    }
+
+    /// Sets the conditions of all later starts, other than those of the links.
+    pub fn impose(&mut self, conditions: Conditions, group: &Group) -> Result<()> {
+        if !conditions.sync.is_zero() {
+            self.sync_delay = Some(SyncDelay::new(conditions.sync));
+        }
+        if !conditions.lookup.is_zero() {
+            let dir = self.log.with_extension("etc");
+            self.name_server = Some(NameServer::start(conditions.lookup, self.host.as_ref(), dir, group)?);
+        }
+        if let Some(share) = conditions.cpu_per_thousand {
+            self.cpu_limit = Some(CpuLimit::new(share, &self.guard)?);
+        }
+        Ok(())
     }
 
     /// The value of the flag `name`, which includes its dashes.
@@ -60,9 +86,13 @@ impl Process {
 
     /// Sets a flag for the next start.
     pub fn set_flag(&mut self, name: &str, value: &str) {
+        self.remove_flag(name);
+        self.flags.push(format!("{name}={value}"));
+    }
+
+    pub fn remove_flag(&mut self, name: &str) {
         let prefix = format!("{name}=");
         self.flags.retain(|flag| !flag.starts_with(&prefix));
-        self.flags.push(prefix + value);
     }
 
     pub fn start(&mut self) -> Result<u32> {
@@ -74,14 +104,29 @@ impl Process {
         command.stdout(log.try_clone().context("share a log")?).stderr(log);
         // Ctrl-C must reach only the harness, which stops its members cleanly.
         command.process_group(0);
-        let child = match &self.host {
-            Some(host) => host.spawn(&mut command),
-            None => hosts::start(&mut command, || Ok(())),
-        };
+        // etcd would send requests for its peers' host names to an inherited HTTP proxy.
+        command.env("NO_PROXY", "*");
+
+        let mut sync_listener = None;
+        let child = hosts::start(&mut command, || {
+            self.host.iter().try_for_each(Host::enter)?;
+            self.name_server.iter().try_for_each(NameServer::enter)?;
+            if self.sync_delay.is_some() {
+                sync_listener = Some(syncs::intercept()?);
+            }
+            Ok(())
+        });
         let child = child.with_context(|| format!("start {}", self.program.path.display()))?;
         let process = child.id();
         (self.child, self.paused) = (Some(child), false);
         self.guard.process(process)?;
+
+        if let Some((delay, listener)) = self.sync_delay.as_ref().zip(sync_listener) {
+            delay.serve(listener)?;
+        }
+        if let Some(limit) = &self.cpu_limit {
+            limit.add(process)?;
+        }
         Ok(process)
     }
 

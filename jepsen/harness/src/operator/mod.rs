@@ -5,6 +5,8 @@
 
 pub mod admin;
 mod leases;
+mod membership;
+mod slow_apply;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,6 +15,7 @@ use anyhow::{Context, Result};
 use pintle_base::clock;
 
 use self::admin::{leader, retry};
+use crate::progress;
 use crate::wire::Client;
 
 const MANY_LEASES: usize = 5_000;
@@ -42,6 +45,10 @@ pub enum Operation {
     Restore,
     /// The store is built as kubeadm does it. Its founder loses its data, and starts with its old flags.
     WipeFounder,
+    /// A follower is replaced, and the leader crashes inside each step.
+    CrashInChange,
+    /// One deletion takes seconds to apply, while leases are being renewed.
+    SlowApply,
 }
 
 /// What an operator can do to the members.
@@ -73,6 +80,11 @@ pub trait Members {
     /// Removes a member from the cluster, with a request to the member `through`.
     fn remove(&mut self, member: usize, through: usize) -> impl Future<Output = Result<()>>;
 
+    fn peer_url(&self, member: usize) -> Result<String>;
+
+    /// Adds a wiped member of a store as a learner, and configures it to join. Can be cancelled, and then repeated.
+    fn add_learner(&mut self, member: usize, through: usize) -> impl Future<Output = Result<()>>;
+
     /// Adds a wiped member to the cluster, starts it, and waits until it votes.
     fn join(&mut self, member: usize, through: usize) -> impl Future<Output = Result<()>>;
 }
@@ -88,39 +100,75 @@ pub struct Performed {
 impl Operation {
     /// `clients` has one client for each member.
     pub async fn perform(self, members: &mut impl Members, clients: &[Client]) -> Result<Performed> {
+        let ttl = leases::ttl_for(progress::wait_for_all(clients).await?);
         let (leader, _) = leader(clients).await?;
         let followers: Vec<usize> = (0..clients.len()).filter(|member| *member != leader).collect();
-        anyhow::ensure!(self == Self::HoldManyLeases || clients.len() >= 3, "it needs 3 members");
+        anyhow::ensure!(
+            matches!(self, Self::HoldManyLeases | Self::SlowApply) || clients.len() >= 3,
+            "it needs 3 members"
+        );
         match self {
             Self::HoldManyLeases => {
                 let work = async {
-                    clock::sleep(leases::TTL / 2).await;
+                    clock::sleep(ttl / 2).await;
                     Ok(())
                 };
-                let ((), lost) = leases::hold(clients, MANY_LEASES, work).await?;
-                Ok(held(Vec::new(), MANY_LEASES, lost, "on one stream"))
+                let ((), lost) = leases::hold(clients, MANY_LEASES, ttl, work).await?;
+                Ok(held(Vec::new(), MANY_LEASES, ttl, lost, "on one stream"))
             }
             Self::LoseMajority => {
                 let majority = &followers[..clients.len().div_ceil(2)];
-                let ((), lost) = leases::hold(clients, FEW_LEASES, stop_for_a_while(members, majority)).await?;
-                Ok(held(majority.to_vec(), FEW_LEASES, lost, "while the majority was down"))
+                let ((), lost) =
+                    leases::hold(clients, FEW_LEASES, ttl, stop_for_a_while(members, majority, ttl)).await?;
+                Ok(held(majority.to_vec(), FEW_LEASES, ttl, lost, "while the majority was down"))
             }
             Self::RemoveLeader => remove_leader(members, leader, followers[0]).await,
             Self::Restore => restore_without_one(members, clients).await,
             Self::WipeFounder => wipe_founder(members, clients).await,
+            Self::CrashInChange => Ok(membership::replace_with_crashes(members, clients, followers[0]).await),
+            Self::SlowApply => apply_slowly(clients, leader, ttl).await,
         }
     }
 }
 
-fn held(members: Vec<usize>, count: usize, lost: usize, how: &str) -> Performed {
-    let leases = format!("{count} leases of {} s", leases::TTL.as_secs());
+/// Proves that the cluster survives the loss of any one member: kills each in turn, and requires a commit without it.
+/// Fewer than three members make no such promise.
+pub async fn survive_each_loss(members: &mut impl Members, clients: &[Client]) -> Result<()> {
+    if clients.len() < 3 {
+        return Ok(());
+    }
+
+    progress::wait_for_all(clients).await?;
+    for member in 0..clients.len() {
+        kill_healthy(members, &[member]).await?;
+        let survived = progress::wait_for_quorum(clients).await;
+        // Also after a failure, because the member may be the user's.
+        let restarted = start_all(members, &[member]).await;
+        survived.with_context(|| format!("the cluster does not survive the loss of m{member}"))?;
+        restarted?;
+        progress::wait_for_all(clients).await?;
+    }
+    Ok(())
+}
+
+async fn apply_slowly(clients: &[Client], leader: usize, ttl: Duration) -> Result<Performed> {
+    slow_apply::create_keys(&clients[leader]).await?;
+    let (took, lost) = leases::hold(clients, FEW_LEASES, ttl, slow_apply::delete_keys(&clients[leader])).await?;
+
+    let deletion = format!("a deletion of {} keys that took {:.1} s", slow_apply::KEYS, took.as_secs_f64());
+    let performed = held((0..clients.len()).collect(), FEW_LEASES, ttl, lost, &format!("during {deletion}"));
+    Ok(Performed { evidence: format!("{} {deletion}", performed.evidence), ..performed })
+}
+
+fn held(members: Vec<usize>, count: usize, ttl: Duration, lost: usize, how: &str) -> Performed {
+    let leases = format!("{count} leases of {} s", ttl.as_secs());
     let finding = (lost > 0).then(|| format!("{lost} of {leases} expired, although their holder renewed them {how}"));
     Performed { members, evidence: format!("{} of {leases} survived", count - lost), finding }
 }
 
-async fn stop_for_a_while(members: &mut impl Members, majority: &[usize]) -> Result<()> {
+async fn stop_for_a_while(members: &mut impl Members, majority: &[usize], ttl: Duration) -> Result<()> {
     kill_healthy(members, majority).await?;
-    clock::sleep(leases::TTL * 3 / 2).await;
+    clock::sleep(ttl * 3 / 2).await;
     start_all(members, majority).await
 }
 
@@ -220,7 +268,10 @@ async fn restore(
     founders: &[usize],
 ) -> Result<i64> {
     let path = members.snapshot_path()?;
+    let latency = progress::wait_for_all(clients).await?;
     members.isolate_all(true);
+    // The leader may still commit the writes that wait only for its own slow disk.
+    clock::sleep(latency * 2).await;
     let revision = retry("save the final state", || save_final_state(clients, &path)).await?;
     kill_healthy(members, &(0..clients.len()).collect::<Vec<_>>()).await?;
     members.isolate_all(false);

@@ -21,6 +21,7 @@ use serde_json::Value;
 use self::credentials::{Credentials, SharedCredentials};
 pub use self::machines::NodeFault;
 use crate::cluster::Cluster;
+use crate::conditions::Conditions;
 use crate::guard::{Cure, Guard};
 use crate::nodes::{Elsewhere, Layout, Nodes};
 use crate::objects::{Access, Server};
@@ -55,6 +56,8 @@ pub struct Shape<'a> {
     pub first: &'a Path,
     pub nodes: usize,
     pub layout: &'a Layout<'a>,
+    /// The conditions that the caller imposes on the servers afterwards.
+    pub conditions: Conditions,
 }
 
 impl WholeCluster {
@@ -74,7 +77,9 @@ impl WholeCluster {
         };
         guard.harm(&cluster.removal())?;
         let (servers, nodes) = (format!("--servers={}", shape.layout.members), format!("--agents={}", shape.nodes));
-        let up = ["up", &servers, &nodes, "--runtime=cri", "--port=0", "--no-kubeconfig", "--wait=180"];
+        // Servers alone need neither containerd nor root.
+        let runtime = if shape.nodes == 0 { "--runtime=simulated" } else { "--runtime=cri" };
+        let up = ["up", &servers, &nodes, runtime, "--port=0", "--no-kubeconfig", "--wait=180"];
         cluster.manage_with(shape.first, &up).await?;
 
         let (found, credentials) = cluster.discover().await?;
@@ -91,6 +96,9 @@ impl WholeCluster {
         for server in 0..nodes.count() {
             cluster.take_over(server, &nodes, group).await?;
         }
+        if !shape.conditions.lookup.is_zero() {
+            cluster.use_host_names()?;
+        }
         Ok((cluster, nodes, access))
     }
 
@@ -101,6 +109,11 @@ impl WholeCluster {
 
         let tls = found.security.0.clone().context("a local cluster uses TLS")?;
         Ok((found, Credentials::new(tls, &self.path(CA_FILE))?))
+    }
+
+    /// The API of each server, for objects in `namespace`.
+    pub fn apis_in(&self, namespace: &str) -> Vec<Server> {
+        self.apis.iter().map(|server| Server { namespace: namespace.to_owned(), ..server.clone() }).collect()
     }
 
     pub fn home(&self) -> &Path {

@@ -17,6 +17,7 @@ use tower::Service;
 
 use super::credentials::Credentials;
 use super::{CA_FILE, WholeCluster};
+use crate::conditions::lookups::with_host_name;
 use crate::load::REQUEST_TIMEOUT;
 use crate::nodes::Nodes;
 use crate::objects::WHOLE;
@@ -61,6 +62,21 @@ impl WholeCluster {
         (config["data-dir"], config["listen-peer"]) = (json!(data), json!(listen));
         self.members = config["members"].as_array().context("the configuration has no members")?.clone();
         write_yaml(&self.config(server), &config)
+    }
+
+    /// Gives the stopped servers host names as peer addresses. Each records its own in the membership when it starts.
+    pub(super) fn use_host_names(&mut self) -> Result<()> {
+        for member in &mut self.members {
+            let address = with_host_name(member["peer"].as_str().context("a server has a peer address")?)?;
+            member["peer"] = json!(address);
+        }
+
+        for server in 0..self.members.len() {
+            let mut config = read_yaml(&self.config(server))?;
+            config["members"] = json!(self.members);
+            write_yaml(&self.config(server), &config)?;
+        }
+        Ok(())
     }
 
     /// Runs a `pintle` command as the administrator, at one server.

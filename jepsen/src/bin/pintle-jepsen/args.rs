@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pintle_harness::conditions::Conditions;
 use pintle_jepsen::evaluation::{Expectations, duration};
 use pintle_jepsen::shell::quoted;
 
@@ -42,6 +43,9 @@ pub struct RunArgs {
     /// every one. Two at once: `storm+kill-leader`; any two: `pairs`
     #[arg(long, value_delimiter = ',')]
     pub faults: Vec<String>,
+    /// Conditions that hold for the whole run, any of: sync=100ms,rtt=60ms,jitter=10ms,loss=1%,lookup=1s,cpu=5%
+    #[arg(long, conflicts_with_all = ["cluster", "endpoints", "kubeconfig"])]
+    pub conditions: Option<Conditions>,
     /// Seed of an earlier run, to repeat its requests and faults
     #[arg(long)]
     pub seed: Option<u64>,
@@ -165,7 +169,7 @@ impl RunArgs {
             line.flag("expect", Some(self.expect.to_string()).filter(|limits| !limits.is_empty()));
         }
         if drill.kubeconfig.is_none() && self.cluster.is_none() && self.endpoints.is_empty() {
-            line.flag("members", Some(self.members)).flag("nodes", self.nodes);
+            line.flag("members", Some(self.members)).flag("nodes", self.nodes).flag("conditions", self.conditions);
             line.flag("heartbeat-interval", Some(self.heartbeat_interval).filter(|_| self.nodes.is_none()));
             line.flag("election-timeout", Some(self.election_timeout).filter(|_| self.nodes.is_none()));
             line.flag("beside", path(&self.beside)).flag("previous", path(&self.previous));
@@ -210,7 +214,7 @@ mod tests {
             &["--beside /bin/etcd", "--members 5", "--expect 'gap=1.5s,lost=2'", "-- etcdctl put 'a b' c"][..],
             &["--endpoints a:1,b:1", "--kill 'ssh ${ENDPOINT%:*} stop'", "--start go", "--cacert ca", "--user root"],
             &["--kubeconfig k", "--servers a:1", "--unit k3s", "--ssh 'ssh -l admin'"],
-            &["--nodes 2", "--previous /bin/old", "--faults all"],
+            &["--nodes 2", "--previous /bin/old", "--faults all", "--conditions 'sync=30ms,cpu=5%'"],
             &["--cluster one", "--pintle /bin/pintle", "--faults storm+kill-leader"],
             &["--kubeconfig k", "--servers a:1", "--cut 'c $MEMBER'", "--heal h", "--rounds 3", "--no-service-traffic"],
         ] {

@@ -19,6 +19,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use pintle_base::{priority, telemetry};
+use pintle_harness::availability;
+use pintle_harness::conditions::Conditions;
 use pintle_jepsen::cluster::Cluster;
 use pintle_jepsen::drill::{Access, remove_namespace, write_report};
 use pintle_jepsen::evaluation::{Expectations, Outcome, duration, evaluate};
@@ -94,6 +96,8 @@ enum Command {
     Clean,
     /// Kill the leader of a local cluster with SIGKILL under load and measure what clients notice
     Failover(failover::Args),
+    /// Compare elections, failed writes and outages with etcd's, on slow disks, networks, name servers and CPUs
+    Availability(availability::Args),
     #[command(hide = true)]
     Guard { dir: PathBuf },
     #[command(hide = true)]
@@ -122,6 +126,9 @@ struct SimArgs {
     /// Comma-separated fault names, with + between faults that happen together; by default any
     #[arg(long, value_delimiter = ',', value_name = "cut-power-all+slow-disks")]
     faults: Vec<sim::Faults>,
+    /// Conditions of all seeds: none, or any of sync=100ms,rtt=60ms,jitter=10ms,loss=1%; by default the seed decides
+    #[arg(long, value_parser = simulated_conditions)]
+    conditions: Option<Conditions>,
     /// Requests per simulated second, over all clients
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     rate: u32,
@@ -131,6 +138,13 @@ struct SimArgs {
     /// Log level of the members, on standard error: info, debug
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
+}
+
+fn simulated_conditions(text: &str) -> Result<Conditions> {
+    let conditions: Conditions = text.parse()?;
+    let is_possible = conditions.lookup.is_zero() && conditions.cpu_per_thousand.is_none();
+    anyhow::ensure!(is_possible, "lookup and cpu need real members");
+    Ok(conditions)
 }
 
 /// Exit code for a usage error, the same as clap's.
@@ -176,6 +190,7 @@ fn dispatch(cli: Cli) -> Result<u8> {
             Err(error) if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) => Ok(0),
             result => result.map(|()| 0),
         },
+        Some(Command::Availability(args)) => block_on_with(NICENESS, compare_availability(&args, cli.pintle)),
         Some(Command::Sim(args)) => simulate(&args),
         Some(Command::SimNodes { args, log }) => simulate_nodes(&args, log.as_deref()),
         Some(Command::Clean) => {
@@ -248,6 +263,23 @@ async fn run(args: &RunArgs, pintle: Option<PathBuf>) -> Result<u8> {
     code
 }
 
+async fn compare_availability(args: &availability::Args, pintle: Option<PathBuf>) -> Result<u8> {
+    if let Err(error) = args.check() {
+        eprintln!("pintle-jepsen: {error}");
+        return Ok(MISUSED);
+    }
+    let pintle = find_pintle(pintle)?;
+    let out = out_dir(args.out.as_ref());
+
+    let guard = Guard::begin(&std::env::temp_dir())?;
+    let outcome = availability::run(args, &pintle, &out, &guard).await;
+    guard.end();
+
+    let code = outcome?.exit_code();
+    eprintln!("table and logs: {}", out.display());
+    Ok(code)
+}
+
 fn seed(named: Option<u64>) -> u64 {
     named.unwrap_or_else(|| pintle_base::rng::below(1_000_000))
 }
@@ -267,7 +299,7 @@ fn simulate(args: &SimArgs) -> Result<u8> {
     let plan =
         sim::Plan { seed, time: args.time, members, rate: args.rate, value_bytes: 64, api: true, faults, command };
     let guard = Guard::begin(&seeds::place())?;
-    let total = seeds::run_all(&plan, args.seeds, guard.dir(), &out);
+    let total = seeds::run_all_under(&plan, args.conditions, args.seeds, guard.dir(), &out);
     guard.end();
     let _ = std::fs::remove_dir(&out); // it stays if something is in it
     let seeds::Total { seeds, acknowledged_writes, faults, violated, unknown } = total?;

@@ -155,5 +155,6 @@ fn config(args: &RunArgs, system: System, members: usize, seed: u64) -> RunConfi
         previous: args.previous.clone(),
         is_comparison: args.beside.is_some(),
         expect: args.expect.clone(),
+        conditions: args.conditions.unwrap_or_default(),
     }
 }

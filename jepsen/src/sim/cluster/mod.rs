@@ -63,6 +63,8 @@ struct Member {
     history: u32,
     /// The simulated controller; `None` before the workload starts.
     acting: Option<Acting>,
+    /// The id under which it is being added, so that a repeated request names the same one.
+    next_id: Option<u64>,
 }
 
 struct Running {
@@ -97,7 +99,7 @@ impl Cluster {
             (raft.snapshot_entries, raft.entries_kept) = (SNAPSHOT_ENTRIES, ENTRIES_KEPT);
             raft.log_file_bytes = LOG_FILE_BYTES;
             let (disk, running) = (Arc::default(), Arc::default());
-            Ok(Member { raft, disk, running, starts: 0, history: 0, acting: None })
+            Ok(Member { raft, disk, running, starts: 0, history: 0, acting: None, next_id: None })
         };
         let members = peers.iter().map(member).collect::<Result<_>>()?;
         let (net, engine, troubles) = (Net::new(seed), engine(), Arc::default());

@@ -12,10 +12,6 @@ use pintle_store::snapshot::{RestoreOptions, restore};
 use super::{CLUSTER, Cluster, engine};
 
 impl Cluster {
-    fn peer_url(&self, member: usize) -> String {
-        format!("http://{}", self.peers[member].peer_addr)
-    }
-
     /// The position of a member's exit in the troubles.
     fn exit_of(&self, member: usize) -> Option<usize> {
         self.troubles.lock().iter().position(|trouble| trouble.starts_with(&format!("m{member} ended by itself")))
@@ -85,16 +81,28 @@ impl Members for Cluster {
     }
 
     async fn remove(&mut self, member: usize, through: usize) -> Result<()> {
-        admin::remove(&self.client(through), &self.peer_url(member)).await
+        admin::remove(&self.client(through), &self.peer_url(member)?).await
+    }
+
+    fn peer_url(&self, member: usize) -> Result<String> {
+        Ok(format!("http://{}", self.peers[member].peer_addr))
+    }
+
+    async fn add_learner(&mut self, member: usize, through: usize) -> Result<()> {
+        let id = *self.members[member].next_id.get_or_insert_with(|| rng::u64().max(1));
+        // With its name, as a server is added: the simulated network checks the sender's name.
+        let peer = Peer { id, ..self.peers[member].clone() };
+        let raft = self.raft(through).context("the member that adds it is down")?;
+        admin::retry("add a learner", || async { Ok(raft.add_learner(peer.clone()).await?) }).await?;
+
+        self.members[member].next_id = None;
+        self.configure(member, id, Vec::new(), true);
+        Ok(())
     }
 
     async fn join(&mut self, member: usize, through: usize) -> Result<()> {
-        // With its name, as a server is added: the simulated network checks the sender's name.
-        let peer = Peer { id: rng::u64().max(1), ..self.peers[member].clone() };
-        let raft = self.raft(through).context("the member that adds it is down")?;
-        admin::retry("add a learner", || async { Ok(raft.add_learner(peer.clone()).await?) }).await?;
-        self.configure(member, peer.id, Vec::new(), true);
+        self.add_learner(member, through).await?;
         Cluster::start(self, member).await?;
-        admin::promote(&self.client(through), &self.peer_url(member)).await
+        admin::promote(&self.client(through), &self.peer_url(member)?).await
     }
 }

@@ -1,0 +1,80 @@
+//! The results of the availability benchmark, and their comparison with etcd's. Pure.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::evaluation::seconds;
+
+/// What clients saw of one system, under one set of conditions and one fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cell {
+    Measured(Measurement),
+    /// The members did not serve before the fault, or did not recover from it.
+    Unavailable,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Measurement {
+    /// The growth of the term, so failed elections count too.
+    pub elections: u64,
+    pub failed_writes: usize,
+    pub longest_outage: Duration,
+}
+
+impl Cell {
+    /// Outages that differ by no more than `tolerance` are equal.
+    pub fn is_worse_than(self, other: Self, tolerance: Duration) -> bool {
+        match (self, other) {
+            (_, Self::Unavailable) => false,
+            (Self::Unavailable, Self::Measured(_)) => true,
+            (Self::Measured(own), Self::Measured(other)) => {
+                own.elections > other.elections
+                    || own.failed_writes > other.failed_writes
+                    || own.longest_outage > other.longest_outage + tolerance
+            }
+        }
+    }
+}
+
+impl fmt::Display for Cell {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Measured(Measurement { elections, failed_writes, longest_outage }) => {
+                write!(formatter, "{elections} / {failed_writes} / {}", seconds(*longest_outage))
+            }
+            Self::Unavailable => formatter.write_str("unavailable"),
+        }
+    }
+}
+
+/// The longest time between `from` and `to` without an acknowledgement.
+pub(super) fn longest_outage(mut acknowledged: Vec<Duration>, from: Duration, to: Duration) -> Duration {
+    acknowledged.retain(|time| (from..to).contains(time));
+    acknowledged.extend([from, to]);
+    acknowledged.sort_unstable();
+    acknowledged.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_counts_at_both_ends_of_the_measurement() {
+        let outage = |times: &[u64]| {
+            let times = times.iter().copied().map(Duration::from_secs).collect();
+            longest_outage(times, Duration::from_secs(10), Duration::from_secs(20)).as_secs()
+        };
+        assert_eq!([outage(&[]), outage(&[1, 17]), outage(&[12, 30]), outage(&[18, 12])], [10, 7, 8, 6]);
+    }
+
+    #[test]
+    fn cell_is_worse_if_any_figure_is() {
+        let cell = |elections, failed_writes, millis| {
+            Cell::Measured(Measurement { elections, failed_writes, longest_outage: Duration::from_millis(millis) })
+        };
+        let is_worse = |own: Cell| own.is_worse_than(cell(1, 5, 1000), Duration::from_millis(50));
+        assert!(!is_worse(cell(1, 5, 1050)));
+        assert!([cell(2, 0, 0), cell(0, 6, 0), cell(0, 0, 1051), Cell::Unavailable].into_iter().all(is_worse));
+    }
+}
