@@ -26,6 +26,9 @@ const REQUEST_BYTES: usize = 2 << 20;
 /// The shortest and the longest delay between retries.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
 
+/// The gRPC health check, which needs neither a leader nor a token.
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+
 /// The error of a call.
 #[derive(Debug)]
 pub enum CallError {
@@ -177,7 +180,7 @@ impl Client {
             }
             for _ in 0..self.targets.len() {
                 let target = &self.targets[link.at];
-                let connecting = target.connect(&self.settings);
+                let connecting = self.connect(target);
                 let connected = match deadline {
                     Some(deadline) => match tokio::time::timeout_at(deadline, connecting).await {
                         Ok(connected) => connected,
@@ -210,6 +213,27 @@ impl Client {
                 return Err(late);
             }
         }
+    }
+
+    /// Connects to a member and, if there are others to choose from, waits for a first response. The kernel accepts
+    /// connections also for a frozen process, and a write that was sent there could not be repeated elsewhere.
+    async fn connect(&self, target: &Target) -> anyhow::Result<Channel> {
+        let channel = target.connect(&self.settings).await?;
+        if self.targets.len() == 1 {
+            return Ok(channel);
+        }
+
+        let mut grpc = tonic::client::Grpc::new(channel.clone());
+        let check = async {
+            if grpc.ready().await.is_ok() {
+                let path = PathAndQuery::from_static(HEALTH_CHECK);
+                // An error is a response too. If it matters, the request itself will get it.
+                let _ = grpc.unary(tonic::Request::new(()), path, ProstCodec::<(), ()>::default()).await;
+            }
+        };
+        let timeout = self.settings.dial_timeout;
+        clock::timeout(timeout, check).await.map_err(|_| anyhow::anyhow!("no response within {timeout:?}"))?;
+        Ok(channel)
     }
 
     /// Drops the connection, so that the next call goes to the next member.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use pintle_base::clock::{self, Instant};
 use pintle_proto::etcdserverpb as e;
 
-use super::client::{CallError, Client};
+use super::client::{CallError, Client, lost};
 use super::cluster::{started_with, urls};
 use super::print::{self, Format};
 use super::{Context, Done, Failure, go};
@@ -83,31 +83,56 @@ fn is_transient(error: &CallError) -> bool {
     TRANSIENT.iter().any(|text| error.has_message(text))
 }
 
+/// Whether a call may have failed for lack of a leader. That is likely here, because the member to be replaced may just
+/// have died while it led. The next member list shows whether a change was made.
+fn is_undecided(error: &CallError) -> bool {
+    match error {
+        CallError::DeadlineExceeded => true,
+        CallError::Refused(status) => lost(status),
+    }
+}
+
 /// Takes the missing steps until the new member votes and the old one is gone.
 pub async fn run(context: &Context, wanted: &Replacement) -> Done {
     let urls = urls(&wanted.peer_urls)?;
     let client = context.client().await?;
-    let old = find_old(&members(&client).await?, &wanted.old, &urls).map_err(Failure::bad_args)?;
-    let (end, mut removed, mut waiting) = (clock::now() + wanted.timeout, false, Waiting::default());
+    // This needs no leader, so a wrong endpoint or certificate fails now, and not after the whole wait.
+    client.send(e::MemberListRequest { linearizable: false }).await?;
+
+    let mut waiting = Waiting::new(wanted.timeout);
+    let list = members(&client, &mut waiting).await?;
+    let old = find_old(&list.members, &wanted.old, &urls).map_err(Failure::bad_args)?;
+    let mut removed = false;
+    let mut is_add_undecided = false;
     loop {
-        let list = members(&client).await?;
-        let step = next(&list, old, &urls, removed);
-        let why = match step {
-            Step::Add => {
-                let request = e::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
-                let response = client.send(request).await?;
-                let new = response.member.as_ref().map_or(0, |member| member.id);
-                say(context, &format!("Member {new:16x} added. Start it, as {}, with:", wanted.name));
-                say(context, &started_with(&response.members, new, &wanted.name, &wanted.peer_urls));
+        let list = members(&client, &mut waiting).await?;
+        let why = match next(&list.members, old, &urls, removed) {
+            Step::Add => match client.send(e::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true }).await {
+                Ok(response) => {
+                    is_add_undecided = false;
+                    let new = response.member.as_ref().map_or(0, |member| member.id);
+                    say_added(context, wanted, &response.members, new);
+                    continue;
+                }
+                Err(error) if is_undecided(&error) => {
+                    is_add_undecided = true;
+                    format!("the new member to be added ({error})")
+                }
+                Err(error) => return Err(error.into()),
+            },
+            Step::Done(new) => return finished(context, &list, old, new),
+            Step::AwaitStart(new) if is_add_undecided => {
+                is_add_undecided = false;
+                say_added(context, wanted, &list.members, new);
                 continue;
             }
-            Step::Done(new) => return finished(context, &client, old, new).await,
             Step::AwaitStart(new) => format!("member {new:x} to be started"),
             Step::Promote(id) => match client.send(e::MemberPromoteRequest { id }).await {
                 Ok(_) => continue,
                 // It was promoted automatically in the meantime.
                 Err(error) if error.has_message("etcdserver: can only promote a learner member") => continue,
                 Err(error) if is_transient(&error) => format!("member {id:x} to catch up"),
+                Err(error) if is_undecided(&error) => format!("member {id:x} to be promoted ({error})"),
                 Err(error) => return Err(error.into()),
             },
             Step::Remove(id) => match client.send(e::MemberRemoveRequest { id }).await {
@@ -117,28 +142,36 @@ pub async fn run(context: &Context, wanted: &Replacement) -> Done {
                     continue;
                 }
                 Err(error) if is_transient(&error) => "the other members to respond".to_owned(),
+                Err(error) if is_undecided(&error) => format!("member {id:x} to be removed ({error})"),
                 Err(error) => return Err(error.into()),
             },
         };
-        waiting.report(&why);
-        if clock::now() >= end {
-            let limit = wanted.timeout;
-            let text = format!("waited {limit:?} for {why}; run the same command again to resume");
-            return Err(Failure::error(text));
-        }
-        clock::sleep(POLL).await;
+        waiting.pause(&why).await?;
     }
 }
 
-async fn members(client: &Client) -> Result<Vec<e::Member>, Failure> {
-    Ok(client.send(e::MemberListRequest { linearizable: true }).await?.members)
+/// Lists the members, waiting for a leader if necessary.
+async fn members(client: &Client, waiting: &mut Waiting) -> Result<e::MemberListResponse, Failure> {
+    loop {
+        match client.send(e::MemberListRequest { linearizable: true }).await {
+            Ok(response) => return Ok(response),
+            Err(error) if is_undecided(&error) => waiting.pause("a leader").await?,
+            Err(error) => return Err(error.into()),
+        }
+        // This member may be cut off from a leader that the others have.
+        client.next().await;
+    }
 }
 
-async fn finished(context: &Context, client: &Client, old: u64, new: u64) -> Done {
-    let response = client.send(e::MemberListRequest { linearizable: true }).await?;
+fn say_added(context: &Context, wanted: &Replacement, members: &[e::Member], new: u64) {
+    say(context, &format!("Member {new:16x} added. Start it, as {}, with:", wanted.name));
+    say(context, &started_with(members, new, &wanted.name, &wanted.peer_urls));
+}
+
+fn finished(context: &Context, response: &e::MemberListResponse, old: u64, new: u64) -> Done {
     let cluster = response.header.unwrap_or_default().cluster_id;
     let text = format!("Member {old:16x} replaced by {new:16x} in cluster {cluster:16x}");
-    context.printer.print_message_without_fields(text, &response)
+    context.printer.print_message_without_fields(text, response)
 }
 
 /// Prints a message: to standard output in the simple format, and to standard error in the machine-readable ones.
@@ -152,8 +185,9 @@ fn say(context: &Context, text: &str) {
 }
 
 /// Reports each reason for waiting once, and then the elapsed time periodically.
-#[derive(Default)]
 struct Waiting {
+    began: Instant,
+    limit: Duration,
     why: String,
     since: Option<Instant>,
     reported: u64,
@@ -163,9 +197,24 @@ impl Waiting {
     /// The seconds between two lines for the same reason.
     const EVERY: u64 = 10;
 
+    fn new(limit: Duration) -> Self {
+        Self { began: clock::now(), limit, why: String::new(), since: None, reported: 0 }
+    }
+
+    /// Sleeps until the next attempt. Fails once the command has run for its time limit.
+    async fn pause(&mut self, why: &str) -> Result<(), Failure> {
+        self.report(why);
+        let limit = self.limit;
+        if self.began.elapsed() >= limit {
+            return Err(Failure::error(format!("waited {limit:?} for {why}; run the same command again to resume")));
+        }
+        clock::sleep(POLL).await;
+        Ok(())
+    }
+
     fn report(&mut self, why: &str) {
         if self.why != why {
-            *self = Self { why: why.to_owned(), since: Some(clock::now()), reported: 0 };
+            *self = Self { why: why.to_owned(), since: Some(clock::now()), reported: 0, ..*self };
             eprintln!("waiting for {why}");
         }
         let seconds = self.since.map_or(0, |since| since.elapsed().as_secs());
