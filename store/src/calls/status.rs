@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::consensus::Standing;
+use crate::disk::Volume;
 use crate::metrics::Readings;
 use crate::store::Store;
 
@@ -49,7 +50,9 @@ impl Store {
             keys: shared.engine.current().state().ok().map(|state| state.keys),
             db_size: status.db_size,
             db_size_in_use: status.db_size_in_use,
-            quota_bytes: self.options().quota_bytes.unwrap_or(0),
+            quota_bytes: self.options().quota_bytes.or_else(|| self.disk_capacity(status.db_size)),
+            sync_time: shared.consensus().map(|consensus| consensus.sync_time()).unwrap_or_default(),
+            write_stalls: shared.engine.current().write_stalls(),
             alarms: self.alarms(),
             auth_revision: self.auth().revision,
             proposals_pending: metrics.pending.load(Ordering::Relaxed),
@@ -63,5 +66,12 @@ impl Store {
             scrubbed_at: shared.scrub.last(),
             versions_removed: shared.scrub.removed(),
         })
+    }
+
+    /// The size to which the database can grow on its disk; `None` if the disk cannot be measured. etcd always has a
+    /// quota, and its alerts divide by it. With this in its place, they warn of a full disk.
+    fn disk_capacity(&self, size: u64) -> Option<u64> {
+        let volume = Volume::of(self.shared().engine.root()).ok()?;
+        Some(size.saturating_add(volume.free.saturating_sub(volume.reserve(size))))
     }
 }

@@ -94,6 +94,7 @@ impl CallRecorder {
         let code = Code::from_bytes(status.as_bytes());
         self.store.metrics().calls.handled(self.call, code);
         let Some(took) = self.began.map(|began| began.elapsed()) else { return };
+        self.store.metrics().calls.took(self.call, took);
         self.store.metrics().slow_requests.observe(took, |limit, untold| {
             tracing::warn!(method = self.call.name(), ?code, ?took, ?limit, untold, "request took too long");
         });
@@ -104,6 +105,10 @@ impl Drop for CallRecorder {
     fn drop(&mut self) {
         if !self.recorded {
             self.store.metrics().calls.handled(self.call, Code::Cancelled);
+            // The slowest calls are those that their clients gave up on.
+            if let Some(began) = self.began {
+                self.store.metrics().calls.took(self.call, began.elapsed());
+            }
         }
     }
 }

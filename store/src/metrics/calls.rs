@@ -1,9 +1,10 @@
-//! Metrics of gRPC calls: number, results, messages, and versions of clients.
+//! Metrics of gRPC calls: number, results, durations, messages, and versions of clients.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
 
-use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 use tonic::Code;
 
 use super::registered;
@@ -42,12 +43,15 @@ struct Counted {
     sent: IntCounter,
     /// Results by code. All counters exist from the start, so that a rate also shows the first error.
     handled: [IntCounter; CODES.len()],
+    /// Created by the first call, because most methods are never called.
+    duration: OnceLock<Histogram>,
 }
 
 /// The metrics of all methods.
 pub(crate) struct Calls {
     /// Indexed by [`Call::at`].
     counted: Vec<Counted>,
+    durations: HistogramVec,
     versions: Versions,
 }
 
@@ -70,11 +74,14 @@ impl Calls {
                 received: of(&received),
                 sent: of(&sent),
                 handled: CODES.map(|(_, code)| handled.with_label_values(&[*kind, service, method, code])),
+                duration: OnceLock::new(),
             }
         });
+        let durations = HistogramOpts::new("grpc_server_handling_seconds", "Time that unary gRPC calls took.");
         let help = "Requests by client API version.";
         Ok(Self {
             counted: counted.collect(),
+            durations: registered(registry, HistogramVec::new(durations, &call)?)?,
             versions: Versions {
                 requests: vector("etcd_server_client_requests_total", help, &["type", "client_api_version"])?,
                 known: std::array::from_fn(|_| OnceLock::new()),
@@ -96,6 +103,13 @@ impl Calls {
 
     pub fn sent(&self, call: Call, messages: u64) {
         self.counted.get(call.at).into_iter().for_each(|counted| counted.sent.inc_by(messages));
+    }
+
+    /// Records the duration of a [quick](Call::is_quick) call. The others would raise etcd's alert for slow requests.
+    pub fn took(&self, call: Call, duration: Duration) {
+        let (Some(counted), Some(method)) = (self.counted.get(call.at), METHODS.get(call.at)) else { return };
+        let labels = [method.kind, method.service.as_str(), method.method.as_str()];
+        counted.duration.get_or_init(|| self.durations.with_label_values(&labels)).observe(duration.as_secs_f64());
     }
 
     pub fn handled(&self, call: Call, code: Code) {

@@ -23,8 +23,8 @@ use tonic::{Code, Status};
 
 pub(crate) use self::applying::Applying;
 pub(crate) use self::calls::{Call, Calls, code_name};
-pub(crate) use self::readings::Readings;
 use self::readings::{Collectors, number};
+pub(crate) use self::readings::{Readings, WriteStalls};
 use self::slow::Slow;
 pub(crate) use self::tables::Counters;
 use crate::error::StoreError;
@@ -58,6 +58,8 @@ pub(crate) struct Metrics {
     collectors: Collectors,
     /// Locked while rendering: two concurrent scrapes must not clear each other's alarms.
     rendering: Mutex<()>,
+    /// The newest reading that [`Counters::write_stalls`] includes.
+    counted_stalls: Mutex<WriteStalls>,
     pub pending: AtomicU64,
     pub watch_streams: AtomicU64,
 }
@@ -115,6 +117,7 @@ impl Metrics {
             )?,
             collectors: Collectors::new(&registry)?,
             rendering: Mutex::new(()),
+            counted_stalls: Mutex::default(),
             pending: AtomicU64::new(0),
             watch_streams: AtomicU64::new(0),
             registry,
@@ -179,6 +182,9 @@ impl Metrics {
     pub fn render(&self, now: &Readings) -> String {
         let _alone = self.rendering.lock();
         self.collectors.set(now);
+        if let Some(stalls) = now.write_stalls {
+            self.count_stalls(stalls);
+        }
         self.alarms.reset();
         for alarm in &now.alarms {
             let kind = pintle_proto::etcdserverpb::AlarmType::try_from(alarm.kind).unwrap_or_default();
@@ -193,6 +199,16 @@ impl Metrics {
             tracing::warn!(%error, "failed to encode metrics");
         }
         String::from_utf8(text).unwrap_or_default()
+    }
+
+    /// Adds the stalls since the last reading. The readings of concurrent scrapes may arrive out of order.
+    fn count_stalls(&self, now: WriteStalls) {
+        let mut counted = self.counted_stalls.lock();
+        if (now.generation, now.count) > (counted.generation, counted.count) {
+            let before = if now.generation == counted.generation { counted.count } else { 0 };
+            self.counters.write_stalls.inc_by(now.count - before);
+            *counted = now;
+        }
     }
 }
 

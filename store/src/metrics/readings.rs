@@ -1,5 +1,7 @@
 //! Metrics whose values are read at scrape time.
 
+use std::time::Duration;
+
 use pintle_proto::store_v1::Alarm;
 use prometheus::{Counter, Gauge, Registry};
 
@@ -18,7 +20,10 @@ pub(crate) struct Readings {
     pub keys: Option<i64>,
     pub db_size: u64,
     pub db_size_in_use: u64,
-    pub quota_bytes: u64,
+    /// The size at which writes are rejected; `None` if it is unknown.
+    pub quota_bytes: Option<u64>,
+    pub sync_time: Duration,
+    pub write_stalls: Option<WriteStalls>,
     pub alarms: Vec<Alarm>,
     pub auth_revision: u64,
     pub proposals_pending: u64,
@@ -36,6 +41,17 @@ pub(crate) struct Readings {
     pub scrubbed_at: i64,
     /// Versions removed since the start.
     pub versions_removed: u64,
+}
+
+/// How the state database holds writes back.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteStalls {
+    /// The number of the database. `count` starts at 0 in each.
+    pub generation: u64,
+    pub count: u64,
+    pub is_delayed: bool,
+    pub is_stopped: bool,
+    pub pending_compaction_bytes: u64,
 }
 
 /// One metric: its name, its help text, and how its value is taken from [`Readings`].
@@ -70,7 +86,21 @@ const METRICS: &[Metric] = &[
     gauge("etcd_server_proposals_pending", "Proposals of this member that are pending.", |now| {
         number(now.proposals_pending)
     }),
-    gauge("etcd_server_quota_backend_bytes", "Space quota in bytes; 0 is no limit.", |now| number(now.quota_bytes)),
+    gauge("etcd_server_quota_backend_bytes", "Space quota in bytes; without one, what the disk can hold.", |now| {
+        now.quota_bytes.map_or(f64::NAN, number)
+    }),
+    gauge("pintle_store_log_sync_seconds", "Duration of a recent log sync, or of a longer one in progress.", |now| {
+        now.sync_time.as_secs_f64()
+    }),
+    gauge("pintle_store_rocksdb_writes_delayed", "Whether RocksDB limits the rate of writes.", |now| {
+        now.write_stalls.map_or(f64::NAN, |stalls| flag(stalls.is_delayed))
+    }),
+    gauge("pintle_store_rocksdb_writes_stopped", "Whether RocksDB has stopped writes.", |now| {
+        now.write_stalls.map_or(f64::NAN, |stalls| flag(stalls.is_stopped))
+    }),
+    gauge("pintle_store_rocksdb_pending_compaction_bytes", "Bytes that RocksDB has yet to compact.", |now| {
+        now.write_stalls.map_or(f64::NAN, |stalls| number(stalls.pending_compaction_bytes))
+    }),
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes the data takes.", |now| number(now.db_size)),
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes that live data needs.", |now| number(now.db_size_in_use)),
     gauge("etcd_mvcc_db_open_read_transactions", "Long ranges that are being read.", |now| number(now.long_ranges)),

@@ -79,6 +79,7 @@ measured! {
     leases_revoked: IntCounter = "etcd_debugging_lease_revoked_total", "Leases ended.";
     leases_renewed: IntCounter = "etcd_debugging_lease_renewed_total", "Lease keep-alives received by this member.";
     leases_expired: IntCounter = "etcd_debugging_server_lease_expired_total", "Leases that this member found expired.";
+    write_stalls: IntCounter = "pintle_store_rocksdb_write_stalls_total", "Times that RocksDB delayed or stopped writes.";
     audit_dropped: IntCounter = "pintle_store_audit_dropped_total", "Lines of the audit log that were dropped.";
     received: IntCounter = "etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.";
     sent: IntCounter = "etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.";

@@ -310,6 +310,8 @@ async fn metrics_use_etcd_names() {
         "etcd_debugging_mvcc_watcher_total 1".to_owned(),
         "etcd_debugging_mvcc_watch_stream_total 1".to_owned(),
         "etcd_server_proposals_pending 0".to_owned(),
+        "pintle_store_rocksdb_writes_stopped 0".to_owned(),
+        format!("grpc_server_handling_seconds_count{{{}}} 2", call("Put")),
         r#"etcd_debugging_server_alarms{alarm_type="NOSPACE",server_id="7"} 1"#.to_owned(),
         format!("grpc_server_started_total{{{}}} 2", call("Put")),
         format!(r#"grpc_server_handled_total{{grpc_code="OK",{}}} 1"#, call("Put")),
@@ -325,6 +327,8 @@ async fn metrics_use_etcd_names() {
         let line = text.lines().find(|line| line.starts_with(name)).unwrap();
         line.rsplit(' ').next().unwrap().parse().unwrap()
     };
+    // etcd's alerts compare these two, also if no quota is set.
+    assert!(bytes("etcd_server_quota_backend_bytes") > bytes("etcd_mvcc_db_total_size_in_bytes"));
     assert!(bytes("etcd_network_client_grpc_received_bytes_total") > 10.0);
     assert!(bytes("etcd_network_client_grpc_sent_bytes_total") > 10.0);
 }
