@@ -21,6 +21,7 @@ use serde_json::Value;
 use tower::ServiceExt;
 
 use crate::data_dir::FORMAT;
+use crate::health::{self, CheckedStatus};
 use crate::parts::Parts;
 
 /// The size limit of a Kubernetes API response: one object, or the bindings of all users.
@@ -35,6 +36,16 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
+    /// Returns the cluster's status, and what the voters report about their health. Needs no quorum.
+    pub async fn checked_status(&self) -> Result<CheckedStatus, Status> {
+        let https = self.parts.identity.https().map_err(|error| Status::internal(format!("{error:#}")))?;
+        let raft = self.parts.raft.status();
+        let voters = raft.voters().map(|peer| (peer.name.clone(), peer.client_addr.clone())).collect();
+
+        let (cluster, findings) = tokio::join!(self.status(), health::check(&https, voters));
+        Ok(CheckedStatus { cluster, findings })
+    }
+
     /// Returns the cluster's status. Needs no quorum.
     pub async fn status(&self) -> ClusterStatus {
         let (parts, view) = (&self.parts, self.parts.shared.view());

@@ -121,9 +121,14 @@ impl Identity {
 
     /// etcd's `Maintenance.Status` of the server with this client address; `None` if it does not respond in time.
     pub async fn member_status(&self, client_address: &str) -> Option<StatusResponse> {
-        let (authority, leaf) = self.credentials();
-        let https = Https::new(&authority, &leaf).ok()?;
+        let https = self.https().ok()?;
         clock::timeout(STATUS_TIMEOUT, https.member_status_at(client_address)).await.ok()?.ok()
+    }
+
+    /// A client for the other servers, with the current certificate.
+    pub(crate) fn https(&self) -> Result<Https> {
+        let (authority, leaf) = self.credentials();
+        Https::new(&authority, &leaf)
     }
 
     /// Returns a value that `make` builds from the certificate, and rebuilds after each renewal.

@@ -8,6 +8,7 @@ use pintle_raft as raft;
 use pintle_store::Store;
 
 use crate::backup::Backups;
+use crate::health::Monitor;
 use crate::identity::Identity;
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -19,6 +20,7 @@ pub struct Parts {
     pub identity: Identity,
     pub store: Store,
     pub raft: raft::Handle,
+    pub health: Monitor,
     pub shared: Arc<Shared>,
     pub backups: Arc<Backups>,
     pub encryption: Encryption,

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pintle_base::clock;
+use pintle_cluster::health::{self, CheckedStatus};
 use pintle_common::admin_api::{self, ClusterStatus};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::{Format, plain};
 use pintle_local::control;
 use pintle_local::state::{DEFAULT, Layout, clusters, command};
 
-use crate::access::AccessArgs;
-use crate::admin::{Admin, report};
+use crate::access::{Access, AccessArgs};
+use crate::admin::{any_server, report};
 use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::install::{self, Installation};
 
-const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub struct StatusArgs {
@@ -33,7 +34,9 @@ pub struct StatusArgs {
 
 pub async fn run(mut args: StatusArgs) -> Result<()> {
     args.name = args.access.local_cluster.take().unwrap_or(args.name);
-    let of = async |access: &AccessArgs| by_kubeconfig(Admin::open(access).await?.get("").await?, args.output);
+    let of = async |access: &AccessArgs| {
+        by_kubeconfig(any_server::status(&Access::open(access).await?, access).await?, args.output)
+    };
     if args.access.is_given() {
         return of(&args.access).await;
     }
@@ -46,9 +49,9 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let Some(state) = layout.load()? else {
         if args.name == DEFAULT
-            && let Ok(admin) = Admin::open(&args.access).await
+            && let Ok(current) = Access::open(&args.access).await
         {
-            match admin.get("").await {
+            match any_server::status(&current, &args.access).await {
                 Ok(status) => return by_kubeconfig(status, args.output),
                 Err(error) => println!("The kubeconfig names no running pintle cluster: {error:#}"),
             }
@@ -81,7 +84,12 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
         println!("  {problem}");
         return Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()));
     }
-    if let Some(details) = details(&layout, status.api).await {
+
+    // The servers are asked directly, because the API may be unavailable without a leader.
+    let https = control::admin(&layout)?;
+    let voters = status.servers.iter().map(|server| (server.name.clone(), server.client.to_string())).collect();
+    let (details, findings) = tokio::join!(details(&layout, status.api), health::check(&https, voters));
+    if let Some(details) = details {
         report::print_details(&details);
         for problem in report::problems(&details) {
             println!("  {problem}");
@@ -95,6 +103,11 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
         println!("  {member} does not run or does not respond: {}", state.command(&format!("cluster start {member}")));
         healthy = false;
     }
+    if leader.is_none() {
+        println!("  {}", report::no_leader(up.len(), status.servers.len()));
+    }
+    report::print_findings(&findings);
+    healthy &= findings.problems.is_empty();
     if healthy {
         let members = state.command("cluster status");
         let width = members.len();
@@ -115,7 +128,8 @@ async fn details(layout: &Layout, api: SocketAddr) -> Option<ClusterStatus> {
     serde_json::from_slice(&body).ok()
 }
 
-fn by_kubeconfig(status: ClusterStatus, output: Format) -> Result<()> {
+fn by_kubeconfig(checked: CheckedStatus, output: Format) -> Result<()> {
+    let CheckedStatus { cluster: status, mut findings } = checked;
     let voters = || status.members.iter().filter(|member| member.voter);
     let down = voters().filter(|member| member.revision.is_none());
     let mut problems: Vec<String> = down
@@ -125,19 +139,23 @@ fn by_kubeconfig(status: ClusterStatus, output: Format) -> Result<()> {
     let leads = leader
         .map_or("no leader".to_owned(), |it| format!("{} leads since term {}", plain(&it.member.name), status.term));
     let up = voters().count() - problems.len();
-    problems.extend(
-        leader.is_none().then(|| "without a leader nothing can be changed; start a majority of the servers".into()),
-    );
+    if leader.is_none() {
+        problems.push(report::no_leader(up, voters().count()));
+    }
+    problems.append(&mut findings.problems);
     problems.extend(report::problems(&status));
-    output.print(
-        &serde_json::json!({"healthy": problems.is_empty(), "problems": problems, "cluster": status}),
-        || {
-            println!("{up}/{} servers up, {leads}.", voters().count());
-            report::print_details(&status);
-            problems.iter().for_each(|problem| println!("  {problem}"));
-        },
-    )?;
-    match problems.is_empty() {
+    findings.problems = problems;
+
+    let healthy = findings.problems.is_empty();
+    let document = serde_json::json!({
+        "healthy": healthy, "problems": findings.problems, "warnings": findings.warnings, "cluster": status,
+    });
+    output.print(&document, || {
+        println!("{up}/{} servers up, {leads}.", voters().count());
+        report::print_details(&status);
+        report::print_findings(&findings);
+    })?;
+    match healthy {
         true => Ok(()),
         false => Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned())),
     }

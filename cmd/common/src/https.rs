@@ -35,6 +35,12 @@ impl Https {
         self.send(server, "GET", path, None).await
     }
 
+    /// Internal. Like [`Self::get`], for a `host:port` address.
+    #[doc(hidden)]
+    pub async fn get_at(&self, server: &str, path: &str) -> Result<(u16, Bytes)> {
+        exchange(&self.http1, server, hyper::Request::get(path), None).await
+    }
+
     pub async fn send(
         &self,
         server: SocketAddr,

@@ -3,6 +3,7 @@
 //!
 //! Requests use HTTP/1.1, because WebSockets need it. A read whose connection breaks is retried ([`retry`]).
 
+mod contexts;
 mod retry;
 
 use std::path::{Path, PathBuf};
@@ -26,6 +27,8 @@ use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 
 /// The timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Ends the error for a server that does not respond.
+pub(crate) const SEE_STATUS: &str = "; see: pintle status";
 
 #[derive(clap::Args)]
 pub struct AccessArgs {
@@ -64,6 +67,19 @@ impl AccessArgs {
             }
             (Some(path), _) => vec![path.clone()],
         })
+    }
+
+    /// The kubeconfig's contexts for the cluster's other servers; none if a flag names the context.
+    pub(crate) fn other_servers(&self) -> Result<Vec<Self>> {
+        if self.context.is_some() {
+            return Ok(Vec::new());
+        }
+        let with_context = |name| Self {
+            kubeconfig: self.kubeconfig.clone(),
+            context: Some(name),
+            local_cluster: self.local_cluster.clone(),
+        };
+        Ok(contexts::of_other_servers(&kube_access::read(&self.files()?)?).into_iter().map(with_context).collect())
     }
 
     /// Whether a flag chooses the cluster.
@@ -140,7 +156,7 @@ impl Access {
         let result = clock::timeout(time, call).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
         result.map_err(|error| Refusal {
             code: 0,
-            message: format!("{} does not respond: {}; see: pintle status", self.server, error.root_cause()),
+            message: format!("{} does not respond: {}{SEE_STATUS}", self.server, error.root_cause()),
         })
     }
 }

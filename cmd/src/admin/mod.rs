@@ -1,6 +1,7 @@
 //! The client of the servers' administration API, for commands that reach a running cluster through a kubeconfig.
 //! `server/admin` has the routes.
 
+pub(crate) mod any_server;
 pub(crate) mod member;
 pub(crate) mod report;
 pub(crate) mod rotate;

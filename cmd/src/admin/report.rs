@@ -1,6 +1,7 @@
 //! Presents a [`ClusterStatus`] to an operator: the member table and the problems that need attention.
 
 use jiff::{SignedDuration, Timestamp};
+use pintle_cluster::health::Findings;
 use pintle_common::admin_api::{ClusterStatus, MemberStatus};
 use pintle_common::output::plain;
 
@@ -65,6 +66,21 @@ pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
         );
     }
     problems.iter().map(|problem| plain(problem)).collect()
+}
+
+/// The problem of a cluster without a leader, in which `up` of the `voters` respond.
+pub(crate) fn no_leader(up: usize, voters: usize) -> String {
+    let next = if up > voters / 2 {
+        "a majority of the servers runs, so check their disks and the network between them"
+    } else {
+        "start a majority of the servers"
+    };
+    format!("without a leader nothing can be changed; {next}")
+}
+
+pub(crate) fn print_findings(findings: &Findings) {
+    findings.problems.iter().for_each(|problem| println!("  {}", plain(problem)));
+    findings.warnings.iter().for_each(|warning| println!("  warning: {}", plain(warning)));
 }
 
 fn role(status: &MemberStatus) -> &'static str {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::health::{self, Findings};
 use pintle_common::admin_api::ClusterStatus;
 use pintle_common::admin_client::administrator;
 use pintle_common::config::MemberConfig;
@@ -34,8 +35,9 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
         })
         .collect();
     let mut details = None;
+    let mut findings = Findings::default();
     let summary = match (&installed.server, &installed.agent) {
-        (Some(server), _) => cluster(server, &group, &mut problems, &mut details).await?,
+        (Some(server), _) => cluster(server, &group, &mut problems, &mut details, &mut findings).await?,
         (None, Some(agent)) => node(agent, &group, &mut problems).await?,
         (None, None) => return Err(exit::with(Exit::NotFound, "nothing is installed; run: pintle install".to_owned())),
     };
@@ -54,7 +56,8 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
         problems.extend(report::problems(&details));
     }
     problems.iter().for_each(|problem| println!("  {problem}"));
-    match problems.is_empty() {
+    report::print_findings(&findings);
+    match problems.is_empty() && findings.problems.is_empty() {
         true => Ok(()),
         false => Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned())),
     }
@@ -65,6 +68,7 @@ async fn cluster(
     group: &Group,
     problems: &mut Vec<String>,
     details: &mut Option<ClusterStatus>,
+    findings: &mut Findings,
 ) -> Result<String> {
     let authority = Authority::load(&config.pki_dir)?;
     let https = administrator(&authority)?;
@@ -77,8 +81,13 @@ async fn cluster(
         None => config.members.iter().collect(),
     };
     let requests = members.iter().map(|member| clock::timeout(MEMBER_TIMEOUT, https.member_status_at(&member.client)));
+    // The servers are asked directly, because the API may be unavailable without a leader.
+    let voters = members.iter().map(|member| (member.name.clone(), member.client.clone())).collect();
+    let (responses, found) = tokio::join!(futures::future::join_all(requests), health::check(&https, voters));
+    *findings = found;
+
     let (mut reachable, mut leader) = (Vec::new(), None);
-    for (member, response) in members.iter().zip(futures::future::join_all(requests).await) {
+    for (member, response) in members.iter().zip(responses) {
         let Ok(Ok(status)) = response else {
             let next =
                 if member.name == config.name { "journalctl -u pintle-server" } else { "run `pintle status` there" };
@@ -91,12 +100,13 @@ async fn cluster(
         }
     }
     let (api, servers) = (config.public_api()?, format!("{}/{} servers up", reachable.len(), members.len()));
+    let no_leader = report::no_leader(reachable.len(), members.len());
     reachable.retain(|api| !api.is_empty());
     let Some(leader) = leader else {
         if details.is_none() {
             problems.push("the servers are counted from server.yaml, which lacks any that joined later".to_owned());
         }
-        problems.push("without a leader nothing can be changed; start a majority of the servers".to_owned());
+        problems.push(no_leader);
         return Ok(format!("{servers}, no leader."));
     };
     let client = Client::administrator(&authority, &reachable, group)?;

@@ -210,6 +210,14 @@ impl pintle_collector::Server for Server {
         self.api.unreadable_keys()
     }
 
+    fn has_slow_syncs(&self) -> bool {
+        self.parts.health.has_slow_syncs()
+    }
+
+    fn has_frequent_elections(&self) -> bool {
+        self.parts.health.has_frequent_elections()
+    }
+
     fn is_overloaded(&self) -> bool {
         self.api.is_overloaded()
     }

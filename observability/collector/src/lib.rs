@@ -149,6 +149,16 @@ pub trait Server: Send + Sync + 'static {
     fn unreadable_keys(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Internal. Whether the syncs of this server's Raft log are persistently slow, or have stalled.
+    #[doc(hidden)]
+    fn has_slow_syncs(&self) -> bool {
+        false
+    }
+    /// Internal. Whether this server has recently seen more elections than maintenance explains.
+    #[doc(hidden)]
+    fn has_frequent_elections(&self) -> bool {
+        false
+    }
     /// Whether nodes wait for this server.
     fn is_overloaded(&self) -> bool {
         false

@@ -91,6 +91,14 @@ impl Front {
         PortService { store: Some(store.clone()), kv: None, others }.into()
     }
 
+    /// Internal. Returns this front with further HTTP routes, for every client that the port admits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_routes(mut self, routes: Router) -> Self {
+        self.entry.others = self.entry.others.merge(routes);
+        self
+    }
+
     /// Returns this front with other HTTP/2 settings.
     #[must_use]
     pub fn with_http2(self, http2: Http2) -> Self {

@@ -17,4 +17,5 @@ mod rotation;
 mod s3;
 mod servers;
 mod site;
+mod status;
 mod upgrade;

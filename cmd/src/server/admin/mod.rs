@@ -94,7 +94,7 @@ impl Routes {
         }
 
         match route {
-            ("GET", "", None) => json(self.coordinator.status().await),
+            ("GET", "", None) => json(self.coordinator.checked_status().await?),
             ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.coordinator.remove_member(name).await?),
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
             ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),

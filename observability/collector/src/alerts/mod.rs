@@ -140,6 +140,8 @@ impl Records {
             export_problems: self.export.problems(),
             failing_components: Outage::all().into_iter().map(describe).collect(),
             failing_objects: failures::current(),
+            has_slow_syncs: server.has_slow_syncs(),
+            has_frequent_elections: server.has_frequent_elections(),
         }
     }
 }

@@ -31,6 +31,10 @@ pub(crate) struct HealthReport {
     pub export_problems: Vec<String>,
     pub failing_components: Vec<String>,
     pub failing_objects: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_slow_syncs: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_frequent_elections: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,7 +70,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 14] = [
+pub(super) static RULES: [Rule; 16] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -108,6 +112,18 @@ pub(super) static RULES: [Rule; 14] = [
         severity: "warning",
         check: down,
         next: "Check the machine, and run `pintle status` on it.",
+    },
+    Rule {
+        name: "FrequentElections",
+        severity: "warning",
+        check: elections,
+        next: "`pintle status` names slow disks and unreachable servers. Also check the servers' CPU load and restarts.",
+    },
+    Rule {
+        name: "DiskSlow",
+        severity: "warning",
+        check: syncs,
+        next: "`pintle status` shows the sync times. Move other load off that disk, or use a faster one.",
     },
     Rule {
         name: "DiskFilling",
@@ -176,6 +192,16 @@ fn quorum(facts: &Facts) -> Option<String> {
 
 fn down(facts: &Facts) -> Option<String> {
     listed("Unreachable or cut off from the leader", facts.missing().map(|member| member.name.clone()))
+}
+
+fn elections(facts: &Facts) -> Option<String> {
+    let are_frequent = facts.reports().any(|(_, report)| report.has_frequent_elections);
+    are_frequent.then(|| "Leader elections are frequent, and writes pause during each.".to_owned())
+}
+
+fn syncs(facts: &Facts) -> Option<String> {
+    let slow = facts.reports().filter(|(_, report)| report.has_slow_syncs);
+    listed("Syncs of the Raft log are slow or have stalled", slow.map(|(name, _)| name.to_owned()))
 }
 
 fn alarms(facts: &Facts) -> Option<String> {
@@ -295,6 +321,18 @@ mod tests {
         ] {
             assert_eq!(firing(&servers(states)), want, "{states}");
         }
+    }
+
+    #[test]
+    fn slow_syncs_and_frequent_elections_of_any_server_are_alerts() {
+        let mut facts = servers("uuu");
+        facts.servers[1].1 = Some(HealthReport { has_slow_syncs: true, ..HealthReport::default() });
+        facts.servers[2].1 = Some(HealthReport { has_frequent_elections: true, ..HealthReport::default() });
+        assert_eq!(
+            firing(&facts),
+            "FrequentElections: Leader elections are frequent, and writes pause during each. \
+             DiskSlow: Syncs of the Raft log are slow or have stalled: s1."
+        );
     }
 
     #[test]

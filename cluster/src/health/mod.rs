@@ -1,0 +1,125 @@
+//! Why consensus is slow or has no leader, for `pintle status` and the alerts.
+//!
+//! Each server reports on the store's client port, which witnesses have too, and which admits only administrators and
+//! servers. Invariant: a report needs no leader, no disk and no API server.
+
+mod plan;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures::future::join_all;
+use http::header::CONTENT_TYPE;
+use parking_lot::Mutex;
+use pintle_base::clock;
+use pintle_base::task::Group;
+use pintle_common::admin_api::ClusterStatus;
+use pintle_common::https::Https;
+use pintle_raft as raft;
+use serde::{Deserialize, Serialize};
+
+use crate::limits;
+pub use plan::Findings;
+use plan::{Probe, Report, Sample, Samples};
+
+const PATH: &str = "/pintle/v1/consensus";
+
+/// The response to `GET` on [`pintle_common::admin_api::ROOT`]. Older releases send no findings, and ignore them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CheckedStatus {
+    #[serde(flatten)]
+    pub cluster: ClusterStatus,
+    #[serde(default)]
+    pub findings: Findings,
+}
+
+/// Observes this server's Raft. Cheap to clone.
+#[derive(Clone)]
+pub struct Monitor {
+    name: String,
+    raft: raft::Handle,
+    samples: Arc<Mutex<Samples>>,
+}
+
+impl Monitor {
+    /// Takes samples until `group` stops.
+    pub fn start(name: &str, raft: &raft::Handle, group: &Group) -> Self {
+        let monitor = Self { name: name.to_owned(), raft: raft.clone(), samples: Arc::default() };
+        group.spawn_until_stopped("consensus-health", monitor.clone().take_samples());
+        monitor
+    }
+
+    /// The route that [`check`] requests.
+    pub fn routes(&self) -> Router {
+        Router::new().route(PATH, get(serve_report)).with_state(self.clone())
+    }
+
+    pub fn has_slow_syncs(&self) -> bool {
+        self.samples.lock().has_slow_syncs()
+    }
+
+    pub fn has_frequent_elections(&self) -> bool {
+        self.recent_elections() >= limits::FREQUENT_ELECTIONS
+    }
+
+    fn recent_elections(&self) -> usize {
+        self.samples.lock().elections()
+    }
+
+    async fn take_samples(self) {
+        loop {
+            let sample = Sample { term: self.raft.status().term, sync_time: self.raft.sync_time() };
+            self.samples.lock().record(sample);
+            clock::sleep(limits::HEALTH_SAMPLE_INTERVAL).await;
+        }
+    }
+
+    async fn report(&self) -> Report {
+        // A read outlasts an ordinary election. It also finds a stalled database, which the log's syncs do not show.
+        let read = clock::timeout(limits::HEALTH_READ_TIMEOUT, self.raft.read_index()).await;
+        let read_failed = !matches!(read, Ok(Ok(_)));
+
+        let status = self.raft.status();
+        let named = |(id, cause): (u64, String)| Some((status.peer(id)?.name.clone(), cause));
+        Report {
+            name: self.name.clone(),
+            is_leaderless: read_failed && status.leader.is_none(),
+            is_behind: read_failed && status.leader.is_some(),
+            sync_millis: u64::try_from(self.raft.sync_time().as_millis()).unwrap_or(u64::MAX),
+            recent_elections: self.recent_elections(),
+            unreachable: self.raft.peer_problems().into_iter().filter_map(named).collect(),
+        }
+    }
+}
+
+async fn serve_report(State(monitor): State<Monitor>) -> Response {
+    let report = monitor.report().await;
+    ([(CONTENT_TYPE, "application/json")], serde_json::json!(report).to_string()).into_response()
+}
+
+/// Requests the reports of `voters`, each a name and a client address, and explains them.
+pub async fn check(https: &Https, voters: Vec<(String, String)>) -> Findings {
+    let probes = voters.into_iter().map(|(name, address)| async move {
+        let outcome = probe(https, &name, &address).await;
+        (name, outcome)
+    });
+    let probes = join_all(probes).await;
+    plan::findings(&probes.into_iter().collect())
+}
+
+async fn probe(https: &Https, name: &str, address: &str) -> Probe {
+    match clock::timeout(limits::HEALTH_REPORT_TIMEOUT, https.get_at(address, PATH)).await {
+        Ok(Ok((200, body))) => match serde_json::from_slice::<Report>(&body) {
+            Ok(report) if report.name == name => Probe::Reported(report),
+            Ok(report) => Probe::Failed(format!("server {} has its address {address}", report.name)),
+            Err(error) => Probe::Failed(format!("decode the response: {error}")),
+        },
+        Ok(Ok((404, _))) => Probe::Unsupported,
+        Ok(Ok((code, _))) => Probe::Failed(format!("HTTP status {code}")),
+        Ok(Err(error)) => Probe::Failed(format!("{error:#}")),
+        Err(_) => Probe::Failed(format!("no response from {address} within {:?}", limits::HEALTH_REPORT_TIMEOUT)),
+    }
+}
