@@ -57,6 +57,14 @@ pub type LeaderHandler = Arc<dyn Fn(u64, Bytes) -> BoxFuture<'static, Option<Byt
 /// See [`StateMachine::watched`]. Must not block: Raft's thread calls it for every response to a leader.
 pub type Watched = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// Internal. Gets the bytes that a verification has just read. It may sleep, or end the verification with an error.
+#[doc(hidden)]
+pub type Pace<'a> = dyn FnMut(usize) -> io::Result<()> + 'a;
+
+/// Internal. See [`StateMachine::verifier`]. Blocks.
+#[doc(hidden)]
+pub type Verifier = fn(&Path, &mut Pace<'_>) -> io::Result<()>;
+
 /// Applies committed entries. Called from one thread of its own, in log order, without gaps.
 ///
 /// Any `Err` stops the process (I4): the caller never retries.
@@ -83,6 +91,13 @@ pub trait StateMachine: Send + 'static {
     /// index at once, at the cost of an extra message. Other members get it a moment later, with the next entry if
     /// there is one. This method is called once.
     fn watched(&self) -> Option<Watched> {
+        None
+    }
+
+    /// Internal. Returns a function that verifies the checksums of the checkpoint in a directory, without changing it.
+    /// It reports damage as [`io::ErrorKind::InvalidData`]. This method is called once.
+    #[doc(hidden)]
+    fn verifier(&self) -> Option<Verifier> {
         None
     }
 

@@ -5,6 +5,8 @@
 //! temporary directories. The manifest is written after all files are synced, so a snapshot that has one is complete. A
 //! snapshot covers only applied entries, which are committed, so it can replace that prefix of any member's log.
 //!
+//! The checksums of chunks cover only the transfer. The state machine verifies the content, on both sides.
+//!
 //! Always holds: opening removes nothing; [`Snapshots::sweep`] removes leftovers once the start-up checks have passed
 //! (I14). Later, a directory is released when its last user drops it, so the next snapshot never interrupts a transfer.
 //! A separate thread removes it ([`Sweeper`]), and no lock that Raft's core may need is held during disk I/O.
@@ -24,7 +26,9 @@ use prost::Message;
 
 use crate::codec;
 use crate::core::{RaftLogId, SnapshotMeta, TypeConfig};
+use crate::integrity::Integrity;
 use crate::limits;
+use crate::machine::Pace;
 use crate::metrics::SnapshotMetrics;
 use crate::wire;
 
@@ -74,13 +78,39 @@ pub(crate) struct SnapshotDir {
     /// Removed with its last user.
     obsolete: AtomicBool,
     sweeper: Sweeper,
+    integrity: Arc<Integrity>,
+    /// Locked during a verification, so that transfers to several members share one.
+    verdict: Arc<tokio::sync::Mutex<Verdict>>,
+}
+
+/// The result of verifying a snapshot before it is sent.
+#[derive(Debug, Default)]
+enum Verdict {
+    #[default]
+    Unknown,
+    Intact(clock::Instant),
+    Damaged(String),
 }
 
 impl SnapshotDir {
-    fn new(path: PathBuf, manifest: pb::SnapshotManifest, obsolete: bool, sweeper: &Sweeper) -> io::Result<Self> {
+    fn new(
+        path: PathBuf,
+        manifest: pb::SnapshotManifest,
+        obsolete: bool,
+        sweeper: &Sweeper,
+        integrity: &Arc<Integrity>,
+    ) -> io::Result<Self> {
         let meta = wire::manifest_meta(&manifest).map_err(invalid)?;
         let (path, obsolete) = (Mutex::new(path), AtomicBool::new(obsolete));
-        Ok(Self { path, manifest, meta, obsolete, sweeper: sweeper.clone() })
+        Ok(Self {
+            path,
+            manifest,
+            meta,
+            obsolete,
+            sweeper: sweeper.clone(),
+            integrity: Arc::clone(integrity),
+            verdict: Arc::default(),
+        })
     }
 
     pub fn last_log_id(&self) -> Option<RaftLogId> {
@@ -89,6 +119,53 @@ impl SnapshotDir {
 
     fn data(&self) -> PathBuf {
         self.path.lock().join(DATA)
+    }
+
+    /// Verifies the content. [`io::ErrorKind::InvalidData`] means damage. Blocks.
+    pub fn verify(&self, pace: &mut Pace<'_>) -> io::Result<()> {
+        let data = self.data();
+        let verified = check_sizes(&data, &self.manifest).and_then(|()| self.integrity.verify(&data, pace));
+        verified
+            .map_err(|error| io::Error::new(error.kind(), format!("verify the snapshot {}: {error}", data.display())))
+    }
+
+    /// Verifies the content unless that was just done, and reports damage as this member's. It first awaits
+    /// `reachable`, because openraft also tries members that are down, again and again.
+    pub async fn verify_for_sending(
+        self: &Arc<Self>,
+        reachable: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        if self.integrity.verifier.get().is_none() {
+            return Ok(());
+        }
+        reachable.await?;
+
+        let mut verdict = Arc::clone(&self.verdict).lock_owned().await;
+        match &*verdict {
+            Verdict::Intact(at) if at.elapsed() < limits::SNAPSHOT_VERIFIED_FOR => return Ok(()),
+            Verdict::Damaged(damage) => return Err(invalid(damage.clone())),
+            Verdict::Intact(_) | Verdict::Unknown => (),
+        }
+
+        let snapshot = Arc::clone(self);
+        let verifying = tokio::task::spawn_blocking(move || {
+            let verified = snapshot.verify(&mut |_| Ok(()));
+            match &verified {
+                Ok(()) => *verdict = Verdict::Intact(clock::now()),
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    snapshot.integrity.report(error.to_string());
+                    *verdict = Verdict::Damaged(error.to_string());
+                }
+                Err(error) => tracing::warn!(%error, "a snapshot is not sent, will retry"),
+            }
+            verified
+        });
+        verifying.await.map_err(io::Error::other)?
+    }
+
+    /// Has the snapshot verified again, after a receiver found its copy damaged. Either disk may be at fault.
+    pub async fn distrust(&self) {
+        *self.verdict.lock().await = Verdict::Unknown;
     }
 
     /// Opens a file of the manifest.
@@ -119,6 +196,7 @@ pub(crate) struct Snapshots {
     unreadable: Option<String>,
     sweeper: Sweeper,
     metrics: OnceLock<SnapshotMetrics>,
+    pub integrity: Arc<Integrity>,
 }
 
 impl Snapshots {
@@ -133,13 +211,14 @@ impl Snapshots {
             fs::create_dir(&dir)?;
             sync_dir(data_dir)?;
         }
+        let integrity = Arc::new(Integrity::default());
         let mut newest: Option<SnapshotDir> = None;
         let mut leftovers = Vec::new();
         let mut unreadable = None;
         for entry in fs::read_dir(&dir)? {
             let path = entry?.path();
             let temporary = is_temporary(&path);
-            match read_snapshot(&path, &sweeper) {
+            match read_snapshot(&path, &sweeper, &integrity) {
                 Ok(found) if !temporary && newest.as_ref().is_none_or(|n| n.last_log_id() < found.last_log_id()) => {
                     leftovers.extend(newest.replace(found).map(|older| older.path.lock().clone()));
                 }
@@ -163,6 +242,7 @@ impl Snapshots {
             unreadable,
             sweeper,
             metrics: OnceLock::new(),
+            integrity,
         })
     }
 
@@ -206,7 +286,7 @@ impl Snapshots {
         list(&temporary.data, Path::new(""), DEPTH, &mut files)?;
         sync_tree(&temporary.data, &files)?;
         let manifest = wire::to_manifest(meta, files);
-        let snapshot = SnapshotDir::new(temporary.into_path(), manifest, true, &self.sweeper)?;
+        let snapshot = SnapshotDir::new(temporary.into_path(), manifest, true, &self.sweeper, &self.integrity)?;
         let snapshot = self.promote(Arc::new(snapshot))?;
         if let Some(metrics) = self.metrics.get() {
             metrics.made(began.elapsed());
@@ -305,6 +385,7 @@ pub(crate) struct Incoming {
     at: usize,
     written: u64,
     open: Option<File>,
+    integrity: Arc<Integrity>,
 }
 
 impl Incoming {
@@ -316,7 +397,14 @@ impl Incoming {
         for file in &manifest.files {
             relative(&file.path)?;
         }
-        Ok(Self { temporary: snapshots.temporary()?, manifest, at: 0, written: 0, open: None })
+        Ok(Self {
+            temporary: snapshots.temporary()?,
+            manifest,
+            at: 0,
+            written: 0,
+            open: None,
+            integrity: Arc::clone(&snapshots.integrity),
+        })
     }
 
     /// Writes the next chunk. Blocks.
@@ -359,7 +447,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// The whole snapshot, synced but not yet current. Blocks.
+    /// The whole snapshot, synced but neither verified nor current. Blocks.
     pub fn finish(mut self) -> io::Result<Arc<SnapshotDir>> {
         self.finish_files()?;
         if self.at != self.manifest.files.len() {
@@ -367,7 +455,7 @@ impl Incoming {
         }
         sync_tree(&self.temporary.data, &self.manifest.files)?;
         let sweeper = self.temporary.sweeper.clone();
-        Ok(Arc::new(SnapshotDir::new(self.temporary.into_path(), self.manifest, true, &sweeper)?))
+        Ok(Arc::new(SnapshotDir::new(self.temporary.into_path(), self.manifest, true, &sweeper, &self.integrity)?))
     }
 }
 
@@ -446,7 +534,7 @@ pub(crate) fn inspect(data_dir: &Path) -> io::Result<(Vec<Found>, Vec<String>)> 
     };
     for entry in listed {
         let path = entry?.path();
-        match read_snapshot(&path, &sweeper) {
+        match read_snapshot(&path, &sweeper, &Arc::default()) {
             _ if is_temporary(&path) => (),
             Ok(snapshot) => found.push((snapshot.last_log_id(), snapshot.data())),
             Err(error) => unreadable.push(format!("the snapshot {} cannot be read: {error}", path.display())),
@@ -456,19 +544,26 @@ pub(crate) fn inspect(data_dir: &Path) -> io::Result<(Vec<Found>, Vec<String>)> 
     Ok((found, unreadable))
 }
 
-fn read_snapshot(path: &Path, sweeper: &Sweeper) -> io::Result<SnapshotDir> {
+fn read_snapshot(path: &Path, sweeper: &Sweeper, integrity: &Arc<Integrity>) -> io::Result<SnapshotDir> {
     let of = |name: &str, error: io::Error| io::Error::new(error.kind(), format!("file {name}: {error}"));
     let record = fs::read(path.join(MANIFEST)).map_err(|error| of(MANIFEST, error))?;
     let body = codec::unwrap(MANIFEST.as_bytes(), &record).map_err(|error| of(MANIFEST, invalid(error)))?;
     let manifest = pb::SnapshotManifest::decode(body).map_err(|error| of(MANIFEST, invalid(error)))?;
+    check_sizes(&path.join(DATA), &manifest)?;
+    SnapshotDir::new(path.to_owned(), manifest, false, sweeper, integrity)
+}
+
+fn check_sizes(data: &Path, manifest: &pb::SnapshotManifest) -> io::Result<()> {
     for file in &manifest.files {
-        let size =
-            fs::metadata(path.join(DATA).join(relative(&file.path)?)).map_err(|error| of(&file.path, error))?.len();
-        if size != file.size {
-            return Err(invalid(format!("file {} has {size} bytes instead of {}", file.path, file.size)));
+        let found = fs::metadata(data.join(relative(&file.path)?)).map_err(|error| {
+            let kind = if error.kind() == io::ErrorKind::NotFound { io::ErrorKind::InvalidData } else { error.kind() };
+            io::Error::new(kind, format!("file {}: {error}", file.path))
+        })?;
+        if found.len() != file.size {
+            return Err(invalid(format!("file {} has {} bytes instead of {}", file.path, found.len(), file.size)));
         }
     }
-    SnapshotDir::new(path.to_owned(), manifest, false, sweeper)
+    Ok(())
 }
 
 fn remove(path: &Path) {
@@ -565,10 +660,34 @@ mod tests {
         let (sweeper, waiting) = Sweeper::detached();
         let snapshots = Snapshots::with(dir.path(), sweeper).expect("open");
         adopt(&snapshots, 7);
-        assert!(read_snapshot(&broken, &snapshots.sweeper).is_ok(), "the new one");
+        assert!(read_snapshot(&broken, &snapshots.sweeper, &snapshots.integrity).is_ok(), "the new one");
         assert_eq!(waiting.try_iter().count(), 1);
         snapshots.sweep();
         assert!(waiting.try_recv().is_err(), "what is at its place now is no leftover");
+    }
+
+    fn verify_content(dir: &Path, _: &mut Pace<'_>) -> io::Result<()> {
+        if fs::read(dir.join("file"))? == b"content" { Ok(()) } else { Err(invalid("wrong content")) }
+    }
+
+    #[tokio::test]
+    async fn damaged_snapshot_is_refused_on_both_sides_and_impairs_only_its_sender() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().expect("temporary directory"));
+        let [sender, receiver] = dirs.each_ref().map(|dir| Snapshots::open(dir.path()).expect("open"));
+        assert!(sender.integrity.verifier.set(verify_content).is_ok());
+        assert!(receiver.integrity.verifier.set(verify_content).is_ok());
+        let snapshot = adopt(&sender, 7);
+        snapshot.verify_for_sending(async { Ok(()) }).await.expect("intact");
+        fs::write(snapshot.data().join("file"), b"contenu").expect("write");
+
+        let mut incoming = Incoming::new(&receiver, snapshot.manifest.clone()).expect("begin");
+        incoming.write(&chunks(&snapshot)[0]).expect("the chunk matches its own checksum");
+        incoming.finish().expect("complete").verify(&mut |_| Ok(())).expect_err("damaged");
+        assert!(receiver.integrity.damage.borrow().is_none());
+
+        snapshot.distrust().await;
+        snapshot.verify_for_sending(async { Ok(()) }).await.expect_err("damaged");
+        assert!(sender.integrity.damage.borrow().is_some());
     }
 
     /// The messages in which `snapshot` is sent.

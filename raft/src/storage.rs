@@ -49,6 +49,9 @@ pub(crate) fn open(
         Identity { cluster_id: options.cluster_id, group_id: options.group_id, node_id: options.id, joining: true };
     let identity = identity::claim(&options.data_dir, fresh)?;
     let snapshots = Arc::new(Snapshots::open(&options.data_dir).map_err(io("the snapshots"))?);
+    if let Some(verifier) = machine.verifier() {
+        snapshots.integrity.verifier.get_or_init(|| verifier);
+    }
     let (log, writer) = log::open_stepwise(&options.data_dir, options.log_file_bytes, fatal.clone())?;
     let policy = SnapshotPolicy {
         entries: options.snapshot_entries.max(1),
@@ -72,6 +75,12 @@ pub(crate) fn open(
         },
         CheckError::Read(source) => StartError::Io { what: "the raft log".to_owned(), source },
     })?;
+    // openraft is about to install a snapshot that is ahead of the state.
+    if history.snapshot > history.applied
+        && let Some(snapshot) = snapshots.current()
+    {
+        snapshot.verify(&mut |_| Ok(())).map_err(io("the state"))?;
+    }
     snapshots.sweep();
     let has_log = !log.is_empty();
     let tag = history::file::open(&options.data_dir, has_log)?;
