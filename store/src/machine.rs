@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pintle_proto::store_v1::import_record::Phase;
 use pintle_proto::store_v1::{Alarm, Fingerprint, ImportRecord, LeaseRecord, StateRecord};
+use pintle_raft::repair::Verifier;
 use pintle_raft::{Applied, Committed, Flusher, LogId, Payload, StateMachine, Watched};
 use rocksdb::WriteBatch;
 
@@ -20,7 +21,7 @@ use crate::apply::{self, Plan};
 use crate::corruption;
 use crate::engine::{
     EXPECTED_PREFIX, Generation, IMPORT_KEY, KV, LEASE, LOADING_KEY, MEMBER_PREFIX, MEMBERSHIP_KEY, META, REV,
-    SCRUBBED_KEY, STATE_KEY,
+    SCRUBBED_KEY, STATE_KEY, verify_checkpoint,
 };
 use crate::metrics::Applying;
 use crate::mvcc::head::Heads;
@@ -195,11 +196,12 @@ impl StateMachine for StoreMachine {
     }
 
     fn apply(&mut self, entry: Committed) -> io::Result<Vec<Bytes>> {
-        match entry.payload {
+        let replies = match entry.payload {
             Payload::Commands(commands) => self.apply_commands(entry.log_id, &commands),
             Payload::Blank => self.apply_other(entry.log_id, None).map(|()| Vec::new()),
             Payload::Membership(membership) => self.apply_other(entry.log_id, Some(&membership)).map(|()| Vec::new()),
-        }
+        };
+        replies.inspect_err(|error| self.shared.engine.note_damage(error))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -220,6 +222,10 @@ impl StateMachine for StoreMachine {
 
     fn watched(&self) -> Option<Watched> {
         Some(Arc::new(self.shared.watches.hub.watched()))
+    }
+
+    fn verifier(&self) -> Option<Verifier> {
+        Some(verify_checkpoint)
     }
 
     fn checkpoint(&mut self, dir: &Path) -> io::Result<()> {

@@ -1,20 +1,41 @@
-//! The space quota and its NOSPACE alarm.
+//! Admits writes by the space quota and the free disk space, and changes the NOSPACE alarm.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use pintle_base::clock;
 use pintle_proto::etcdserverpb::AlarmType;
 use pintle_proto::store_v1::{Alarm, SetAlarm};
 use tokio_util::sync::CancellationToken;
 
 use crate::command::Operation;
 use crate::error::StoreError;
+use crate::limits;
 use crate::store::Store;
 
 impl Store {
     /// Rejects a write that would exceed the space quota, by the last measured size. As in etcd, the first such write
     /// raises this member's alarm.
     pub(crate) async fn check_space(&self, cost: usize) -> Result<(), StoreError> {
-        let Some(quota) = self.options().quota_bytes.filter(|_| cost > 0) else { return Ok(()) };
+        if cost == 0 {
+            return Ok(());
+        }
+
+        // Applying would reject the write, too, but only after it was logged on the disk that is full.
+        if self.is_another_member_full() {
+            // The alarm may just have been disarmed through another member.
+            Box::pin(self.barrier()).await?;
+            if self.is_another_member_full() {
+                return Err(StoreError::NoSpace);
+            }
+        }
+
+        let disk = &self.shared().disk;
+        if disk.is_full() || !disk.spend(cost as u64) {
+            Box::pin(self.wait_for_allowance(cost as u64)).await?;
+        }
+
+        let Some(quota) = self.options().quota_bytes else { return Ok(()) };
         let size = self.shared().cluster_info.size();
         if size.saturating_add(cost as u64) <= quota {
             return Ok(());
@@ -31,9 +52,31 @@ impl Store {
         Err(StoreError::NoSpace)
     }
 
+    /// Delays a write until the disk was measured again, so that a burst cannot use up the reserve unnoticed.
+    async fn wait_for_allowance(&self, cost: u64) -> Result<(), StoreError> {
+        let disk = &self.shared().disk;
+        let deadline = clock::now() + self.options().request_timeout;
+        while !disk.is_full() {
+            if disk.spend(cost) {
+                return Ok(());
+            }
+            if clock::now() >= deadline {
+                return Err(StoreError::Overloaded);
+            }
+            clock::sleep(limits::DISK_TICK).await;
+        }
+        Err(StoreError::NoSpace)
+    }
+
     /// Frees the space of compacted history now if writes are being rejected, so that they can resume when this returns.
     /// Otherwise that happens in the background.
     pub(crate) async fn defragment(&self) {
+        // On a full disk that is under way already, but there may be nothing to free.
+        let deadline = clock::now() + self.options().request_timeout / 2;
+        while self.shared().disk.is_full() && clock::now() < deadline {
+            clock::sleep(limits::DISK_TICK).await;
+        }
+
         let Some(quota) = self.options().quota_bytes else { return };
         if self.has_space_alarm() || self.measure_size() >= quota / 10 * 9 {
             let (mut scrubbed, compacted) = (self.shared().scrub.progress(), self.compact_revision());
@@ -50,6 +93,13 @@ impl Store {
         size
     }
 
+    /// Whether another member has raised NOSPACE. False during CORRUPT, whose error comes first.
+    fn is_another_member_full(&self) -> bool {
+        let alarms = self.shared().cluster_info.alarms();
+        let own = self.space_alarm();
+        alarms.iter().all(|alarm| alarm.kind == own.kind) && alarms.iter().any(|alarm| alarm.member != own.member)
+    }
+
     pub(crate) fn has_space_alarm(&self) -> bool {
         self.shared().cluster_info.alarms().contains(&self.space_alarm())
     }
@@ -59,14 +109,24 @@ impl Store {
         Self::own(Arc::clone(self.shared())).propose(set, None).await.map(drop)
     }
 
+    /// Logs an entry that changes nothing and that no alarm rejects, and waits until this member has applied it.
+    pub(crate) async fn apply_empty_entry(&self) -> Result<(), StoreError> {
+        self.propose(Operation::SetAlarm(SetAlarm { alarm: Some(Alarm::default()), active: false }), None).await?;
+        self.barrier().await
+    }
+
     fn space_alarm(&self) -> Alarm {
         Alarm { member: self.options().member_id, kind: AlarmType::Nospace.into() }
     }
 
-    /// Compacts the database's tables, until `stop`.
+    /// Compacts the database's tables, until `stop` or until the disk has no room for that.
     pub(crate) async fn reclaim(&self, stop: &CancellationToken) {
-        let (engine, stop) = (Arc::clone(&self.shared().engine), stop.clone());
-        match tokio::task::spawn_blocking(move || engine.current().reclaim(&|| !stop.is_cancelled())).await {
+        let (shared, stop) = (Arc::clone(self.shared()), stop.clone());
+        let reclaim = move || {
+            let going = || !stop.is_cancelled() && !shared.disk.is_exhausted.load(Ordering::Relaxed);
+            shared.engine.current().reclaim(&going)
+        };
+        match tokio::task::spawn_blocking(reclaim).await {
             Ok(Ok(())) => (),
             Ok(Err(error)) => tracing::warn!(%error, "failed to reclaim disk space"),
             Err(error) => tracing::debug!(%error, "reclaiming disk space was interrupted"),

@@ -18,9 +18,8 @@ use pintle_proto::store_v1::LeaseRecord;
 use pintle_raft::LogId;
 use pintle_raft::inspect::{Finding, Inspection, inspect, unfinished};
 use pintle_raft::offline::OfflineError;
-use rocksdb::ReadOptions;
 
-use crate::engine::{EngineOptions, FAMILIES, Generation, LEASE, MEMBERSHIP_KEY, SCRUBBED_KEY, current_dir};
+use crate::engine::{EngineOptions, Generation, LEASE, MEMBERSHIP_KEY, SCRUBBED_KEY, current_dir};
 use crate::limits;
 use crate::mvcc::hash;
 use crate::mvcc::key;
@@ -153,23 +152,14 @@ fn check_state(root: &Path, log: &Inspection, found: &mut Verified, progress: &m
 /// Reads every block of every table, which checks its checksum. Returns the bytes of all rows.
 fn read_everything(generation: &Generation, progress: &mut Progress<'_>) -> io::Result<u64> {
     let (mut rows, mut bytes) = (0, 0);
-    for name in FAMILIES {
-        let mut options = ReadOptions::default();
-        options.set_total_order_seek(true);
-        options.set_verify_checksums(true);
-        options.fill_cache(false);
-        options.set_readahead_size(limits::VERIFY_READ_AHEAD);
-        let mut iterator = generation.db().raw_iterator_cf_opt(generation.family(name)?, options);
-        iterator.seek_to_first();
-        while let Some((key, value)) = iterator.item() {
-            (rows, bytes) = (rows + 1, bytes + (key.len() + value.len()) as u64);
-            if rows % limits::VERIFY_PROGRESS_ROWS == 0 {
-                progress("rows with their checksums", rows);
-            }
-            iterator.next();
+    generation.read_all(&mut |row_bytes| {
+        rows += 1;
+        bytes += row_bytes as u64;
+        if rows % limits::VERIFY_PROGRESS_ROWS == 0 {
+            progress("rows with their checksums", rows);
         }
-        iterator.status().map_err(io::Error::other)?;
-    }
+        Ok(())
+    })?;
     Ok(bytes)
 }
 

@@ -4,12 +4,13 @@
 //! together, so a crash leaves the state after some entry, never between two.
 
 mod directories;
+mod integrity;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use pintle_base::dbfiles;
@@ -30,6 +31,7 @@ use crate::mvcc::key;
 use crate::mvcc::record::{corrupt, decode_checked};
 pub(crate) use directories::current_dir;
 use directories::{FIRST, copy_checkpoint, first_generation, generation_dir, remove_others, write_current};
+pub(crate) use integrity::verify_checkpoint;
 
 /// Versions of keys.
 pub(crate) const KV: &str = "kv";
@@ -94,6 +96,8 @@ pub(crate) struct Engine {
     current: ArcSwap<Generation>,
     /// The first corruption that was found; nothing may be read after it.
     failed: watch::Sender<Option<String>>,
+    /// The first error that was caused by damaged files.
+    damage: OnceLock<String>,
 }
 
 /// One opened database directory. If another one replaced it, it is deleted with its last reader.
@@ -127,8 +131,13 @@ impl Engine {
         }
         // Old directories are removed only after the current one opened: until then somebody may need them.
         remove_others(root, number).map_err(directory)?;
+        integrity::remove_checkpoint(root).map_err(directory)?;
         let current = ArcSwap::from_pointee(generation);
-        Ok(Self { root: root.to_owned(), options, current, failed: watch::Sender::new(None) })
+        Ok(Self { root: root.to_owned(), options, current, failed: watch::Sender::new(None), damage: OnceLock::new() })
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
     }
 
     /// Stops the member after a read found corruption or the disk failed (I4): data that was read before may be
@@ -137,6 +146,7 @@ impl Engine {
         if !matches!(error.kind(), io::ErrorKind::Other | io::ErrorKind::InvalidData) {
             return;
         }
+        self.note_damage(error);
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             if first {
@@ -208,6 +218,8 @@ impl Generation {
         // An interrupted first start may have created only some of the families. Rows without a state record are
         // rejected by the caller.
         db_options.create_missing_column_families(make);
+        // RocksDB would allocate tens of megabytes ahead for each new table, which is all of a nearly full disk.
+        db_options = db_options.get_options_from_string("allow_fallocate=false").map_err(io::Error::other)?;
         if options.simulated {
             let changed = db_options.get_options_from_string("avoid_flush_during_shutdown=true");
             db_options = changed.map_err(io::Error::other)?;
@@ -234,7 +246,9 @@ impl Generation {
         if dbfiles::check(dir).map_err(damaged)?.is_none() {
             return Err(no_database(dir));
         }
-        let (db_options, family_options, blocks) = rocksdb_options(options);
+        let (db_options, mut family_options, blocks) = rocksdb_options(options);
+        // A scan must not seek past blocks of overwritten rows: a compaction will read them.
+        family_options.set_max_sequential_skip_in_iterations(u64::from(u32::MAX));
         let families = families(&family_options);
         let db = DB::open_cf_descriptors_read_only(&db_options, dir, families, false).map_err(io::Error::other)?;
         Ok(Self { db: Some(db), blocks, dir: dir.to_owned(), number: 0, retired: AtomicBool::new(false) })
