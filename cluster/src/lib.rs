@@ -18,6 +18,8 @@ pub mod member;
 pub mod membership;
 pub mod parts;
 pub mod record;
+#[doc(hidden)]
+pub mod repair;
 pub mod restore;
 pub mod rotation;
 pub mod settings;

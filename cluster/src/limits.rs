@@ -7,8 +7,8 @@ pub(crate) const ADDRESS_LEASE_SECONDS: u32 = 3;
 /// How often the leader renews `api-address`.
 pub(crate) const ADDRESS_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new leader announces `api-address` frequently, and how often. This outlasts the time in which the previous
-/// holder may answer ARP requests.
-pub(crate) const ADDRESS_TAKEOVER: Duration = Duration::from_secs(ADDRESS_LEASE_SECONDS as u64 + 2);
+/// holder may answer ARP requests: its election timeout, which can grow to 5 s, and the lease.
+pub(crate) const ADDRESS_TAKEOVER: Duration = Duration::from_secs(ADDRESS_LEASE_SECONDS as u64 + 7);
 pub(crate) const ADDRESS_TAKEOVER_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the leader announces `api-address` afterwards. During a partition, neighbours may have learned another
 /// holder.
@@ -51,3 +51,24 @@ pub(crate) const UPGRADE_CONFIRM_RETRY: Duration = Duration::from_secs(60);
 pub(crate) const ROTATION_FAILURE_THRESHOLD: usize = 3;
 /// Nodes that renew their credentials at the same time. Each reconnects, and requests a token for each of its pods.
 pub(crate) const ROTATION_PARALLEL_NODES: usize = 100;
+
+/// How long a member that has stopped for a repair waits for a healthy quorum of the others: time for an election. Then
+/// it starts on its damaged files, because they may need its vote.
+pub(crate) const REPAIR_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same wait for a member that cannot start on its files, and exits afterwards. The others may be starting, too.
+pub(crate) const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two rounds of a damaged member's probes.
+pub(crate) const REPAIR_RETRY: Duration = Duration::from_millis(500);
+/// How often a member logs damage that it cannot repair.
+pub(crate) const REPAIR_REMINDER: Duration = Duration::from_secs(300);
+
+/// The time from the start to the first scrub of the stored data, in which the member catches up.
+pub(crate) const SCRUB_DELAY: Duration = Duration::from_secs(60);
+/// The pause between two scrubs: far shorter than the time between two disk faults.
+pub(crate) const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The pause after a scrub that could not finish.
+pub(crate) const SCRUB_RETRY: Duration = Duration::from_secs(600);
+/// Uncompressed bytes that a scrub reads between two pauses.
+pub(crate) const SCRUB_STEP_BYTES: usize = 512 << 10;
+/// The pause after each step, which leaves a slow disk to the log: a scrub reads at most 10 MiB per second.
+pub(crate) const SCRUB_PAUSE: Duration = Duration::from_millis(50);

@@ -1,5 +1,6 @@
 //! Opens a member's store and starts Raft under it, with errors that say how to recover.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -7,6 +8,25 @@ use anyhow::{Context, Result};
 use pintle_base::task::Group;
 use pintle_raft as raft;
 use pintle_store::{Store, StoreMachine, StoreOptions};
+
+/// How an operator recovers from damage that the member cannot repair.
+pub(crate) const ADVICE: &str = "nothing is served from damaged data. A server of a Kubernetes cluster: while the \
+    other servers run, move its data directory away (it may hold backups) and start it; without them, run `pintle \
+    restore`. A member of a store without Kubernetes: have the others remove it, move its data directory away and add \
+    it again. Without other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else is \
+    damaged";
+
+/// The error of a member that cannot start on its files.
+#[derive(Debug)]
+pub(crate) struct Damaged(pub String);
+
+impl fmt::Display for Damaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {ADVICE}", self.0)
+    }
+}
+
+impl std::error::Error for Damaged {}
 
 /// Returns the error context for an address that cannot be bound.
 pub fn taken(address: SocketAddr) -> String {
@@ -31,13 +51,7 @@ pub fn refused(error: raft::StartError) -> anyhow::Error {
 
 /// Builds the error for corrupt data: the failed operation, the cause and how to recover.
 fn damaged(error: anyhow::Error, tried: &str) -> anyhow::Error {
-    anyhow::anyhow!(
-        "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: while the other \
-         servers run, move its data directory away (it may hold backups) and start it; without them, run `pintle \
-         restore`. A member of a store without Kubernetes: have the others remove it, move its data directory away and \
-         add it again. Without other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else \
-         is damaged"
-    )
+    Damaged(format!("{tried}: {error:#}")).into()
 }
 
 /// Starts Raft under `store`.
@@ -48,10 +62,16 @@ pub async fn start(
     group: &Group,
 ) -> Result<raft::Handle> {
     options.registry = store.registry().clone();
+    store.fit_to_disk(&mut options);
+    if raft::repair::is_rejoining(&options.data_dir) {
+        store.set_rejoining();
+    }
+
     let handle = match raft::start(options, machine, group).await {
         Ok(handle) => handle,
         Err(raft::StartError::Listen { addr, source }) => return Err(source).with_context(|| taken(addr)),
-        Err(error) => return Err(refused(error)),
+        // Raft replays the log while it starts, which reads the state.
+        Err(error) => return Err(store.damage().map_or_else(|| refused(error), |damage| Damaged(damage).into())),
     };
     store.attach(handle.clone(), group);
     Ok(handle)

@@ -23,6 +23,7 @@ mod member;
 mod networks;
 mod node_network;
 mod plan;
+mod restart;
 mod restore;
 mod server;
 mod status;
@@ -232,6 +233,7 @@ fn exit_code(result: Result<()>) -> ExitCode {
     match result {
         Ok(()) => SUCCESS,
         Err(error) => {
+            restart::if_requested(&error);
             // Keep stderr locked until the process exits, so that threads that are still running cannot log after the
             // final error.
             let mut stderr = ManuallyDrop::new(std::io::stderr().lock());

@@ -50,6 +50,7 @@ mod store;
 mod store_backup;
 mod store_damage;
 mod store_fair;
+mod store_repair;
 mod store_settings;
 mod store_shared;
 mod store_tls;

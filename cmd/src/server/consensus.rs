@@ -58,7 +58,8 @@ pub(super) async fn start(
         ..StoreOptions::default()
     };
     let (store, machine) = member::open(&config.data_dir.join(STATE_DIR), options)?;
-    if claimed.is_some() && found.version != stamp.version && !me.witness {
+    let has_data = claimed.is_some() && !raft::repair::is_rejoining(&raft_dir);
+    if has_data && found.version != stamp.version && !me.witness {
         let cluster = shared::read(&store).await?.cluster_id;
         before_upgrade(&backup::owner(config), &backup::settings(config)?, &store, cluster).await?;
     }

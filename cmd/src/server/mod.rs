@@ -32,6 +32,7 @@ use pintle_cluster::backup::Backups;
 use pintle_cluster::data_dir;
 use pintle_cluster::identity::Identity;
 use pintle_cluster::parts::Parts;
+use pintle_cluster::repair::Repair;
 use pintle_cluster::rotation::follower::{self, KeyUsers};
 use pintle_cluster::rotation::keys::token_keys;
 use pintle_cluster::shared::Shared;
@@ -115,6 +116,11 @@ impl ServerArgs {
 
 pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let config = Arc::new(args.config()?);
+    let repair = Repair::new(&config.data_dir, crate::restart::inherited());
+    repair.supervise(Box::pin(run_member(config, log_flags, &repair))).await
+}
+
+async fn run_member(config: Arc<ServerConfig>, log_flags: Vec<String>, repair: &Repair) -> Result<()> {
     let me = config.myself()?.clone();
     config.check()?;
     let settings = Arc::new(config.cluster_settings()?);
@@ -124,6 +130,7 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     data_dir::refuse_incomplete_restore(&config.data_dir)?;
     member::raise_file_limit()?;
     let identity = identify(&config, &me)?;
+    repair.prepare(&identity.peering()?).await?;
     let api_listener = (!me.witness).then(|| member::listen(config.listen_api)).transpose()?;
     let client_listener = member::listen(config.listen_client)?;
 
@@ -141,6 +148,8 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let Some((store, raft)) = consensus::start(&config, &settings, &identity, &server, &consensus).await? else {
         return Ok(());
     };
+    store.watch_disk(&raft, &server);
+    repair.watch(&store, &raft, &server);
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;

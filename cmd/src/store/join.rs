@@ -38,6 +38,13 @@ pub struct MemberPlan {
 
 pub async fn plan(config: &Config, peering: &raft::Peering, raft_dir: &Path) -> Result<MemberPlan> {
     let claimed = raft::claimed(raft_dir).map_err(member::refused)?;
+    if let Some((cluster_id, id)) = claimed
+        && raft::repair::is_rejoining(raft_dir)
+    {
+        // Raft takes the other members from its roster.
+        check_owner(config, id)?;
+        return Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, initial_members(config)), join: true });
+    }
     if let Some((cluster_id, id)) = claimed.filter(|_| config.discovery_srv.is_some() || check(config).is_err())
         && raft::is_admitted(raft_dir).map_err(member::refused)?
     {
