@@ -85,7 +85,7 @@ impl Node {
     /// Confirms leadership and returns the read index for every read that arrived before this call.
     pub(crate) async fn confirm(&self) -> Result<u64, Refused> {
         let term = self.led_term().ok_or(Refused::NotLeader(None))?;
-        let began = clock::timeout(self.lease, self.term_began(term)).await;
+        let began = clock::timeout(self.timing().timeout(), self.term_began(term)).await;
         began.map_err(|_| Refused::NotLeader(None))?;
         // Take the index before contacting the quorum. An entry that is acknowledged later is concurrent with the read,
         // which need not see it. The quorum then proves that no later term had committed anything at this point.
@@ -127,7 +127,7 @@ impl Node {
         links.sort_by_cached_key(|link| link.rtt_micros());
         let ids: Vec<u64> = links.iter().map(|link| link.id).collect();
         let mut later = links.split_off(tally.needed(&ids));
-        let ask = async |link: Arc<Link>| (link.newest_term(self.lease).await, link);
+        let ask = async |link: Arc<Link>| (link.newest_term(self.timing().timeout() + link.round_trip()).await, link);
         let mut responses: FuturesUnordered<_> = links.iter().cloned().map(ask).collect();
         let mut late = pin!(clock::sleep(hedge_delay(&links)));
         while !tally.is_majority() {

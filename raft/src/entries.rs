@@ -64,6 +64,11 @@ pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
         if batches.is_empty() {
             continue;
         }
+        if node.proposing.available_permits() == 0 || !node.leads() {
+            // Leadership is being transferred, or the quorum is lost. The batches can still go to the next leader.
+            batches.into_iter().for_each(Batch::give_back);
+            continue;
+        }
         let entry = propose(&node, batches, permit).await;
         in_flight.push_back((clock::now() + limits::COMMIT_TIMEOUT, entry));
     }

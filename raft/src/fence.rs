@@ -14,11 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::raft::VoteRequest;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 
-use crate::core::{RaftLogId, Record, StoredMembership, Vote};
+use crate::core::{Record, StoredMembership, Vote};
 use crate::limits;
 use crate::node::Node;
 use crate::wire;
@@ -103,7 +102,9 @@ impl Round {
 /// Probes the other members until the fence is durable. This member may accept entries afterwards.
 pub(crate) async fn learn(node: &Node) {
     let given: BTreeSet<u64> = node.given.keys().copied().collect();
-    let settled = clock::now() + node.lease * limits::ELECTION_LIFE;
+    // A fifth more for a candidate whose clock runs slowly.
+    let election_life = (limits::VOTE_TIMEOUT * 6 / 5).max(node.timing().configured_timeout() * limits::ELECTION_LIFE);
+    let settled = clock::now() + election_life;
     let mut known = node.given.clone();
     loop {
         let began = clock::now();
@@ -145,19 +146,17 @@ async fn probe_all(node: &Node, known: &BTreeMap<u64, Record>) -> Round {
 /// `term`.
 async fn adopt_term(node: &Node, term: Option<u64>) -> bool {
     let Some(term) = term else { return true };
-    let mut request = VoteRequest::new(Vote::new(term, 0), Some(RaftLogId::new_term_index(u64::MAX, u64::MAX)));
-    // Bypasses the leader lease, in case this member followed a leader before a restart.
-    request.leadership_transfer = true;
-    let result = node.raft.vote(request).await;
+    node.adopt_vote(Vote::new(term, 0)).await;
     let newest = node.persisted_vote().map(|vote| vote.leader_id.term);
     tracing::info!(term, ?newest, "fenced off leaders of earlier terms");
-    result.is_ok() && newest >= Some(term)
+    newest >= Some(term)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::core::Membership;
+    use crate::core::RaftLogId;
 
     const ME: u64 = 1;
 

@@ -102,6 +102,19 @@ impl Handle {
         self.node.watch()
     }
 
+    /// Internal. How long a sync of this member's log takes at present, including one that is in progress.
+    #[doc(hidden)]
+    pub fn sync_time(&self) -> std::time::Duration {
+        self.node.sync_time()
+    }
+
+    /// Internal. The members that this one cannot reach, each with the cause.
+    #[doc(hidden)]
+    pub fn peer_problems(&self) -> Vec<(u64, String)> {
+        let others = self.node.other_members().into_iter();
+        others.filter_map(|id| Some((id, self.node.links.newest(id)?.problem()?))).collect()
+    }
+
     /// The cluster as this member sees it now.
     pub fn description(&self) -> Description {
         Description::of(&self.node)
@@ -153,8 +166,8 @@ impl Handle {
         self.node.founders.iter().map(|(id, record)| PeerStatus { peer: record.peer(*id), voter: true }).collect()
     }
 
-    /// Transfers leadership to a voter; by default to the most up-to-date one. Returns once the leader is known to have
-    /// changed.
+    /// Transfers leadership to a voter; by default to the most up-to-date one. Returns once that member is known to
+    /// lead. A voter that does not respond is refused, and the leader stays.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<(), ChangeError> {
         self.change(Change::TransferLeader(to)).await
     }
@@ -202,9 +215,10 @@ impl Handle {
     pub async fn shutdown(&self) {
         let others = self.node.current().voters().any(|peer| peer.id != self.node.me().id);
         if !self.halt.is_cancelled() && others && self.node.leader() == Some(self.node.me().id) {
-            match self.node.transfer(None).await {
-                Ok(()) => (),
-                Err(refused) => tracing::warn!(?refused, "stopping without handing leadership over"),
+            let node = Arc::clone(&self.node);
+            // In Raft's runtime, which drives the connections.
+            if let Ok(Err(refused)) = self.runtime.spawn(async move { node.transfer(None).await }).await {
+                tracing::warn!(?refused, "stopping without handing leadership over");
             }
         }
         self.stop_at_once().await;

@@ -108,7 +108,10 @@ async fn settle_as_leader(node: &Node) {
             metrics.state.is_leader() && is_own
         };
         if has_committed {
-            if node.stored(node.me().history.settle()).is_ok() {
+            // Off Raft's thread, because heartbeats must go on during a slow sync.
+            let history = Arc::clone(&node.me().history);
+            let settled = tokio::task::spawn_blocking(move || history.settle()).await;
+            if settled.is_ok_and(|written| node.stored(written).is_ok()) {
                 node.publish_status();
             }
             return;

@@ -216,7 +216,7 @@ pub const PROMOTE_LAG: u64 = 1000;
 /// log: several heartbeats.
 pub const READY_WAIT: Duration = Duration::from_millis(700);
 
-/// Polling interval during that wait, unless the metrics change first.
+/// Polling interval during that wait.
 pub const READY_TICK: Duration = Duration::from_millis(50);
 
 /// Longest time to connect to a peer, with TLS.
@@ -266,9 +266,29 @@ pub(crate) const HISTORY_PROBE: Duration = Duration::from_secs(2);
 /// then.
 pub(crate) const FOUNDER_LISTENS: u32 = 2;
 
-/// Age of the oldest election that may still be running when a member joins, in election timeouts: a candidate's own,
-/// the responses in transit, and one for a clock that runs differently.
+/// Age of the oldest election that a member of a release up to `98433dc5` may still be running, in configured election
+/// timeouts: its own, the responses in transit, and one for a clock that runs differently.
 pub const ELECTION_LIFE: u32 = 3;
+
+/// Longest election timeout that measurements can lead to: enough for round trips of a second. A configured one may be
+/// longer.
+pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// Time after which a gap between heartbeats counts half, unless it recurs.
+pub(crate) const GAP_HALF_LIFE: Duration = Duration::from_secs(30);
+
+/// Age of a vote request after which its response is discarded. It is the same on every member, because a member that
+/// lost its disk relies on it to know that an election is over.
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Timeout of a heartbeat. A late response still counts, and pings find a dead connection sooner.
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sync time from which a member does not count as healthy: the two entries of a membership change would time out.
+pub(crate) const SYNC_UNHEALTHY: Duration = Duration::from_millis(2500);
+
+/// Round trip from which the connection for entries is opened in advance, because its handshakes would delay a failover.
+pub(crate) const PRECONNECT_ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Longest wait of a membership change for the one before it, and longest time to commit it. Longer than an election.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

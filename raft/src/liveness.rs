@@ -20,6 +20,8 @@ pub(crate) struct Liveness {
     /// Ticks since the last such message. Ticks rather than time, so that a member that was paused does not blame the
     /// leader.
     silent_ticks: AtomicU64,
+    /// Heartbeats that have arrived and have no response yet.
+    heartbeats_served: AtomicU64,
     /// A stream that a peer had open has ended.
     pub stream_ended: Notify,
     /// The last leader that was found to have ended, and the message count at that time.
@@ -27,13 +29,22 @@ pub(crate) struct Liveness {
     agreed: Mutex<Option<Agreement>>,
 }
 
-/// Signals the heartbeats of this member.
-#[derive(Default)]
-pub(crate) struct Heartbeats {
-    /// As a follower, it has accepted one. One from a deposed leader does not count.
-    pub accepted: Notify,
-    /// As the leader, it sends one. A leader's other periodic checks wait for this, and so share its wakeup.
-    pub sent: Notify,
+/// Exists while a heartbeat is served.
+pub(crate) struct ServingHeartbeat<'a>(&'a Liveness);
+
+impl Drop for ServingHeartbeat<'_> {
+    fn drop(&mut self) {
+        self.0.heartbeats_served.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// This member's part in pre-votes, see [`crate::election`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PreVotes {
+    /// Its first pre-vote since it lost the leader is running.
+    pub is_first_round: bool,
+    /// When it last supported another candidate.
+    pub granted_at: Option<Instant>,
 }
 
 /// The candidate that this member last agreed to as the successor of a leader.
@@ -51,12 +62,12 @@ impl Liveness {
     /// live leader to reopen a broken connection.
     pub fn new(heartbeat: Duration, lease: Duration) -> Self {
         Self {
-            // Follows the lease, so that rarer heartbeats do not slow a failover. A heartbeat interval is at least a
-            // round trip.
+            // Follows the lease, so that rarer heartbeats do not slow a failover.
             turn: (lease / 5).clamp(heartbeat, heartbeat * 2),
             silence: heartbeat.max(lease / 4),
             messages: AtomicU64::new(0),
             silent_ticks: AtomicU64::new(0),
+            heartbeats_served: AtomicU64::new(0),
             stream_ended: Notify::new(),
             ended: watch::Sender::new(None),
             agreed: Mutex::new(None),
@@ -67,6 +78,17 @@ impl Liveness {
     pub fn record_leader_message(&self) {
         self.messages.fetch_add(1, Ordering::Relaxed);
         self.silent_ticks.store(0, Ordering::Relaxed);
+    }
+
+    pub fn serve_heartbeat(&self) -> ServingHeartbeat<'_> {
+        self.heartbeats_served.fetch_add(1, Ordering::Relaxed);
+        ServingHeartbeat(self)
+    }
+
+    /// The leader sends the next heartbeat only after the response, which can wait for a sync. Its silence means nothing
+    /// until then.
+    pub fn is_serving_heartbeat(&self) -> bool {
+        self.heartbeats_served.load(Ordering::Relaxed) > 0
     }
 
     /// Called [`Self::TICKS_IN_LEASE`] times in a lease.
@@ -102,13 +124,14 @@ impl Liveness {
         matches!(clock::timeout(limit, found).await, Ok(Ok(_)))
     }
 
-    /// Agrees to one candidate at a time: two simultaneous candidates would split the vote.
-    pub fn agree(&self, leader: Vote, candidate: u64) -> bool {
+    /// Agrees to one candidate at a time: two simultaneous candidates would split the vote. The agreement lasts for a
+    /// turn, plus the `delay` that disk and network add to an election.
+    pub fn agree(&self, leader: Vote, candidate: u64, delay: Duration) -> bool {
         let (mut agreed, now) = (self.agreed.lock(), clock::now());
         if agreed.is_some_and(|one| one.leader == leader && one.candidate != candidate && now < one.until) {
             return false;
         }
-        *agreed = Some(Agreement { leader, candidate, until: now + self.turn() });
+        *agreed = Some(Agreement { leader, candidate, until: now + self.turn() + delay });
         true
     }
 
@@ -141,13 +164,17 @@ mod tests {
     async fn succession_is_promised_to_one_candidate_at_a_time() {
         let liveness = Liveness::new(Duration::from_millis(100), Duration::from_secs(1));
         let [old, new] = [1, 2].map(|term| Vote::new_committed(term, 1));
-        assert!(liveness.agree(old, 2) && liveness.agree(old, 2) && !liveness.agree(old, 3));
-        assert!(liveness.agree(new, 3), "another leader's end is another matter");
-        assert!(!liveness.agree(new, 2));
+        assert!(
+            liveness.agree(old, 2, Duration::ZERO)
+                && liveness.agree(old, 2, Duration::ZERO)
+                && !liveness.agree(old, 3, Duration::ZERO)
+        );
+        assert!(liveness.agree(new, 3, Duration::ZERO), "another leader's end is another matter");
+        assert!(!liveness.agree(new, 2, Duration::ZERO));
         clock::sleep(liveness.turn()).await;
-        assert!(liveness.agree(new, 2), "the first had its turn");
+        assert!(liveness.agree(new, 2, Duration::ZERO), "the first had its turn");
         liveness.disagree();
-        assert!(liveness.agree(new, 3));
+        assert!(liveness.agree(new, 3, Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,8 @@
 //! term, or help elect a leader that lacks a committed entry.
 //!
 //! Always holds: the mark never claims more than the log has synced. So it is lowered before the log is truncated, and
-//! raised after the log is synced. A vote is recorded before the response is sent.
+//! raised after the log is synced. A vote is written here before the response is sent. A raised mark is synced in the
+//! background: if a power cut loses it, the previous one is still true.
 //!
 //! Two slots are written alternately, so a crash during a write leaves the other one intact. The file is created
 //! atomically, with its first slot.
@@ -12,6 +13,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::thread::{self, JoinHandle};
 
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +44,8 @@ pub(crate) struct MarkFile {
     file: File,
     sequence: u64,
     mark: Mark,
+    /// The sync of the last write, if it was not waited for.
+    syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl MarkFile {
@@ -64,7 +68,7 @@ impl MarkFile {
         let Some(Slot { sequence, mark }) = newest else {
             return Err(damaged());
         };
-        Ok(Self { file, sequence, mark })
+        Ok(Self { file, sequence, mark, syncing: None })
     }
 
     pub fn mark(&self) -> Mark {
@@ -73,7 +77,32 @@ impl MarkFile {
 
     /// Replaces the mark, durably. Does nothing if it is the same.
     pub fn set(&mut self, mark: Mark) -> io::Result<()> {
-        if mark == self.mark { Ok(()) } else { self.store(mark) }
+        if mark == self.mark { self.wait() } else { self.store(mark) }
+    }
+
+    /// Replaces the mark with a higher one, without waiting for the sync. The next call reports a failed sync.
+    pub fn raise(&mut self, mark: Mark) -> io::Result<()> {
+        if mark == self.mark {
+            return self.wait();
+        }
+        self.write(mark)?;
+
+        let syncing = self
+            .file
+            .try_clone()
+            .and_then(|file| thread::Builder::new().name("raft-mark".to_owned()).spawn(move || file.sync_data()));
+        match syncing {
+            Ok(syncing) => self.syncing = Some(syncing),
+            // Running out of threads or file descriptors is no reason to stop.
+            Err(_) => self.file.sync_data()?,
+        }
+        Ok(())
+    }
+
+    /// Waits until the mark is durable.
+    pub fn wait(&mut self) -> io::Result<()> {
+        let Some(syncing) = self.syncing.take() else { return Ok(()) };
+        syncing.join().map_err(|_| io::Error::other("the sync of the low-water mark panicked"))?
     }
 
     /// Writes the mark durably, even if it is unchanged.
@@ -82,10 +111,16 @@ impl MarkFile {
     }
 
     fn store(&mut self, mark: Mark) -> io::Result<()> {
+        self.write(mark)?;
+        self.file.sync_data()
+    }
+
+    fn write(&mut self, mark: Mark) -> io::Result<()> {
+        // The other slot must be intact while this one is written.
+        self.wait()?;
         let slot = Slot { sequence: self.sequence + 1, mark };
         let (position, padded) = encode(&slot)?;
         self.file.write_all_at(&padded, position * SLOT)?;
-        self.file.sync_data()?;
         self.sequence = slot.sequence;
         self.mark = mark;
         Ok(())

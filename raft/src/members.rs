@@ -1,4 +1,4 @@
-//! Membership changes and leadership transfer. The leader executes them; other members forward them to it.
+//! Membership changes. The leader executes them, and leadership transfers; other members forward them to it.
 //!
 //! openraft changes the voters by joint consensus (Raft paper, section 6), so the old and the new configuration can
 //! never decide independently. A new member starts as a learner, which counts in no quorum. This module adds the checks
@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::change_request::Change as Wire;
@@ -23,6 +23,7 @@ use crate::node::Node;
 use crate::readiness::View;
 use crate::refusal::{Refused, failed, not_leader, refused};
 use crate::status::PeerStatus;
+use crate::transport::client::Link;
 use crate::wire::{self, WireError};
 
 /// Why a change was not made.
@@ -156,6 +157,8 @@ impl Node {
 
     async fn change_members(&self, change: Change) -> Result<(), Refused> {
         self.check_settled()?;
+        self.leave_joint().await?;
+
         let status = self.fresh();
         if !status.is_leader() {
             return Err(Refused::NotLeader(status.leader));
@@ -204,47 +207,73 @@ impl Node {
         }
     }
 
-    /// Retries `check` until it passes, for at most [`limits::READY_WAIT`]: a follower's response may be in flight, and
-    /// a new leader has not heard from anyone yet.
+    /// Retries `check` until it passes, for about [`limits::READY_WAIT`]. A member counts as alive only once it has
+    /// passed a probe that was sent after this call: its last heartbeat may predate its death, and a member that is joining
+    /// or whose disk hangs responds to heartbeats, too.
     async fn ready(&self, check: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
-        let deadline = clock::now() + limits::READY_WAIT;
-        let mut metrics = self.raft.metrics();
+        let links: Vec<_> = self.other_members().into_iter().filter_map(|id| self.link(id)).collect();
+        let farthest = links.iter().map(|link| link.round_trip()).max().unwrap_or_default();
+        let deadline = clock::now() + limits::READY_WAIT + farthest * 2;
+
+        let mut healthy = BTreeSet::from([self.me().id]);
+        let mut probes: FuturesUnordered<_> = links.into_iter().map(probe_until_healthy).collect();
         loop {
-            let view = View::of(&metrics.borrow_watched(), self.lease);
-            let checked = check(&view);
-            let left = deadline.saturating_duration_since(clock::now());
-            if checked.is_ok() || left.is_zero() {
+            let view = View::of(&self.raft.metrics().borrow_watched(), self.timing().timeout() + farthest * 2);
+            let checked = check(&view.restricted_to(&healthy));
+            if checked.is_ok() || clock::now() >= deadline {
                 return checked;
             }
-            // Heartbeats age without a change of the metrics, so poll as well.
-            let _ = clock::timeout(left.min(limits::READY_TICK), metrics.changed()).await;
+            tokio::select! {
+                biased;
+                Some(id) = probes.next() => {
+                    healthy.insert(id);
+                }
+                () = clock::sleep(limits::READY_TICK) => (),
+            }
         }
     }
 
-    /// Transfers leadership to `to`, or to the best-suited voter (Raft thesis, section 3.10), and waits until another
-    /// leader is known.
-    pub async fn transfer(&self, to: Option<u64>) -> Result<(), Refused> {
-        let id = self.me().id;
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let target = match to {
-            Some(to) if to == id => return Ok(()),
-            Some(to) if metrics.membership_config.voter_ids().any(|voter| voter == to) => to,
-            Some(to) => return Err(Refused::Invalid(format!("member {to} does not vote"))),
-            None => {
-                let successor = View::of(&metrics, self.lease).successor(id);
-                successor.ok_or_else(|| Refused::Invalid("there is no other voter".to_owned()))?
-            }
-        };
-        tracing::info!(to = target, "handing leadership over");
-        self.raft.trigger().transfer_leader(target).await.map_err(|_| Refused::Stopped)?;
-        let mut status = self.watch();
-        let left = status.wait_for(|status| status.leader.is_some_and(|leader| leader != id));
-        match clock::timeout(limits::HANDOVER, left).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Refused::Stopped),
-            Err(_) => Err(Refused::Unknown("leadership was not taken over in time".to_owned())),
-        }
+    fn is_joint(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().membership_config.get_joint_config().len() > 1
     }
+
+    /// Completes a change that an earlier leader left in its joint configuration. The caller holds `changing`.
+    async fn leave_joint(&self) -> Result<(), Refused> {
+        if self.is_joint() {
+            // No change demotes a voter, so one that only the old configuration has was being removed.
+            written(self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await.map(drop))?;
+            tracing::info!("completed an interrupted membership change");
+        }
+        Ok(())
+    }
+}
+
+/// Completes interrupted changes whenever this member leads, until the node stops. A joint configuration needs a
+/// majority of the old voters as well, and so tolerates fewer failures than the member list suggests.
+pub(crate) async fn finish_interrupted_changes(node: Arc<Node>) {
+    let mut elected = node.elected.subscribe();
+    let finishing = async {
+        // It is also sent when the membership changes.
+        while elected.changed().await.is_ok() {
+            while node.led_term().is_some() && node.is_joint() {
+                let only = node.changing.lock().await;
+                let finished = node.leave_joint().await;
+                drop(only);
+                if let Err(refused) = finished {
+                    tracing::debug!(?refused, "the joint configuration cannot be left yet");
+                    clock::sleep(limits::PROBE_RETRY).await;
+                }
+            }
+        }
+    };
+    node.stop.run_until_cancelled(finishing).await;
+}
+
+async fn probe_until_healthy(link: Arc<Link>) -> u64 {
+    while link.check_health().await.is_err() {
+        clock::sleep(limits::READY_TICK).await;
+    }
+    link.id
 }
 
 /// Rejects an address that another member has: the two would be mistaken for each other.
@@ -274,6 +303,10 @@ fn written(result: Result<(), RaftError<TypeConfig, ClientWriteError<TypeConfig>
         Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
             Err(Refused::Unknown("the leader changed meanwhile".to_owned()))
         }
+        // A new leader must first commit what it has inherited.
+        Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        ))) => Err(Refused::Overloaded),
         Err(RaftError::APIError(error)) => Err(Refused::Invalid(error.to_string())),
         Err(RaftError::Fatal(error)) => Err(Refused::Unknown(error.to_string())),
     }

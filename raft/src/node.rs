@@ -1,6 +1,6 @@
 //! State that the tasks of a running member share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -8,23 +8,26 @@ use std::time::Duration;
 
 use openraft::Instant;
 use openraft::async_runtime::WatchReceiver;
+use openraft::errors::RaftError;
+use openraft::raft::{VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
-use tokio::sync::watch;
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::apply::{Applying, Raft};
-use crate::core::{Record, StoredMembership, Vote, next_index};
+use crate::core::{RaftLogId, Record, StoredMembership, TypeConfig, Vote, next_index};
 use crate::fatal::{FatalCell, StopReason};
 use crate::identity::Identity;
 use crate::leading::Leading;
 use crate::limits;
-use crate::liveness::{Heartbeats, Liveness};
+use crate::liveness::{Liveness, PreVotes};
 use crate::log::Shared;
 use crate::machine::LeaderHandler;
 use crate::snapshot::Snapshots;
 use crate::status::{Status, status};
+use crate::timing::Timing;
 use crate::transport::client::Link;
 use crate::transport::{Caller, Links, Me};
 
@@ -37,9 +40,7 @@ pub(crate) struct Setup {
     pub founders: BTreeMap<u64, Record>,
     /// All members given at start.
     pub given: BTreeMap<u64, Record>,
-    /// How long a leader keeps leading without hearing from a quorum. No election timeout fires sooner.
-    pub lease: Duration,
-    pub heartbeat: Duration,
+    pub timing: Timing,
     pub callers: tokio::runtime::Handle,
 }
 
@@ -71,11 +72,16 @@ pub(crate) struct Node {
     /// Ends the tasks.
     pub stop: CancellationToken,
     pub fatal: FatalCell,
-    /// Longest time that a leader leads without hearing from a quorum.
-    pub lease: Duration,
+    timing: Mutex<Timing>,
+    pub pre_votes: Mutex<PreVotes>,
     /// Detects that the leader's process has ended.
     pub liveness: Liveness,
-    pub heartbeats: Heartbeats,
+    /// Whether openraft regards this member as the leader. Unlike the status, this holds without a quorum, too.
+    pub elected: watch::Sender<bool>,
+    /// A leader's periodic checks wait for its next heartbeat, and so share that wakeup.
+    pub heartbeat_due: Notify,
+    /// A leadership transfer holds the only permit, which pauses proposals.
+    pub proposing: Semaphore,
     pub leading: Leading,
     pub leader_handler: OnceLock<LeaderHandler>,
     /// The directory is marked, so that releases up to `db24b0b` refuse it.
@@ -96,9 +102,9 @@ impl Node {
         leading: Leading,
         fatal: FatalCell,
     ) -> Self {
-        let Setup { data_dir, identity, founded_alone, founders, given, lease, heartbeat, callers } = setup;
+        let Setup { data_dir, identity, founded_alone, founders, given, timing, callers } = setup;
         let unknown = Status { joining: identity.joining, ..Status::default() };
-        let first = status(&raft.metrics().borrow_watched(), applying.last(), &unknown, lease, false);
+        let first = status(&raft.metrics().borrow_watched(), applying.last(), &unknown, timing.timeout(), false);
         Self {
             raft,
             links,
@@ -117,9 +123,12 @@ impl Node {
             fenced: AtomicBool::new(!identity.joining),
             stop: CancellationToken::new(),
             fatal,
-            lease,
-            liveness: Liveness::new(heartbeat, lease),
-            heartbeats: Heartbeats::default(),
+            timing: Mutex::new(timing),
+            pre_votes: Mutex::default(),
+            liveness: Liveness::new(timing.heartbeat, timing.configured_timeout()),
+            elected: watch::Sender::new(false),
+            heartbeat_due: Notify::new(),
+            proposing: Semaphore::new(1),
             leading,
             leader_handler: OnceLock::new(),
             is_upgraded: AtomicBool::new(false),
@@ -158,12 +167,87 @@ impl Node {
         let silent = self.liveness.is_silent();
         // Copied first: `publish_status` takes the two locks in the other order.
         let previous = self.status.borrow().clone();
-        status(&self.raft.metrics().borrow_watched(), self.applying.last(), &previous, self.lease, silent)
+        status(&self.raft.metrics().borrow_watched(), self.applying.last(), &previous, self.timing().timeout(), silent)
     }
 
     /// The newest vote on stable storage; `None` also if the log is closed.
     pub fn persisted_vote(&self) -> Option<Vote> {
         self.log.upgrade()?.vote()
+    }
+
+    /// The same, or a vote for nobody in term 0.
+    pub fn vote(&self) -> Vote {
+        self.persisted_vote().unwrap_or(Vote::new(0, 0))
+    }
+
+    pub fn is_syncing_vote(&self) -> bool {
+        self.log.upgrade().is_some_and(|log| log.is_syncing_vote())
+    }
+
+    /// When this process last synced a vote.
+    pub fn voted_at(&self) -> Option<clock::Instant> {
+        self.log.upgrade()?.voted_at()
+    }
+
+    /// Lets openraft decide on a vote by term and log alone. Its leader lease is bypassed: no read relies on it, and a
+    /// majority has given up the leader before anyone asks for votes.
+    pub async fn serve_vote(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        request.leadership_transfer_from = self.persisted_vote();
+        self.raft.vote(request).await
+    }
+
+    /// Durably replaces this member's vote with `vote`, if that is higher. No candidate learns of it.
+    pub async fn adopt_vote(&self, vote: Vote) {
+        let longest_log = RaftLogId::new_term_index(u64::MAX, u64::MAX);
+        // An error means that the core has ended, which stops the node.
+        let _ = self.serve_vote(VoteRequest::new(vote, Some(longest_log))).await;
+    }
+
+    pub fn last_entry(&self) -> Option<RaftLogId> {
+        self.raft.data_metrics().borrow_watched().last_log
+    }
+
+    pub fn timing(&self) -> Timing {
+        *self.timing.lock()
+    }
+
+    /// Restarts the election timer, unless the message is from a deposed leader.
+    pub fn record_leader_message(&self, leader: Vote) {
+        if leader.leader_id.term >= self.vote().leader_id.term {
+            self.liveness.record_leader_message();
+            self.timing.lock().record_contact(leader.leader_id.term, clock::now());
+        }
+    }
+
+    /// Restarts the election timer again: the leader could not send the next heartbeat before.
+    pub fn record_heartbeat_response(&self, leader: Vote) {
+        self.timing.lock().extend_contact(leader.leader_id.term, clock::now());
+    }
+
+    /// Updates the timing from the round trips that the links have measured.
+    fn update_timing(&self) {
+        let (voters, leader) = {
+            let status = self.status.borrow();
+            (status.voters().map(|voter| voter.id).collect::<Vec<_>>(), status.leader)
+        };
+        let round_trip = self.links.quorum_round_trip(&voters, leader);
+
+        let mut timing = self.timing.lock();
+        timing.round_trip = round_trip;
+        timing.forget_old_gap(clock::now());
+    }
+
+    /// All members but this one; those given at start while the log names none.
+    pub fn other_members(&self) -> BTreeSet<u64> {
+        let mut members: BTreeSet<u64> = self.status.borrow().peers.iter().map(|known| known.peer.id).collect();
+        if members.is_empty() {
+            members.extend(self.given.keys());
+        }
+        members.remove(&self.me().id);
+        members
     }
 
     /// The newest membership in the log, committed or not.
@@ -281,6 +365,16 @@ impl Node {
         self.log.upgrade().map_or(Duration::ZERO, |log| log.write_takes())
     }
 
+    /// How long a write of the log takes at present.
+    pub fn sync_time(&self) -> Duration {
+        self.log.upgrade().map_or(Duration::ZERO, |log| log.sync_time())
+    }
+
+    pub fn has_unsynced_entries(&self) -> bool {
+        let next = next_index(self.last_entry());
+        self.log.upgrade().is_some_and(|log| *log.flushed().borrow() < next)
+    }
+
     /// Index of the first entry that no majority has yet. Only meaningful on the leader.
     pub fn uncommitted(&self) -> Option<u64> {
         let metrics = self.raft.data_metrics();
@@ -298,15 +392,14 @@ impl Node {
     pub fn set_admitted(&self) {
         self.set_fenced();
         self.joining.store(false, Ordering::Release);
-        self.raft.runtime_config().elect(true);
         self.status.send_modify(|status| status.joining = false);
     }
 
     /// Keeps the status current, and reports when openraft's core has ended.
     pub async fn run_status(self: Arc<Self>) {
-        // These change with role, term, leader and members, not with every entry.
         let mut metrics = self.raft.server_metrics();
-        let mut ticker = clock::ticker(self.lease / Liveness::TICKS_IN_LEASE);
+        let mut published = None;
+        let mut tick = std::pin::pin!(clock::sleep(Duration::ZERO));
         loop {
             tokio::select! {
                 biased;
@@ -318,8 +411,20 @@ impl Node {
                         self.stop.cancel();
                         return;
                     }
+                    // On a follower, the time of the last contact changes with every entry.
+                    let mut current = metrics.borrow_watched().clone();
+                    current.last_leader_contact = None;
+                    if published.as_ref() == Some(&current) {
+                        continue;
+                    }
+                    self.elected.send_replace(current.state.is_leader());
+                    published = Some(current);
                 }
-                _ = ticker.tick() => self.liveness.tick(),
+                () = &mut tick => {
+                    self.liveness.tick();
+                    self.update_timing();
+                    tick.as_mut().reset(clock::now() + self.timing().timeout() / Liveness::TICKS_IN_LEASE);
+                }
             };
             if !self.publish_status() {
                 return;
@@ -336,7 +441,8 @@ impl Node {
         self.status.send_if_modified(|current| {
             // Read under the status lock: several tasks publish, and an older view must not replace a newer one.
             let metrics = self.raft.metrics().borrow_watched().clone();
-            let mut new = status(&metrics, self.applying.last(), current, self.lease, self.liveness.is_silent());
+            let mut new =
+                status(&metrics, self.applying.last(), current, self.timing().timeout(), self.liveness.is_silent());
             // Callers wait for a leader, so no command enters a log whose history may still change.
             new.leader = new.leader.filter(|_| self.history().settled);
             if (current.role, current.term, current.leader) != (new.role, new.term, new.leader) {

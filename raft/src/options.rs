@@ -59,7 +59,7 @@ pub struct Options {
     pub heartbeat: Duration,
     /// A follower that does not hear from its leader waits for `election_max`, during which it grants no votes, plus a
     /// random time between `election_min` and `election_max`, and then campaigns. A leader whose process has ended is
-    /// replaced at once.
+    /// replaced at once. These are minimums: a member waits longer if it measures slow round trips or late heartbeats.
     pub election_min: Duration,
     pub election_max: Duration,
     /// Number of applied entries after which the next snapshot is due.
@@ -108,6 +108,7 @@ impl Options {
     }
 
     /// The shortest silence of a leader after which another may be elected.
+    #[cfg(test)]
     pub(crate) fn silence(&self) -> Duration {
         self.election_min + self.election_max
     }

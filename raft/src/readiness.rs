@@ -74,11 +74,28 @@ impl View {
         self.check_quorum(&voting, "there would be")
     }
 
-    /// Chooses the successor of leader `id`: preferably a voter that is alive, then one that is not a witness, then the
-    /// most up to date.
-    pub fn successor(&self, id: u64) -> Option<u64> {
-        let others = self.voters.iter().copied().filter(|voter| *voter != id);
-        others.max_by_key(|voter| (self.alive.contains(voter), self.serving.contains(voter), self.matched.get(voter)))
+    /// The possible successors of leader `id`, the best first: voters that are alive, then those that are not witnesses,
+    /// then the most up to date.
+    pub fn successors(&self, id: u64) -> Vec<u64> {
+        let mut others: Vec<u64> = self.voters.iter().copied().filter(|voter| *voter != id).collect();
+        others.sort_by_key(|voter| (self.is_alive(*voter), self.serving.contains(voter), self.matched.get(voter)));
+        others.reverse();
+        others
+    }
+
+    pub fn is_alive(&self, id: u64) -> bool {
+        self.alive.contains(&id)
+    }
+
+    /// The number of entries that a member is not known to have synced.
+    pub fn lag(&self, id: u64) -> u64 {
+        self.next.saturating_sub(self.matched.get(&id).copied().unwrap_or(0))
+    }
+
+    /// Counts only the members in `healthy` as alive.
+    pub fn restricted_to(mut self, healthy: &BTreeSet<u64>) -> Self {
+        self.alive.retain(|id| healthy.contains(id));
+        self
     }
 
     fn check_quorum(&self, voters: &BTreeSet<u64>, when: &str) -> Result<(), Refused> {
@@ -160,7 +177,11 @@ mod tests {
             (&[1, 2, 3], &[1], Some(3)),
             (&[1], &[1], None),
         ] {
-            assert_eq!(view(voters, alive, &[(2, 5), (3, 0)]).successor(1), want, "{voters:?} {alive:?}");
+            assert_eq!(
+                view(voters, alive, &[(2, 5), (3, 0)]).successors(1).first().copied(),
+                want,
+                "{voters:?} {alive:?}"
+            );
         }
     }
 
@@ -168,7 +189,7 @@ mod tests {
     fn witness_is_successor_only_if_no_other_voter_is_alive() {
         for (alive, want) in [(&[1, 2, 3][..], 2), (&[1, 3], 3)] {
             let view = View { serving: BTreeSet::from([1, 2]), ..view(&[1, 2, 3], alive, &[(2, 5), (3, 0)]) };
-            assert_eq!(view.successor(1), Some(want), "{alive:?}");
+            assert_eq!(view.successors(1).first().copied(), Some(want), "{alive:?}");
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use openraft::raft::{StreamAppendError, TransferLeaderError, TransferLeaderRequest};
+use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::core::TypeConfig;
 use crate::describe::Description;
 use crate::history::{METADATA_KEY, Tag};
 use crate::members::Change;
@@ -30,6 +29,7 @@ use crate::options::Peering;
 use crate::propose::to_messages;
 use crate::refusal::{Refused, refusal};
 use crate::snapshot::{Incoming, Snapshot};
+use crate::transport::SYNC_TIME_KEY;
 use crate::transport::tls::{self, Accepted, Caller, ServerTls};
 use crate::wire::{self, WireError};
 use crate::{fence, limits};
@@ -162,7 +162,7 @@ impl Consensus for Service {
                 }
                 let append = wire::from_append(request).map_err(invalid)?;
                 node.follow_append(tag, &append)?;
-                node.liveness.record_leader_message();
+                node.record_leader_message(append.vote);
                 Ok(append)
             });
             checked.map_err(|status| *refusal.lock() = Some(status)).ok()
@@ -181,7 +181,7 @@ impl Consensus for Service {
         self.node.check_may_vote()?;
         let pre_vote = request.pre_vote;
         let vote = wire::from_vote_request(request).map_err(invalid)?;
-        let response = if pre_vote { self.node.raft.pre_vote(vote).await } else { self.node.raft.vote(vote).await };
+        let response = if pre_vote { Ok(self.node.serve_pre_vote(&vote)) } else { self.node.serve_vote(vote).await };
         Ok(Response::new(wire::to_vote_response(response.map_err(stopped)?)))
     }
 
@@ -289,7 +289,11 @@ impl Consensus for Service {
             Some(succession) => self.node.agrees_to(candidate, succession).await,
             None => false,
         };
-        Ok(Response::new(pb::ProbeResponse { agrees, ..fence::probe_response(&self.node) }))
+
+        let mut response = Response::new(pb::ProbeResponse { agrees, ..fence::probe_response(&self.node) });
+        let sync_micros = u32::try_from(self.node.sync_time().as_micros()).unwrap_or(u32::MAX);
+        response.metadata_mut().insert(SYNC_TIME_KEY, sync_micros.into());
+        Ok(response)
     }
 }
 
@@ -356,18 +360,12 @@ async fn heartbeat(node: &Node, leader: Tag, append: pb::AppendRequest) -> Resul
     node.check_may_receive()?;
     let append = wire::from_append(append).map_err(invalid)?;
     node.follow_append(leader, &append)?;
-    node.liveness.record_leader_message();
-    let previous = append.prev_log_id;
-    let last = append.entries.last().map(|entry| entry.log_id).or(previous);
-    let response = node.raft.append_entries(append).await.map_err(stopped)?;
-    let result = match (response.is_conflict(), previous) {
-        (true, Some(previous)) => Err(StreamAppendError::<TypeConfig>::Conflict(previous)),
-        (true, None) => return Err(Status::internal("conflict before the first entry")),
-        (false, _) => response.into_stream_result(previous, last),
-    };
-    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-        node.heartbeats.accepted.notify_one();
-    }
+
+    let vote = append.vote;
+    node.record_leader_message(vote);
+    let _serving = node.liveness.serve_heartbeat();
+    let result = node.raft.append_entries(append).await.map_err(stopped)?;
+    node.record_heartbeat_response(vote);
     Ok(wire::to_appended(result, node.applying.is_watched()))
 }
 

@@ -4,7 +4,7 @@
 //! Raft has its own runtime (core, transport), log writer and apply thread, so that neither requests nor RocksDB's
 //! background work delay it.
 //!
-//! This module also configures openraft, whose leader election runs with pre-vote.
+//! This module also configures openraft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,10 +34,12 @@ use crate::propose::Proposals;
 use crate::read::Reads;
 use crate::server;
 use crate::storage::{self, Opened, Storage};
+use crate::timing::Timing;
 use crate::transport::client::NetworkFactory;
 use crate::transport::{Links, Me, over_tcp};
 use crate::{
-    apply, bootstrap, entries, history_guard, limits, log, propose, read, round_trips, stall, succession, timers,
+    apply, bootstrap, election, entries, heartbeat, history_guard, limits, log, members, peer_monitor, propose, read,
+    stall, succession,
 };
 
 /// Starts a member. It runs until [`Handle::shutdown`], or until `group` stops, which shuts it down.
@@ -190,7 +192,6 @@ async fn assemble(
         Err(error) => return Err((error, Some(threads))),
     };
     spawn_server(&node, listeners, &options.peering);
-    tokio::spawn(round_trips::run(Arc::clone(&node)));
     let halt = CancellationToken::new();
     let runtime = runtime::Handle::current();
     Ok(Member { handle: Handle { node, proposals, reads, runtime, halt, closed }, threads })
@@ -208,7 +209,7 @@ pub(crate) async fn compose(
     let applying = machine.applying();
     snapshots.set_metrics(&links.metrics.snapshots);
     let links = Arc::new(links);
-    let config = Arc::new(config(options, identity.joining)?);
+    let config = Arc::new(config(options)?);
     let mut store = LogStore(Arc::clone(&log));
     storage::drop_overruled(&mut store, &snapshots).await?;
     let raft = Raft::new(options.id, config, NetworkFactory(Arc::clone(&links)), store, machine)
@@ -216,9 +217,10 @@ pub(crate) async fn compose(
         .map_err(|error| StartError::Core(error.to_string()))?;
     let given = by_id(&options.peers);
     let founders = if options.join { BTreeMap::new() } else { given.clone() };
-    let (data_dir, lease, heartbeat) = (options.data_dir.clone(), options.silence(), options.heartbeat);
+    let data_dir = options.data_dir.clone();
+    let timing = Timing::new(options.heartbeat, options.election_min, options.election_max);
     let founded_alone = !has_log && founders.len() == 1;
-    let setup = Setup { data_dir, identity, founded_alone, founders, given, lease, heartbeat, callers };
+    let setup = Setup { data_dir, identity, founded_alone, founders, given, timing, callers };
     let (leading, parts, read_requests) = leading::channels();
     let node = Arc::new(Node::new(raft, links, &log, applying, snapshots, setup, leading, fatal));
     let (proposals, batcher) = propose::channel();
@@ -231,9 +233,12 @@ pub(crate) async fn compose(
     tokio::spawn(entries::run(parts, Arc::clone(&node)));
     tokio::spawn(succession::run(Arc::clone(&node)));
     tokio::spawn(stall::run(Arc::clone(&node)));
-    tokio::spawn(timers::run(Arc::clone(&node), heartbeat, options.election_min));
+    tokio::spawn(heartbeat::run(Arc::clone(&node)));
+    tokio::spawn(election::run(Arc::clone(&node)));
+    tokio::spawn(peer_monitor::run(Arc::clone(&node)));
+    tokio::spawn(members::finish_interrupted_changes(Arc::clone(&node)));
     tokio::spawn(history_guard::run(Arc::clone(&node)));
-    tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, heartbeat));
+    tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, options.heartbeat));
     Ok((node, proposals, reads))
 }
 
@@ -272,7 +277,7 @@ pub(crate) fn own_name(options: &Options) -> Result<String, StartError> {
     Ok(own.name.clone())
 }
 
-fn config(options: &Options, joining: bool) -> Result<openraft::Config, StartError> {
+fn config(options: &Options) -> Result<openraft::Config, StartError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = openraft::Config {
         cluster_name: format!("{:x}", options.cluster_id),
@@ -286,11 +291,11 @@ fn config(options: &Options, joining: bool) -> Result<openraft::Config, StartErr
         // We also purge the log ourselves, because we know the entry sizes and which members are catching up.
         max_in_snapshot_log_to_keep: u64::MAX,
         state_machine_channel_size: Some(limits::APPLY_COMMANDS),
-        enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(millis(options.election_max).saturating_mul(2)),
         // A lost peer is tried again at once, and soon again.
         backoff: "10ms 20ms 40ms ..200ms".to_owned(),
-        enable_elect: !joining,
+        // `heartbeat` and `election` have the timers.
+        enable_heartbeat: false,
+        enable_elect: false,
         // After a restart a member is a follower, as the protocol has it: a term's leader is one process.
         enable_leader_restore: Some(false),
         // Followers get an entry while the leader syncs it, not after the next message to the core.
@@ -300,5 +305,10 @@ fn config(options: &Options, joining: bool) -> Result<openraft::Config, StartErr
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     };
-    config.validate().map_err(|error| StartError::Options(error.to_string()))
+    let config = config.validate().map_err(|error| StartError::Options(error.to_string()))?;
+
+    // openraft refuses writes once its leader lease of `election_timeout_max` has run out. That must not happen before
+    // the longest timeout that this member can choose.
+    let lease = limits::ELECTION_TIMEOUT_MAX.max(options.election_max * 2);
+    Ok(openraft::Config { election_timeout_max: millis(lease), ..config })
 }

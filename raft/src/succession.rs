@@ -11,7 +11,7 @@
 //!        stream ends                               stream ends
 //!        port refuses, and again after a silence   port refuses, and again after a silence
 //!                    ── may I succeed it? ───────►  found the same, has no newer entries
-//!                    ◄──────────────────── yes ──   ends the leader's lease, agrees to nobody else for now
+//!                    ◄──────────────────── yes ──   agrees to nobody else for now
 //!        campaigns: openraft's normal election
 //! ```
 //!
@@ -24,13 +24,11 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::async_runtime::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 
 use crate::confirm::Tally;
-use crate::core::{RaftLogId, Vote};
+use crate::core::Vote;
 use crate::limits;
 use crate::node::Node;
 use crate::transport::Leadership;
@@ -58,19 +56,24 @@ pub(crate) async fn run(node: Arc<Node>) {
 impl Node {
     /// The vote of the leader that this member follows, if this member may vote.
     fn followed(&self) -> Option<Vote> {
-        let vote = self.raft.server_metrics().borrow_watched().vote;
+        if self.is_syncing_vote() {
+            return None;
+        }
+        let vote = self.vote();
         let me = self.me().id;
         let follows = vote.committed && vote.leader_id.voted_for != me && self.check_may_vote().is_ok();
         (follows && self.membership().voter_ids().any(|voter| voter == me)).then_some(vote)
     }
 
-    fn last_entry(&self) -> Option<RaftLogId> {
-        self.raft.data_metrics().borrow_watched().last_log
+    /// Promises this member's support to `candidate`, unless another one has it.
+    fn agree(&self, leader: Vote, candidate: u64) -> bool {
+        let delay = self.timing().round_trip * 2 + self.sync_time();
+        self.liveness.agree(leader, candidate, delay)
     }
 
     /// Probes the leader until it has clearly ended or clearly leads, or until the election timeout takes over.
     async fn finds_ended(&self, leader: Vote) -> bool {
-        let deadline = clock::now() + self.lease;
+        let deadline = clock::now() + self.timing().timeout();
         let mut found = None;
         while self.followed() == Some(leader) && clock::now() < deadline {
             let Some(link) = self.link(leader.leader_id.voted_for) else { return false };
@@ -98,10 +101,11 @@ impl Node {
 
     /// Stands for election once a majority agrees. The voters take turns, in the order of their ids.
     async fn follow(&self, leader: Vote) {
-        let deadline = clock::now() + self.lease;
+        let deadline = clock::now() + self.timing().timeout();
         let (voters, me) = (Tally::of(&self.membership()).voters(), self.me().id);
         let before = voters.iter().filter(|voter| **voter < me && **voter != leader.leader_id.voted_for).count();
-        let turns = |count: usize| self.liveness.turn() * u32::try_from(count).unwrap_or(u32::MAX);
+        let turn = self.liveness.turn() + self.timing().round_trip;
+        let turns = |count: usize| turn * u32::try_from(count).unwrap_or(u32::MAX);
         clock::sleep(turns(before)).await;
         let is_open = || self.followed() == Some(leader) && self.liveness.has_ended(leader);
         while is_open() && clock::now() < deadline {
@@ -114,7 +118,7 @@ impl Node {
 
     async fn majority_agrees(&self, leader: Vote) -> bool {
         let me = self.me().id;
-        if !self.liveness.agree(leader, me) {
+        if !self.agree(leader, me) {
             return false;
         }
         let mut tally = Tally::of(&self.membership());
@@ -140,8 +144,7 @@ impl Node {
     }
 
     /// Whether this member agrees that `candidate` succeeds the leader at once. It must have found by itself that the
-    /// leader has ended, and have no entries that the candidate lacks. From then on the old leader's lease no longer
-    /// withholds its vote.
+    /// leader has ended, and have no entries that the candidate lacks.
     pub async fn agrees_to(&self, candidate: u64, succession: pb::Succession) -> bool {
         let Ok(leader) = wire::from_vote(succession.leader) else { return false };
         if self.followed() != Some(leader) {
@@ -152,11 +155,10 @@ impl Node {
             return false;
         }
         let is_behind = succession.last_log.map(wire::from_log_id) < self.last_entry();
-        if is_behind || self.followed() != Some(leader) || !self.liveness.agree(leader, candidate) {
+        if is_behind || self.followed() != Some(leader) || !self.agree(leader, candidate) {
             return false;
         }
-        // Present it to openraft as a leadership transfer, which ends the lease.
-        let handed_over = TransferLeaderRequest::new(leader, candidate, None);
-        matches!(self.raft.handle_transfer_leader(handed_over).await, Ok(Ok(())))
+        self.pre_votes.lock().granted_at = Some(clock::now());
+        true
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use pintle_proto::raft_v1 as pb;
 use prost::Message;
 
@@ -156,23 +156,23 @@ pub(crate) fn from_append(request: pb::AppendRequest) -> Result<AppendEntriesReq
     })
 }
 
-pub(crate) fn to_appended(result: StreamAppendResult<TypeConfig>, watched: bool) -> pb::AppendResponse {
+pub(crate) fn to_appended(result: AppendResult<TypeConfig>, watched: bool) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match result {
         Ok(matched) => matched.map(|id| Outcome::Matched(to_log_id(id))),
-        Err(StreamAppendError::Conflict(id)) => Some(Outcome::Conflict(to_log_id(id))),
-        Err(StreamAppendError::HigherVote(vote)) => Some(Outcome::HigherVote(to_vote(vote))),
+        Err(AppendError::Conflict { log_id: id, .. }) => Some(Outcome::Conflict(to_log_id(id))),
+        Err(AppendError::HigherVote(vote)) => Some(Outcome::HigherVote(to_vote(vote))),
     };
     pb::AppendResponse { outcome, watched }
 }
 
-pub(crate) fn from_appended(response: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, WireError> {
+pub(crate) fn from_appended(response: pb::AppendResponse) -> Result<AppendResult<TypeConfig>, WireError> {
     use pb::append_response::Outcome;
     Ok(match response.outcome {
         None => Ok(None),
         Some(Outcome::Matched(id)) => Ok(Some(from_log_id(id))),
-        Some(Outcome::Conflict(id)) => Err(StreamAppendError::Conflict(from_log_id(id))),
-        Some(Outcome::HigherVote(vote)) => Err(StreamAppendError::HigherVote(from_vote(Some(vote))?)),
+        Some(Outcome::Conflict(id)) => Err(AppendError::Conflict { log_id: from_log_id(id), hint: None }),
+        Some(Outcome::HigherVote(vote)) => Err(AppendError::HigherVote(from_vote(Some(vote))?)),
     })
 }
 
@@ -181,15 +181,13 @@ pub(crate) fn to_vote_request(header: pb::Header, request: VoteRequest<TypeConfi
         header: Some(header),
         vote: Some(to_vote(request.vote)),
         last_log: request.last_log_id.map(to_log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre_vote,
     }
 }
 
 pub(crate) fn from_vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, WireError> {
-    let mut vote = VoteRequest::new(from_vote(request.vote)?, request.last_log.map(from_log_id));
-    vote.leadership_transfer = request.leadership_transfer;
-    Ok(vote)
+    Ok(VoteRequest::new(from_vote(request.vote)?, request.last_log.map(from_log_id)))
 }
 
 pub(crate) fn to_vote_response(response: VoteResponse<TypeConfig>) -> pb::VoteResponse {

@@ -21,7 +21,10 @@ pub(crate) use self::tag::{METADATA_KEY, Tag};
 #[derive(Debug)]
 pub(crate) struct History {
     dir: PathBuf,
+    /// Held during a write.
     state: Mutex<State>,
+    /// A copy of the tag, which every message reads and which must not wait for the disk.
+    current: Mutex<Tag>,
 }
 
 #[derive(Debug)]
@@ -35,11 +38,11 @@ struct State {
 
 impl History {
     pub fn new(dir: PathBuf, tag: Tag) -> Self {
-        Self { dir, state: Mutex::new(State { tag, term: 0, disowned: false }) }
+        Self { dir, state: Mutex::new(State { tag, term: 0, disowned: false }), current: Mutex::new(tag) }
     }
 
     pub fn tag(&self) -> Tag {
-        self.state.lock().tag
+        *self.current.lock()
     }
 
     /// Adopts the tag of the leader of `term`, unless this member has settled or has followed a newer leader. Returns
@@ -70,6 +73,7 @@ impl History {
         if tag != state.tag && !state.disowned {
             file::write(&self.dir, Stored::Active(tag))?;
             state.tag = tag;
+            *self.current.lock() = tag;
         }
         Ok(())
     }

@@ -34,6 +34,7 @@ use tokio::sync::watch;
 use crate::codec::RecordError;
 use crate::core::{Membership, RaftLogId, Vote, log_id, next_index};
 use crate::machine::LogId;
+use crate::samples::Samples;
 use segments::Segments;
 use tail::Tail;
 use writer::Queue;
@@ -128,12 +129,18 @@ pub(crate) struct Shared {
     flushed: watch::Sender<u64>,
     /// Start time of the write in progress.
     writing: Mutex<Option<Instant>>,
+    /// Durations of the latest synced writes.
+    syncs: Mutex<Samples>,
 }
 
 /// The log as openraft sees it, including operations that have not reached the disk yet.
 #[derive(Default)]
 pub(crate) struct State {
     vote: Option<Vote>,
+    /// A newer vote is on its way to the disk.
+    is_syncing_vote: bool,
+    /// When this process last synced a vote.
+    voted_at: Option<Instant>,
     purged: Option<RaftLogId>,
     committed: Option<RaftLogId>,
     last: Option<RaftLogId>,
@@ -164,6 +171,26 @@ impl Shared {
         self.writing.lock().map_or(Duration::ZERO, |began| began.elapsed())
     }
 
+    /// Records that the write in progress is synced.
+    fn record_sync(&self) {
+        let took = self.write_takes();
+        self.syncs.lock().record(took);
+    }
+
+    /// The recent duration of a synced write, or that of the write in progress if it is longer.
+    pub fn sync_time(&self) -> Duration {
+        let syncs = *self.syncs.lock();
+        syncs.estimate().max(syncs.latest()).max(self.write_takes())
+    }
+
+    pub fn is_syncing_vote(&self) -> bool {
+        self.state.lock().is_syncing_vote
+    }
+
+    pub fn voted_at(&self) -> Option<Instant> {
+        self.state.lock().voted_at
+    }
+
     pub fn last(&self) -> Option<LogId> {
         self.state.lock().last.map(log_id)
     }
@@ -172,7 +199,7 @@ impl Shared {
         self.state.lock().purged.map(log_id)
     }
 
-    /// The newest vote on stable storage. A vote is visible here before any peer learns of it.
+    /// The newest vote, whose term is on stable storage. A vote is visible here before any peer learns of it.
     pub fn vote(&self) -> Option<Vote> {
         self.state.lock().vote
     }

@@ -68,6 +68,7 @@ pub(crate) fn open_stepwise(
         queue: Queue::new(),
         flushed,
         writing: Mutex::default(),
+        syncs: Mutex::default(),
     });
     let worker = Worker::new(Arc::clone(&shared), appender, mark, fatal);
     Ok((shared, worker))

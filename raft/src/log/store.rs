@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use pintle_base::clock;
 use pintle_base::planted::{self, Bug};
 use tokio::sync::oneshot;
 
@@ -40,10 +41,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.0.state.lock().vote = Some(*vote);
             return Ok(());
         }
+
+        // Raft needs the term and this member's choice in it to be durable, but not who won. That goes with the next write,
+        // which saves an election two syncs in a row.
+        let has_term = self.0.vote().is_some_and(|saved| saved.leader_id.term == vote.leader_id.term);
+        if vote.committed && has_term {
+            self.0.queue.push(Operation::Elected(*vote)).await?;
+            self.0.state.lock().vote = Some(*vote);
+            return Ok(());
+        }
+
+        self.0.state.lock().is_syncing_vote = true;
         let (done, saved) = oneshot::channel();
         self.0.queue.push(Operation::Vote(*vote, done)).await?;
         saved.await.map_err(io::Error::other)??;
-        self.0.state.lock().vote = Some(*vote);
+
+        let mut state = self.0.state.lock();
+        state.vote = Some(*vote);
+        state.is_syncing_vote = false;
+        state.voted_at = Some(clock::now());
         Ok(())
     }
 

@@ -38,6 +38,15 @@ pub(crate) enum Operation {
     Truncate(u64, Option<RaftLogId>),
     Purge(RaftLogId),
     Committed(Option<RaftLogId>),
+    /// The winner of the term of the last vote.
+    Elected(Vote),
+}
+
+impl Operation {
+    /// Whether it causes a write. The others may be lost in a crash, and go with the next write.
+    pub fn needs_sync(&self) -> bool {
+        !matches!(self, Self::Committed(_) | Self::Elected(_))
+    }
 }
 
 /// Operations waiting, bounded by permits that the writer gives back.
@@ -73,8 +82,7 @@ impl Queue {
         if waiting.closed {
             return Err(closed());
         }
-        // The commit index is written with the next change: it does not wake the writer.
-        let wakes = !matches!(operation, Operation::Committed(_));
+        let wakes = operation.needs_sync();
         waiting.operations.push_back(operation);
         drop(waiting);
         if wakes {
@@ -169,6 +177,8 @@ pub(crate) struct Worker {
     mark: MarkFile,
     /// Commit index that is not written yet: it goes with the next write.
     committed: Option<Option<RaftLogId>>,
+    /// Likewise, the winner of an election.
+    elected: Option<Vote>,
     marked: clock::Instant,
     /// When old entries were last evicted from memory.
     aged: clock::Instant,
@@ -199,6 +209,7 @@ impl Worker {
         Self {
             appender,
             committed: None,
+            elected: None,
             marked: clock::now(),
             aged: clock::now(),
             unmarked: 0,
@@ -250,7 +261,7 @@ impl Worker {
     /// it can.
     pub fn finish(&mut self) {
         if self.failed.is_none()
-            && let Err(error) = self.write_committed().and_then(|()| self.raise_mark())
+            && let Err(error) = self.write_deferred().and_then(|()| self.raise_mark()).and_then(|()| self.mark.wait())
         {
             self.fail(&error);
         }
@@ -259,11 +270,11 @@ impl Worker {
         }
     }
 
-    fn write_committed(&mut self) -> io::Result<()> {
-        let Some(committed) = self.committed.take() else { return Ok(()) };
-        let mut plan = Plan::new(&mut self.appender);
-        plan.committed(committed)?;
-        self.append(plan)
+    fn write_deferred(&mut self) -> io::Result<()> {
+        if self.committed.is_none() && self.elected.is_none() {
+            return Ok(());
+        }
+        self.write_with_deferred(&[])
     }
 
     /// Writes the operations and runs their callbacks. Then does one step of background work: raises the mark if that
@@ -304,15 +315,26 @@ impl Worker {
     }
 
     fn try_write(&mut self, operations: &[Operation]) -> io::Result<()> {
-        let commit_of = |operation: &Operation| match operation {
-            Operation::Committed(committed) => Some(*committed),
-            _ => None,
-        };
-        self.committed = operations.iter().rev().find_map(commit_of).or(self.committed);
-        if operations.iter().all(|operation| commit_of(operation).is_some()) {
-            return Ok(());
+        for operation in operations {
+            match operation {
+                Operation::Committed(committed) => self.committed = Some(*committed),
+                Operation::Elected(vote) => self.elected = Some(*vote),
+                Operation::Vote(..) => self.elected = None,
+                Operation::Append(..) | Operation::Truncate(..) | Operation::Purge(_) => (),
+            }
         }
+        if operations.iter().any(Operation::needs_sync) {
+            self.write_with_deferred(operations)?;
+            self.shared.record_sync();
+        }
+        Ok(())
+    }
+
+    fn write_with_deferred(&mut self, operations: &[Operation]) -> io::Result<()> {
         let mut plan = Plan::of(operations, &mut self.appender)?;
+        if let Some(vote) = self.elected.take() {
+            plan.vote(vote)?;
+        }
         if let Some(committed) = self.committed.take() {
             plan.committed(committed)?;
         }
@@ -375,7 +397,7 @@ impl Worker {
     fn raise_mark(&mut self) -> io::Result<()> {
         (self.marked, self.unmarked) = (clock::now(), 0);
         let Checkpoint { vote, last, .. } = self.appender.checkpoint;
-        self.mark.set(Mark { vote, last, segment: self.appender.number() })
+        self.mark.raise(Mark { vote, last, segment: self.appender.number() })
     }
 }
 
@@ -389,10 +411,7 @@ impl Plan {
         let mut plan = Self::new(appender);
         for operation in operations {
             match operation {
-                Operation::Vote(vote, _) => {
-                    plan.small(Kind::Vote, VOTE, vote)?;
-                    plan.after.vote = Some(*vote);
-                }
+                Operation::Vote(vote, _) => plan.vote(*vote)?,
                 Operation::Append(entries, _) => plan.append(entries)?,
                 Operation::Truncate(from, kept) => {
                     plan.small(Kind::Truncate, TRUNCATION, &(*from, *kept))?;
@@ -409,8 +428,8 @@ impl Plan {
                         plan.after.last = Some(*upto);
                     }
                 }
-                // The newest commit index is written at the end.
-                Operation::Committed(_) => (),
+                // The newest of each is written at the end.
+                Operation::Committed(_) | Operation::Elected(_) => (),
             }
         }
         Ok(plan)
@@ -424,6 +443,11 @@ impl Plan {
             self.after.last = Some(entry.log_id);
         }
         Ok(())
+    }
+
+    fn vote(&mut self, vote: Vote) -> io::Result<()> {
+        self.after.vote = Some(vote);
+        self.small(Kind::Vote, VOTE, &vote)
     }
 
     fn committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
@@ -447,7 +471,7 @@ fn run_callbacks(operations: Vec<Operation>, result: Result<(), String>) {
                 let _ = done.send(outcome());
             }
             Operation::Append(_, callback) => callback.io_completed(outcome()),
-            Operation::Truncate(..) | Operation::Purge(_) | Operation::Committed(_) => (),
+            Operation::Truncate(..) | Operation::Purge(_) | Operation::Committed(_) | Operation::Elected(_) => (),
         }
     }
 }

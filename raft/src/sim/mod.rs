@@ -17,9 +17,11 @@
 //! `PINTLE_RAFT_SEED=<seed> TEST_ONLY=raft/unit TEST_NAME=sim::nothing make test` repeats that seed
 //! until it fails again; `RAFT_TEST_LOG=debug` shows what happens. `PINTLE_RAFT_SEEDS=<count>` runs more seeds.
 
+mod conditions;
 mod histories;
 mod history;
 mod member;
+mod membership;
 mod run;
 mod world;
 

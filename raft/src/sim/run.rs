@@ -214,6 +214,39 @@ impl Cluster {
         self.members.iter().all(|member| member.running().is_some_and(|running| !running.node.current().joining))
     }
 
+    /// Stops all members, and starts them with the timing of a server, which is the shortest by default.
+    pub async fn use_server_timing(&mut self) {
+        for member in &mut self.members {
+            member.crash().await;
+            member.options.election_min = Duration::from_millis(160);
+            member.options.election_max = Duration::from_millis(320);
+            member.start().await;
+        }
+    }
+
+    /// Waits until there is a leader and every member votes. Returns the leader.
+    pub async fn formed(&self) -> u64 {
+        self.leader_within(RECOVERY, |_| self.established()).await.expect("a leader")
+    }
+
+    pub fn running(&self, id: u64) -> Running {
+        self.member(id).running().expect("it runs")
+    }
+
+    /// The highest term of any running member.
+    pub fn term(&self) -> u64 {
+        self.members.iter().filter_map(Member::running).map(|running| running.node.fresh().term).max().unwrap_or(0)
+    }
+
+    /// Writes through member `id` until a write is acknowledged. Returns how long that took.
+    pub async fn time_to_write(&self, id: u64) -> Duration {
+        let began = clock::now();
+        while !self.append(&self.running(id), format!("write/{}", self.tick()), CLIENT_TIMEOUT).await {
+            assert!(began.elapsed() < RECOVERY, "member {id} takes no writes");
+        }
+        began.elapsed()
+    }
+
     pub async fn restart(&self, id: u64, pause: Duration, wipe: bool) {
         let member = self.member(id);
         member.crash().await;

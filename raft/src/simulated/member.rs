@@ -33,11 +33,14 @@ const SYNC: u64 = 3000;
 const SYNC_LEAST: u64 = 100;
 
 /// How fast a member's disk is.
-pub struct Disk(AtomicU64);
+pub struct Disk {
+    slowest_micros: AtomicU64,
+    delay_micros: AtomicU64,
+}
 
 impl Default for Disk {
     fn default() -> Self {
-        Self(AtomicU64::new(SYNC))
+        Self { slowest_micros: AtomicU64::new(SYNC), delay_micros: AtomicU64::new(0) }
     }
 }
 
@@ -45,7 +48,18 @@ impl Disk {
     /// From now on a sync takes up to `slowest`; without it, as long as on a disk that is well.
     pub fn slow(&self, slowest: Option<Duration>) {
         let micros = slowest.map_or(SYNC, |slowest| u64::try_from(slowest.as_micros()).unwrap_or(SYNC));
-        self.0.store(micros.max(SYNC_LEAST + 1), Ordering::Relaxed);
+        self.slowest_micros.store(micros.max(SYNC_LEAST + 1), Ordering::Relaxed);
+    }
+
+    /// Internal. Adds `delay` to every sync, whatever [`Disk::slow`] says.
+    #[doc(hidden)]
+    pub fn set_delay(&self, delay: Duration) {
+        self.delay_micros.store(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    fn sync_time(&self, dice: &mut Dice) -> Duration {
+        let delay = Duration::from_micros(self.delay_micros.load(Ordering::Relaxed));
+        delay + dice.micros(SYNC_LEAST, self.slowest_micros.load(Ordering::Relaxed))
     }
 }
 
@@ -127,7 +141,7 @@ async fn sync(log: Arc<Shared>, mut worker: Worker, alive: CancellationToken, di
             if taken.is_empty() {
                 break;
             }
-            let sync = taken.iter().any(|operation| !matches!(operation, Operation::Committed(_)));
+            let sync = taken.iter().any(Operation::needs_sync);
             unsynced.extend(taken);
             if !sync {
                 continue;
@@ -141,7 +155,7 @@ async fn sync(log: Arc<Shared>, mut worker: Worker, alive: CancellationToken, di
                     }
                     break 'work;
                 }
-                () = clock::sleep(dice.micros(SYNC_LEAST, disk.0.load(Ordering::Relaxed))) => (),
+                () = clock::sleep(disk.sync_time(&mut dice)) => (),
             }
             worker.perform(std::mem::take(&mut unsynced));
         }

@@ -65,6 +65,7 @@ pub struct Net(Mutex<Inner>);
 struct Inner {
     dice: Dice,
     weather: Weather,
+    conditions: Conditions,
     /// By address.
     members: BTreeMap<String, Attached>,
     /// Blocked directions, as (from, to).
@@ -75,6 +76,31 @@ struct Inner {
     withheld: BTreeSet<u64>,
     /// How many arrived.
     messages: u64,
+}
+
+/// Properties of every link that last for a whole run.
+#[derive(Clone, Copy, Default)]
+struct Conditions {
+    round_trip: Duration,
+    jitter: Duration,
+    lost_per_thousand: u64,
+}
+
+impl Conditions {
+    /// Linux's shortest retransmission timeout, beyond the round trip.
+    const RETRANSMISSION: Duration = Duration::from_millis(200);
+
+    /// The time that one message takes.
+    fn delay(self, dice: &mut Dice) -> Duration {
+        let mut delay = self.round_trip / 2;
+        if !self.jitter.is_zero() {
+            delay += self.jitter.mul_f64(dice.below(1000) as f64 / 1000.0);
+        }
+        if self.lost_per_thousand > 0 && dice.chance(self.lost_per_thousand) {
+            delay += self.round_trip + Self::RETRANSMISSION;
+        }
+        delay
+    }
 }
 
 struct Lost;
@@ -88,6 +114,7 @@ impl Net {
         let inner = Inner {
             dice: Dice::new(seed, 1),
             weather: Weather::FAIR,
+            conditions: Conditions::default(),
             members: BTreeMap::new(),
             blocked: BTreeSet::new(),
             refusing: BTreeSet::new(),
@@ -107,6 +134,12 @@ impl Net {
 
     pub fn set_weather(&self, weather: Weather) {
         self.0.lock().weather = weather;
+    }
+
+    /// Internal. Sets conditions that [`Net::heal`] leaves in place. A loss costs a retransmission, as with TCP.
+    #[doc(hidden)]
+    pub fn set_conditions(&self, round_trip: Duration, jitter: Duration, lost_per_thousand: u64) {
+        self.0.lock().conditions = Conditions { round_trip, jitter, lost_per_thousand };
     }
 
     /// Nothing gets from one to the other.
@@ -167,7 +200,8 @@ impl Net {
         let (delay, lost) = {
             let mut inner = self.0.lock();
             let Weather { lost, slowest, .. } = inner.weather;
-            (inner.dice.micros(100, slowest.max(200)), inner.dice.chance(lost))
+            let conditions = inner.conditions;
+            (conditions.delay(&mut inner.dice) + inner.dice.micros(100, slowest.max(200)), inner.dice.chance(lost))
         };
         clock::sleep(delay).await;
         if lost {
@@ -240,7 +274,8 @@ impl Way {
             inner.members.get(&addr).filter(|member| !inner.refusing.contains(&member.id)).cloned()
         };
         let Some(target) = target else {
-            clock::sleep(Duration::from_millis(1)).await;
+            let round_trip = self.net.0.lock().conditions.round_trip;
+            clock::sleep(round_trip + Duration::from_millis(1)).await;
             return Err(failed("nobody listens", true));
         };
         (self.to, self.theirs) = (target.id, target.alive.clone());
@@ -265,7 +300,8 @@ impl Way {
         self.pass().await?;
         let (mut parts, body) = request.into_parts();
         parts.extensions.insert(Caller::of(name));
-        let body = if REPEATABLE.iter().any(|call| parts.uri.path().ends_with(call)) {
+        let is_unary = REPEATABLE.iter().any(|call| parts.uri.path().ends_with(call));
+        let body = if is_unary {
             let whole = body.collect().await.map_err(|_| reset())?.to_bytes();
             if self.net.doubled() {
                 let again = http::Request::from_parts(parts.clone(), Body::new(Full::new(whole.clone())));
@@ -289,6 +325,10 @@ impl Way {
         let (parts, body) = response.into_parts();
         let back = self.back();
         back.pass().await?;
+        if is_unary {
+            // The body is in the same packet as the headers.
+            return Ok(http::Response::from_parts(parts, body));
+        }
         Ok(http::Response::from_parts(parts, Body::new(StreamBody::new(back.carry(body)))))
     }
 

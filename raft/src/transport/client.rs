@@ -12,8 +12,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use pintle_base::backoff::Backoff;
@@ -27,14 +27,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tower::ServiceExt;
 
-use super::Me;
 use super::connection::{Client, Connection, Dial, client, connect_error};
 use super::exchange::Exchange;
 use super::outgoing::outgoing;
+use super::reachability::Reachability;
+use super::{Me, SYNC_TIME_KEY};
 use crate::core::{Record, TypeConfig, Vote};
 use crate::history::METADATA_KEY;
 use crate::limits;
 use crate::metrics::{LinkMetrics, PeerMetrics, Traffic, Transfer};
+use crate::samples::Samples;
 use crate::snapshot::{Snapshot, SnapshotDir, read_chunk};
 use crate::wire::{self, WireError};
 
@@ -56,6 +58,8 @@ pub(crate) struct Link {
     watched: AtomicBool,
     /// The last round-trip time in microseconds; `u64::MAX` if the peer was late.
     rtt_micros: AtomicU64,
+    round_trips: Mutex<Samples>,
+    reachability: Mutex<Reachability>,
     measured: LinkMetrics,
 }
 
@@ -116,6 +120,8 @@ impl Links {
             leader,
             watched: AtomicBool::new(false),
             rtt_micros: AtomicU64::new(0),
+            round_trips: Mutex::default(),
+            reachability: Mutex::default(),
             measured: self.metrics.of(id),
         });
         links.insert(id, Arc::clone(&link));
@@ -167,7 +173,19 @@ impl Links {
         wire::to_append(header, request)
     }
 
-    fn newest(&self, id: u64) -> Option<Arc<Link>> {
+    /// The round trip within which a quorum of `voters` responds, or that to `leader` if it is longer.
+    pub fn quorum_round_trip(&self, voters: &[u64], leader: Option<u64>) -> Duration {
+        let reachable = voters.iter().filter_map(|id| self.newest(*id)).filter(|link| link.problem().is_none());
+        let mut round_trips: Vec<Duration> = reachable.map(|link| link.round_trip()).collect();
+        round_trips.sort_unstable();
+        round_trips.truncate(voters.len() / 2);
+
+        round_trips.extend(leader.and_then(|leader| self.newest(leader)).map(|link| link.round_trip()));
+        round_trips.into_iter().max().unwrap_or_default()
+    }
+
+    /// The link to a member, if one was made.
+    pub fn newest(&self, id: u64) -> Option<Arc<Link>> {
         self.links.lock().get(&id).cloned()
     }
 }
@@ -181,6 +199,12 @@ pub(crate) enum Leadership {
     Ended,
     /// No response. It may still lead.
     Unknown,
+}
+
+/// What a peer reports that is fit to count in a quorum.
+pub(crate) struct Health {
+    /// `None` from releases that do not report it.
+    pub sync_time: Option<Duration>,
 }
 
 impl Link {
@@ -206,8 +230,12 @@ impl Link {
         }
     }
 
-    async fn heartbeat(&self, limit: Duration, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
-        let response = self.send_request(limit, Question::Heartbeat(append)).await;
+    async fn heartbeat(&self, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
+        let began = clock::now();
+        let response = self.send_request(limits::HEARTBEAT_TIMEOUT, Question::Heartbeat(append)).await;
+        if response.is_ok() {
+            self.record_response(began.elapsed());
+        }
         match response.inspect_err(|_| self.measured.heartbeat_failed())? {
             Some(Outcome::Appended(response)) => Ok(self.record_watched(response)),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
@@ -226,23 +254,61 @@ impl Link {
         self.watched.load(Ordering::Relaxed)
     }
 
-    /// Measures the round trip with a request that the peer serves immediately. The first sample includes connecting.
+    /// Measures the round trip with a request that the peer serves immediately.
     pub async fn measure(&self) {
-        let began = clock::now();
-        match self.send_request(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await {
-            Ok(outcome) => {
-                let took = began.elapsed();
-                self.measured.record_round_trip(took);
-                // A peer that refuses to name its term is of no use to reads, however near.
-                let says = matches!(outcome, Some(Outcome::Term(_)));
-                let rtt_micros = if says { u64::try_from(took.as_micros()).unwrap_or(u64::MAX) } else { u64::MAX };
-                self.rtt_micros.store(rtt_micros, Ordering::Relaxed);
-            }
-            Err(_) => {
-                self.measured.failed();
-                self.mark_late();
+        let mut result = self.measure_once().await;
+        // An estimate needs two samples, and a surprising one may have included connecting.
+        for _ in 0..2 {
+            if result.as_ref().is_ok_and(|took| *took > self.round_trip() * 2 + limits::PRECONNECT_ROUND_TRIP) {
+                result = self.measure_once().await;
             }
         }
+
+        if let Err(status) = result {
+            self.measured.failed();
+            self.mark_late();
+            let cause = describe(&status);
+            if self.reachability.lock().record_failure(&cause) {
+                tracing::warn!(member = format!("{:x}", self.id), name = self.name, cause, "peer is unreachable");
+            }
+        } else if self.round_trip() >= limits::PRECONNECT_ROUND_TRIP {
+            let opening = self.large.send_request(|| self.header(), Question::NewestTerm(pb::Blank {}));
+            // Whoever needs the connection opens it again.
+            let _ = clock::timeout(limits::ROUND_TRIP_EVERY, opening).await;
+        }
+    }
+
+    async fn measure_once(&self) -> Result<Duration, Status> {
+        let began = clock::now();
+        let outcome = self.send_request(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await?;
+        let took = began.elapsed();
+        self.measured.record_round_trip(took);
+        self.record_response(took);
+
+        // A peer that refuses to name its term is of no use to reads, however near.
+        let says = matches!(outcome, Some(Outcome::Term(_)));
+        let rtt_micros = if says { u64::try_from(took.as_micros()).unwrap_or(u64::MAX) } else { u64::MAX };
+        self.rtt_micros.store(rtt_micros, Ordering::Relaxed);
+        Ok(took)
+    }
+
+    fn record_response(&self, took: Duration) {
+        // The first response after an outage has waited for its end, or for a connection.
+        if self.reachability.lock().record_response() {
+            tracing::info!(member = format!("{:x}", self.id), name = self.name, "peer is reachable");
+        } else {
+            self.round_trips.lock().record(took);
+        }
+    }
+
+    /// The recent round-trip time, without outliers; zero until it is measured.
+    pub fn round_trip(&self) -> Duration {
+        self.round_trips.lock().estimate()
+    }
+
+    /// Why the peer does not respond, if it does not.
+    pub fn problem(&self) -> Option<String> {
+        self.reachability.lock().problem().map(str::to_owned)
     }
 
     /// The peer's last round-trip time in microseconds, for choosing the nearest voters.
@@ -272,13 +338,82 @@ impl Link {
     }
 
     pub async fn probe(&self) -> Result<pb::ProbeResponse, Status> {
-        self.send_probe(None).await
+        self.send_probe(None).await.map(tonic::Response::into_inner)
     }
 
-    async fn send_probe(&self, succession: Option<pb::Succession>) -> Result<pb::ProbeResponse, Status> {
+    /// Probes whether the peer can count in a quorum now. The error is the cause.
+    pub async fn check_health(&self) -> Result<Health, String> {
+        let response = self.send_probe(None).await.map_err(|status| describe(&status))?;
+        if response.get_ref().joining {
+            return Err("it is still joining".to_owned());
+        }
+
+        let micros = response.metadata().get(SYNC_TIME_KEY).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        match micros.map(|micros| Duration::from_micros(micros.into())) {
+            Some(sync_time) if sync_time >= limits::SYNC_UNHEALTHY => {
+                Err(format!("its disk needs {sync_time:.1?} to sync"))
+            }
+            sync_time => Ok(Health { sync_time }),
+        }
+    }
+
+    /// Requests a vote or a pre-vote.
+    pub async fn request_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+        pre_vote: bool,
+    ) -> Result<VoteResponse<TypeConfig>, Status> {
+        let began = clock::now();
+        let request = wire::to_vote_request(self.header(), request, pre_vote);
+        let response = within(limits::VOTE_TIMEOUT, self.control.clone().vote(request)).await?;
+        // A process that was paused finds the response before it finds the timeout.
+        if began.elapsed() > limits::VOTE_TIMEOUT {
+            return Err(Status::deadline_exceeded("the vote came too late"));
+        }
+        wire::from_vote_response(response).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Tells the peer that leadership is being transferred. It campaigns if it is the target.
+    pub async fn transfer_leader(
+        &self,
+        transfer: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, Status> {
+        use pb::transfer_leader_response::Refused;
+        let expected = transfer.last_log_id().copied();
+        let request = pb::TransferLeaderRequest {
+            header: Some(self.header()),
+            from_leader: Some(wire::to_vote(*transfer.from_leader())),
+            last_log: expected.map(wire::to_log_id),
+            target: *transfer.to_node_id(),
+        };
+
+        let response = within(limits::HANDOVER, self.control.clone().transfer_leader(request)).await?;
+        Ok(match response.refused {
+            None => Ok(()),
+            Some(Refused::VoteChanged(vote)) => Err(TransferLeaderError::VoteChanged {
+                expected: *transfer.from_leader(),
+                actual: wire::from_vote(Some(vote)).map_err(|error| Status::internal(error.to_string()))?,
+            }),
+            Some(Refused::NotFlushed(id)) => {
+                Err(TransferLeaderError::LogNotFlushed { expected, actual: Some(wire::from_log_id(id)) })
+            }
+            Some(Refused::NothingFlushed(_)) => Err(TransferLeaderError::LogNotFlushed { expected, actual: None }),
+        })
+    }
+
+    /// What connecting and one request add to a timeout: TCP, TLS, the request, and one round trip to spare.
+    fn network_time(&self) -> Duration {
+        self.round_trip() * 4
+    }
+
+    async fn send_probe(
+        &self,
+        succession: Option<pb::Succession>,
+    ) -> Result<tonic::Response<pb::ProbeResponse>, Status> {
         let header = if self.me.history.tag().settled { self.header() } else { self.me.plain_header(self.id) };
         let request = pb::ProbeRequest { header: Some(header), succession };
-        within(limits::PROBE_TIMEOUT, self.control.clone().probe(request)).await
+        let limit = limits::PROBE_TIMEOUT + self.network_time();
+        clock::timeout(limit, self.control.clone().probe(request)).await.map_err(|_| timed_out(limit))?
     }
 
     /// Probes whether the peer still leads. A refused connection means that it does not.
@@ -293,7 +428,7 @@ impl Link {
 
     /// Whether the peer agrees that this member succeeds the leader at once, see [`crate::succession`].
     pub async fn agrees(&self, succession: pb::Succession) -> bool {
-        self.send_probe(Some(succession)).await.is_ok_and(|response| response.agrees)
+        self.send_probe(Some(succession)).await.is_ok_and(|response| response.get_ref().agrees)
     }
 }
 
@@ -303,8 +438,12 @@ async fn within<T>(
 ) -> Result<T, Status> {
     match clock::timeout(limit, call).await {
         Ok(result) => result.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no response within {limit:?}"))),
+        Err(_) => Err(timed_out(limit)),
     }
+}
+
+fn timed_out(limit: Duration) -> Status {
+    Status::deadline_exceeded(format!("no response within {limit:.1?}"))
 }
 
 /// Purpose of a network object of openraft.
@@ -372,7 +511,7 @@ pub(crate) struct Network {
 }
 
 type RpcError = RPCError<TypeConfig>;
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>;
 
 fn unreachable(status: &Status) -> RpcError {
     RPCError::Unreachable(Unreachable::from_string(describe(status)))
@@ -383,6 +522,9 @@ fn nonsense(error: &WireError) -> RpcError {
 }
 
 fn describe(status: &Status) -> String {
+    if let Some(error) = connect_error(status) {
+        return error.to_string();
+    }
     match std::error::Error::source(status) {
         Some(source) => format!("{}: {}", status.message(), pintle_base::error::Chain(source)),
         None => format!("{:?}: {}", status.code(), status.message()),
@@ -413,7 +555,7 @@ impl Network {
         let mut header = Some(link.header());
         let requests = requests.map(move |request| links.append(header.take(), request));
         let mut bulk = link.bulk.clone();
-        let limit = limits::CONNECT_TIMEOUT + limits::PING_TIMEOUT;
+        let limit = limits::CONNECT_TIMEOUT + limits::PING_TIMEOUT + link.network_time();
         let responses = match within(limit, bulk.append(requests)).await {
             Ok(responses) => responses,
             Err(status) => {
@@ -436,19 +578,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+        _option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         let previous = rpc.prev_log_id;
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let link = self.link();
         let request = self.links.append(None, rpc);
-        let response = link.heartbeat(option.hard_ttl(), request).await.map_err(|status| unreachable(&status))?;
+        let response = link.heartbeat(request).await.map_err(|status| unreachable(&status))?;
         match wire::from_appended(response).map_err(|error| nonsense(&error))? {
-            Ok(matched) if matched == last => Ok(AppendEntriesResponse::Success),
-            Ok(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
-            Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            Err(StreamAppendError::Conflict(_)) if previous.is_some() => Ok(AppendEntriesResponse::Conflict),
-            Err(StreamAppendError::Conflict(_)) => Err(nonsense(&WireError::Missing("entry that conflicts"))),
+            Err(AppendError::Conflict { .. }) if previous.is_none() => {
+                Err(nonsense(&WireError::Missing("entry that conflicts")))
+            }
+            result => Ok(result),
         }
     }
 
@@ -469,19 +609,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let request = wire::to_vote_request(self.link().header(), rpc, false);
-        self.request_vote(request, option).await
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let request = wire::to_vote_request(self.link().header(), rpc, true);
-        self.request_vote(request, option).await
+        self.link().request_vote(rpc, false).await.map_err(|status| unreachable(&status))
     }
 
     async fn full_snapshot(
@@ -520,41 +650,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        use pb::transfer_leader_response::Refused;
-        let request = pb::TransferLeaderRequest {
-            header: Some(self.link().header()),
-            from_leader: Some(wire::to_vote(*req.from_leader())),
-            last_log: req.last_log_id().copied().map(wire::to_log_id),
-            target: *req.to_node_id(),
-        };
-        let mut control = self.link().control.clone();
-        let response = within(option.hard_ttl(), control.transfer_leader(request)).await;
-        let expected = req.last_log_id().copied();
-        Ok(match response.map_err(|status| unreachable(&status))?.refused {
-            None => Ok(()),
-            Some(Refused::VoteChanged(vote)) => Err(TransferLeaderError::VoteChanged {
-                expected: *req.from_leader(),
-                actual: wire::from_vote(Some(vote)).map_err(|error| nonsense(&error))?,
-            }),
-            Some(Refused::NotFlushed(id)) => {
-                Err(TransferLeaderError::LogNotFlushed { expected, actual: Some(wire::from_log_id(id)) })
-            }
-            Some(Refused::NothingFlushed(_)) => Err(TransferLeaderError::LogNotFlushed { expected, actual: None }),
-        })
-    }
-}
-
-impl Network {
-    async fn request_vote(
-        &self,
-        request: pb::VoteRequest,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let mut control = self.link().control.clone();
-        let response = within(option.hard_ttl(), control.vote(request)).await.map_err(|status| unreachable(&status))?;
-        wire::from_vote_response(response).map_err(|error| nonsense(&error))
+        self.link().transfer_leader(req).await.map_err(|status| unreachable(&status))
     }
 }
 

@@ -48,8 +48,8 @@ impl Exchange {
             Some(open) => open,
             None => {
                 let (streams, hello) = (Arc::clone(&self.0), hello());
-                // Open the stream in a separate task, which outlives the request. Heartbeats time out early, so a
-                // slower peer would otherwise never get a stream.
+                // Open the stream in a separate task, which outlives the request. A peer that takes longer to
+                // connect than the request may wait would otherwise never get a stream.
                 let opening = tokio::spawn(async move { streams.open(hello).await });
                 opening.await.map_err(|_| Status::unavailable("raft is stopping"))??
             }

@@ -14,6 +14,7 @@ pub(crate) mod client;
 mod connection;
 mod exchange;
 mod outgoing;
+mod reachability;
 pub(crate) mod tls;
 
 use std::sync::Arc;
@@ -27,6 +28,9 @@ pub(crate) use client::{Leadership, Links};
 pub(crate) use connection::{over_tcp, was_not_sent};
 pub(crate) use tls::Caller;
 pub(crate) use {connection::Broken, connection::Dial, tls::ConnectError};
+
+/// Metadata of a probe's response: the sender's sync time in microseconds. Releases up to `98433dc5` send none.
+pub(crate) const SYNC_TIME_KEY: &str = "pintle-sync-micros";
 
 /// This member as its messages name it.
 #[derive(Clone, Debug)]

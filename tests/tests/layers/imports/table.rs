@@ -6,9 +6,9 @@
 pub const MODULE_LAYERS: &[(&str, &str)] = &[
     (
         "raft",
-        "arrivals fatal machine metrics runtime thread
+        "arrivals fatal machine metrics samples thread
          core limits
-         codec liveness recent status wire
+         codec liveness recent status timing wire
          mark snapshot
          apply log
          identity
@@ -18,7 +18,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          inspect refusal
          leading readiness waiting
          node
-         confirm describe entries fence history_guard leader_call members propose read round_trips stall timers
+         confirm describe entries fence heartbeat history_guard leader_call peer_monitor propose read transfer
+         election members stall
          bootstrap handle server succession
          start
          simulated
