@@ -12,6 +12,7 @@ pub mod bundle;
 pub mod coordinator;
 pub mod data_dir;
 pub mod errors;
+pub mod health;
 pub mod identity;
 mod limits;
 pub mod member;

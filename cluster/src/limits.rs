@@ -41,6 +41,23 @@ pub(crate) const DISCOVERY_ATTEMPTS: u32 = 3;
 pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const REMOVAL_CONFIRMATIONS: u32 = 2;
 
+/// How often a server samples its term and its sync time. Elections between two samples count as one.
+pub(crate) const HEALTH_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// A server that cannot serve a linearizable read within this time is not healthy, as for the alert `ServerDown`.
+pub(crate) const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a server's health report: that read, and a TLS connection over a slow network.
+pub(crate) const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_millis(3500);
+/// A log sync of this duration is slow. A working disk, even a rotating one, needs a fraction of it.
+pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// Syncs must be slow for most of this time to raise `DiskSlow`, so that a burst of writes does not.
+pub(crate) const SLOW_SYNC_WINDOW: Duration = Duration::from_mins(2);
+/// A disk whose log sync takes this long has stalled: requests that wait for it time out.
+pub(crate) const STALLED_SYNC: Duration = Duration::from_secs(5);
+/// The elections that raise `FrequentElections`. A rolling restart of three servers causes fewer.
+pub(crate) const FREQUENT_ELECTIONS: usize = 5;
+/// The time over which elections are counted, as in etcd's alert.
+pub(crate) const ELECTION_WINDOW: Duration = Duration::from_mins(15);
+
 /// How often a server compares its record with the stored one. Encryption keys may be reloaded at any time.
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the confirmation of an upgrade waits for all servers to show that they run the new release.

@@ -85,11 +85,6 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener> {
     listen().with_context(|| taken(address))
 }
 
-/// Serves etcd's clients on `listener` until the group stops.
-pub fn serve_clients(store: &Store, listener: TcpListener, tls: Option<etcd::Tls>, group: &Group) -> JoinHandle<()> {
-    spawn_listener(etcd::serve(etcd::router(store), listener, tls, group.token()))
-}
-
 /// Runs a listener for etcd's clients in a task of its own.
 pub fn spawn_listener(serving: impl Future<Output = Result<(), etcd::ServeError>> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(async move {

@@ -71,8 +71,8 @@ pub async fn describe(peering: &Peering, address: &str) -> Result<Description, D
 pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Description, DescribeError> {
     let failed = |reason: String| DescribeError { address: peer.peer_addr.clone(), reason };
     let mut client = ConsensusClient::new(over_tcp(peering, &[])(&Record::from(peer.clone()), Traffic::default()));
-    let response = clock::timeout(limits::PROBE_TIMEOUT, client.describe(pb::DescribeRequest {})).await;
-    let response = response.map_err(|_| failed(format!("no response within {:?}", limits::PROBE_TIMEOUT)))?;
+    let response = clock::timeout(limits::DESCRIBE_TIMEOUT, client.describe(pb::DescribeRequest {})).await;
+    let response = response.map_err(|_| failed(format!("no response within {:?}", limits::DESCRIBE_TIMEOUT)))?;
     let pb::DescribeResponse { cluster_id, members, index } =
         response.map_err(|status| failed(status.message().to_owned()))?.into_inner();
     Ok(Description { cluster_id, members: members.into_iter().map(wire::from_member).collect(), index })

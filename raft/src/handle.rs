@@ -87,6 +87,29 @@ impl Handle {
         self.node.leader_handler.get_or_init(|| handler);
     }
 
+    /// Internal. Like [`Handle::serve_leader_calls`], but the handler runs as soon as a call arrives, also if the cluster
+    /// admits legacy releases. It must use [`Handle::confirm_term`] before it promises anything, and must tolerate the
+    /// empty request of [`Handle::all_members_serve_calls`].
+    #[doc(hidden)]
+    pub fn serve_unconfirmed_calls(&self, handler: LeaderHandler) {
+        self.node.unconfirmed_handler.get_or_init(|| handler);
+    }
+
+    /// Internal. Confirms with a quorum that this member still leads in `term`, without waiting for a slow apply.
+    /// Returns the commands that a linearizable read must see and that may not be applied here yet.
+    #[doc(hidden)]
+    pub async fn confirm_term(&self, term: u64) -> Result<Vec<Bytes>, LeaderCallError> {
+        self.node.confirm_term(term).await.map_err(|_| LeaderCallError::Unavailable)
+    }
+
+    /// Internal. Whether every other member, asked now, runs a release that has calls to the leader.
+    #[doc(hidden)]
+    pub async fn all_members_serve_calls(&self) -> bool {
+        let node = Arc::clone(&self.node);
+        // In Raft's runtime, which drives the connections.
+        self.runtime.spawn(async move { node.all_members_serve_calls().await }).await.unwrap_or(false)
+    }
+
     /// Borrows the last published status. Role, term and leader are current; the indexes may be older.
     pub fn with_status<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
         look(&self.node.status.borrow())

@@ -123,7 +123,7 @@ impl Node {
     fn unapplied_commands(&self, index: u64) -> Option<Vec<Bytes>> {
         let from = self.applying.next();
         let to = index + 1;
-        let entries = self.log.upgrade()?.entries_in_memory(from, to);
+        let entries = self.open_log()?.entries_in_memory(from, to);
         if entries.len() as u64 != to.saturating_sub(from) {
             return None;
         }

@@ -37,6 +37,7 @@ mod history;
 mod history_guard;
 mod identity;
 pub mod inspect;
+mod integrity;
 mod leader_call;
 mod leading;
 pub mod limits;
@@ -55,6 +56,8 @@ mod read;
 mod readiness;
 mod recent;
 mod refusal;
+#[doc(hidden)]
+pub mod repair;
 mod samples;
 mod server;
 pub mod simulated;
@@ -87,6 +90,10 @@ pub use read::ReadError;
 pub use refusal::ProposeError;
 pub use start::start;
 pub use status::{PeerStatus, Role, Status};
+#[doc(hidden)]
+pub use transport::address_check::AddressCheck;
+#[doc(hidden)]
+pub use transport::throttle::LogThrottle;
 pub use transport::tls::CERTIFICATE_NAME_PREFIX;
 pub use waiting::Lane;
 

@@ -153,6 +153,14 @@ pub const MARK_AGE_IDLE: Duration = Duration::from_secs(10);
 /// Writes after the mark from which a log counts as written often.
 pub const MARK_WRITES: u32 = 16;
 
+/// Time that a call to the leader waits for the apply thread before it reads the unapplied entries itself. An ordinary
+/// entry is applied sooner.
+pub(crate) const LEADER_CALL_APPLY_WAIT: Duration = Duration::from_millis(20);
+
+/// Time in which a member must show that it runs no legacy release. Lease renewals wait for that, so it is well below
+/// the shortest TTL.
+pub(crate) const RELEASE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Chunks of entries that wait for the apply thread.
 pub const APPLY_QUEUE: usize = 64;
 
@@ -197,6 +205,13 @@ pub const SNAPSHOT_CHUNK: usize = 256 << 10;
 /// Bytes of a snapshot chunk that is accepted from a peer.
 pub const SNAPSHOT_CHUNK_ACCEPTED: usize = 4 << 20;
 
+/// How long a verified snapshot is sent without another verification, so that a transfer that keeps failing does not
+/// read it each time. The receiver verifies it in any case.
+pub(crate) const SNAPSHOT_VERIFIED_FOR: Duration = Duration::from_secs(30);
+
+/// Timeout of a probe that asks whether a peer's disk is healthy. It is long, because silence can raise NOSPACE.
+pub(crate) const INTEGRITY_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Files in one snapshot.
 pub const SNAPSHOT_FILES: usize = 100_000;
 
@@ -219,7 +234,29 @@ pub const READY_WAIT: Duration = Duration::from_millis(700);
 /// Polling interval during that wait.
 pub const READY_TICK: Duration = Duration::from_millis(50);
 
-/// Longest time to connect to a peer, with TLS.
+/// Longest wait of one connection attempt for a name lookup. A slower lookup goes on, and serves a later attempt.
+pub(crate) const LOOKUP_WAIT: Duration = Duration::from_secs(2);
+
+/// Shortest pause between two lookups of a name, so that redialling a dead peer does not flood the name server.
+pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Host names whose addresses are cached, and so lookups at once: many for each member.
+pub(crate) const RESOLVED_NAMES: usize = 256;
+
+/// DNS names of a peer's certificate that are looked up to find its address. Certificates of members have a few.
+pub(crate) const CERTIFICATE_LOOKUPS: usize = 16;
+
+/// Period in which refused connections with the same sender and reason are logged once.
+pub(crate) const REFUSAL_LOG_PERIOD: Duration = Duration::from_secs(60);
+
+/// Different refusals that are logged in that period: more than a cluster has members.
+pub(crate) const REFUSAL_LOG_LINES: usize = 32;
+
+/// Longest time to open a TCP connection to a peer: a round trip of one second, with a margin.
+pub(crate) const TCP_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Time after which another attempt to connect to a peer starts beside the earlier ones. A healed partition is noticed
+/// within it.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Pause after the first failed attempt to open an append stream.
@@ -228,8 +265,8 @@ pub const RECONNECT_FIRST: Duration = Duration::from_millis(10);
 /// Longest such pause: a peer that is back is found within it.
 pub const RECONNECT_MAX: Duration = Duration::from_millis(200);
 
-/// Longest wait for the peer's part of a TLS handshake.
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for the peer's part of a TLS handshake: two round trips of one second, with a margin.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// TLS handshakes that go on at once. Members are few; more come from strangers.
 pub const HANDSHAKES: usize = 64;
@@ -255,6 +292,9 @@ pub const WINDOW_BYTES: u32 = 16 << 20;
 
 /// Timeout of a probe, which asks a peer whether it is in a cluster or still leads.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Timeout for asking a member about its cluster on a new connection, with a slow lookup and the handshakes.
+pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Pause between two rounds of probes.
 pub const PROBE_RETRY: Duration = Duration::from_millis(100);

@@ -84,6 +84,8 @@ pub(crate) struct Node {
     pub proposing: Semaphore,
     pub leading: Leading,
     pub leader_handler: OnceLock<LeaderHandler>,
+    /// Takes precedence over `leader_handler`; see [`crate::leader_call`].
+    pub unconfirmed_handler: OnceLock<LeaderHandler>,
     /// The directory is marked, so that releases up to `db24b0b` refuse it.
     pub is_upgraded: AtomicBool,
     /// Runtime of the callers. Replies are delivered there, to keep Raft's thread free.
@@ -131,6 +133,7 @@ impl Node {
             proposing: Semaphore::new(1),
             leading,
             leader_handler: OnceLock::new(),
+            unconfirmed_handler: OnceLock::new(),
             is_upgraded: AtomicBool::new(false),
             callers,
             status: watch::Sender::new(first),
@@ -168,6 +171,11 @@ impl Node {
         // Copied first: `publish_status` takes the two locks in the other order.
         let previous = self.status.borrow().clone();
         status(&self.raft.metrics().borrow_watched(), self.applying.last(), &previous, self.timing().timeout(), silent)
+    }
+
+    /// The log, unless it is closed.
+    pub fn open_log(&self) -> Option<Arc<Shared>> {
+        self.log.upgrade()
     }
 
     /// The newest vote on stable storage; `None` also if the log is closed.

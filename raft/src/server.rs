@@ -42,7 +42,8 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (accepted, connections) = mpsc::channel(limits::HANDSHAKES);
-    let server_tls = ServerTls::new(peering);
+    let member = Arc::clone(&node);
+    let server_tls = ServerTls::new(peering, move || peer_addresses(&member));
     let accepting = listeners.into_iter().map(|listener| accept(listener, server_tls.clone(), accepted.clone()));
     let accepting = futures::future::join_all(accepting);
     let serving = tonic::transport::Server::builder()
@@ -57,6 +58,13 @@ pub(crate) async fn serve(
         _ = accepting => Ok(()),
         served = serving => served,
     }
+}
+
+/// The addresses of the members: those in the log, and those given at the start, which are all that a new member has.
+fn peer_addresses(node: &Node) -> Vec<String> {
+    let peers = node.current().peers;
+    let recorded = peers.iter().map(|status| status.peer.peer_addr.clone());
+    recorded.chain(node.given.values().map(|record| record.peer_addr.clone())).collect()
 }
 
 /// The peer services. Each request must carry the [`Caller`] of its sender.
@@ -292,6 +300,7 @@ impl Consensus for Service {
 
         let mut response = Response::new(pb::ProbeResponse { agrees, ..fence::probe_response(&self.node) });
         let sync_micros = u32::try_from(self.node.sync_time().as_micros()).unwrap_or(u32::MAX);
+        self.node.snapshots.integrity.mark(response.metadata_mut());
         response.metadata_mut().insert(SYNC_TIME_KEY, sync_micros.into());
         Ok(response)
     }
@@ -409,5 +418,11 @@ async fn receive(
     let snapshot = finished.await.map_err(stopped)?.map_err(io)?;
     let took = began.elapsed();
     node.links.metrics.snapshots.received(took.saturating_sub(complete), took);
+
+    let verified = tokio::task::spawn_blocking(move || snapshot.verify(&mut |_| Ok(())).map(|()| snapshot));
+    let snapshot = verified.await.map_err(stopped)?.map_err(|error| {
+        tracing::error!(%error, "refused a snapshot; check the leader's disk and this member's");
+        Status::data_loss(error.to_string())
+    })?;
     Ok(Snapshot { meta: snapshot.meta.clone(), snapshot })
 }

@@ -35,7 +35,7 @@ use crate::read::Reads;
 use crate::server;
 use crate::storage::{self, Opened, Storage};
 use crate::timing::Timing;
-use crate::transport::client::NetworkFactory;
+use crate::transport::network::NetworkFactory;
 use crate::transport::{Links, Me, over_tcp};
 use crate::{
     apply, bootstrap, election, entries, heartbeat, history_guard, limits, log, members, peer_monitor, propose, read,
@@ -46,6 +46,7 @@ use crate::{
 ///
 /// Returns before there is a leader: watch [`Handle::status_watch`].
 pub async fn start(options: Options, machine: impl StateMachine, group: &Group) -> Result<Handle, StartError> {
+    let options = crate::repair::with_roster(options);
     let (ready, started) = oneshot::channel();
     let closed = watch::Sender::new(false);
     let when_closed = closed.subscribe();

@@ -37,7 +37,7 @@ impl Node {
         Ok(())
     }
 
-    /// The first candidate that responds now and can lead.
+    /// The first candidate that responds now and can lead. One with a damaged or full disk is the last resort.
     async fn choose_target(&self, to: Option<u64>) -> Result<u64, Refused> {
         let view = View::of(&self.raft.metrics().borrow_watched(), self.timing().timeout());
         let mut candidates = view.successors(self.me().id);
@@ -47,13 +47,15 @@ impl Node {
             refused = Refused::Invalid(format!("member {to} does not vote"));
         }
 
+        let mut impaired = None;
         for link in candidates.into_iter().filter_map(|candidate| self.link(candidate)) {
             match link.check_health().await {
+                Ok(health) if health.is_impaired => impaired = impaired.or(Some(link.id)),
                 Ok(_) => return Ok(link.id),
                 Err(cause) => refused = Refused::Unhealthy(format!("member {:x} cannot lead: {cause}", link.id)),
             }
         }
-        Err(refused)
+        impaired.ok_or(refused)
     }
 
     /// Waits until `target` has synced this leader's last entry, and returns that entry.

@@ -106,6 +106,10 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     fn published(&self) -> Standing {
         self.standing()
     }
+    /// The duration of a recent log sync, or of the one in progress if that is longer. Zero without a log on disk.
+    fn sync_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
     fn members(&self) -> Vec<Member>;
     fn change(&self, change: MemberChange) -> BoxFuture<'_, Result<(), ChangeFailure>>;
     /// Requests a Raft snapshot soon, to free the disk space that only the previous snapshot holds.
@@ -165,6 +169,10 @@ impl Consensus for Handle {
 
     fn published(&self) -> Standing {
         self.with_status(standing)
+    }
+
+    fn sync_time(&self) -> std::time::Duration {
+        Self::sync_time(self)
     }
 
     fn snapshot(&self) {

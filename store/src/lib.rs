@@ -24,13 +24,17 @@ mod compaction;
 mod compat;
 mod consensus;
 mod corruption;
+mod disk;
+mod disk_watch;
 mod engine;
 mod error;
 pub mod etcd;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzzing;
 mod import;
+mod integrity;
 mod lease;
+mod lease_file;
 pub mod limits;
 mod machine;
 mod metrics;
@@ -56,6 +60,8 @@ pub use compaction::AutoCompaction;
 pub use consensus::{Member, Standing};
 pub use engine::EngineOptions;
 pub use error::{OpenError, StoreError, WatchError};
+#[doc(hidden)]
+pub use lease::hold::MIGRATION_HOLD_LEASE;
 pub use machine::StoreMachine;
 pub use mvcc::key::{Interval, prefix_end};
 pub use options::StoreOptions;

@@ -47,6 +47,8 @@ pub const TOKEN_BYTES: usize = 8 << 10;
 pub const TOKENS: usize = 100_000;
 /// Longest lease in seconds: etcd's ceiling.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+/// Time between warnings that a migration keeps leases from expiring: any recent part of the log names the cause.
+pub(crate) const LEASE_HOLD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Expired leases proposed per [`LEASE_TICK`]: at most 1,000 a second, so that mass expiry does not starve writes.
 pub const LEASE_EXPIRIES_PER_TICK: usize = 500;
 /// How often the leader looks for expired leases.
@@ -56,6 +58,18 @@ pub const LEASE_CLOCK_GAP: Duration = Duration::from_secs(2);
 /// Time after a logged renewal in which the leader renews that lease in memory. A dead holder's lease can last this much
 /// longer while leaders keep changing.
 pub const LEASE_WINDOW: Duration = Duration::from_secs(60);
+/// Rest of a window at which the leader opens the next one. Renewals are acknowledged through a stall of this length.
+pub(crate) const LEASE_WINDOW_RESERVE: Duration = Duration::from_secs(30);
+/// Time that a batch waits for renewals that need the log, before it defers them: a small part of the shortest TTL.
+pub(crate) const LEASE_LOG_WAIT: Duration = Duration::from_millis(200);
+/// Batches of a stream with deferred renewals. etcd's Go client adds two a second until the request times out.
+pub(crate) const LEASE_BATCHES_DEFERRED: usize = 64;
+/// Time for which renewals are logged after a member failed to show that it knows windows, so that few of them wait for
+/// a member that is down.
+pub(crate) const LEASE_PROBE_PAUSE: Duration = Duration::from_secs(10);
+/// How often a member saves the remaining times of leases, and the shortest TTL that it saves. A crash prolongs a lease
+/// by at most this and the downtime.
+pub(crate) const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Renewals at which a batch is full. A batch takes one round trip to a quorum.
 pub const LEASE_RENEWALS_BATCH: usize = 4096;
 /// Unanswered batches of a stream, and of a member. With more than one, a logged renewal does not hold up all others.
@@ -70,6 +84,15 @@ pub const CORRUPTION_CHECK: Duration = Duration::from_secs(60);
 pub const ALARM_PAUSE: Duration = Duration::from_secs(1);
 /// How often the size of the data is compared with the quota. Writes in between may exceed it.
 pub const SPACE_TICK: Duration = Duration::from_millis(500);
+/// Disk space that stays free for log files and flushes: several of each. At most an eighth of the volume.
+pub(crate) const DISK_MARGIN_BYTES: u64 = 256 << 20;
+/// How often the free disk space is measured when it is near the reserve. Writes through other members are not counted
+/// in between.
+pub(crate) const DISK_TICK: Duration = Duration::from_millis(100);
+/// How often a member that is short of disk space renews its Raft snapshot, which holds on to replaced tables.
+pub(crate) const DISK_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(30);
+/// Log entries retained behind a snapshot on the smallest volumes, so that a purge stays clear of those being applied.
+pub(crate) const DISK_ENTRIES_KEPT: u64 = 8;
 /// TTL of the lease for a lock or an election whose caller has none: the default of etcd's sessions.
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
 /// Bytes of the head index: about 600,000 keys with small values, or 20,000 pods. A miss costs the apply thread a seek.
@@ -176,6 +199,9 @@ pub const RECLAIM_ROWS: u64 = 100_000;
 /// Bytes of tables rewritten in one reclaim step, which cannot be interrupted. The first step also rewrites recent
 /// tables.
 pub const RECLAIM_STEP_BYTES: usize = 64 << 20;
+
+/// Live data above which etcd's alert about fragmentation applies, and a defragmentation rewrites a half-empty database.
+pub(crate) const FRAGMENTATION_ALERT_BYTES: u64 = 100 << 20;
 /// Sleep after a scrub batch as a multiple of the batch's duration, with its lower and upper bound. Batches take longer
 /// on a busy machine, and so do the sleeps.
 pub const SCRUB_REST: u32 = 1;

@@ -4,7 +4,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
@@ -23,6 +23,7 @@ use crate::census::Census;
 use crate::cluster_info::ClusterInfo;
 use crate::consensus::Consensus;
 use crate::corruption::Corruption;
+use crate::disk::DiskState;
 use crate::engine::Engine;
 use crate::error::{OpenError, StoreError};
 use crate::lease::LeaseTimes;
@@ -64,6 +65,9 @@ pub(crate) struct Shared {
     pub import: ArcSwap<ImportRecord>,
     pub cluster_info: ClusterInfo,
     pub corruption: Corruption,
+    pub disk: DiskState,
+    /// This member has set damaged data aside, and is not known to have caught up.
+    pub is_rejoining: AtomicBool,
     pub metrics: Metrics,
     pub auth: ArcSwap<AuthState>,
     pub quotas: ArcSwap<Quotas>,
@@ -127,6 +131,8 @@ impl Shared {
             import: ArcSwap::default(),
             cluster_info: ClusterInfo::default(),
             corruption: Corruption::new(&state),
+            disk: DiskState::default(),
+            is_rejoining: AtomicBool::new(false),
             metrics,
             audit,
             auth: ArcSwap::default(),

@@ -77,8 +77,11 @@ impl Store {
             clock::sleep(limits::DISK_TICK).await;
         }
 
-        let Some(quota) = self.options().quota_bytes else { return };
-        if self.has_space_alarm() || self.measure_size() >= quota / 10 * 9 {
+        let is_near = |quota: u64| self.has_space_alarm() || self.measure_size() >= quota / 10 * 9;
+        // etcd's alert about fragmentation tells the operator to defragment, so that must resolve it.
+        let (size, in_use) = self.shared().engine.current().size();
+        let is_fragmented = in_use > limits::FRAGMENTATION_ALERT_BYTES && in_use < size / 2;
+        if is_fragmented || self.options().quota_bytes.is_some_and(is_near) {
             let (mut scrubbed, compacted) = (self.shared().scrub.progress(), self.compact_revision());
             if scrubbed.wait_for(|through| *through >= compacted).await.is_ok() {
                 self.reclaim(&self.group().token()).await;

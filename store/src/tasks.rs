@@ -189,7 +189,7 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
                 store.reclaim(&stop).await;
             }
             let size = store.measure_size();
-            if raised && size < quota / 10 * 9 {
+            if raised && size < quota / 10 * 9 && !store.shared().disk.is_full() {
                 match store.set_space_alarm(false).await {
                     Ok(()) => tracing::info!(size, quota, "below the space quota again: cleared the NOSPACE alarm"),
                     Err(error) => tracing::debug!(%error, "failed to clear the NOSPACE alarm, will retry"),

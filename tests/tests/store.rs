@@ -151,7 +151,6 @@ fn a_lost_member_is_replaced_in_one_command_also_at_its_own_address() {
     store.until("all have names", || (0..3).all(|at| listed(&store, at).is_some_and(|one| one["name"] != Value::Null)));
     store.signal(2, Signal::SIGKILL);
     store.ended(2);
-    store.until("the others have a leader", || store.etcdctl_of(&[0], &["put", "a", "2"]).code == 0);
 
     let unknown = [
         pintle().display().to_string(),
@@ -191,6 +190,25 @@ fn a_lost_member_is_replaced_in_one_command_also_at_its_own_address() {
     store.signal(0, Signal::SIGKILL);
     store.ended(0);
     store.until("two of three serve", || store.etcdctl_of(&[1, 3], &["put", "a", "2"]).code == 0);
+}
+
+#[test]
+fn own_client_skips_a_frozen_member_and_replace_waits_for_a_leader() {
+    let mut store = Store::new(2).steady();
+    store.start_all();
+    store.signal(0, Signal::SIGSTOP);
+    let [frozen, running] = [0, 1].map(|at| format!("http://127.0.0.1:{}", store.members[at].client));
+    let client = |line: String| ran(Command::new(pintle()).arg("store").args(line.split(' ')));
+
+    // Without keepalives, nothing else would end the wait for the frozen member.
+    let timeouts = "--command-timeout=60s --keepalive-time=10m";
+    client(format!("--endpoints={frozen},{running} {timeouts} get a --consistency=s")).ok();
+
+    store.until("the replacement ends at its own time limit", || {
+        let replace = format!("member replace m0 m2 --peer-urls={frozen} --wait=1s");
+        client(format!("--endpoints={running} --command-timeout=1s {replace}")).stderr.contains("for a leader; run")
+    });
+    store.signal(0, Signal::SIGCONT);
 }
 
 #[test]

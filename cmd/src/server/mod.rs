@@ -30,6 +30,7 @@ use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
 use pintle_cluster::api_address;
 use pintle_cluster::backup::Backups;
 use pintle_cluster::data_dir;
+use pintle_cluster::health::Monitor;
 use pintle_cluster::identity::Identity;
 use pintle_cluster::parts::Parts;
 use pintle_cluster::repair::Repair;
@@ -152,9 +153,10 @@ async fn run_member(config: Arc<ServerConfig>, log_flags: Vec<String>, repair: &
     repair.watch(&store, &raft, &server);
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
-    let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;
+    let health = Monitor::start(&me.name, &raft, &server);
+    let front = start_etcd_listener(&store, &health, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
-    let parts = Parts { settings, identity, store, raft, shared, backups, encryption, clients };
+    let parts = Parts { settings, identity, store, raft, health, shared, backups, encryption, clients };
 
     let serve = async {
         // A server whose settings are known to match the cluster's serves cached reads while there is no quorum.
@@ -275,6 +277,7 @@ fn may_use_the_store(clients: &ClientCertificates, certificates: &[CertificateDe
 
 fn start_etcd_listener(
     store: &Store,
+    health: &Monitor,
     identity: &Identity,
     clients: ClientCertificates,
     listener: TcpListener,
@@ -284,7 +287,8 @@ fn start_etcd_listener(
         config: identity.current(|authority, leaf| authority.server_config(leaf, &["h2", "http/1.1"]))?,
         admit: Arc::new(move |certificates| may_use_the_store(&clients, certificates)),
     };
-    Ok(member::serve_clients(store, listener, Some(tls), group))
+    let front = etcd::router(store).with_routes(health.routes());
+    Ok(member::spawn_listener(etcd::serve(front, listener, Some(tls), group.token())))
 }
 
 fn start_api(

@@ -2,6 +2,7 @@
 
 mod backup;
 mod config;
+mod data_dir;
 mod discovery;
 mod flags;
 mod join;

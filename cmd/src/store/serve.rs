@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::repair::Repair;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{Store, StoreOptions, etcd};
@@ -18,8 +19,8 @@ use super::url::{Url, shown};
 use super::{data_dir, discovery, join, tls};
 use crate::member;
 
-/// Returns the minimum lease TTL: 1.5 election timeouts, rounded up to seconds, so that a lease cannot expire during an
-/// election.
+/// Returns the minimum lease TTL: 1.5 election timeouts, rounded up to seconds, as in etcd. Leases survive longer
+/// elections too, because time without a leader does not count.
 fn shortest_lease(election: Duration) -> i64 {
     let seconds = (election * 3 / 2).as_millis().div_ceil(1000);
     i64::try_from(seconds).unwrap_or(i64::MAX).max(1)
@@ -32,9 +33,22 @@ fn elections(election: Duration) -> (Duration, Duration) {
     (election * 2 / 5, election * 7 / 10)
 }
 
-pub async fn run(mut config: Config) -> Result<()> {
+pub async fn run(config: Config) -> Result<()> {
+    let repair = Repair::new(&config.data_dir, crate::restart::inherited());
+    let is_forced = config.force_new_cluster;
+    let member = Box::pin(run_member(config, &repair));
+    // A restart with that flag would remove the members that were added since.
+    if is_forced { member.await } else { repair.supervise(member).await }
+}
+
+async fn run_member(mut config: Config, repair: &Repair) -> Result<()> {
+    if repair.is_pending() {
+        data_dir::prepare(&config.data_dir)?;
+        let _in_use = member::lock(&config.data_dir)?;
+        repair.prepare(&tls::peering(&config)?).await?;
+    }
     let raft_dir = config.data_dir.join(RAFT_DIR);
-    if !raft::is_admitted(&raft_dir).map_err(member::refused)? {
+    if !raft::is_admitted(&raft_dir).map_err(member::refused)? && !raft::repair::is_rejoining(&raft_dir) {
         discovery::find_members(&mut config).await?;
         join::check(&config)?;
     }
@@ -63,6 +77,8 @@ pub async fn run(mut config: Config) -> Result<()> {
         () = server.stopping() => return Ok(()),
     };
     let (store, handle) = start(&config, plan, peering, &consensus).await?;
+    store.watch_disk(&handle, &server);
+    repair.watch(&store, &handle, &server);
     let front = |(listener, tls, kind): (Listener, Option<etcd::Tls>, Port)| {
         let router = match kind {
             Port::All => etcd::router(&store),

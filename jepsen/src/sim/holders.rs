@@ -106,7 +106,8 @@ mod tests {
         let (cluster, _dir) = cluster(20).await?;
         let leader = cluster.leader().context("a leader")?;
         let (follower, logged) = ((leader + 1) % 3, cluster.last_log(leader));
-        for round in 0..30 {
+        // Longer than the TTL, and too short for the next window.
+        for round in 0..25 {
             clock::sleep(SECOND).await;
             assert_eq!([renew(&cluster, round % 3, 1).await, renew(&cluster, round % 3, 2).await], [Some(20); 2]);
         }

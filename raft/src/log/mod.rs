@@ -33,7 +33,8 @@ use tokio::sync::watch;
 
 use crate::codec::RecordError;
 use crate::core::{Membership, RaftLogId, Vote, log_id, next_index};
-use crate::machine::LogId;
+use crate::limits;
+use crate::machine::{LogId, Pace};
 use crate::samples::Samples;
 use segments::Segments;
 use tail::Tail;
@@ -131,6 +132,8 @@ pub(crate) struct Shared {
     writing: Mutex<Option<Instant>>,
     /// Durations of the latest synced writes.
     syncs: Mutex<Samples>,
+    /// When the last of them ended.
+    synced_at: Mutex<Option<Instant>>,
 }
 
 /// The log as openraft sees it, including operations that have not reached the disk yet.
@@ -175,12 +178,17 @@ impl Shared {
     fn record_sync(&self) {
         let took = self.write_takes();
         self.syncs.lock().record(took);
+        *self.synced_at.lock() = Some(clock::now());
     }
 
     /// The recent duration of a synced write, or that of the write in progress if it is longer.
     pub fn sync_time(&self) -> Duration {
         let syncs = *self.syncs.lock();
-        syncs.estimate().max(syncs.latest()).max(self.write_takes())
+        let recent = syncs.estimate().max(syncs.latest());
+        // Without further writes, a hang that is over would count for ever.
+        let is_current = self.synced_at.lock().is_some_and(|at| at.elapsed() < limits::SYNC_UNHEALTHY);
+        let limit = if is_current { syncs.latest() } else { Duration::ZERO };
+        recent.min(limit.max(limits::SYNC_UNHEALTHY / 2)).max(self.write_takes())
     }
 
     pub fn is_syncing_vote(&self) -> bool {
@@ -193,6 +201,11 @@ impl Shared {
 
     pub fn last(&self) -> Option<LogId> {
         self.state.lock().last.map(log_id)
+    }
+
+    /// Those entries of `from..to` that can be read without the disk.
+    pub fn entries_in_memory(&self, from: u64, to: u64) -> Vec<crate::core::Entry> {
+        self.state.lock().tail.read(from, to, usize::MAX)
     }
 
     pub fn purged(&self) -> Option<LogId> {
@@ -228,6 +241,11 @@ impl Shared {
     pub fn newest_membership(&self) -> io::Result<Option<Membership>> {
         let bounds = self.state.lock().bounds();
         open::newest_membership(&self.segments, bounds)
+    }
+
+    /// Verifies the entries on disk. [`io::ErrorKind::InvalidData`] means damage. Blocks.
+    pub fn verify(&self, pace: &mut Pace<'_>) -> io::Result<()> {
+        self.segments.verify(pace)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -69,6 +69,7 @@ pub(crate) fn open_stepwise(
         flushed,
         writing: Mutex::default(),
         syncs: Mutex::default(),
+        synced_at: Mutex::default(),
     });
     let worker = Worker::new(Arc::clone(&shared), appender, mark, fatal);
     Ok((shared, worker))

@@ -24,6 +24,7 @@ use super::{ENTRY, OpenError, TRUNCATION};
 use crate::codec;
 use crate::core::{Entry, RaftLogId, next_index};
 use crate::limits;
+use crate::machine::Pace;
 use crate::metrics::Took;
 
 const EXTENSION: &str = "log";
@@ -218,6 +219,20 @@ impl Segments {
             end = location.first;
         }
         Ok(None)
+    }
+
+    /// Reads every write that holds entries now, unless it is purged meanwhile. Blocks on the disk.
+    pub fn verify(&self, pace: &mut Pace<'_>) -> io::Result<()> {
+        let last = self.index.lock().locations.back().map_or(0, |location| location.first);
+        let mut next = 0;
+        while next <= last {
+            next = next.max(self.first().unwrap_or(0));
+            let Some((location, end, open)) = self.locate(next) else { break };
+            read_entries(&open, location)?;
+            pace(location.length)?;
+            next = end;
+        }
+        Ok(())
     }
 
     fn entries_of(&self, open: &Open, location: Location) -> io::Result<Arc<[(Entry, usize)]>> {

@@ -1,4 +1,4 @@
-//! The sending side: connections to peers, and openraft's network on top of them.
+//! The sending side: connections to peers, the requests on them, and what those measure.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -6,39 +6,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
-use openraft::OptionalSend;
-use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
-use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::answer::Outcome;
 use pintle_proto::raft_v1::ask::Question;
 use pintle_proto::raft_v1::leader_client::LeaderClient;
-use tokio::sync::{Notify, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::Notify;
 use tonic::Status;
 use tower::ServiceExt;
 
 use super::connection::{Client, Connection, Dial, client, connect_error};
 use super::exchange::Exchange;
-use super::outgoing::outgoing;
 use super::reachability::Reachability;
 use super::{Me, SYNC_TIME_KEY};
-use crate::core::{Record, TypeConfig, Vote};
+use crate::core::{Record, TypeConfig};
 use crate::history::METADATA_KEY;
+use crate::integrity::IMPAIRED_KEY;
 use crate::limits;
-use crate::metrics::{LinkMetrics, PeerMetrics, Traffic, Transfer};
+use crate::metrics::{LinkMetrics, PeerMetrics, Traffic};
 use crate::samples::Samples;
-use crate::snapshot::{Snapshot, SnapshotDir, read_chunk};
-use crate::wire::{self, WireError};
+use crate::wire;
 
 /// The connections to one peer.
 pub(crate) struct Link {
@@ -47,8 +38,8 @@ pub(crate) struct Link {
     name: String,
     addr: String,
     control: Client,
-    bulk: Client,
-    snapshot: Client,
+    pub(super) bulk: Client,
+    pub(super) snapshot: Client,
     /// Shares the connection of `control`.
     leader: LeaderClient<Connection>,
     /// Request streams over `control` and over `bulk`.
@@ -70,13 +61,13 @@ pub(crate) struct Links {
     pub metrics: PeerMetrics,
     links: Mutex<HashMap<u64, Arc<Link>>>,
     /// Last entry of the snapshot that each member is being sent, or was sent last.
-    snapshots: Mutex<HashMap<u64, u64>>,
+    pub(super) snapshots: Mutex<HashMap<u64, u64>>,
     /// The highest commit index that was sent to any member.
     commit_sent: AtomicU64,
     /// Notified when a reader at a follower waits for the commit index.
-    hurry: Arc<Notify>,
+    pub(super) hurry: Arc<Notify>,
     /// This member leads, and commands wait for its next entry.
-    filling: AtomicBool,
+    pub(super) filling: AtomicBool,
 }
 
 impl Links {
@@ -168,7 +159,11 @@ impl Links {
     }
 
     /// Encodes an append. Its commit index is recorded before it is sent, because a read index must cover it.
-    fn append(&self, header: Option<pb::Header>, request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
+    pub(super) fn append(
+        &self,
+        header: Option<pb::Header>,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> pb::AppendRequest {
         self.commit_sent.fetch_max(request.leader_commit.map_or(0, |id| id.index), Ordering::SeqCst);
         wire::to_append(header, request)
     }
@@ -205,6 +200,8 @@ pub(crate) enum Leadership {
 pub(crate) struct Health {
     /// `None` from releases that do not report it.
     pub sync_time: Option<Duration>,
+    /// See [`crate::integrity`]. It still votes, but should not lead.
+    pub is_impaired: bool,
 }
 
 impl Link {
@@ -230,7 +227,7 @@ impl Link {
         }
     }
 
-    async fn heartbeat(&self, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
+    pub(super) async fn heartbeat(&self, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
         let began = clock::now();
         let response = self.send_request(limits::HEARTBEAT_TIMEOUT, Question::Heartbeat(append)).await;
         if response.is_ok() {
@@ -244,7 +241,7 @@ impl Link {
     }
 
     /// Records the `watched` flag of a response.
-    fn record_watched(&self, response: pb::AppendResponse) -> pb::AppendResponse {
+    pub(super) fn record_watched(&self, response: pb::AppendResponse) -> pb::AppendResponse {
         self.watched.store(response.watched, Ordering::Relaxed);
         response
     }
@@ -353,7 +350,7 @@ impl Link {
             Some(sync_time) if sync_time >= limits::SYNC_UNHEALTHY => {
                 Err(format!("its disk needs {sync_time:.1?} to sync"))
             }
-            sync_time => Ok(Health { sync_time }),
+            sync_time => Ok(Health { sync_time, is_impaired: response.metadata().contains_key(IMPAIRED_KEY) }),
         }
     }
 
@@ -402,7 +399,7 @@ impl Link {
     }
 
     /// What connecting and one request add to a timeout: TCP, TLS, the request, and one round trip to spare.
-    fn network_time(&self) -> Duration {
+    pub(super) fn network_time(&self) -> Duration {
         self.round_trip() * 4
     }
 
@@ -414,6 +411,16 @@ impl Link {
         let request = pb::ProbeRequest { header: Some(header), succession };
         let limit = limits::PROBE_TIMEOUT + self.network_time();
         clock::timeout(limit, self.control.clone().probe(request)).await.map_err(|_| timed_out(limit))?
+    }
+
+    /// Probes a peer of this member's settled history. Also returns whether it is [impaired](crate::integrity).
+    pub async fn probe_integrity(&self) -> Result<(pb::ProbeResponse, bool), Status> {
+        let request = pb::ProbeRequest { header: Some(self.header()), succession: None };
+        let mut control = self.control.clone();
+        let response = clock::timeout(limits::INTEGRITY_PROBE_TIMEOUT, control.probe(request)).await;
+        let response = response.map_err(|_| Status::deadline_exceeded("no response to a probe"))??;
+        let is_impaired = response.metadata().contains_key(IMPAIRED_KEY);
+        Ok((response.into_inner(), is_impaired))
     }
 
     /// Probes whether the peer still leads. A refused connection means that it does not.
@@ -432,7 +439,7 @@ impl Link {
     }
 }
 
-async fn within<T>(
+pub(super) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
@@ -446,82 +453,7 @@ fn timed_out(limit: Duration) -> Status {
     Status::deadline_exceeded(format!("no response within {limit:.1?}"))
 }
 
-/// Purpose of a network object of openraft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
-    Replicate,
-    Heartbeat,
-    Snapshot,
-}
-
-/// Makes openraft's network objects.
-pub(crate) struct NetworkFactory(pub Arc<Links>);
-
-impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
-    type Network = Network;
-
-    async fn new_client(&mut self, target: u64, node: &Record) -> Network {
-        Network::new(&self.0, target, node, Purpose::Replicate)
-    }
-
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Record) -> Network {
-        Network::new(&self.0, target, node, Purpose::Heartbeat)
-    }
-
-    async fn new_snapshot_client(&mut self, target: u64, node: &Record) -> Network {
-        Network::new(&self.0, target, node, Purpose::Snapshot)
-    }
-}
-
-/// A snapshot on its way; if it does not arrive, the member does not have it.
-struct Sending {
-    links: Arc<Links>,
-    id: u64,
-    /// `None` once it arrived.
-    measured: Option<Transfer>,
-}
-
-impl Sending {
-    fn begin(links: &Arc<Links>, id: u64, last: u64) -> Self {
-        links.snapshots.lock().insert(id, last);
-        Self { links: Arc::clone(links), id, measured: Some(links.metrics.snapshots.sending(id)) }
-    }
-
-    fn done(mut self) {
-        self.measured.take().into_iter().for_each(Transfer::done);
-    }
-}
-
-impl Drop for Sending {
-    fn drop(&mut self) {
-        if self.measured.is_some() {
-            self.links.snapshots.lock().remove(&self.id);
-        }
-    }
-}
-
-/// openraft's client for one peer.
-pub(crate) struct Network {
-    links: Arc<Links>,
-    id: u64,
-    /// The connections it was made with.
-    first: Arc<Link>,
-    purpose: Purpose,
-    backoff: Backoff,
-}
-
-type RpcError = RPCError<TypeConfig>;
-type AppendResults<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>;
-
-fn unreachable(status: &Status) -> RpcError {
-    RPCError::Unreachable(Unreachable::from_string(describe(status)))
-}
-
-fn nonsense(error: &WireError) -> RpcError {
-    RPCError::Network(NetworkError::new(error))
-}
-
-fn describe(status: &Status) -> String {
+pub(super) fn describe(status: &Status) -> String {
     if let Some(error) = connect_error(status) {
         return error.to_string();
     }
@@ -529,159 +461,4 @@ fn describe(status: &Status) -> String {
         Some(source) => format!("{}: {}", status.message(), pintle_base::error::Chain(source)),
         None => format!("{:?}: {}", status.code(), status.message()),
     }
-}
-
-impl Network {
-    fn new(links: &Arc<Links>, id: u64, node: &Record, purpose: Purpose) -> Self {
-        let backoff = Backoff::new(limits::RECONNECT_FIRST, limits::RECONNECT_MAX);
-        Self { links: Arc::clone(links), id, first: links.link(id, node), purpose, backoff }
-    }
-
-    /// The newest connections: the member may have another address by now, and openraft keeps this object nevertheless.
-    fn link(&self) -> Arc<Link> {
-        self.links.newest(self.id).unwrap_or_else(|| Arc::clone(&self.first))
-    }
-
-    /// Sends appends over one bidirectional stream, which [`super::outgoing`] ends. Its first message has the header
-    /// for all of them.
-    async fn pipeline<S>(&mut self, input: S) -> Result<AppendResults<'static>, RpcError>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        let (link, links) = (self.link(), Arc::clone(&self.links));
-        let (watched, filling) = (Arc::clone(&link), Arc::clone(&links));
-        let may_wait = move || !watched.is_watched() || filling.filling.load(Ordering::Relaxed);
-        let requests = outgoing(input, Arc::clone(&self.links.hurry), may_wait);
-        let mut header = Some(link.header());
-        let requests = requests.map(move |request| links.append(header.take(), request));
-        let mut bulk = link.bulk.clone();
-        let limit = limits::CONNECT_TIMEOUT + limits::PING_TIMEOUT + link.network_time();
-        let responses = match within(limit, bulk.append(requests)).await {
-            Ok(responses) => responses,
-            Err(status) => {
-                // openraft pauses between requests; a stream that never began would be tried again without a pause.
-                clock::sleep(self.backoff.next_delay()).await;
-                return Err(unreachable(&status));
-            }
-        };
-        self.backoff.reset();
-        Ok(Box::pin(responses.map(move |response| match response {
-            Ok(response) => wire::from_appended(link.record_watched(response)).map_err(|error| nonsense(&error)),
-            Err(status) => Err(unreachable(&status)),
-        })))
-    }
-}
-
-impl RaftNetworkV2<TypeConfig> for Network {
-    type SnapshotData = Arc<SnapshotDir>;
-
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendResult<TypeConfig>, RpcError> {
-        let previous = rpc.prev_log_id;
-        let link = self.link();
-        let request = self.links.append(None, rpc);
-        let response = link.heartbeat(request).await.map_err(|status| unreachable(&status))?;
-        match wire::from_appended(response).map_err(|error| nonsense(&error))? {
-            Err(AppendError::Conflict { .. }) if previous.is_none() => {
-                Err(nonsense(&WireError::Missing("entry that conflicts")))
-            }
-            result => Ok(result),
-        }
-    }
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        input: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendResults<'s>, RpcError>>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        if self.purpose == Purpose::Heartbeat {
-            return stream_append_sequential(self, input, option);
-        }
-        Box::pin(async move { self.pipeline(input).await })
-    }
-
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.link().request_vote(rpc, false).await.map_err(|status| unreachable(&status))
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: Snapshot,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sending = Sending::begin(&self.links, self.id, snapshot.meta.last_log_id.map_or(0, |id| id.index));
-        let (parts, receiver) = mpsc::channel(2);
-        let start = pb::SnapshotStart {
-            header: Some(self.link().header()),
-            vote: Some(wire::to_vote(vote)),
-            manifest: Some(snapshot.snapshot.manifest.clone()),
-        };
-        let mut client = self.link().snapshot.clone();
-        let transfer = async {
-            let call = client.snapshot(ReceiverStream::new(receiver));
-            futures::join!(send_snapshot(parts, start, &snapshot.snapshot), call)
-        };
-        let (sent, response) = tokio::select! {
-            biased;
-            closed = cancel => return Err(StreamingError::Closed(closed)),
-            done = transfer => done,
-        };
-        if let Err(error) = sent {
-            return Err(StreamingError::Network(NetworkError::new(&error)));
-        }
-        let response = response.map_err(|status| StreamingError::from(unreachable(&status)))?.into_inner();
-        let vote = wire::from_vote(response.vote).map_err(|error| StreamingError::from(nonsense(&error)))?;
-        sending.done();
-        Ok(SnapshotResponse::new(vote))
-    }
-
-    async fn transfer_leader(
-        &mut self,
-        req: TransferLeaderRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.link().transfer_leader(req).await.map_err(|status| unreachable(&status))
-    }
-}
-
-/// Sends the manifest and the files. Ends early, without an error, if the receiver has ended the call: its response has
-/// the reason.
-async fn send_snapshot(
-    parts: mpsc::Sender<pb::SnapshotChunk>,
-    start: pb::SnapshotStart,
-    snapshot: &Arc<SnapshotDir>,
-) -> std::io::Result<()> {
-    use pb::snapshot_chunk::Part;
-    let send = async |part: Part| parts.send(pb::SnapshotChunk { part: Some(part) }).await.is_ok();
-    if !send(Part::Start(start)).await {
-        return Ok(());
-    }
-    for (number, file) in (0u32..).zip(&snapshot.manifest.files) {
-        let mut open = Arc::new(snapshot.open(file)?);
-        let mut offset = 0;
-        while offset < file.size {
-            let (reading, size) = (Arc::clone(&open), file.size);
-            let read =
-                tokio::task::spawn_blocking(move || read_chunk(&reading, number, offset, size).map(|c| (reading, c)));
-            let (back, chunk) = read.await.map_err(std::io::Error::other)??;
-            open = back;
-            offset += chunk.data.len() as u64;
-            if !send(Part::Data(chunk)).await {
-                return Ok(());
-            }
-        }
-    }
-    Ok(())
 }

@@ -10,11 +10,16 @@
 //! certificates, its sender must also match the certificate of its connection, and a connection is used only if the
 //! server's certificate names the expected member.
 
+pub(crate) mod address_check;
 pub(crate) mod client;
 mod connection;
+mod dial;
 mod exchange;
+pub(crate) mod network;
 mod outgoing;
 mod reachability;
+mod resolve;
+pub(crate) mod throttle;
 pub(crate) mod tls;
 
 use std::sync::Arc;

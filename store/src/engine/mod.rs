@@ -5,6 +5,7 @@
 
 mod directories;
 mod integrity;
+mod stalls;
 
 use std::fs;
 use std::io;

@@ -8,6 +8,7 @@
 //! sent. No election timeout enters into that.
 
 mod clock;
+pub(crate) mod hold;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,7 @@ struct Table {
     leases: BTreeMap<i64, LeaseTime>,
     /// Expiry queue: leases ordered by the time of their next check.
     due: BTreeSet<(Duration, i64)>,
+    next_hold_warning: Duration,
     /// Leases that need a new window, with the term in which they were renewed.
     wanted_windows: BTreeMap<i64, u64>,
     /// Checkpoints of the previous process, by lease and stamp, until the state or the log yields that record.
@@ -99,7 +101,8 @@ impl LeaseTimes {
         let now = table.clock.now();
 
         let long = table.leases.iter().filter(|(_, lease)| lease.ttl() >= limits::LEASE_CHECKPOINT_INTERVAL);
-        let checkpoints = long.map(|(id, lease)| {
+        // The source of a migration may renew a held lease, so its remaining time has no bound.
+        let checkpoints = long.filter(|(_, lease)| !table.is_held(lease)).map(|(id, lease)| {
             let renewed = lease.unlogged_until.map(|until| until + lease.ttl());
             let remaining = lease.deadline.max(renewed.unwrap_or_default()).saturating_sub(now);
             let remaining_millis = u64::try_from(remaining.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
@@ -121,6 +124,9 @@ impl LeaseTimes {
     pub fn changed(&self, id: i64, record: Option<LeaseRecord>, opens_window: bool) -> bool {
         let mut table = self.table.lock();
         let known = table.leases.contains_key(&id);
+        if id == hold::MIGRATION_HOLD_LEASE && record.is_none() {
+            table.end_hold();
+        }
         match record {
             Some(record) => table.set(id, record, opens_window),
             None => drop(table.remove(id)),
@@ -225,6 +231,7 @@ impl LeaseTimes {
     pub fn take_due(&self) -> Vec<LeaseExpire> {
         let mut table = self.table.lock();
         let now = table.clock.now();
+        table.postpone_held(now);
         let Table { leases, due, .. } = &mut *table;
         let ids = due.iter().take_while(|(at, _)| *at <= now).take(limits::LEASE_EXPIRIES_PER_TICK).map(|(_, id)| *id);
         let expire = |id: i64, due: &mut BTreeSet<(Duration, i64)>, lease: &mut LeaseTime| {
@@ -251,9 +258,9 @@ impl LeaseTimes {
         self.table.lock().leases.get(&id).is_some_and(|lease| lease.unlogged_until.is_some() || lease.is_resumed)
     }
 
-    /// All ids, in order.
+    /// All ids except that of a migration's marker, in order.
     pub fn ids(&self) -> Vec<i64> {
-        self.table.lock().leases.keys().copied().collect()
+        self.table.lock().leases.keys().copied().filter(|id| *id != hold::MIGRATION_HOLD_LEASE).collect()
     }
 }
 

@@ -29,6 +29,7 @@ use crate::auth::{HEAD_KEY, ROLE_PREFIX, USER_PREFIX};
 use crate::bolt::{Bolt, BoltError};
 use crate::engine::{Engine, EngineOptions, Generation, KV, LEASE, MEMBERSHIP_KEY, META, REV, STATE_KEY};
 use crate::error::OpenError;
+use crate::lease::hold::MIGRATION_HOLD_LEASE;
 use crate::limits;
 use crate::mvcc::hash::{self, PartialHash};
 use crate::mvcc::key::{self, Interval};
@@ -271,6 +272,10 @@ impl<'a> Restoring<'a> {
         let mut leases = BTreeMap::new();
         self.rows(schema::LEASE, &mut |_, value| {
             let (id, ttl) = schema::parse_lease(value)?;
+            // A snapshot has no stamps, so a migration's marker would hold leases that were never migrated.
+            if id == MIGRATION_HOLD_LEASE {
+                return Ok(());
+            }
             let stamp = leases.len() as u64 + 1;
             leases.insert(id, LeaseRecord { ttl_seconds: ttl.min(limits::LEASE_TTL_MAX), stamp });
             Ok(())

@@ -8,7 +8,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "raft",
         "arrivals fatal machine metrics samples thread
          core limits
-         codec liveness recent status timing wire
+         codec integrity liveness recent status timing wire
          mark snapshot
          apply log
          identity
@@ -21,6 +21,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          confirm describe entries fence heartbeat history_guard leader_call peer_monitor propose read transfer
          election members stall
          bootstrap handle server succession
+         repair
          start
          simulated
          fuzzing",
@@ -29,16 +30,16 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "store",
         "budget cluster_info command consensus error version
          limits
-         background bolt compaction lease metrics
+         background bolt compaction disk lease metrics
          mvcc::key mvcc::record engine mvcc
-         auth check import planted quota
+         auth check import lease_file planted quota
          apply audit
          cache census corruption options top watch
          readers
          shared
          machine
          store
-         calls recipe snapshot space tasks
+         calls disk_watch integrity recipe snapshot space tasks
          etcd verify
          fuzzing",
     ),
@@ -113,9 +114,10 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     (
         "cluster",
         "blocking bundle data_dir errors identity limits member settings
-         view
+         repair view
          shared
          api_address::plan api_address
+         health::plan health
          backup::plan backup::settings backup::listing backup::owner backup::file backup::service backup::shipper
          backup::tasks backup
          parts

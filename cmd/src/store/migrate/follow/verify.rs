@@ -13,6 +13,7 @@ use pintle_proto::store_v1::import_step::Step;
 use tokio::sync::watch;
 
 use super::events::Revisions;
+use super::load;
 use super::session::{self, Error, Session};
 
 /// Enough for the reads to share their round trips, and few enough for the largest values.
@@ -84,14 +85,16 @@ impl Comparison {
         }
         session.target_status().await?;
         let target = hash("target", &session.target, revision).await?;
-        if source.hash != target.hash {
+        if source.hash != target.hash
+            && load::hash_without_bumps(session, revision, source.compact_revision).await? != Some(target.hash)
+        {
             return Err(Error::Fatal(format!(
                 "the hashes of revision {revision} differ: {} at the source, {} at the target. {ADVICE}. The source \
                  still takes writes",
                 source.hash, target.hash
             )));
         }
-        Ok(CommonHash { revision, hash: source.hash })
+        Ok(CommonHash { revision, hash: target.hash })
     }
 
     async fn compare_changes(&self, session: &Session) -> Result<Infallible, Error> {
