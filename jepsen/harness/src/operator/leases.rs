@@ -3,7 +3,7 @@
 //! Its requests are not in the history: a lease that expires while its renewal waits breaks no rule of the checker, but
 //! its holder loses it all the same.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ async fn list(client: &Client) -> Result<HashSet<i64>> {
 async fn renew(clients: &[Client], ttl: Duration, held: &Mutex<Vec<i64>>) -> Infallible {
     let mut member = 0;
     loop {
-        let (began, mut due) = (clock::now(), VecDeque::from(held.lock().clone()));
+        let began = clock::now();
+        let mut due: BTreeSet<i64> = held.lock().iter().copied().collect();
         while !due.is_empty() {
             if renew_due(&clients[member], &mut due, ttl / ATTEMPTS_PER_TTL).await.is_err() {
                 member = (member + 1) % clients.len();
@@ -80,15 +81,16 @@ async fn renew(clients: &[Client], ttl: Duration, held: &Mutex<Vec<i64>>) -> Inf
 }
 
 /// Sends all renewals at once, and removes each lease from `due` when its response arrives.
-async fn renew_due(client: &Client, due: &mut VecDeque<i64>, timeout: Duration) -> Result<()> {
+async fn renew_due(client: &Client, due: &mut BTreeSet<i64>, timeout: Duration) -> Result<()> {
     let open = |channel| {
         let requests: Vec<_> = due.iter().map(|id| LeaseKeepAliveRequest { id: *id }).collect();
         async { LeaseClient::new(channel).lease_keep_alive(stream::iter(requests).chain(stream::pending())).await }
     };
     let mut responses = clock::timeout(timeout, client.call(open)).await??.into_inner();
     while !due.is_empty() {
-        clock::timeout(timeout, responses.message()).await??.context("the stream ended")?;
-        due.pop_front();
+        let response = clock::timeout(timeout, responses.message()).await??.context("the stream ended")?;
+        // Responses overtake those that wait for a slow log.
+        due.remove(&response.id);
     }
     Ok(())
 }
