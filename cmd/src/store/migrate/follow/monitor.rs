@@ -134,6 +134,8 @@ async fn release_all(source: &Settings, target: &Client) {
 
 async fn release_remaining(source: &Settings, target: &Client, released: &mut BTreeSet<i64>) -> Result<(), Error> {
     let source = session::connect("source", source).await?;
+    // etcd lists leases without a read barrier, and a lease that a lagging member omits would lose its hold.
+    source.send(session::probe(0)).await.map_err(|error| Error::of("read the revision at the source", &error))?;
     let list = source.send(LeaseLeasesRequest {}).await;
     let list = list.map_err(|error| Error::of("list the leases at the source", &error))?;
     let remaining = list.leases.iter().filter(|lease| !released.contains(&lease.id));
