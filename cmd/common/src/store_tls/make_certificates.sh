@@ -42,3 +42,6 @@ issue outside-constraint prime256v1 constrained $host
 issue server-only prime256v1 ca "$ca extendedKeyUsage=serverAuth"
 issue unknown-critical prime256v1 ca 1.2.3.4=critical,ASN1:NULL
 issue sha1 prime256v1 ca '' -sha1
+
+issue pinned prime256v1 self "basicConstraints=CA:FALSE $host"
+issue below-pinned prime256v1 pinned $host

@@ -107,3 +107,15 @@ async fn unusual_certificates_still_need_their_key_their_validity_and_the_rules(
         assert_eq!(made.connects(mismatched, "server").await, [false; 2], "{name}");
     }
 }
+
+#[test]
+fn leaf_in_the_ca_file_is_trusted_but_cannot_issue() {
+    let made = Certificates::make();
+    for others in [String::new(), made.read("ca.crt")] {
+        let verifier = Verifier::from_pem(&format!("{}{others}", made.read("pinned.crt"))).unwrap();
+        for (name, is_accepted) in [("pinned", true), ("below-pinned", false)] {
+            let chain = made.chain(name);
+            assert_eq!(verifier.check_client(&chain[0], &chain[1..], UnixTime::now()).is_ok(), is_accepted, "{name}");
+        }
+    }
+}

@@ -18,11 +18,13 @@ use crate::pki;
 /// The characters of a subject or issuer that are logged. The sender chooses them.
 const LOGGED_NAME_CHARS: usize = 256;
 
-/// Trusts the certificates of a CA file, and those that they have signed. Clients must present a certificate.
+/// Trusts the certificates of a CA file, and those that its CAs have signed. Clients must present a certificate.
 pub struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
-    clients: Arc<dyn ClientCertVerifier>,
+    /// `None` if the file has no CA.
+    clients: Option<Arc<dyn ClientCertVerifier>>,
+    subjects: Vec<DistinguishedName>,
     rules: Box<dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>]) -> Result<(), Error> + Send + Sync>,
     /// The CA file's name, if refusals are logged.
     file: Option<String>,
@@ -31,12 +33,23 @@ pub struct Verifier {
 
 impl Verifier {
     pub fn from_pem(pem: &str) -> anyhow::Result<Self> {
-        let roots = Arc::new(pki::roots(pem)?);
+        let trusted = pki::certificates(pem)?;
+        // rustls lets every root sign. The holder of a trusted leaf could then take any name, or another serial number.
+        let mut roots = RootCertStore::empty();
+        for certificate in &trusted {
+            if !is_leaf(certificate) {
+                roots.add(certificate.clone())?;
+            }
+        }
+
+        let roots = Arc::new(roots);
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::new(super::provider()));
+        let clients = if roots.is_empty() { None } else { Some(clients.build()?) };
         Ok(Self {
-            trusted: pki::certificates(pem)?,
+            trusted,
             roots,
-            clients: clients.build()?,
+            clients,
+            subjects: pki::roots(pem)?.subjects(),
             rules: Box::new(|_, _| Ok(())),
             file: None,
             throttle: LogThrottle::default(),
@@ -63,7 +76,11 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        if let Err(first) = self.clients.verify_client_cert(leaf, intermediates, now) {
+        let strict = match &self.clients {
+            Some(clients) => clients.verify_client_cert(leaf, intermediates, now),
+            None => Err(CertificateError::UnknownIssuer.into()),
+        };
+        if let Err(first) = strict {
             let verified = chain::verify(leaf, intermediates, &self.trusted, Purpose::Client, now);
             verified.map_err(|second| clearer(first, second))?;
         }
@@ -105,10 +122,21 @@ impl Verifier {
     }
 }
 
-/// Chooses between the reasons of rustls and of [`chain`]. rustls reports as `Other` what only the latter supports.
+/// Whether a certificate of the CA file is no CA. Unlike in Go, a self-signed one without basic constraints is a CA,
+/// because clusters of earlier releases may have such a root.
+fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
+    let Ok(parsed) = signatures::parse(certificate) else { return false };
+    match parsed.basic_constraints() {
+        Ok(Some(basic)) => !basic.value.ca,
+        Ok(None) | Err(_) => parsed.issuer().as_raw() != parsed.subject().as_raw(),
+    }
+}
+
+/// Chooses between the reasons of rustls and of [`chain`]. Only the latter knows trusted leaves, and supports what
+/// rustls reports as `Other`.
 fn clearer(first: Error, second: CertificateError) -> Error {
     match first {
-        Error::InvalidCertificate(CertificateError::Other(_)) => second.into(),
+        Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer) => second.into(),
         first => first,
     }
 }
@@ -146,7 +174,7 @@ impl fmt::Debug for Verifier {
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
