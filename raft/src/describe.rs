@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::consensus_client::ConsensusClient;
@@ -78,6 +80,36 @@ pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Descripti
     Ok(Description { cluster_id, members: members.into_iter().map(wire::from_member).collect(), index })
 }
 
+/// Internal. Queries all `peers` at once. Once one has described a cluster, those that stay silent are left out, so
+/// that a dead member does not delay its replacement.
+#[doc(hidden)]
+pub async fn describe_members(peering: &Peering, peers: &[Peer]) -> Vec<Result<Description, DescribeError>> {
+    let queries = FuturesUnordered::new();
+    for peer in peers {
+        queries.push(describe_member(peering, peer));
+    }
+    collect_responses(queries).await
+}
+
+async fn collect_responses<F>(mut queries: FuturesUnordered<F>) -> Vec<Result<Description, DescribeError>>
+where
+    F: Future<Output = Result<Description, DescribeError>>,
+{
+    let mut responses = Vec::new();
+    while let Some(response) = queries.next().await {
+        let has_cluster = response.as_ref().is_ok_and(|found| !found.members.is_empty());
+        responses.push(response);
+        if has_cluster {
+            break;
+        }
+    }
+    // Another member may know a newer membership.
+    while let Ok(Some(response)) = clock::timeout(limits::PROBE_TIMEOUT, queries.next()).await {
+        responses.push(response);
+    }
+    responses
+}
+
 /// Returns the cluster id and member id that own the Raft data directory `dir`, or `None` if it has no owner yet.
 pub fn claimed(dir: &Path) -> Result<Option<(u64, u64)>, StartError> {
     let found = identity::read(dir)?;
@@ -88,4 +120,24 @@ pub fn claimed(dir: &Path) -> Result<Option<(u64, u64)>, StartError> {
 /// the other members.
 pub fn is_admitted(dir: &Path) -> Result<bool, StartError> {
     Ok(identity::read(dir)?.is_some_and(|identity| !identity.joining))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    async fn respond(millis: u64, members: usize) -> Result<Description, DescribeError> {
+        clock::sleep(Duration::from_millis(millis)).await;
+        Ok(Description { cluster_id: 1, members: vec![Peer::default(); members], index: millis })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_member_is_awaited_only_until_another_describes_the_cluster() {
+        let queries = [respond(1, 0), respond(3000, 3), respond(3100, 3), respond(6000, 3)];
+        let responses = collect_responses(FuturesUnordered::from_iter(queries)).await;
+        let indexes: Vec<u64> = responses.into_iter().map(|response| response.unwrap().index).collect();
+        assert_eq!(indexes, [1, 3000, 3100]);
+    }
 }

@@ -76,6 +76,8 @@ mod wire;
 
 #[doc(hidden)]
 pub use compat::Fatal;
+#[doc(hidden)]
+pub use describe::describe_members;
 pub use describe::{DescribeError, Description, claimed, describe, describe_member, is_admitted};
 #[doc(hidden)]
 pub use fatal::StopReason;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::join_all;
 use pintle_base::clock;
 use pintle_raft as raft;
 
@@ -38,7 +37,8 @@ pub async fn discover(settings: &Settings, identity: &Identity, peering: &raft::
 /// The responses of the other listed servers.
 async fn describe(settings: &Settings, peering: &raft::Peering) -> Vec<raft::Description> {
     let others = settings.members.iter().filter(|member| member.name != settings.me.name);
-    let responses = join_all(others.map(async |member| raft::describe_member(peering, &member.to_peer()).await)).await;
+    let others: Vec<raft::Peer> = others.map(|member| member.to_peer()).collect();
+    let responses = raft::describe_members(peering, &others).await;
 
     let known = responses.into_iter().filter_map(|response| {
         response.inspect_err(|error| tracing::info!(%error, "a listed server does not respond")).ok()

@@ -117,17 +117,16 @@ async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
 
 /// Queries all other members until one knows the cluster, and returns the newest membership.
 async fn discover(config: &Config, peering: &raft::Peering) -> raft::Description {
-    let others: Vec<&InitialMember> =
-        config.initial_members.iter().filter(|one| one.name != config.initial_name).collect();
+    let mut others = initial_members(config);
+    others.retain(|other| other.name != config.initial_name);
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     let mut hint_at = Some(clock::now() + HINT_AFTER);
     loop {
-        let responses = others.iter().map(|other| async move { raft::describe(peering, &other.address()).await });
         let mut newest: Option<raft::Description> = None;
-        for (other, response) in others.iter().zip(futures::future::join_all(responses).await) {
+        for response in raft::describe_members(peering, &others).await {
             match response {
                 Ok(found) if found.members.is_empty() => {
-                    tracing::info!(name = other.name, "this member is in no cluster yet");
+                    tracing::info!("a listed member is in no cluster yet");
                 }
                 Ok(found) if newest.as_ref().is_none_or(|known| known.index < found.index) => newest = Some(found),
                 Ok(_) => (),
