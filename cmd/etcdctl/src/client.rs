@@ -256,7 +256,9 @@ impl Client {
     /// Fetches a token, unless authentication is disabled.
     pub async fn authenticate(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
-        let deadline = clock::now() + self.settings.dial_timeout;
+        // Each member that does not respond uses up one dial timeout.
+        let timeout: Duration = std::iter::repeat_n(self.settings.dial_timeout, self.targets.len()).sum();
+        let deadline = clock::now() + timeout;
         // Drop the old token, so that it is not sent along with the password.
         self.link.lock().await.token = None;
         let result = Box::pin(self.send_until(AuthenticateRequest { name, password }, Some(deadline))).await;
