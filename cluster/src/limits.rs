@@ -76,6 +76,9 @@ pub(crate) const REPAIR_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two rounds of a damaged member's probes.
 pub(crate) const REPAIR_RETRY: Duration = Duration::from_millis(500);
+/// Directories of damaged files at which a member stops repairing itself. A fault that returns after each repair would
+/// otherwise fill the disk, and keep the leader sending snapshots.
+pub(crate) const REPAIRS_MAX: usize = 5;
 /// How often a member logs damage that it cannot repair.
 pub(crate) const REPAIR_REMINDER: Duration = Duration::from_secs(300);
 

@@ -144,6 +144,11 @@ impl Shared {
 
     /// Whether this server may serve before [`Self::verify`] has succeeded.
     pub fn is_trusted(&self, settings: &Settings, encryption: &Encryption) -> bool {
+        // It has lost the list of revoked certificates with its data.
+        if self.store.is_rejoining() {
+            return false;
+        }
+
         let (view, status) = (self.view(), self.raft.status());
         let is_new = settings.join && view.settings.is_empty();
         !is_new && view.disagreement(settings, &encryption.fingerprints(), &status).is_none()

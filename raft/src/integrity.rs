@@ -13,6 +13,8 @@ use crate::machine::{Pace, Verifier};
 
 /// The gRPC metadata that marks the probe responses of an impaired member.
 pub(crate) const IMPAIRED_KEY: &str = "pintle-impaired";
+/// The gRPC metadata of a probe response with the index of the member's last log entry.
+pub(crate) const LAST_INDEX_KEY: &str = "pintle-last-index";
 
 #[derive(Default)]
 pub(crate) struct Integrity {

@@ -112,7 +112,7 @@ async fn maintain_alarm(store: Store, raft: Handle, mut shortage: watch::Receive
 }
 
 async fn can_be_spared(raft: &Handle) -> bool {
-    matches!(raft.prove_quorum().await, Ok(()) | Err(NoQuorum::NoLeader | NoQuorum::Removed))
+    matches!(raft.prove_quorum(0).await, Ok(()) | Err(NoQuorum::NoLeader | NoQuorum::Removed))
 }
 
 /// Returns whether the alarm is as requested afterwards.
@@ -153,7 +153,17 @@ async fn free_space(store: Store, raft: Handle, mut shortage: watch::Receiver<bo
         if let Err(error) = store.apply_empty_entry().await {
             tracing::debug!(%error, "the snapshot may not be renewed, will retry");
         }
-        raft.snapshot();
+        let measured = store.clone();
+        if tokio::task::spawn_blocking(move || has_room_for_snapshot(&measured)).await.unwrap_or(false) {
+            raft.snapshot();
+        }
         snapshot_due = clock::now() + limits::DISK_SNAPSHOT_INTERVAL;
     }
+}
+
+/// A flush that fails ends the member, which could still serve reads and write to its allocated log file. Blocks.
+fn has_room_for_snapshot(store: &Store) -> bool {
+    let engine = &store.shared().engine;
+    let needed = engine.current().unflushed() + limits::DISK_SNAPSHOT_BYTES;
+    Volume::of(engine.root()).is_ok_and(|volume| volume.free >= needed)
 }

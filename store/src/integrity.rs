@@ -3,9 +3,10 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use pintle_base::{clock, task};
 use pintle_raft::repair::Pace;
 
-use crate::error::StoreError;
+use crate::limits;
 use crate::store::Store;
 
 impl Store {
@@ -24,19 +25,23 @@ impl Store {
         self.shared().engine.verify(pace)
     }
 
-    /// Internal. Makes clients' serializable reads wait until this member has caught up. For a member that has set its
-    /// data aside, which would otherwise tell its clients that their keys do not exist.
+    /// Internal. Refuses clients until this member has caught up. For a member that has set its data aside: its empty
+    /// state says that no key exists, and that authentication is off. Call it after [`Store::attach`].
     #[doc(hidden)]
-    pub fn set_rejoining(&self) {
+    pub fn rejoin(&self, group: &task::Group) {
         self.shared().is_rejoining.store(true, Ordering::Release);
+        let store = self.clone();
+        group.spawn_until_stopped("store-rejoin", async move {
+            while store.barrier().await.is_err() {
+                clock::sleep(limits::REJOIN_RETRY).await;
+            }
+            store.shared().is_rejoining.store(false, Ordering::Release);
+        });
     }
 
-    pub(crate) async fn wait_until_rejoined(&self) -> Result<(), StoreError> {
-        if self.shared().is_rejoining.load(Ordering::Acquire) {
-            // Boxed, or the future of every request would have room for it.
-            Box::pin(self.barrier()).await?;
-            self.shared().is_rejoining.store(false, Ordering::Release);
-        }
-        Ok(())
+    /// Internal. Whether this member has not caught up since [`Store::rejoin`].
+    #[doc(hidden)]
+    pub fn is_rejoining(&self) -> bool {
+        self.shared().is_rejoining.load(Ordering::Acquire)
     }
 }

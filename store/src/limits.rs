@@ -91,6 +91,10 @@ pub(crate) const DISK_MARGIN_BYTES: u64 = 256 << 20;
 pub(crate) const DISK_TICK: Duration = Duration::from_millis(100);
 /// How often a member that is short of disk space renews its Raft snapshot, which holds on to replaced tables.
 pub(crate) const DISK_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(30);
+/// Disk space that a Raft snapshot needs besides the flush: copies of the database's manifest and options.
+pub(crate) const DISK_SNAPSHOT_BYTES: u64 = 2 << 20;
+/// The pause after a rejoining member's failed read. It refuses clients for at most this long after it has caught up.
+pub(crate) const REJOIN_RETRY: Duration = Duration::from_millis(100);
 /// Log entries retained behind a snapshot on the smallest volumes, so that a purge stays clear of those being applied.
 pub(crate) const DISK_ENTRIES_KEPT: u64 = 8;
 /// TTL of the lease for a lock or an election whose caller has none: the default of etcd's sessions.

@@ -205,7 +205,7 @@ impl StateMachine for StoreMachine {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.shared.engine.current().flush()
+        self.shared.engine.current().flush().inspect_err(|error| self.shared.engine.note_damage(error))
     }
 
     fn flusher(&self) -> Option<Flusher> {
@@ -229,7 +229,7 @@ impl StateMachine for StoreMachine {
     }
 
     fn checkpoint(&mut self, dir: &Path) -> io::Result<()> {
-        self.shared.engine.current().checkpoint(dir)
+        self.shared.engine.current().checkpoint(dir).inspect_err(|error| self.shared.engine.note_damage(error))
     }
 
     /// Replaces the whole state; watches go on from their positions in the new one.

@@ -11,6 +11,9 @@ use nix::sys::statvfs::statvfs;
 use pintle_base::durable::sync_dir;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 
+use crate::limits;
+
+const ASIDE_PREFIX: &str = "damaged-";
 /// The new Raft directory, until it replaces the old one.
 const STAGED: &str = "raft.rejoin";
 
@@ -18,7 +21,7 @@ const STAGED: &str = "raft.rejoin";
 pub(super) fn set_aside(data_dir: &Path, prepare: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<PathBuf> {
     fs::create_dir(data_dir.join(STAGED))?;
     prepare(&data_dir.join(STAGED))?;
-    let aside = data_dir.join(format!("damaged-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")));
+    let aside = data_dir.join(format!("{ASIDE_PREFIX}{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")));
     fs::create_dir(&aside)?;
     sync_dir(data_dir)?;
 
@@ -52,8 +55,17 @@ pub(super) fn recover(data_dir: &Path) -> io::Result<()> {
     sync_dir(data_dir)
 }
 
-/// Refuses a repair unless the disk has room for a second database and its compaction.
+/// Refuses a repair unless the disk has room for a second database and its compaction, and few earlier repairs have
+/// left their files.
 pub(super) fn check_space(data_dir: &Path) -> Result<()> {
+    let entries = fs::read_dir(data_dir).context("count the earlier repairs")?.flatten();
+    let repairs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE_PREFIX)).count();
+    ensure!(
+        repairs < limits::REPAIRS_MAX,
+        "it has done so {repairs} times; check the disk, and remove {}/{ASIDE_PREFIX}*",
+        data_dir.display()
+    );
+
     let volume = statvfs(data_dir).context("measure the free disk space")?;
     let free = volume.blocks_available().saturating_mul(volume.fragment_size());
     let needed = size(&data_dir.join(STATE_DIR)).saturating_mul(2);
@@ -92,6 +104,16 @@ mod tests {
         let aside = set_aside(root.path(), |dir| fs::write(dir.join("file"), "new")).expect("moved");
         assert_eq!([content(&aside, STATE_DIR), content(&aside, RAFT_DIR)], [STATE_DIR, RAFT_DIR]);
         assert_eq!([content(root.path(), RAFT_DIR), content(root.path(), "backups")], ["new", "backups"]);
+    }
+
+    #[test]
+    fn recurring_damage_is_not_repaired_for_ever() {
+        let root = directory(&[STATE_DIR, RAFT_DIR]);
+        for number in 0..limits::REPAIRS_MAX {
+            check_space(root.path()).expect("allowed");
+            fs::create_dir(root.path().join(format!("{ASIDE_PREFIX}{number}"))).expect("create");
+        }
+        assert!(check_space(root.path()).is_err());
     }
 
     #[test]

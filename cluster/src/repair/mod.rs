@@ -222,6 +222,8 @@ async fn wait_until_spared(raft: Handle, data_dir: PathBuf, due: CancellationTok
     let mut handovers = Backoff::new(limits::REPAIR_RETRY, limits::REPAIR_REMINDER);
     let mut handover_due = clock::now();
     let mut reminder_due = clock::now();
+    // Read before each pause, because under load a follower always lacks the newest entries.
+    let mut committed = raft.status().committed;
     loop {
         let has_successor = raft.with_status(|status| status.is_leader() && status.voters().count() > 1);
         if has_successor && clock::now() >= handover_due {
@@ -231,18 +233,20 @@ async fn wait_until_spared(raft: Handle, data_dir: PathBuf, due: CancellationTok
             handover_due = clock::now() + handovers.next_delay();
         }
 
-        let Err(obstacle) = check_repairable(&raft, &data_dir).await else { break };
+        let Err(obstacle) = check_repairable(&raft, &data_dir, committed).await else { break };
         if clock::now() >= reminder_due {
             tracing::error!(error = %unrepairable(&restart, &obstacle), "no repair is possible yet, will retry");
             reminder_due = clock::now() + limits::REPAIR_REMINDER;
         }
+        committed = raft.status().committed;
         clock::sleep(rng::jitter(limits::REPAIR_RETRY, 0.2)).await;
     }
     due.cancel();
 }
 
-async fn check_repairable(raft: &Handle, data_dir: &Path) -> Result<()> {
+async fn check_repairable(raft: &Handle, data_dir: &Path, committed: u64) -> Result<()> {
     read_roster(data_dir)?;
-    raft.prove_quorum().await?;
+    // Writes would wait for a member that still needs a snapshot.
+    raft.prove_quorum(committed).await?;
     files::check_space(data_dir)
 }

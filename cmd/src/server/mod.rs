@@ -266,10 +266,16 @@ pub(crate) fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Ident
 
 /// Admits only cluster administrators and servers to the etcd port, because reading the store exposes every Secret and
 /// writing to it controls the cluster. Nodes have certificates from the same CA, and are refused.
-fn may_use_the_store(clients: &ClientCertificates, certificates: &[CertificateDer<'_>]) -> etcd::Admission {
+fn may_use_the_store(
+    store: &Store,
+    clients: &ClientCertificates,
+    certificates: &[CertificateDer<'_>],
+) -> etcd::Admission {
+    // A rejoining server has lost the list of revoked certificates, and a connection is checked only once.
+    let admits_admins = !store.is_rejoining();
     let groups =
         certificates.first().filter(|leaf| !clients.is_revoked(leaf)).map(pki::organizations).unwrap_or_default();
-    match groups.iter().any(|group| group == MASTERS || group == SERVERS) {
+    match groups.iter().any(|group| (admits_admins && group == MASTERS) || group == SERVERS) {
         true => etcd::Admission::As(None),
         false => etcd::Admission::Refused,
     }
@@ -283,9 +289,10 @@ fn start_etcd_listener(
     listener: TcpListener,
     group: &Group,
 ) -> Result<tokio::task::JoinHandle<()>> {
+    let admitting = store.clone();
     let tls = etcd::Tls {
         config: identity.current(|authority, leaf| authority.server_config(leaf, &["h2", "http/1.1"]))?,
-        admit: Arc::new(move |certificates| may_use_the_store(&clients, certificates)),
+        admit: Arc::new(move |certificates| may_use_the_store(&admitting, &clients, certificates)),
     };
     let front = etcd::router(store).with_routes(health.routes());
     Ok(member::spawn_listener(etcd::serve(front, listener, Some(tls), group.token())))

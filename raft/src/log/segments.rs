@@ -331,7 +331,10 @@ fn read_entries(open: &Open, location: Location) -> io::Result<Vec<(Entry, usize
         io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {what}", open.path.display()))
     };
     let mut bytes = vec![0; location.length];
-    open.file.read_exact_at(&mut bytes, location.at)?;
+    open.file.read_exact_at(&mut bytes, location.at).map_err(|error| {
+        let is_lost = error.raw_os_error() == Some(Errno::EIO as i32) || error.kind() == io::ErrorKind::UnexpectedEof;
+        if is_lost { damaged(format!("read at byte {}: {error}", location.at)) } else { error }
+    })?;
     let write = segment::write_at(&bytes, 0, open.salt, location.sequence)
         .ok_or_else(|| damaged(format!("the write at byte {} cannot be read", location.at)))?;
     let mut entries: Vec<(Entry, usize)> = Vec::new();

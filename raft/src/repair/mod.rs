@@ -45,13 +45,14 @@ impl Handle {
         is_current.then(|| Roster::of(&self.node))
     }
 
-    /// Internal. Proves that the other members form a healthy quorum, and that one of them leads.
+    /// Internal. Proves that the other members form a healthy quorum, and that one of them leads. A member whose log
+    /// ends before `min_index` does not count.
     #[doc(hidden)]
-    pub async fn prove_quorum(&self) -> Result<(), NoQuorum> {
+    pub async fn prove_quorum(&self, min_index: u64) -> Result<(), NoQuorum> {
         let node = Arc::clone(&self.node);
         let known = node.membership().nodes().map(|(id, record)| (*id, record.clone())).collect();
         // In Raft's runtime, which drives the connections.
-        let proof = self.runtime.spawn(async move { quorum::prove(&node.links, known).await });
+        let proof = self.runtime.spawn(async move { quorum::prove(&node.links, known, min_index).await });
         proof.await.unwrap_or(Err(NoQuorum::NoResponse))
     }
 

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use pintle_proto::raft_v1 as pb;
 
 use crate::core::{Record, StoredMembership};
+use crate::integrity::{IMPAIRED_KEY, LAST_INDEX_KEY};
 use crate::transport::Links;
 use crate::transport::client::Link;
 use crate::wire;
@@ -19,7 +20,7 @@ pub enum NoQuorum {
     NoResponse,
     #[error("this member was removed from the cluster")]
     Removed,
-    #[error("{healthy} of the other voters respond and have a healthy disk, and a quorum is {needed}")]
+    #[error("{healthy} of the other voters respond, are up to date and have a healthy disk, and a quorum is {needed}")]
     TooFew { healthy: usize, needed: usize },
     /// They form a quorum, though.
     #[error("none of the other healthy members leads")]
@@ -31,13 +32,15 @@ pub enum NoQuorum {
 struct Report {
     /// It is admitted, and not impaired.
     is_healthy: bool,
+    /// Earlier releases do not report it, and count as up to date.
+    last_index: Option<u64>,
     leads: bool,
     term: u64,
     membership: StoredMembership,
 }
 
 /// Probes the members in `known`, and those that they name. Members of another history refuse the probe.
-pub(super) async fn prove(links: &Links, known: BTreeMap<u64, Record>) -> Result<(), NoQuorum> {
+pub(super) async fn prove(links: &Links, known: BTreeMap<u64, Record>, min_index: u64) -> Result<(), NoQuorum> {
     let mut reports = probe_all(links, &known).await;
 
     let mut added = BTreeMap::new();
@@ -47,7 +50,7 @@ pub(super) async fn prove(links: &Links, known: BTreeMap<u64, Record>) -> Result
     added.retain(|id, _| !known.contains_key(id));
     reports.extend(probe_all(links, &added).await);
 
-    judge(links.me.id, &reports)
+    judge(links.me.id, &reports, min_index)
 }
 
 async fn probe_all(links: &Links, members: &BTreeMap<u64, Record>) -> BTreeMap<u64, Report> {
@@ -62,7 +65,7 @@ async fn probe_all(links: &Links, members: &BTreeMap<u64, Record>) -> BTreeMap<u
 
 async fn probe(link: Arc<Link>) -> Option<(u64, Report)> {
     match link.probe_integrity().await {
-        Ok((response, is_impaired)) => Some((link.id, report(response, is_impaired)?)),
+        Ok(response) => Some((link.id, report(response)?)),
         Err(error) => {
             tracing::debug!(id = link.id, %error, "a member does not respond");
             None
@@ -71,10 +74,12 @@ async fn probe(link: Arc<Link>) -> Option<(u64, Report)> {
 }
 
 /// `None` for a member that is in no cluster yet.
-fn report(response: pb::ProbeResponse, is_impaired: bool) -> Option<Report> {
+fn report(response: tonic::Response<pb::ProbeResponse>) -> Option<Report> {
+    let (metadata, response, _) = response.into_parts();
     let (log_id, membership) = wire::from_membership(response.membership?).ok()?;
     Some(Report {
-        is_healthy: response.established && !response.joining && !is_impaired,
+        is_healthy: response.established && !response.joining && !metadata.contains_key(IMPAIRED_KEY),
+        last_index: metadata.get(LAST_INDEX_KEY).and_then(|value| value.to_str().ok()?.parse::<u64>().ok()),
         leads: response.leads == Some(true),
         term: response.vote?.term,
         membership: StoredMembership::new(log_id, membership),
@@ -85,13 +90,14 @@ fn newest_membership(reports: &BTreeMap<u64, Report>) -> Option<&StoredMembershi
     reports.values().map(|report| &report.membership).max_by_key(|membership| *membership.log_id())
 }
 
-fn judge(me: u64, reports: &BTreeMap<u64, Report>) -> Result<(), NoQuorum> {
+fn judge(me: u64, reports: &BTreeMap<u64, Report>, min_index: u64) -> Result<(), NoQuorum> {
     let membership = newest_membership(reports).ok_or(NoQuorum::NoResponse)?;
     if !membership.nodes().any(|(id, _)| *id == me) {
         return Err(NoQuorum::Removed);
     }
 
-    let healthy: BTreeSet<u64> = reports.iter().filter(|(_, report)| report.is_healthy).map(|(id, _)| *id).collect();
+    let counts = |report: &Report| report.is_healthy && report.last_index.is_none_or(|index| index >= min_index);
+    let healthy: BTreeSet<u64> = reports.iter().filter(|(_, report)| counts(report)).map(|(id, _)| *id).collect();
     for voters in membership.membership().get_joint_config() {
         let healthy = voters.intersection(&healthy).count();
         let needed = voters.len() / 2 + 1;
@@ -118,11 +124,12 @@ mod tests {
         let membership = StoredMembership::new(None, Membership::new(sets, nodes).expect("a membership"));
         let reports = others.iter().map(|words| Report {
             is_healthy: !words.contains("impaired"),
+            last_index: Some(if words.contains("lagging") { 9 } else { 10 }),
             leads: words.contains("leader"),
             term: if words.contains("old") { 1 } else { 2 },
             membership: membership.clone(),
         });
-        judge(1, &(2..).zip(reports).collect())
+        judge(1, &(2..).zip(reports).collect(), 10)
     }
 
     #[test]
@@ -134,6 +141,7 @@ mod tests {
         assert_eq!(check(&[three], &[]), Err(NoQuorum::NoResponse));
         assert_eq!(check(&[three], &["leader"]), too_few);
         assert_eq!(check(&[three], &["leader", "impaired"]), too_few);
+        assert_eq!(check(&[three], &["leader", "lagging"]), too_few);
         assert_eq!(check(&[&[1, 2], three], &["leader", "follower"]), too_few);
         assert_eq!(check(&[three], &["follower", "follower"]), Err(NoQuorum::NoLeader));
         assert_eq!(check(&[three], &["old leader", "follower"]), Err(NoQuorum::NoLeader));

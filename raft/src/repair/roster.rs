@@ -80,7 +80,7 @@ impl Roster {
         let me = Me { cluster_id, group_id, id, name: self.name.clone(), history };
         let metrics = PeerMetrics::new(&prometheus::Registry::new(), id).map_err(io::Error::other)?;
         let links = Links::new(me, over_tcp(peering, &self.others()), metrics);
-        quorum::prove(&links, self.members.clone()).await.map_err(io::Error::other)
+        quorum::prove(&links, self.members.clone(), 0).await.map_err(io::Error::other)
     }
 
     /// Fills the empty directory `dir`, so that the member that starts on it can only rejoin this history. Blocks.

@@ -14,6 +14,7 @@ use pintle_proto::store_v1::Caller;
 use tonic::Status;
 use tower::{Layer, Service};
 
+use super::leader;
 use super::rate_limit::{self, Charged};
 
 use crate::audit::Description;
@@ -97,6 +98,11 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        // A rejoining member does not know yet whether authentication is on.
+        if self.store.is_rejoining() && !is_probe(request.uri().path()) {
+            return Either::Right(ready(Ok(leader::none().into_http())));
+        }
+
         // While authentication is off this check is one load of a pointer.
         if self.store.auth().enabled {
             let (actor, peer) = (actor(&self.store, &request), request.extensions().get().copied());
@@ -144,6 +150,11 @@ impl Store {
         let Some(quota) = quotas.user(&caller.name).filter(|_| !UNLIMITED.contains(&path)) else { return Ok(None) };
         self.shared().rates.admit(quota).map(Some).ok_or(StoreError::Overloaded)
     }
+}
+
+/// Whether a call only asks for the member's condition.
+fn is_probe(path: &str) -> bool {
+    path == "/etcdserverpb.Maintenance/Status" || path.starts_with("/grpc.health.v1.Health/")
 }
 
 fn admit(store: &Store, path: &str) -> Result<(), StoreError> {

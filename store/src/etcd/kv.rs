@@ -44,7 +44,6 @@ impl Kv {
 impl KvService for Kv {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         self.admit_read(&request)?;
-        self.store.wait_until_rejoined().await?;
         let (store, client) = (acting(&self.store, &request), request.extensions().get().cloned());
         let request = request.into_inner();
         let make = || store.range_encoded(request.clone());
@@ -64,7 +63,6 @@ impl KvService for Kv {
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.admit_read(&request)?;
-        self.store.wait_until_rejoined().await?;
         let store = acting(&self.store, &request);
         let request = request.into_inner();
         let is_by_key = (request.sort_target(), request.sort_order()) == (SortTarget::Key, SortOrder::Ascend);
@@ -97,7 +95,6 @@ impl KvService for Kv {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         self.admit_write(&request)?;
-        self.store.wait_until_rejoined().await?;
         let (store, client) = (acting(&self.store, &request), request.extensions().get().cloned());
         let request = request.into_inner();
         if apply::is_read_only(&request) {
