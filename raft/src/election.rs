@@ -101,6 +101,8 @@ async fn wait_for_timeout(node: &Node, attempts: &mut Attempts) {
             return;
         }
 
+        // A leader may come and go during a long backoff.
+        let deadline = deadline.min(now + timing.timeout() * 2);
         clock::sleep_until(deadline).await;
         if deadline.elapsed() > timing.heartbeat && !has_overslept {
             // This process was not running. Heartbeats may wait in its socket, or the leader was stopped with it.

@@ -19,6 +19,7 @@
 
 mod apply;
 mod arrivals;
+mod backlog;
 mod bootstrap;
 mod codec;
 mod compat;

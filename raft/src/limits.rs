@@ -164,7 +164,13 @@ pub(crate) const RELEASE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Chunks of entries that wait for the apply thread.
 pub const APPLY_QUEUE: usize = 64;
 
-/// Entries in one such chunk.
+/// Bytes that a follower receives ahead of what it has applied: seconds of writing at full speed.
+pub(crate) const APPLY_BACKLOG_BYTES: usize = 128 << 20;
+
+/// Time after which a leader forgets that it handed over because its entries did not arrive.
+pub(crate) const STALL_MEMORY: Duration = Duration::from_secs(60);
+
+/// Entries in one chunk for the apply thread.
 pub const APPLY_CHUNK: usize = 64;
 
 /// Messages from openraft to its apply task. A full queue would stop Raft's core; entries are not held in it.

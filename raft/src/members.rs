@@ -192,7 +192,7 @@ impl Node {
                 if found.voter && id == self.me().id {
                     // Transfer leadership first. Otherwise the others would wait for an election, and their forwarded
                     // writes for a response.
-                    match self.transfer(None).await {
+                    match self.transfer_during_change(None).await {
                         Ok(()) => return Err(Refused::NotLeader(self.leader())),
                         Err(refused) => {
                             tracing::warn!(?refused, "leadership was not handed over before this member leaves")
@@ -203,7 +203,7 @@ impl Node {
                     if found.voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
                 written(self.raft.change_membership(change, false).await.map(drop))
             }
-            Change::TransferLeader(to) => self.transfer(to).await,
+            Change::TransferLeader(to) => self.transfer_during_change(to).await,
         }
     }
 

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::apply::{Applying, Raft};
+use crate::backlog::Backlog;
 use crate::core::{RaftLogId, Record, StoredMembership, TypeConfig, Vote, next_index};
 use crate::fatal::{FatalCell, StopReason};
 use crate::identity::Identity;
@@ -82,6 +83,7 @@ pub(crate) struct Node {
     pub heartbeat_due: Notify,
     /// A leadership transfer holds the only permit, which pauses proposals.
     pub proposing: Semaphore,
+    pub backlog: Mutex<Backlog>,
     pub leading: Leading,
     pub leader_handler: OnceLock<LeaderHandler>,
     /// Takes precedence over `leader_handler`; see [`crate::leader_call`].
@@ -127,6 +129,7 @@ impl Node {
             fatal,
             timing: Mutex::new(timing),
             pre_votes: Mutex::default(),
+            backlog: Mutex::default(),
             liveness: Liveness::new(timing.heartbeat, timing.configured_timeout()),
             elected: watch::Sender::new(false),
             heartbeat_due: Notify::new(),

@@ -92,6 +92,14 @@ impl View {
         self.next.saturating_sub(self.matched.get(&id).copied().unwrap_or(0))
     }
 
+    /// Whether a member lacks the snapshot that it is being sent, which ends with `snapshot`, or is known to lack more than
+    /// the entries in flight.
+    pub fn is_catching_up(&self, id: u64, snapshot: Option<u64>) -> bool {
+        let matched = self.matched.get(&id).copied();
+        let awaits_snapshot = snapshot.is_some() && matched <= snapshot;
+        awaits_snapshot || (matched.is_some() && self.lag(id) > limits::ENTRIES_KEPT_ALWAYS)
+    }
+
     /// Counts only the members in `healthy` as alive.
     pub fn restricted_to(mut self, healthy: &BTreeSet<u64>) -> Self {
         self.alive.retain(|id| healthy.contains(id));

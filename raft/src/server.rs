@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
+use openraft::EntryPayload;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
@@ -21,16 +22,18 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::core::TypeConfig;
 use crate::describe::Description;
 use crate::history::{METADATA_KEY, Tag};
+use crate::integrity::LAST_INDEX_KEY;
 use crate::members::Change;
 use crate::node::Node;
 use crate::options::Peering;
 use crate::propose::to_messages;
 use crate::refusal::{Refused, refusal};
 use crate::snapshot::{Incoming, Snapshot};
-use crate::transport::SYNC_TIME_KEY;
 use crate::transport::tls::{self, Accepted, Caller, ServerTls};
+use crate::transport::{SYNC_TIME_KEY, log_hint};
 use crate::wire::{self, WireError};
 use crate::{fence, limits};
 
@@ -175,13 +178,19 @@ impl Consensus for Service {
             });
             checked.map_err(|status| *refusal.lock() = Some(status)).ok()
         });
+        let node = Arc::clone(&self.node);
+        let requests = requests.then(move |append| after_backlog(Arc::clone(&node), append));
+
+        let last_entry = self.node.last_entry();
         let applying = Arc::clone(&self.node.applying);
         let responses = self.node.raft.stream_append(requests).map(move |response| match response {
             Ok(result) => Ok(wire::to_appended(result, applying.is_watched())),
             Err(fatal) => Err(stopped(fatal)),
         });
         let end = stream::once(async move { refused.lock().take() }).filter_map(|status| async { status.map(Err) });
-        Ok(Response::new(responses.chain(end).boxed()))
+        let mut response = Response::new(responses.chain(end).boxed());
+        log_hint::write(response.metadata_mut(), last_entry);
+        Ok(response)
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
@@ -301,6 +310,7 @@ impl Consensus for Service {
         let mut response = Response::new(pb::ProbeResponse { agrees, ..fence::probe_response(&self.node) });
         let sync_micros = u32::try_from(self.node.sync_time().as_micros()).unwrap_or(u32::MAX);
         self.node.snapshots.integrity.mark(response.metadata_mut());
+        response.metadata_mut().insert(LAST_INDEX_KEY, self.node.current().last_log.into());
         response.metadata_mut().insert(SYNC_TIME_KEY, sync_micros.into());
         Ok(response)
     }
@@ -363,6 +373,22 @@ async fn serve_request(
     let last = outcomes.len().saturating_sub(1);
     let message = |(at, outcome)| Ok(pb::Answer { id, more: at < last, outcome: Some(outcome) });
     outcomes.into_iter().enumerate().map(message).collect()
+}
+
+/// Delays `append` while this member has too much left to apply.
+async fn after_backlog(node: Arc<Node>, append: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
+    let Some(last) = append.entries.last() else { return append };
+    let sizes = append.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(batch) => batch.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+
+    let awaited = node.backlog.lock().add(last.log_id.index, sizes.sum(), node.applying.last());
+    // Uncommitted entries may need this very request to commit.
+    if let Some(index) = awaited.filter(|index| *index <= node.current().committed) {
+        node.stop.run_until_cancelled(node.applying.reached(index)).await;
+    }
+    append
 }
 
 async fn heartbeat(node: &Node, leader: Tag, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {

@@ -13,6 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 use pintle_base::clock;
 
 use crate::confirm::Tally;
+use crate::limits;
 use crate::node::Node;
 use crate::readiness::View;
 
@@ -49,6 +50,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
         // The term and entry that wait for a majority, and since when. Time under another leader does not count.
         let mut waits: Option<((u64, u64), clock::Instant)> = None;
+        // When this member has handed over because of replication.
+        let mut handovers: Vec<clock::Instant> = Vec::new();
         loop {
             node.heartbeat_due.notified().await;
             let term = node.status.borrow().term;
@@ -59,33 +62,37 @@ pub(crate) async fn run(node: Arc<Node>) {
 
             let timeout = node.timing().timeout();
             let waited = waits.map_or(Duration::ZERO, |(_, since)| since.elapsed());
+            // If all links are equally slow, a large entry stalls each leader in turn. So each waits longer next time.
+            handovers.retain(|at| at.elapsed() < limits::STALL_MEMORY);
+            let replication_limit = timeout * (2 << handovers.len().min(8));
             if node.write_takes() >= timeout && node.has_unsynced_entries() {
                 relieve(&node, Stall::Disk(node.write_takes())).await;
-            } else if waited >= timeout * 2 {
-                relieve(&node, Stall::Replication(waited)).await;
+            } else if waited >= replication_limit && relieve(&node, Stall::Replication(waited)).await {
+                handovers.push(clock::now());
             }
         }
     };
     node.stop.run_until_cancelled(watching).await;
 }
 
-/// Hands over to a faster member, if there is one.
-async fn relieve(node: &Node, stall: Stall) {
+/// Hands over to a faster member, if there is one. Returns whether it has tried.
+async fn relieve(node: &Node, stall: Stall) -> bool {
     let uncommitted = node.uncommitted();
-    let Some(target) = faster_member(node, stall).await else { return };
+    let Some(target) = faster_member(node, stall).await else { return false };
     let is_over = match stall {
         Stall::Disk(stalled) => node.write_takes() < stalled,
         Stall::Replication(_) => node.uncommitted() != uncommitted,
     };
     if is_over || !node.leads() {
-        return;
+        return false;
     }
 
     tracing::warn!(limit = ?node.timing().timeout(), "{}, transferring leadership", stall.cause());
-    let Ok(_paused) = node.proposing.acquire().await else { return };
-    if let Err(refused) = node.hand_over(target, None).await {
+    let Ok(paused) = node.proposing.acquire().await else { return false };
+    if let Err(refused) = node.hand_over(target, None, paused).await {
         tracing::debug!(?refused, "leadership transfer failed");
     }
+    true
 }
 
 /// The best successor, if the voters that the stall spares are a majority.
@@ -98,14 +105,18 @@ async fn faster_member(node: &Node, stall: Stall) -> Option<u64> {
     let mut tally = Tally::of(&node.membership());
     let mut faster = Vec::new();
     for (voter, health) in reports {
-        if health.is_ok_and(|health| stall.spares(health.sync_time, view.lag(voter) == 0)) {
+        let Ok(health) = health else { continue };
+        // Any leader would wait for this voter, and a new one would start its snapshot again.
+        let is_catching_up = view.is_catching_up(voter, node.links.snapshot_of(voter));
+        if !is_catching_up && stall.spares(health.sync_time, view.lag(voter) == 0) {
             tally.count(voter);
-            faster.push(voter);
+            faster.push((voter, health.is_impaired));
         }
     }
     if !tally.is_majority() {
         return None;
     }
     // The others vote only for the longest log.
-    faster.into_iter().min_by_key(|voter| view.lag(*voter))
+    let best = faster.into_iter().min_by_key(|(voter, is_impaired)| (view.lag(*voter), *is_impaired));
+    best.map(|(voter, _)| voter)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use pintle_base::clock;
+use tokio::sync::SemaphorePermit;
 
 use crate::core::RaftLogId;
 use crate::limits;
@@ -20,17 +21,28 @@ impl Node {
     /// Transfers leadership to `to`, or to the best-suited voter, and waits until that member leads. Use inside Raft's
     /// runtime only.
     pub async fn transfer(&self, to: Option<u64>) -> Result<(), Refused> {
+        // A membership change could append an entry that the target lacks, or remove the target.
+        let _only = clock::timeout(limits::HANDOVER, self.changing.lock()).await.map_err(|_| Refused::Overloaded)?;
+        if self.led_term().is_none() {
+            // A transfer that came first has done the work, unless a certain member is wanted.
+            return if to.is_none() { Ok(()) } else { Err(Refused::NotLeader(self.leader())) };
+        }
+        self.transfer_during_change(to).await
+    }
+
+    /// Like [`Node::transfer`], for a caller that holds `changing`.
+    pub async fn transfer_during_change(&self, to: Option<u64>) -> Result<(), Refused> {
         if to == Some(self.me().id) {
             return Ok(());
         }
         let target = self.choose_target(to).await?;
 
-        let _paused = self.proposing.acquire().await.map_err(|_| Refused::Stopped)?;
+        let paused = self.proposing.acquire().await.map_err(|_| Refused::Stopped)?;
         let lagging = |_| Refused::Unhealthy(format!("member {target:x} has not caught up with the log"));
         let limit = self.timing().timeout() + self.election_time();
         let last_entry = clock::timeout(limit, self.caught_up(target)).await.map_err(lagging)??;
 
-        let leader = self.hand_over(target, last_entry).await?;
+        let leader = self.hand_over(target, last_entry, paused).await?;
         if to.is_some_and(|to| to != leader) {
             return Err(Refused::Invalid(format!("member {leader:x} was elected instead of {target:x}")));
         }
@@ -77,7 +89,12 @@ impl Node {
     }
 
     /// Tells `target` to campaign once it has `last_entry`, and returns the next leader.
-    pub async fn hand_over(&self, target: u64, last_entry: Option<RaftLogId>) -> Result<u64, Refused> {
+    pub async fn hand_over(
+        &self,
+        target: u64,
+        last_entry: Option<RaftLogId>,
+        paused: SemaphorePermit<'_>,
+    ) -> Result<u64, Refused> {
         let vote = self.vote();
         if self.led_term() != Some(vote.leader_id.term) {
             return Err(Refused::NotLeader(None));
@@ -94,8 +111,15 @@ impl Node {
             let changed = status.wait_for(|status| status.leader.is_some_and(|leader| leader != status.id)).await;
             changed.ok().and_then(|status| status.leader).ok_or(Refused::Stopped)
         };
+        let mut taken_over = std::pin::pin!(taken_over);
+        if let Ok(result) = clock::timeout(self.timing().timeout() + self.election_time(), &mut taken_over).await {
+            return result;
+        }
+
+        // The target has probably failed, so writes go on. It may still win.
+        drop(paused);
         let late = |_| Refused::Unknown("leadership was not taken over in time".to_owned());
-        clock::timeout(limits::HANDOVER + self.election_time(), taken_over).await.map_err(late)?
+        clock::timeout(limits::HANDOVER, taken_over).await.map_err(late)?
     }
 
     /// What the syncs and round trips of one election add to a timeout.

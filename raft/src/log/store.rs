@@ -159,7 +159,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.read(start, end, limits::APPEND_BYTES).await
     }
 
-    /// In pieces of bounded size, so that a member that catches up does not hold all it missed in memory.
+    /// In pieces of bounded size. [`crate::backlog`] bounds how much openraft collects from them.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,

@@ -122,3 +122,25 @@ fn no_acknowledged_write_is_lost_to_faults_in_a_slow_cluster() {
         assert_eq!(report.violations, [""; 0], "seed {seed}");
     }
 }
+
+#[test]
+fn new_leader_finds_the_end_of_a_short_log_in_one_step() {
+    log();
+    let report = simulate(0, |mut cluster| async move {
+        cluster.members.iter_mut().for_each(|member| member.options.snapshot_entries = 10_000);
+        let old = slow_down(&mut cluster, 0, 250).await;
+        let [behind, ahead] = cluster.others(old).collect::<Vec<_>>()[..] else { panic!("two followers") };
+        for _ in 0..200 {
+            cluster.time_to_write(old).await;
+        }
+        cluster.net.isolate(old, [behind]);
+        cluster.time_to_write(old).await;
+        cluster.net.isolate(old, [ahead]);
+
+        cluster.leader_within(MS * 30_000, |leader| leader == ahead).await.expect("a leader");
+        let took = cluster.time_to_write(ahead).await;
+        assert!(took < MS * 2000, "{took:?}");
+        cluster.settle().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}

@@ -413,14 +413,12 @@ impl Link {
         clock::timeout(limit, self.control.clone().probe(request)).await.map_err(|_| timed_out(limit))?
     }
 
-    /// Probes a peer of this member's settled history. Also returns whether it is [impaired](crate::integrity).
-    pub async fn probe_integrity(&self) -> Result<(pb::ProbeResponse, bool), Status> {
+    /// Probes a peer of this member's settled history. The metadata says whether it is [impaired](crate::integrity).
+    pub async fn probe_integrity(&self) -> Result<tonic::Response<pb::ProbeResponse>, Status> {
         let request = pb::ProbeRequest { header: Some(self.header()), succession: None };
         let mut control = self.control.clone();
         let response = clock::timeout(limits::INTEGRITY_PROBE_TIMEOUT, control.probe(request)).await;
-        let response = response.map_err(|_| Status::deadline_exceeded("no response to a probe"))??;
-        let is_impaired = response.metadata().contains_key(IMPAIRED_KEY);
-        Ok((response.into_inner(), is_impaired))
+        response.map_err(|_| Status::deadline_exceeded("no response to a probe"))?
     }
 
     /// Probes whether the peer still leads. A refused connection means that it does not.
@@ -439,7 +437,7 @@ impl Link {
     }
 }
 
-pub(super) async fn within<T>(
+async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
@@ -449,7 +447,7 @@ pub(super) async fn within<T>(
     }
 }
 
-fn timed_out(limit: Duration) -> Status {
+pub(super) fn timed_out(limit: Duration) -> Status {
     Status::deadline_exceeded(format!("no response within {limit:.1?}"))
 }
 

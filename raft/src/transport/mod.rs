@@ -15,6 +15,7 @@ pub(crate) mod client;
 mod connection;
 mod dial;
 mod exchange;
+pub(crate) mod log_hint;
 pub(crate) mod network;
 mod outgoing;
 mod reachability;

@@ -20,7 +20,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::client::{Link, Links, describe, within};
+use super::client::{Link, Links, describe, timed_out};
+use super::log_hint;
 use super::outgoing::outgoing;
 use crate::core::{Record, TypeConfig, Vote};
 use crate::limits;
@@ -128,7 +129,8 @@ impl Network {
         let requests = requests.map(move |request| links.append(header.take(), request));
         let mut bulk = link.bulk.clone();
         let limit = limits::CONNECT_TIMEOUT + limits::PING_TIMEOUT + link.network_time();
-        let responses = match within(limit, bulk.append(requests)).await {
+        let opened = clock::timeout(limit, bulk.append(requests)).await;
+        let responses = match opened.unwrap_or_else(|_| Err(timed_out(limit))) {
             Ok(responses) => responses,
             Err(status) => {
                 // openraft pauses between requests; a stream that never began would be tried again without a pause.
@@ -137,9 +139,16 @@ impl Network {
             }
         };
         self.backoff.reset();
-        Ok(Box::pin(responses.map(move |response| match response {
-            Ok(response) => wire::from_appended(link.record_watched(response)).map_err(|error| nonsense(&error)),
-            Err(status) => Err(unreachable(&status)),
+
+        let mut last_entry = log_hint::read(responses.metadata());
+        Ok(Box::pin(responses.into_inner().map(move |response| {
+            let response = link.record_watched(response.map_err(|status| unreachable(&status))?);
+            let mut result = wire::from_appended(response).map_err(|error| nonsense(&error))?;
+            // It describes the log before the first request only.
+            if let (Some(last), Err(AppendError::Conflict { log_id, hint })) = (last_entry.take(), &mut result) {
+                *hint = log_hint::for_conflict(last, *log_id);
+            }
+            Ok(result)
         })))
     }
 }
