@@ -145,7 +145,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
 
-    fn entry(payload: EntryPayload<Batch, u64, Record>) -> Entry {
+    fn entry(payload: EntryPayload<Batch, Membership>) -> Entry {
         Entry { log_id: raft_log_id(LogId { term: 3, index: 7 }), payload }
     }
 

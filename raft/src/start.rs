@@ -293,7 +293,7 @@ fn config(options: &Options) -> Result<openraft::Config, StartError> {
         max_in_snapshot_log_to_keep: u64::MAX,
         state_machine_channel_size: Some(limits::APPLY_COMMANDS),
         // A lost peer is tried again at once, and soon again.
-        backoff: "10ms 20ms 40ms ..200ms".to_owned(),
+        backoff: Some("10ms 20ms 40ms ..200ms".to_owned()),
         // `heartbeat` and `election` have the timers.
         enable_heartbeat: false,
         enable_elect: false,
