@@ -229,6 +229,10 @@ impl Node {
     pub fn record_leader_message(&self, leader: Vote) {
         if leader.leader_id.term >= self.vote().leader_id.term {
             self.liveness.record_leader_message();
+            if self.liveness.is_serving_heartbeat() {
+                // The leader has been waiting for this member, so this is no gap.
+                self.record_heartbeat_response(leader);
+            }
             self.timing.lock().record_contact(leader.leader_id.term, clock::now());
         }
     }

@@ -31,7 +31,7 @@ fn next_leader_completes_a_change_wherever_it_was_interrupted() {
             let voter_sets = |id| cluster.running(id).node.membership().get_joint_config().clone();
 
             let _ =
-                clock::timeout(MS * 10 * step, change(&cluster.running(leader).node, Change::Remove(leaving))).await;
+                clock::timeout(MS * 25 * step, change(&cluster.running(leader).node, Change::Remove(leaving))).await;
             *joint_crashes += usize::from(voter_sets(staying).len() == 2);
             cluster.restart(leader, MS * 100, false).await;
             clock::sleep(MS * 10_000).await;

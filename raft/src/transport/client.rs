@@ -228,11 +228,7 @@ impl Link {
     }
 
     pub(super) async fn heartbeat(&self, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
-        let began = clock::now();
-        let response = self.send_request(limits::HEARTBEAT_TIMEOUT, Question::Heartbeat(append)).await;
-        if response.is_ok() {
-            self.record_response(began.elapsed());
-        }
+        let response = self.send_timed(limits::HEARTBEAT_TIMEOUT, Question::Heartbeat(append)).await;
         match response.inspect_err(|_| self.measured.heartbeat_failed())? {
             Some(Outcome::Appended(response)) => Ok(self.record_watched(response)),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
@@ -277,10 +273,9 @@ impl Link {
 
     async fn measure_once(&self) -> Result<Duration, Status> {
         let began = clock::now();
-        let outcome = self.send_request(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await?;
+        let outcome = self.send_timed(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await?;
         let took = began.elapsed();
         self.measured.record_round_trip(took);
-        self.record_response(took);
 
         // A peer that refuses to name its term is of no use to reads, however near.
         let says = matches!(outcome, Some(Outcome::Term(_)));
@@ -289,13 +284,19 @@ impl Link {
         Ok(took)
     }
 
-    fn record_response(&self, took: Duration) {
-        // The first response after an outage has waited for its end, or for a connection.
+    /// Sends a request, and records its response as a sign of life and a sample of the round trip.
+    async fn send_timed(&self, limit: Duration, request: Question) -> Result<Option<Outcome>, Status> {
+        let was_open = self.small.is_open();
+        let began = clock::now();
+        let outcome = self.send_request(limit, request).await?;
+
+        // Waiting for the end of an outage or for a connection is no part of a round trip.
         if self.reachability.lock().record_response() {
             tracing::info!(member = format!("{:x}", self.id), name = self.name, "peer is reachable");
-        } else {
-            self.round_trips.lock().record(took);
+        } else if was_open {
+            self.round_trips.lock().record(began.elapsed());
         }
+        Ok(outcome)
     }
 
     /// The recent round-trip time, without outliers; zero until it is measured.

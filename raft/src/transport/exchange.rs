@@ -38,6 +38,11 @@ impl Exchange {
         Self(Arc::new(Streams { client, history, open: tokio::sync::Mutex::new(None) }))
     }
 
+    /// Whether a request would be sent without opening a stream first.
+    pub fn is_open(&self) -> bool {
+        self.0.open.try_lock().is_ok_and(|open| open.as_ref().is_some_and(|open| self.0.is_usable(open)))
+    }
+
     /// Sends a request. The caller sets the timeout. `hello` is sent first if a stream has to be opened.
     pub async fn send_request(
         &self,
