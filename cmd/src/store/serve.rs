@@ -27,10 +27,12 @@ fn shortest_lease(election: Duration) -> i64 {
 }
 
 /// Maps etcd's `--election-timeout` to Raft's shortest and longest election timeout. An etcd follower campaigns after a
-/// silence of one to two times that flag. Here it is 1.1 to 1.4 times (the longest timeout plus a random one between
-/// both): never before etcd's could, and usually earlier.
+/// silence of one to two times that flag. Here it is 1 to 1.05 times (the longest timeout plus a random one between
+/// both): never before etcd's could, and usually earlier. The range can be narrow, because pre-votes that cross do not
+/// split the vote.
 fn elections(election: Duration) -> (Duration, Duration) {
-    (election * 2 / 5, election * 7 / 10)
+    let half_spread = (election / 40).max(Duration::from_micros(500));
+    ((election / 2).saturating_sub(half_spread), election / 2 + half_spread)
 }
 
 pub async fn run(config: Config) -> Result<()> {
@@ -235,10 +237,11 @@ mod tests {
 
     #[test]
     fn no_election_begins_before_etcds_could_and_none_as_late() {
-        for millis in [50, 250, 1000, 50_000] {
+        for millis in [5, 50, 250, 1000, 50_000] {
             let election = Duration::from_millis(millis);
             let (min, max) = elections(election);
             assert!(min + max >= election && max * 2 < election * 3 / 2, "{election:?}");
+            assert!(min.as_millis() < max.as_millis(), "{election:?}");
             // etcd rejects a heartbeat interval above a fifth of the election timeout.
             assert!(min > election / 5 * 3 / 2, "{election:?}");
         }
