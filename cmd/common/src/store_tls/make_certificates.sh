@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Makes the certificates of tests.rs in the current directory: NAME.crt with its chain, and NAME.key.
 set -eu
 
