@@ -62,8 +62,6 @@ pub const LEASE_WINDOW: Duration = Duration::from_secs(60);
 pub(crate) const LEASE_WINDOW_RESERVE: Duration = Duration::from_secs(30);
 /// Time that a batch waits for renewals that need the log, before it defers them: a small part of the shortest TTL.
 pub(crate) const LEASE_LOG_WAIT: Duration = Duration::from_millis(200);
-/// Batches of a stream with deferred renewals. etcd's Go client adds two a second until the request times out.
-pub(crate) const LEASE_BATCHES_DEFERRED: usize = 64;
 /// Time for which renewals are logged after a member failed to show that it knows windows, so that few of them wait for
 /// a member that is down.
 pub(crate) const LEASE_PROBE_PAUSE: Duration = Duration::from_secs(10);

@@ -20,9 +20,6 @@ use crate::readers::Reading;
 use crate::store::Store;
 use crate::{check, limits};
 
-/// Responses to renewals. Only the last one can be an error.
-type KeepAlives = Vec<Result<LeaseKeepAliveResponse, StoreError>>;
-
 impl Store {
     /// Grants a lease; id 0 lets the store choose one.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, StoreError> {
@@ -53,50 +50,34 @@ impl Store {
 
     /// Renews a lease to its full time. A TTL of 0 says that there is no such lease.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, StoreError> {
-        let (mut responses, deferred) = self.lease_keep_alive_batch(vec![id]).await;
-        responses.append(&mut self.finish_keep_alives(deferred).await);
-        responses.pop().unwrap_or(Err(StoreError::Malformed))
+        self.lease_keep_alive_batch(vec![id]).await.next().unwrap_or(Err(StoreError::Malformed))
     }
 
-    /// Renews leases together. Returns the responses in the order of `ids`, and apart from them the leases that wait
-    /// for a slow log. Pass those to [`Self::finish_keep_alives`].
-    pub(crate) async fn lease_keep_alive_batch(&self, ids: Vec<i64>) -> (KeepAlives, Vec<i64>) {
+    /// Renews leases together. The responses are in the order of `ids`, as etcd's are: clients may match them by position.
+    /// Only the last one can be an error.
+    pub(crate) async fn lease_keep_alive_batch(
+        &self,
+        ids: Vec<i64>,
+    ) -> impl Iterator<Item = Result<LeaseKeepAliveResponse, StoreError>> + use<> {
         self.metrics().counters.leases_renewed.inc_by(ids.len() as u64);
-        let mut responses = Vec::with_capacity(ids.len());
-        let deferred = self.try_keep_alive(ids, &mut responses).await;
-        (responses, deferred)
-    }
-
-    /// Repeats deferred renewals until the request times out. The leader paces that, by waiting before it defers.
-    pub(crate) async fn finish_keep_alives(&self, mut deferred: Vec<i64>) -> KeepAlives {
-        let deadline = clock::now() + self.options().request_timeout;
-        let mut responses = Vec::new();
-        while !deferred.is_empty() {
-            if clock::now() >= deadline {
-                responses.push(Err(StoreError::Unknown));
-                break;
-            }
-            deferred = self.try_keep_alive(deferred, &mut responses).await;
-        }
-        responses
-    }
-
-    /// Makes one attempt, appends its responses, and returns the deferred leases.
-    async fn try_keep_alive(&self, ids: Vec<i64>, responses: &mut KeepAlives) -> Vec<i64> {
         let header = self.header(self.revision());
-        let mut ttls = Vec::new();
-        let error = Box::pin(self.renew(&ids, &mut ttls)).await.err();
+        let deadline = clock::now() + self.options().request_timeout;
 
-        let mut deferred = Vec::new();
-        for (id, ttl) in ids.into_iter().zip(ttls) {
-            if ttl == DEFERRED {
-                deferred.push(id);
-            } else {
-                responses.push(Ok(LeaseKeepAliveResponse { header, id, ttl }));
+        // The leader paces the attempts, by waiting before it defers a renewal. Each covers the whole batch, so that the
+        // leases whose responses wait are renewed meanwhile.
+        let mut ttls = Vec::new();
+        let error = loop {
+            ttls.clear();
+            let error = Box::pin(self.renew(&ids, &mut ttls)).await.err();
+            let Some(deferred) = ttls.iter().position(|ttl| *ttl == DEFERRED) else { break error };
+            if clock::now() >= deadline {
+                ttls.truncate(deferred);
+                break Some(StoreError::Unknown);
             }
-        }
-        responses.extend(error.map(Err));
-        deferred
+        };
+
+        let responses = ids.into_iter().zip(ttls).map(move |(id, ttl)| Ok(LeaseKeepAliveResponse { header, id, ttl }));
+        responses.chain(error.map(Err))
     }
 
     /// Appends the TTL of each lease to `ttls`, until a renewal fails.

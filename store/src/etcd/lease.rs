@@ -1,11 +1,9 @@
 //! `etcdserverpb.Lease`.
 
 use std::pin::Pin;
-use std::task::{Poll, ready};
 
-use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, FuturesUnordered, TryReadyChunksError};
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use futures::stream::{self, TryReadyChunksError};
+use futures::{Stream, StreamExt, TryStreamExt};
 use pintle_proto::etcdserverpb::lease_server::Lease as LeaseService;
 use pintle_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -17,8 +15,6 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{acting, leader, require_voter, responses};
 use crate::limits;
 use crate::store::Store;
-
-type KeepAlive = Result<LeaseKeepAliveResponse, Status>;
 
 pub(super) struct Lease {
     store: Store,
@@ -52,7 +48,7 @@ impl LeaseService for Lease {
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
-    /// Sends one response per request. Renewals do not wait for each other: a client may have thousands.
+    /// Sends one response per request, in order. Renewals do not wait for each other: a client may have thousands.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
@@ -60,8 +56,7 @@ impl LeaseService for Lease {
         self.admit(&request)?;
         let (store, lost) = (acting(&self.store, &request), leader::lost(&self.store, request.metadata()));
         let ids = request.into_inner().map_ok(|request| request.id);
-        let retrying = store.clone();
-        let batches = ids.try_ready_chunks(limits::LEASE_RENEWALS_BATCH).map(move |batch| {
+        let responses = ids.try_ready_chunks(limits::LEASE_RENEWALS_BATCH).map(move |batch| {
             let (mut ids, broken) = match batch {
                 Ok(ids) => (ids, None),
                 Err(TryReadyChunksError(ids, status)) => (ids, Some(status)),
@@ -70,12 +65,11 @@ impl LeaseService for Lease {
             let store = store.clone();
             async move {
                 let broken = broken.inspect(|status| store.metrics().stream_broke("lease-keepalive", status));
-                let (renewed, deferred) = store.lease_keep_alive_batch(ids).await;
-                let renewed = renewed.into_iter().map(|response| response.map_err(Status::from));
-                (renewed.chain(broken.map(Err)).collect::<Vec<KeepAlive>>(), deferred)
+                let renewed = store.lease_keep_alive_batch(ids).await;
+                stream::iter(renewed.map(|response| response.map_err(Status::from)).chain(broken.map(Err)))
             }
         });
-        let responses = merge_deferred(retrying, batches.buffered(limits::LEASE_BATCHES_IN_FLIGHT).boxed());
+        let responses = responses.buffered(limits::LEASE_BATCHES_IN_FLIGHT).flatten();
         Ok(Response::new(Box::pin(leader::until_lost(responses, lost))))
     }
 
@@ -97,36 +91,4 @@ impl LeaseService for Lease {
         self.admit(&request)?;
         Ok(Response::new(acting(&self.store, &request).lease_leases().await?))
     }
-}
-
-/// Yields the responses of `batches` in order, and those of their deferred leases when they are ready. A client renews
-/// all its leases on one stream, and would give up on all of them if they waited behind one that needs a slow log.
-fn merge_deferred(
-    store: Store,
-    batches: BoxStream<'static, (Vec<KeepAlive>, Vec<i64>)>,
-) -> BoxStream<'static, KeepAlive> {
-    let mut batches = batches.fuse();
-    let mut waiting = FuturesUnordered::<BoxFuture<'static, Vec<KeepAlive>>>::new();
-    let merged = stream::poll_fn(move |cx| {
-        if let Poll::Ready(Some(responses)) = waiting.poll_next_unpin(cx) {
-            return Poll::Ready(Some(responses));
-        }
-        if waiting.len() >= limits::LEASE_BATCHES_DEFERRED {
-            return Poll::Pending;
-        }
-
-        let Some((responses, deferred)) = ready!(batches.poll_next_unpin(cx)) else {
-            return if waiting.is_empty() { Poll::Ready(None) } else { Poll::Pending };
-        };
-        if !deferred.is_empty() {
-            waiting.push(finish_deferred(store.clone(), deferred).boxed());
-        }
-        Poll::Ready(Some(responses))
-    });
-    merged.flat_map(stream::iter).boxed()
-}
-
-async fn finish_deferred(store: Store, deferred: Vec<i64>) -> Vec<KeepAlive> {
-    let responses = store.finish_keep_alives(deferred).await;
-    responses.into_iter().map(|response| response.map_err(Status::from)).collect()
 }

@@ -488,7 +488,7 @@ async fn lease_renewal_needs_write_permission_on_attached_keys() {
     assert_eq!(store.lease_keep_alive(78).await.unwrap_err().to_string(), DENIED);
     assert_eq!(store.lease_keep_alive(79).await.unwrap().ttl, 100);
     assert_eq!(store.lease_keep_alive(80).await.unwrap().ttl, 0);
-    let batch = store.lease_keep_alive_batch(vec![79, 78, 79]).await.0.into_iter();
+    let batch = store.lease_keep_alive_batch(vec![79, 78, 79]).await;
     let batch: Vec<_> = batch.map(|it| it.map(|it| it.ttl).map_err(|error| error.to_string())).collect();
     assert_eq!(batch, [Ok(100), Err(DENIED.to_owned())]);
     assert_eq!(local.store.lease_keep_alive(78).await.unwrap().ttl, 100);

@@ -63,7 +63,9 @@ async fn renewal_waits_for_unapplied_grant_or_revocation_of_its_lease_only() {
     let (local, client) = granted(10).await;
     let operations = [Operation::LeaseRevoke(1), Operation::LeaseGrant(LeaseGrant { id: 3, ttl_seconds: 5 })];
     *local.log.unapplied.lock() = operations.iter().map(|operation| command(operation.clone(), None)).collect();
-    assert_eq!(client.lease_keep_alive_batch(vec![1, 2, 3, 4]).await.1, [1, 3]);
+    for (id, waits) in [(1, true), (2, false), (3, true), (4, false)] {
+        assert_eq!(clock::timeout(SECOND, renew(&client, id)).await.is_err(), waits, "lease {id}");
+    }
 
     local.apply(&operations);
     local.log.unapplied.lock().clear();
@@ -71,7 +73,7 @@ async fn renewal_waits_for_unapplied_grant_or_revocation_of_its_lease_only() {
 }
 
 #[tokio::test]
-async fn deferred_renewal_does_not_block_its_stream() {
+async fn responses_keep_their_order_behind_a_deferred_renewal() {
     let (local, _) = granted(600).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -82,9 +84,10 @@ async fn deferred_renewal_does_not_block_its_stream() {
     let stall = local.log.stall.lock().await;
     let requests = tokio_stream::iter([2, 1].map(|id| LeaseKeepAliveRequest { id }));
     let mut responses = leases.lease_keep_alive(requests).await.unwrap().into_inner();
-    assert_eq!(responses.message().await.unwrap().unwrap().id, 1);
+    assert!(clock::timeout(limits::LEASE_LOG_WAIT * 3, responses.message()).await.is_err());
     drop(stall);
     assert_eq!(responses.message().await.unwrap().unwrap().id, 2);
+    assert_eq!(responses.message().await.unwrap().unwrap().id, 1);
     assert!(responses.message().await.unwrap().is_none());
 }
 

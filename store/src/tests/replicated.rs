@@ -154,7 +154,8 @@ async fn blocked_apply_delays_only_renewal_of_lease_that_it_revokes() {
         let _ = tokio::join!(client.lease_revoke(2), async {
             running.gate.reached.notified().await;
             assert_eq!(client.lease_keep_alive(1).await.unwrap().ttl, 600);
-            assert_eq!(client.lease_keep_alive_batch(vec![2]).await.1, [2]);
+            let revoked = tokio::time::timeout(crate::limits::LEASE_LOG_WAIT * 3, client.lease_keep_alive(2)).await;
+            assert!(revoked.is_err(), "its revocation is not applied yet");
             drop(closed);
         });
         assert_eq!(client.lease_keep_alive(2).await.unwrap().ttl, 0);

@@ -89,7 +89,6 @@ async fn renew_due(client: &Client, due: &mut BTreeSet<i64>, timeout: Duration) 
     let mut responses = clock::timeout(timeout, client.call(open)).await??.into_inner();
     while !due.is_empty() {
         let response = clock::timeout(timeout, responses.message()).await??.context("the stream ended")?;
-        // Responses overtake those that wait for a slow log.
         due.remove(&response.id);
     }
     Ok(())
