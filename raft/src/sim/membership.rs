@@ -1,11 +1,15 @@
 //! Membership changes and leadership transfers that meet a failure.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use pintle_base::clock;
 
 use super::log;
 use super::run::{Cluster, simulate, simulate_members};
+use crate::core::Membership;
 use crate::members::{Change, ChangeError, change};
 
 const MS: Duration = Duration::from_millis(1);
@@ -19,37 +23,64 @@ async fn roles(cluster: &Cluster) -> [u64; 3] {
     [leader, followers[0], followers[1]]
 }
 
+/// Restarts the leader during the removal of `leaving`. The cluster must end with one set of voters, and survive the loss
+/// of a member. Returns whether the removal took effect.
+async fn interrupt_removal(cluster: &Cluster, [leader, leaving, staying]: [u64; 3]) -> bool {
+    cluster.restart(leader, MS * 100, false).await;
+    clock::sleep(MS * 10_000).await;
+
+    let membership = cluster.running(staying).node.membership();
+    let sets = membership.get_joint_config();
+    assert_eq!(sets.len(), 1, "{sets:?}");
+    let is_removed = !sets[0].contains(&leaving);
+    assert_eq!(membership.get_node(&leaving).is_none(), is_removed, "it must not remain as a learner");
+
+    if is_removed {
+        cluster.member(leaving).crash().await;
+    }
+    cluster.member(leader).crash().await;
+    cluster.time_to_write(staying).await;
+    is_removed
+}
+
 #[test]
-fn next_leader_completes_a_change_wherever_it_was_interrupted() {
+fn interrupted_change_takes_effect_wholly_or_not_at_all() {
     log();
-    let mut joint_crashes = 0;
+    let mut outcomes = BTreeSet::new();
     for step in 0..16 {
-        let joint_crashes = &mut joint_crashes;
+        let outcomes = &mut outcomes;
         let report = simulate_members(4, step.into(), |cluster| async move {
-            let [leader, leaving, staying] = roles(&cluster).await;
+            let roles @ [leader, leaving, _] = roles(&cluster).await;
             cluster.net.set_conditions(MS * 40, Duration::ZERO, 0);
-            let voter_sets = |id| cluster.running(id).node.membership().get_joint_config().clone();
-
             let _ =
-                clock::timeout(MS * 25 * step, change(&cluster.running(leader).node, Change::Remove(leaving))).await;
-            *joint_crashes += usize::from(voter_sets(staying).len() == 2);
-            cluster.restart(leader, MS * 100, false).await;
-            clock::sleep(MS * 10_000).await;
-
-            let sets = voter_sets(staying);
-            assert_eq!(sets.len(), 1, "step {step}: {sets:?}");
-            let is_listed = cluster.running(staying).node.fresh().peer(leaving).is_some();
-            assert_eq!(is_listed, sets[0].contains(&leaving), "step {step}: it must not remain as a learner");
-            if !is_listed {
-                cluster.member(leaving).crash().await;
-            }
-            cluster.member(leader).crash().await;
-            cluster.time_to_write(staying).await;
+                clock::timeout(MS * 15 * step, change(&cluster.running(leader).node, Change::Remove(leaving))).await;
+            outcomes.insert(interrupt_removal(&cluster, roles).await);
             cluster.end().await
         });
         assert_eq!(report.violations, [""; 0]);
     }
-    assert!(joint_crashes > 0, "no crash hit the joint configuration");
+    assert_eq!(outcomes.len(), 2, "the crashes must span the change");
+}
+
+/// Releases up to `98433dc5` pass through one for every change of the voters.
+#[test]
+fn next_leader_leaves_a_joint_configuration() {
+    log();
+    let report = simulate_members(4, 0, |cluster| async move {
+        let roles @ [leader, leaving, _] = roles(&cluster).await;
+        let node = cluster.running(leader).node;
+        let _unfinished = Arc::clone(&node.changing).lock_owned().await;
+
+        let sets = vec![node.membership().voter_ids().collect(), cluster.others(leaving).collect()];
+        let joint = Membership::new(sets, node.given.clone()).expect("a membership");
+        node.raft.append_membership(joint, EntryPayload::Blank, []).await.expect("committed");
+        assert_eq!(node.membership().get_joint_config().len(), 2);
+        drop(node);
+
+        assert!(interrupt_removal(&cluster, roles).await);
+        cluster.end().await
+    });
+    assert_eq!(report.violations, [""; 0]);
 }
 
 #[test]
