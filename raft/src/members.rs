@@ -1,6 +1,6 @@
 //! Membership changes. The leader executes them, and leadership transfers; other members forward them to it.
 //!
-//! openraft changes the voters by joint consensus (Raft paper, section 6), so the old and the new configuration can
+//! openraft changes the voters one at a time (Raft thesis, section 4.1), so the old and the new configuration can
 //! never decide independently. A new member starts as a learner, which counts in no quorum. This module adds the checks
 //! of [`crate::readiness`], which protect availability.
 
@@ -141,8 +141,8 @@ impl Node {
             return Err(Refused::Overloaded);
         };
         let node = Arc::clone(self);
-        // Run in a separate task: if the caller is cancelled, the change must not stop halfway, in the joint
-        // configuration.
+        // Run in a separate task: if the caller is cancelled, the change must still hold the lock until it is
+        // committed.
         let changing = tokio::spawn(async move {
             let changed = node.change_members(change).await;
             drop(only);
