@@ -97,7 +97,7 @@ def main() -> int:
         run(PINTLE, "store", "migrate", "--switch-over", f"--from-etcd=http://{source}", f"--to=http://{target}")
         gaps = [later - earlier for earlier, later in itertools.pairwise(writer.result(timeout=60))]
     print(f"from the source's last write to the target's first: {gaps[-1]:.2f} s")
-    print(f"longest wait before that, during etcd's snapshot and hash: {max(gaps[:-1], default=0):.2f} s")
+    print(f"longest wait before that, during the load and the comparison: {max(gaps[:-1], default=0):.2f} s")
     return 0 if max(gaps) < LONGEST_PAUSE else 1
 
 

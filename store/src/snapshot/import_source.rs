@@ -56,29 +56,28 @@ impl ImportSource {
         })
     }
 
-    /// Internal. Returns the `HashKV` at `revision` of a store that has imported the snapshot and is compacted at
-    /// `compacted`, or `None` if the snapshot has no revision bump. etcd hashes the row of a bump, which is not imported.
+    /// Internal. Returns the `HashKV` and the number of keys at `revision` of a store that has imported the snapshot and
+    /// is compacted at `compacted`. Unlike etcd's hash, it omits the row of a revision bump, which is not imported.
     #[doc(hidden)]
-    pub fn hash_without_bumps(&self, revision: i64, compacted: i64) -> io::Result<Option<u32>> {
+    pub fn hash_and_count(&self, revision: i64, compacted: i64) -> io::Result<(u32, usize)> {
         // The same choice of compacted changes as in `mvcc::hash`.
         let mut retained = self.live_at(revision)?;
+        let keys = retained.len();
         if retained.is_empty() {
             retained = self.live_at(compacted)?;
         }
 
         let mut hash = crc32c::crc32c(schema::KEY);
-        let mut is_bumped = false;
         self.rows(schema::KEY, &mut |key, value| {
             let position = ChangeKey::parse(&key).ok_or_else(|| damaged(schema::KEY))?;
             let is_recent = position.main > compacted && position.main <= revision;
-            if position.is_revision_bump(&value) {
-                is_bumped = true;
-            } else if is_recent || retained.contains(&(position.main, position.sub)) {
+            let is_kept = is_recent || retained.contains(&(position.main, position.sub));
+            if is_kept && !position.is_revision_bump(&value) {
                 hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, &key), &value);
             }
             Ok(())
         })?;
-        Ok(is_bumped.then_some(hash))
+        Ok((hash, keys))
     }
 
     /// Returns the position of the last change of each key that exists at `revision`.

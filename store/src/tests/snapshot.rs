@@ -312,7 +312,7 @@ fn revision_bump_of_etcdutl_and_compaction_at_zero_are_read() {
         let source = ImportSource::open(&file).expect("open");
         let (load, total) = source.outline().expect("outline");
         assert_eq!((load.revision, load.compact_revision, total), (revision, compacted, changes));
-        let hash = source.hash_without_bumps(revision, compacted).expect("hash");
-        assert_eq!(hash, (count > 1).then_some(restored.hash));
+        let (hash, keys) = source.hash_and_count(revision, compacted).expect("hash");
+        assert_eq!((hash, keys as u64), (restored.hash, changes));
     }
 }

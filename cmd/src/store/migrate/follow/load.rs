@@ -1,4 +1,4 @@
-//! Downloads a snapshot of the source, and writes its users and changes to the target.
+//! Downloads a snapshot of the source, and writes its users and changes to the target, or hashes them.
 
 use std::io;
 use std::sync::Arc;
@@ -20,6 +20,14 @@ struct Snapshot {
     contents: Arc<ImportSource>,
     /// Deletes the file.
     _directory: Scratch,
+}
+
+/// What a snapshot of the source contains at one revision.
+pub(super) struct Digest {
+    /// The `HashKV` of a store that is compacted at `compact_revision`.
+    pub hash: u32,
+    pub compact_revision: i64,
+    pub keys: usize,
 }
 
 pub(super) async fn load(session: &Session) -> Result<(), Error> {
@@ -66,18 +74,17 @@ pub(super) async fn reload_auth(session: &Session) -> Result<(), Error> {
     import_auth(session, &download(session).await?).await
 }
 
-/// Returns the hash that the target must have if the source was once restored with `--bump-revision`, and otherwise
-/// `None`. The hash of such a source covers a row that is no key, and that only a snapshot shows.
-pub(super) async fn hash_without_bumps(session: &Session, revision: i64, compacted: i64) -> Result<Option<u32>, Error> {
-    eprintln!("checking whether the source was restored with --bump-revision, which changes its hash");
+/// Hashes a new snapshot at `revision`. etcd's own `HashKV` would block the member's writes while it reads all data.
+pub(super) async fn digest(session: &Session, revision: i64) -> Result<Digest, Error> {
     let snapshot = download(session).await?;
-    let hash = snapshot.read(move |contents| contents.hash_without_bumps(revision, compacted)).await?;
     let (found, _) = snapshot.read(ImportSource::outline).await?;
-    // etcd reports -1 before its first compaction.
-    if hash.is_some() && (found.revision < revision || found.compact_revision > compacted.max(0)) {
-        return Err(Error::Transient(format!("the source's snapshot lacks changes up to revision {revision}")));
+    let compact_revision = found.compact_revision.max(session.compact_revision.get());
+    if !(compact_revision..=found.revision).contains(&revision) {
+        return Err(Error::Transient(format!("the source's snapshot lacks revision {revision}")));
     }
-    Ok(hash)
+
+    let (hash, keys) = snapshot.read(move |contents| contents.hash_and_count(revision, compact_revision)).await?;
+    Ok(Digest { hash, compact_revision, keys })
 }
 
 async fn import_auth(session: &Session, snapshot: &Snapshot) -> Result<(), Error> {

@@ -3,10 +3,11 @@
 
 use std::convert::Infallible;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use pintle_etcdctl::client::Client;
 use pintle_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use pintle_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest};
+use pintle_proto::etcdserverpb::{HashKvRequest, RangeRequest};
 use pintle_proto::mvccpb::Event;
 use pintle_proto::mvccpb::event::EventType;
 use pintle_proto::store_v1::import_step::Step;
@@ -66,16 +67,21 @@ impl Comparison {
     /// Compares the hashes of the source's current revision. Call it within [`Self::during`].
     pub async fn compare_hashes(&self, session: &Session) -> Result<CommonHash, Error> {
         eprintln!("comparing the hashes; the source still takes writes");
-        session.source_header().await?;
-        // With a revision, etcd may return the hash that it kept from a compaction.
-        let source = hash("source", &session.source, 0).await?;
-        let revision = match source.hash_revision {
-            // etcd 3.5 has it only in the header.
-            0 => source.header.unwrap_or_default().revision,
-            revision => revision,
-        };
+        let count_all = RangeRequest { range_end: Bytes::from_static(b"\0"), ..session::probe(0) };
+        let counted = session.ask_source("count the keys", count_all).await?;
+        let revision = counted.header.unwrap_or_default().revision;
         if revision < self.start {
             return Err(Error::Transient(format!("a member of the source lags behind, at revision {revision}")));
+        }
+
+        // The load reads a snapshot in the same way, so only the source's own count can show that keys are missed.
+        let source = load::digest(session, revision).await?;
+        if usize::try_from(counted.count) != Ok(source.keys) {
+            return Err(Error::Fatal(format!(
+                "the source counts {} keys at revision {revision}, but its snapshot has {}. {ADVICE}. The source still \
+                 takes writes",
+                counted.count, source.keys
+            )));
         }
 
         // The hash depends on the compact revision. The target stays at this one, even if the source compacts again.
@@ -84,17 +90,15 @@ impl Comparison {
             session.apply(Step::Compact(source.compact_revision)).await?;
         }
         session.target_status().await?;
-        let target = hash("target", &session.target, revision).await?;
-        if source.hash != target.hash
-            && load::hash_without_bumps(session, revision, source.compact_revision).await? != Some(target.hash)
-        {
+        let hash = target_hash(&session.target, revision).await?;
+        if source.hash != hash {
             return Err(Error::Fatal(format!(
-                "the hashes of revision {revision} differ: {} at the source, {} at the target. {ADVICE}. The source \
+                "the hashes of revision {revision} differ: {} at the source, {hash} at the target. {ADVICE}. The source \
                  still takes writes",
-                source.hash, target.hash
+                source.hash
             )));
         }
-        Ok(CommonHash { revision, hash: target.hash })
+        Ok(CommonHash { revision, hash })
     }
 
     async fn compare_changes(&self, session: &Session) -> Result<Infallible, Error> {
@@ -125,12 +129,12 @@ impl Comparison {
 }
 
 /// Has no timeout, because its time grows with the data. The connection's pings detect a dead member.
-async fn hash(side: &str, client: &Client, revision: i64) -> Result<HashKvResponse, Error> {
-    let channel = session::channel(side, client).await?;
+async fn target_hash(client: &Client, revision: i64) -> Result<u32, Error> {
+    let channel = session::channel("target", client).await?;
     let mut maintenance = MaintenanceClient::with_interceptor(channel, client.identity().await);
     match maintenance.hash_kv(HashKvRequest { revision }).await {
-        Ok(response) => Ok(response.into_inner()),
-        Err(status) => Err(Error::of_status(&format!("hash the data at the {side}"), status)),
+        Ok(response) => Ok(response.into_inner().hash),
+        Err(status) => Err(Error::of_status("hash the data at the target", status)),
     }
 }
 
