@@ -142,6 +142,11 @@ fn outlast_locks(store: &Store) {
     store.until("a new lease expires", || !has_prefix(store, "timer"));
 }
 
+fn metrics(store: &Store) -> String {
+    let url = format!("http://127.0.0.1:{}/metrics", store.members[0].client);
+    ran(Command::new("curl").args(["--silent", "--max-time", "60", "--noproxy", "*"]).arg(url)).ok()
+}
+
 fn grant(store: &Store, seconds: &str) -> String {
     store.etcdctl(&["lease", "grant", seconds]).ok().split(' ').nth(1).expect("an id").to_owned()
 }
@@ -314,6 +319,8 @@ fn switchover_compares_a_source_that_writes_deletes_and_compacts_meanwhile() {
         switched
     });
     assert_has(&switched.ok(), "equal changes since");
+    // etcd's own hash would have blocked its writes.
+    assert_has(&metrics(&migration.source), "etcd_mvcc_hash_rev_duration_seconds_count 0");
     let hash = |store: &Store| store.json(&["endpoint", "hashkv"])[0]["HashKV"]["hash"].as_u64().expect("a hash");
     assert_eq!(hash(&migration.source), hash(&migration.target));
 }
@@ -334,6 +341,21 @@ fn lock_of_a_client_on_the_source_is_kept_until_the_client_or_the_source_stops()
 }
 
 #[test]
+fn lock_of_a_client_that_returns_to_the_source_is_kept_until_the_client_stops() {
+    let Some(migration) = Migration::start(1) else { return };
+    let target = &migration.target;
+    let holder = lock(&migration.source, "returns");
+    let _monitor = Monitor::of(&migration.run("--switch-over", &[]).ok());
+    let key = target.etcdctl(&["get", "--prefix", "--keys-only", "returns/"]).ok();
+    target.etcdctl(&["lease", "keep-alive", "--once", key.trim().trim_start_matches("returns/")]).ok();
+
+    outlast_locks(target);
+    assert!(has_prefix(target, "returns"), "a second client could take the lock");
+    drop(holder);
+    target.until("the lock is free", || !has_prefix(target, "returns"));
+}
+
+#[test]
 fn lock_of_a_client_on_the_source_survives_a_killed_command_and_a_restarted_target() {
     let Some(mut migration) = Migration::start(1) else { return };
     let _stays = lock(&migration.source, "stays");
@@ -345,6 +367,7 @@ fn lock_of_a_client_on_the_source_survives_a_killed_command_and_a_restarted_targ
     outlast_locks(&migration.target);
     assert!(has_prefix(&migration.target, "stays"), "a second client could take the lock");
     migration.target.until("it names the remedy", || migration.target.log(0).contains(&format!("revoke {HOLD}")));
+    assert_has(&metrics(&migration.target), "pintle_store_migration_held_leases 1");
 
     migration.source.kill_all();
     migration.target.etcdctl(&["lease", "revoke", HOLD]).ok();

@@ -6,12 +6,21 @@
 
 use std::time::Duration;
 
-use super::{LeaseTime, Table};
+use super::{LeaseTime, LeaseTimes, Table};
 use crate::limits;
 
 /// Internal. The id of the marker lease, which a switchover grants after all others. It is "pintleHD" in ASCII.
 #[doc(hidden)]
 pub const MIGRATION_HOLD_LEASE: i64 = 0x7069_6e74_6c65_4844;
+
+impl LeaseTimes {
+    /// The number of leases that are on hold.
+    pub fn held(&self) -> usize {
+        let table = self.table.lock();
+        let Some(marker) = table.leases.get(&MIGRATION_HOLD_LEASE) else { return 0 };
+        table.leases.values().filter(|lease| lease.record.stamp < marker.record.stamp).count()
+    }
+}
 
 impl Table {
     pub(super) fn is_held(&self, lease: &LeaseTime) -> bool {
@@ -64,7 +73,6 @@ mod tests {
     use pintle_proto::store_v1::LeaseRecord;
 
     use super::*;
-    use crate::lease::LeaseTimes;
 
     fn record(ttl_seconds: i64, stamp: u64) -> LeaseRecord {
         LeaseRecord { ttl_seconds, stamp }
@@ -99,6 +107,16 @@ mod tests {
         assert_eq!(expired_within(100, &times).await, [3]);
         times.changed(2, Some(record(10, 5)), false);
         assert_eq!(expired_within(100, &times).await, [2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn held_leases_are_counted_and_report_their_full_ttl() {
+        let times = switched_over();
+        assert!(expired_within(5, &times).await.is_empty());
+        assert_eq!(times.held(), 2);
+        assert_eq!(times.time_to_live(1), Some((10, 10)));
+        times.changed(MIGRATION_HOLD_LEASE, None, false);
+        assert_eq!(times.held(), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -26,6 +26,7 @@ pub(crate) struct Readings {
     pub write_stalls: Option<WriteStalls>,
     pub alarms: Vec<Alarm>,
     pub auth_revision: u64,
+    pub held_leases: usize,
     pub proposals_pending: u64,
     pub ranges: u64,
     /// Long range reads under way.
@@ -133,6 +134,9 @@ const METRICS: &[Metric] = &[
     }),
     gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", |now| number(now.watch_streams)),
     gauge("etcd_debugging_auth_revision", "The auth revision.", |now| number(now.auth_revision)),
+    gauge("pintle_store_migration_held_leases", "Migrated leases that are on hold, and so do not expire.", |now| {
+        number(now.held_leases as u64)
+    }),
     gauge("os_fd_used", "Files and connections that are open.", |_| number(pintle_base::files::open())),
     gauge("os_fd_limit", "Files and connections that may be open.", |_| number(pintle_base::files::limit())),
 ];

@@ -1,5 +1,6 @@
 //! The background process of a switchover. It ends the [`hold`] on each lease that has run out at the source, and on all
-//! leases once the source is stopped.
+//! leases once the source is stopped. A client that has renewed at the target has no hold, so if it returns to the source,
+//! this process relays its renewals.
 //!
 //! Always holds: a source that does not respond counts as running, because its clients may still reach it.
 
@@ -14,7 +15,7 @@ use pintle_etcdctl::settings::Settings;
 use pintle_etcdctl::{Done, Failure};
 use pintle_proto::etcdserverpb::lease_client::LeaseClient;
 use pintle_proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use pintle_store::MIGRATION_HOLD_LEASE;
 use tokio::net::{TcpStream, UnixStream};
@@ -27,6 +28,10 @@ use super::{POLL_INTERVAL, RETRY_TIMEOUTS};
 const STOPPED_AFTER: Duration = Duration::from_secs(10);
 /// Bounds the wait that follows from a TTL of the source.
 const LONGEST_CHECK_DELAY: Duration = Duration::from_secs(3600);
+/// Leaves a relayed lease time to survive a late check.
+const CHECKS_PER_TTL: u32 = 4;
+/// The resolution of the checks' schedule: well below etcd's shortest TTL, which is 2 s by default.
+const CHECK_TICK: Duration = Duration::from_millis(250);
 /// Lets renewals share log entries, without crowding out the target's clients.
 const CHECKS_AT_ONCE: usize = 16;
 
@@ -126,8 +131,13 @@ async fn refuses_connections(url: &str) -> bool {
 async fn release_all(source: &Settings, target: &Client) {
     // Outlasts errors, because releasing a lease again would extend it again.
     let mut released = BTreeSet::new();
+    let mut reported = String::new();
     while let Err(error) = release_remaining(source, target, &mut released).await {
-        eprintln!("warning: {}; retrying", error.text());
+        // The source may stay unreachable for months.
+        if error.text() != reported {
+            reported = error.text().to_owned();
+            eprintln!("warning: {reported}; retrying. To end the hold yourself: {}", hold::manual_release());
+        }
         clock::sleep(POLL_INTERVAL).await;
     }
 }
@@ -138,6 +148,7 @@ async fn release_remaining(source: &Settings, target: &Client, released: &mut BT
     source.send(session::probe(0)).await.map_err(|error| Error::of("read the revision at the source", &error))?;
     let list = source.send(LeaseLeasesRequest {}).await;
     let list = list.map_err(|error| Error::of("list the leases at the source", &error))?;
+    check_not_repointed(&source).await?;
     let remaining = list.leases.iter().filter(|lease| !released.contains(&lease.id));
     let mut schedule: Schedule = remaining.map(|lease| (lease.id, clock::now())).collect();
 
@@ -146,43 +157,84 @@ async fn release_remaining(source: &Settings, target: &Client, released: &mut BT
         let due: Vec<i64> = schedule.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
         let mut checks = stream::iter(due).map(|id| check(&source, target, id)).buffer_unordered(CHECKS_AT_ONCE);
         while let Some(checked) = checks.next().await {
-            let (id, left) = checked?;
-            if let Some(left) = left {
-                schedule.insert(id, clock::now() + left.min(LONGEST_CHECK_DELAY));
+            let (id, delay) = checked?;
+            if let Some(delay) = delay {
+                schedule.insert(id, clock::now() + delay.min(LONGEST_CHECK_DELAY));
             } else {
                 schedule.remove(&id);
                 released.insert(id);
             }
         }
-        clock::sleep(POLL_INTERVAL).await;
+        clock::sleep(CHECK_TICK).await;
     }
     Ok(())
 }
 
-/// Returns the id and the lease's remaining time at the source. A lease without any is released: a frozen etcd cannot
-/// remove it, but no longer renews it.
-async fn check(source: &Client, target: &Client, id: i64) -> Result<(i64, Option<Duration>), Error> {
-    let lease = source.send(LeaseTimeToLiveRequest { id, keys: false }).await;
-    let lease = lease.map_err(|error| Error::of("read a lease at the source", &error))?;
-    if let Ok(seconds) = u64::try_from(lease.ttl) {
-        return Ok((id, Some(Duration::from_secs(seconds))));
+/// Fails if the source's address is a proxy that now leads to the target. Relaying the target's leases to itself would
+/// keep them alive for ever. Cluster ids may be equal, but only the target has the marker.
+async fn check_not_repointed(source: &Client) -> Result<(), Error> {
+    if read_lease("source", source, MIGRATION_HOLD_LEASE).await?.granted_ttl > 0 {
+        return Err(Error::Transient("the source's address leads to the target".to_owned()));
     }
-    release(target, id).await?;
-    Ok((id, None))
+    Ok(())
 }
 
-/// Ends the hold on one lease by renewing it. It is not revoked, because its holder may have moved to the target.
-async fn release(target: &Client, id: i64) -> Result<(), Error> {
+/// Returns the id and the time until the lease's next check. A lease that has run out at the source is released, and
+/// needs none: a frozen etcd cannot remove it, but no longer renews it.
+async fn check(source: &Client, target: &Client, id: i64) -> Result<(i64, Option<Duration>), Error> {
+    let at_source = read_lease("source", source, id).await?;
+    let Ok(seconds_left) = u64::try_from(at_source.ttl) else {
+        // It is not revoked, because its holder may have moved to the target.
+        renew(target, id).await?;
+        return Ok((id, None));
+    };
+
+    if needs_relay(at_source.ttl, &read_lease("target", target, id).await?) {
+        check_not_repointed(source).await?;
+        renew(target, id).await?;
+    }
+    let interval = Duration::from_secs(at_source.granted_ttl.unsigned_abs()) / CHECKS_PER_TTL;
+    Ok((id, Some(interval.min(Duration::from_secs(seconds_left)))))
+}
+
+/// Whether the lease may expire at the target before it does at the source. A held lease reports its full TTL, and must
+/// not be renewed, because that would end its hold.
+fn needs_relay(seconds_at_source: i64, at_target: &LeaseTimeToLiveResponse) -> bool {
+    (0..at_target.granted_ttl).contains(&at_target.ttl) && at_target.ttl <= seconds_at_source
+}
+
+async fn read_lease(side: &str, client: &Client, id: i64) -> Result<LeaseTimeToLiveResponse, Error> {
+    let lease = client.send(LeaseTimeToLiveRequest { id, keys: false }).await;
+    lease.map_err(|error| Error::of(&format!("read a lease at the {side}"), &error))
+}
+
+/// Also ends the lease's hold.
+async fn renew(target: &Client, id: i64) -> Result<(), Error> {
     const WHAT: &str = "renew a lease at the target";
     let mut leases = LeaseClient::with_interceptor(session::channel("target", target).await?, target.identity().await);
-    let renew = async {
+    let renewal = async {
         let requests = stream::iter([LeaseKeepAliveRequest { id }]).chain(stream::pending());
         leases.lease_keep_alive(requests).await?.into_inner().message().await
     };
-    match clock::timeout(target.settings.command_timeout, renew).await {
+    match clock::timeout(target.settings.command_timeout, renewal).await {
         Ok(Ok(Some(_))) => Ok(()),
         Ok(Ok(None)) => Err(Error::Transient(format!("{WHAT}: the stream ended"))),
         Ok(Err(status)) => Err(Error::of_status(WHAT, status)),
         Err(_) => Err(Error::of(WHAT, &CallError::DeadlineExceeded)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_is_relayed_only_if_the_lease_may_expire_at_the_target_first() {
+        let lease = |ttl, granted_ttl| LeaseTimeToLiveResponse { ttl, granted_ttl, ..Default::default() };
+        assert!(needs_relay(9, &lease(4, 10)));
+        assert!(needs_relay(4, &lease(4, 10)), "both are rounded down");
+        assert!(!needs_relay(4, &lease(9, 10)), "the client has moved");
+        assert!(!needs_relay(11, &lease(10, 10)), "it is held, and an election has extended it at the source");
+        assert!(!needs_relay(9, &lease(-1, 0)), "it was revoked");
     }
 }
