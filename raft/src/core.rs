@@ -6,6 +6,7 @@ use bytes::Bytes;
 use openraft::OptionalSend;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 use crate::machine::{LogId, Peer};
 
@@ -39,22 +40,37 @@ impl openraft::RaftTypeConfig for TypeConfig {
 
 /// Callback for the result of a write. It runs on the thread that produces the result, normally the apply thread, and
 /// gets `None` if there will be no result.
-pub(crate) struct Responder<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
+pub(crate) struct Responder<T> {
+    callback: Option<Box<dyn FnOnce(Option<T>) + Send>>,
+    committed: Option<oneshot::Sender<LogId>>,
+}
 
 impl<T> Responder<T> {
     /// `callback` must not block.
     pub fn new(callback: impl FnOnce(Option<T>) + Send + 'static) -> Self {
-        Self(Some(Box::new(callback)))
+        Self { callback: Some(Box::new(callback)), committed: None }
+    }
+
+    /// Reports the entry's commit, and ignores its result.
+    pub fn for_commit(committed: oneshot::Sender<LogId>) -> Self {
+        Self { callback: None, committed: Some(committed) }
     }
 
     fn complete(&mut self, result: Option<T>) {
-        if let Some(callback) = self.0.take() {
+        if let Some(callback) = self.callback.take() {
             callback(result);
         }
     }
 }
 
 impl<T: OptionalSend + 'static> openraft::raft::responder::Responder<TypeConfig, T> for Responder<T> {
+    fn on_commit(&mut self, id: RaftLogId) {
+        if let Some(committed) = self.committed.take() {
+            // The proposer may have timed out.
+            let _ = committed.send(log_id(id));
+        }
+    }
+
     fn on_complete(mut self, result: T) {
         self.complete(Some(result));
     }

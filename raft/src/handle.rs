@@ -102,6 +102,14 @@ impl Handle {
         self.node.confirm_term(term).await.map_err(|_| LeaderCallError::Unavailable)
     }
 
+    /// Internal. Commits `commands` as one entry of `term`, in which this member leads, even while applying is blocked.
+    /// It bypasses batching and its limits: make one call at a time, with at most one batch. After an error, the outcome
+    /// is unknown.
+    #[doc(hidden)]
+    pub async fn commit_ahead(&self, term: u64, commands: Vec<Bytes>) -> Result<(), LeaderCallError> {
+        self.node.commit_ahead(term, commands).await.map_err(|_| LeaderCallError::Unavailable)
+    }
+
     /// Internal. Whether every other member, asked now, runs a release that has calls to the leader.
     #[doc(hidden)]
     pub async fn all_members_serve_calls(&self) -> bool {

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use openraft::EntryPayload;
 use pintle_base::clock;
+use tokio::sync::oneshot;
 
+use crate::core::Responder;
 use crate::history::Tag;
 use crate::node::Node;
 use crate::refusal::{Refused, refused};
@@ -86,6 +88,23 @@ impl Node {
         }
         self.applied_or_stopped(index).await?;
         Ok(Vec::new())
+    }
+
+    /// Commits one entry in `term`. Unlike a proposal, it waits neither for its own apply nor for that of the entry before.
+    pub async fn commit_ahead(&self, term: u64, commands: Vec<Bytes>) -> Result<(), Refused> {
+        self.wait_until_applied_enough().await;
+        let is_handing_over = self.proposing.available_permits() == 0;
+        if is_handing_over || !self.leads() || self.led_term() != Some(term) {
+            return Err(Refused::NotLeader(None));
+        }
+
+        let (sender, committed) = oneshot::channel();
+        let responder = Responder::for_commit(sender);
+        self.raft.client_write_ff(wire::encode_batch(commands), Some(responder)).await.map_err(|_| Refused::Stopped)?;
+        match clock::timeout(limits::COMMIT_TIMEOUT, committed).await {
+            Ok(Ok(id)) if id.term == term => Ok(()),
+            _ => Err(Refused::Unknown(format!("not committed in term {term}"))),
+        }
     }
 
     /// Whether every other member, asked now, runs a release that has calls to the leader. Use inside Raft's runtime
