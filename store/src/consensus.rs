@@ -96,6 +96,8 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     /// Confirms with a quorum that this member still leads in `term`. Returns the commands that a linearizable read
     /// must see and that may not be applied here yet.
     fn confirm_term(&self, term: u64) -> BoxFuture<'_, Result<Vec<Bytes>, LeaderCallError>>;
+    /// Commits one batch in `term`, in which this member leads, without waiting for any apply.
+    fn commit_ahead(&self, term: u64, commands: Vec<Bytes>) -> BoxFuture<'_, Result<(), LeaderCallError>>;
     /// Whether every member, asked now, runs a release that knows lease windows.
     fn all_members_know_windows(&self) -> BoxFuture<'_, bool>;
     /// Whether members may run a release that knows neither lease windows nor imports.
@@ -135,6 +137,10 @@ impl Consensus for Handle {
 
     fn confirm_term(&self, term: u64) -> BoxFuture<'_, Result<Vec<Bytes>, LeaderCallError>> {
         Self::confirm_term(self, term).boxed()
+    }
+
+    fn commit_ahead(&self, term: u64, commands: Vec<Bytes>) -> BoxFuture<'_, Result<(), LeaderCallError>> {
+        Self::commit_ahead(self, term, commands).boxed()
     }
 
     fn all_members_know_windows(&self) -> BoxFuture<'_, bool> {

@@ -72,6 +72,9 @@ pub(crate) const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 pub const LEASE_RENEWALS_BATCH: usize = 4096;
 /// Unanswered batches of a stream, and of a member. With more than one, a logged renewal does not hold up all others.
 pub const LEASE_BATCHES_IN_FLIGHT: usize = 4;
+/// Unanswered renewals that a stream reads, and keeps from expiring: 512 KiB of IDs. etcd's Go client repeats a renewal
+/// twice a second, so all its leases are among the first.
+pub(crate) const LEASE_RENEWALS_READ_AHEAD: usize = 16 * LEASE_RENEWALS_BATCH;
 /// Renewals of one batch that are proposed at once: one log entry's worth.
 pub(crate) const LEASE_RENEWALS_LOGGED: usize = pintle_raft::limits::BATCH_COMMANDS;
 /// Time after which a lease expiry is proposed again, if it was not applied.

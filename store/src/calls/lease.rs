@@ -106,7 +106,7 @@ impl Store {
     }
 
     /// Whether the handle's identity may write all keys of these leases, by this member's state.
-    async fn may_renew(&self, ids: &[i64]) -> bool {
+    pub(super) async fn may_renew(&self, ids: &[i64]) -> bool {
         let mut restricted = None;
         let is_known = self.permitted(|grant| {
             restricted = Some(grant.clone()).filter(|grant| grant.administer().is_err());

@@ -1,5 +1,5 @@
 //! The leader's side of lease renewals. It responds from its table ([`crate::lease`]), and opens windows in the
-//! background, so that neither a slow log nor a slow apply delays a lease that has one.
+//! background, so that a slow log delays only leases without one, and a slow apply delays those only briefly.
 //!
 //! Always holds: a renewal is acknowledged only after a quorum has confirmed the leader since the call arrived, and
 //! only if no unapplied command that a linearizable read would see can grant or end the lease.
@@ -13,12 +13,14 @@ use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_base::planted::{self, Bug};
 use pintle_base::task;
+use pintle_proto::etcdserverpb::AlarmType;
 use pintle_proto::store_v1::reply::Outcome;
 use prost::Message;
 use tokio::sync::Notify;
 
+use super::unapplied;
 use crate::command::{Command, Operation};
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, Standing};
 use crate::error::StoreError;
 use crate::lease::{LeaseTimes, Renewal};
 use crate::limits;
@@ -54,6 +56,9 @@ pub(super) struct LeaseReply {
 struct Lessor {
     windows_wanted: Notify,
     windows_opened: Notify,
+    /// Leases whose renewal was deferred for lack of a window.
+    overdue: Mutex<BTreeSet<i64>>,
+    windows_overdue: Notify,
     /// When a member last failed to show that it knows windows.
     probe_failed: Mutex<Option<Instant>>,
 }
@@ -63,6 +68,7 @@ pub(super) fn start(store: &Store, group: &task::Group) {
     let Ok(consensus) = store.shared().consensus() else { return };
     let lessor = Arc::new(Lessor::default());
     group.spawn_until_stopped("store-lease-windows", Arc::clone(&lessor).open_windows(store.clone()));
+    group.spawn_until_stopped("store-lease-overdue", Arc::clone(&lessor).open_overdue_windows(store.clone()));
 
     // Weak, because the store holds its Raft member.
     let shared = Arc::downgrade(store.shared());
@@ -94,7 +100,8 @@ impl Lessor {
         if !call.renew.is_empty() && !self.may_use_windows(&**consensus).await {
             return Some(Vec::new());
         }
-        let changing = granted_or_ended(consensus.confirm_term(term).await.ok()?)?;
+        let commands = consensus.confirm_term(term).await.ok()?;
+        let changing = unapplied::granted_or_ended(&commands)?;
         if call.time_to_live.iter().any(|id| changing.contains(id)) {
             return None;
         }
@@ -104,7 +111,16 @@ impl Lessor {
             }
         }
 
-        let mut seconds = self.renew(leases, term, &call.renew, &changing).await;
+        let mut revoked = BTreeSet::new();
+        if call.renew.iter().any(|id| changing.contains(id)) {
+            revoked = store.leases_revoked_by(&commands);
+            // The prediction holds only if it has read the state from before these commands.
+            if !revoked.is_empty() && !consensus.confirm_term(term).await.ok()?.starts_with(&commands) {
+                return None;
+            }
+        }
+
+        let mut seconds = self.renew(leases, term, &call.renew, &changing, &revoked).await;
         if !call.may_defer && seconds.contains(&DEFERRED) {
             return None;
         }
@@ -132,9 +148,16 @@ impl Lessor {
     }
 
     /// Renews leases in memory, and waits briefly for the windows that are missing.
-    async fn renew(&self, leases: &LeaseTimes, term: u64, ids: &[i64], changing: &BTreeSet<i64>) -> Vec<i64> {
+    async fn renew(
+        &self,
+        leases: &LeaseTimes,
+        term: u64,
+        ids: &[i64],
+        changing: &BTreeSet<i64>,
+        revoked: &BTreeSet<i64>,
+    ) -> Vec<i64> {
         let deadline = clock::now() + limits::LEASE_LOG_WAIT;
-        let mut seconds = vec![DEFERRED; ids.len()];
+        let mut seconds: Vec<i64> = ids.iter().map(|id| if revoked.contains(id) { 0 } else { DEFERRED }).collect();
         loop {
             // Created before the table is read, so that it misses no window.
             let opened = self.windows_opened.notified();
@@ -151,8 +174,14 @@ impl Lessor {
                 self.windows_wanted.notify_one();
             }
 
+            if !seconds.contains(&DEFERRED) {
+                return seconds;
+            }
             let left = deadline.saturating_duration_since(clock::now());
-            if left.is_zero() || !seconds.contains(&DEFERRED) {
+            if left.is_zero() {
+                let windowless = ids.iter().copied().filter(|id| leases.stamp_if_windowless(*id, term).is_some());
+                self.overdue.lock().extend(windowless);
+                self.windows_overdue.notify_one();
                 return seconds;
             }
             // After a timeout too, some windows may have opened.
@@ -176,9 +205,63 @@ impl Lessor {
             }
         }
     }
+
+    /// A task of its own, because the proposals of [`Self::open_windows`] wait for the apply thread.
+    async fn open_overdue_windows(self: Arc<Self>, store: Store) {
+        loop {
+            self.windows_overdue.notified().await;
+            let overdue = Vec::from_iter(std::mem::take(&mut *self.overdue.lock()));
+            for ids in overdue.chunks(limits::LEASE_RENEWALS_LOGGED) {
+                store.open_windows_ahead(ids).await;
+                self.windows_opened.notify_waiters();
+            }
+        }
+    }
 }
 
 impl Store {
+    /// Opens windows while applying is behind. A commit suffices: every later leader applies the renewals before any
+    /// expiry of its own. After a failure, the deferred renewals ask again.
+    async fn open_windows_ahead(&self, ids: &[i64]) {
+        let Ok(consensus) = self.shared().consensus() else { return };
+        let Standing { term, committed, applied, .. } = consensus.standing();
+        // If only the disk is slow, another entry would add to its work. An import would reject the renewals.
+        if applied >= committed || self.is_importing() {
+            return;
+        }
+
+        let leases = &self.shared().leases;
+        let mut stamps = Vec::new();
+        let mut commands = Vec::new();
+        for &id in ids {
+            let Some(stamp) = leases.stamp_if_windowless(id, term) else { continue };
+            let renewal = Command { fence: Some(term), caller: None, operation: Some(Operation::LeaseRenew(id)) };
+            stamps.push((id, stamp));
+            commands.push(renewal.into_bytes());
+        }
+        if commands.is_empty() {
+            return;
+        }
+
+        let proposed = clock::now();
+        match consensus.commit_ahead(term, commands).await {
+            Ok(()) => stamps.into_iter().for_each(|(id, stamp)| leases.open_window_ahead(id, stamp, term, proposed)),
+            Err(error) => tracing::debug!(%error, "lease renewals were not committed ahead of a slow apply"),
+        }
+    }
+
+    /// The leases that certainly end if `commands` are applied to the current state.
+    fn leases_revoked_by(&self, commands: &[Bytes]) -> BTreeSet<i64> {
+        let alarms = self.shared().cluster_info.alarms();
+        if self.is_importing() || alarms.iter().any(|alarm| alarm.kind == i32::from(AlarmType::Corrupt)) {
+            return BTreeSet::new();
+        }
+        let auth = self.shared().auth.load_full();
+        unapplied::revoked(commands, |caller| {
+            !auth.enabled || auth.grant(caller).is_ok_and(|grant| grant.administer().is_ok())
+        })
+    }
+
     async fn open_window(&self, id: i64, term: u64) -> Result<(), StoreError> {
         let proposed = clock::now();
         if self.log_renewal(id, Some(term)).await? > 0 {
@@ -196,20 +279,4 @@ impl Store {
             Err(error) => Err(error),
         }
     }
-}
-
-/// The leases that `commands` may grant or end; `None` if that can be any.
-fn granted_or_ended(commands: Vec<Bytes>) -> Option<BTreeSet<i64>> {
-    let mut ids = BTreeSet::new();
-    for raw in commands {
-        let id = match Command::decode(raw).unwrap_or_default().operation {
-            Some(Operation::LeaseGrant(grant)) => grant.id,
-            Some(Operation::LeaseRevoke(id)) => id,
-            Some(Operation::LeaseExpire(expire)) => expire.id,
-            Some(Operation::Import(_)) => return None,
-            _ => continue,
-        };
-        ids.insert(id);
-    }
-    Some(ids)
 }

@@ -3,6 +3,7 @@
 mod auth;
 mod cluster;
 mod import;
+mod keep_alive;
 mod lease;
 mod lessor;
 mod quota;
@@ -11,5 +12,6 @@ mod renewal;
 mod status;
 mod stream;
 mod top;
+mod unapplied;
 
 pub use self::status::StoreStatus;

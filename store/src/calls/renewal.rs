@@ -43,9 +43,14 @@ impl Store {
             if let Ok(output) = clock::timeout(limits::LEASE_TICK, renewal.as_mut()).await {
                 return output;
             }
-            if self.shared().extensions.get().is_some_and(|queue| queue.try_send(ids.to_vec()).is_err()) {
-                tracing::debug!("too many leases wait to be extended, will retry");
-            }
+            self.request_extension(ids);
+        }
+    }
+
+    /// Asks the leader to extend leases, without waiting. Callers repeat that while their renewals wait.
+    pub(super) fn request_extension(&self, ids: &[i64]) {
+        if self.shared().extensions.get().is_some_and(|queue| queue.try_send(ids.to_vec()).is_err()) {
+            tracing::debug!("too many leases wait to be extended, will retry");
         }
     }
 

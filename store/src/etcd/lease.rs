@@ -2,7 +2,6 @@
 
 use std::pin::Pin;
 
-use futures::stream::{self, TryReadyChunksError};
 use futures::{Stream, StreamExt, TryStreamExt};
 use pintle_proto::etcdserverpb::lease_server::Lease as LeaseService;
 use pintle_proto::etcdserverpb::{
@@ -13,7 +12,6 @@ use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{acting, leader, require_voter, responses};
-use crate::limits;
 use crate::store::Store;
 
 pub(super) struct Lease {
@@ -56,20 +54,9 @@ impl LeaseService for Lease {
         self.admit(&request)?;
         let (store, lost) = (acting(&self.store, &request), leader::lost(&self.store, request.metadata()));
         let ids = request.into_inner().map_ok(|request| request.id);
-        let responses = ids.try_ready_chunks(limits::LEASE_RENEWALS_BATCH).map(move |batch| {
-            let (mut ids, broken) = match batch {
-                Ok(ids) => (ids, None),
-                Err(TryReadyChunksError(ids, status)) => (ids, Some(status)),
-            };
-            ids.shrink_to_fit(); // it has the capacity of a full batch
-            let store = store.clone();
-            async move {
-                let broken = broken.inspect(|status| store.metrics().stream_broke("lease-keepalive", status));
-                let renewed = store.lease_keep_alive_batch(ids).await;
-                stream::iter(renewed.map(|response| response.map_err(Status::from)).chain(broken.map(Err)))
-            }
-        });
-        let responses = responses.buffered(limits::LEASE_BATCHES_IN_FLIGHT).flatten();
+        let member = self.store.clone();
+        let ids = ids.inspect_err(move |status: &Status| member.metrics().stream_broke("lease-keepalive", status));
+        let responses = store.lease_keep_alive_stream(ids.boxed());
         Ok(Response::new(Box::pin(leader::until_lost(responses, lost))))
     }
 

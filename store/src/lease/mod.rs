@@ -191,10 +191,7 @@ impl LeaseTimes {
         let Some(lease) = leases.get_mut(&id) else { return Renewal::NotFound };
         lease.extend(id, now, due);
 
-        let open_for = match lease.window {
-            Some(window) if window.term == term => window.closes.saturating_duration_since(pintle_base::clock::now()),
-            _ => Duration::ZERO,
-        };
+        let open_for = lease.window_left(term);
         if open_for < limits::LEASE_WINDOW_RESERVE {
             wanted_windows.insert(id, term);
         }
@@ -215,6 +212,23 @@ impl LeaseTimes {
         let mut table = self.table.lock();
         // Since then, the lease may have become due again, or its id may have gone to a new lease.
         if let Some(lease) = table.leases.get_mut(&id).filter(|it| !it.is_expiring && it.unlogged_until.is_some()) {
+            lease.window = Some(Window { term, closes: proposed + limits::LEASE_WINDOW });
+            table.wanted_windows.remove(&id);
+        }
+    }
+
+    /// The stamp of a lease that lacks only a window to be renewed in `term`.
+    pub fn stamp_if_windowless(&self, id: i64, term: u64) -> Option<u64> {
+        let table = self.table.lock();
+        let lease = table.leases.get(&id)?;
+        (!lease.is_expiring && lease.window_left(term).is_zero()).then_some(lease.record.stamp)
+    }
+
+    /// Like [`Self::open_window`], for a renewal that is committed and not applied. `stamp` was read before the proposal.
+    /// While the lease has it, the renewal will either succeed, or follow an entry that removes lease and window.
+    pub fn open_window_ahead(&self, id: i64, stamp: u64, term: u64, proposed: Instant) {
+        let mut table = self.table.lock();
+        if let Some(lease) = table.leases.get_mut(&id).filter(|it| !it.is_expiring && it.record.stamp == stamp) {
             lease.window = Some(Window { term, closes: proposed + limits::LEASE_WINDOW });
             table.wanted_windows.remove(&id);
         }
@@ -297,6 +311,13 @@ impl Table {
 impl LeaseTime {
     fn ttl(&self) -> Duration {
         ttl_of(self.record)
+    }
+
+    fn window_left(&self, term: u64) -> Duration {
+        match self.window {
+            Some(window) if window.term == term => window.closes.saturating_duration_since(pintle_base::clock::now()),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Continues from a [`Checkpoint`]. The lease must not be in the expiry queue yet.

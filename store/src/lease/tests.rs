@@ -173,3 +173,20 @@ async fn checkpoint_covers_later_renewals_in_open_window() {
     after.leader_elected(GRACE);
     assert_eq!(left(&after, 1), 290);
 }
+
+#[tokio::test(start_paused = true)]
+async fn committed_renewal_opens_no_window_for_regranted_or_expiring_lease() {
+    let leader = granted(&[10, 10, 1]);
+    let stamps = [1, 2, 3].map(|id| (id, leader.stamp_if_windowless(id, 1).unwrap()));
+    leader.changed(2, None, false);
+    leader.changed(2, Some(record(10, 4)), false);
+    pass(1, &[&leader]).await;
+    assert_eq!(leader.take_due().len(), 1);
+
+    for (id, stamp) in stamps {
+        leader.open_window_ahead(id, stamp, 1, clock::now());
+    }
+    let renewals = [1, 2, 3].map(|id| leader.renew(id, 1));
+    assert_eq!(renewals, [Renewal::Done(10), Renewal::MustBeLogged, Renewal::MustBeLogged]);
+    assert_eq!([1, 2, 3].map(|id| leader.stamp_if_windowless(id, 1)), [None, Some(4), None]);
+}

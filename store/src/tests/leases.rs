@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use pintle_base::clock;
 use pintle_proto::etcdserverpb::lease_client::LeaseClient;
 use pintle_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
@@ -59,17 +60,39 @@ async fn lease_is_extended_while_its_renewal_waits_for_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewal_waits_for_unapplied_grant_or_revocation_of_its_lease_only() {
+async fn renewal_waits_for_unapplied_grant_and_sees_unapplied_revocation() {
     let (local, client) = granted(10).await;
     let operations = [Operation::LeaseRevoke(1), Operation::LeaseGrant(LeaseGrant { id: 3, ttl_seconds: 5 })];
     *local.log.unapplied.lock() = operations.iter().map(|operation| command(operation.clone(), None)).collect();
-    for (id, waits) in [(1, true), (2, false), (3, true), (4, false)] {
-        assert_eq!(clock::timeout(SECOND, renew(&client, id)).await.is_err(), waits, "lease {id}");
+    for (id, ttl) in [(1, Some(0)), (2, Some(10)), (3, None), (4, Some(0))] {
+        assert_eq!(clock::timeout(SECOND, renew(&client, id)).await.ok(), ttl, "lease {id}");
     }
 
     local.apply(&operations);
     local.log.unapplied.lock().clear();
     assert_eq!([renew(&client, 1).await, renew(&client, 3).await], [0, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_does_not_expire_behind_deferred_renewals_of_its_stream() {
+    // Lease 1 is renewed and its response waits, or its renewal cannot even start.
+    for deferred in [1, limits::LEASE_BATCHES_IN_FLIGHT + 1] {
+        let (local, client) = granted(2).await;
+        let ids = [vec![2_i64; deferred], vec![1]].concat();
+        let one_by_one = stream::iter(ids.clone()).then(|id| async move {
+            clock::sleep(SECOND / 100).await;
+            Ok::<i64, tonic::Status>(id)
+        });
+
+        let stall = local.log.stall.lock().await;
+        let responses = client.lease_keep_alive_stream(one_by_one.boxed()).map(Result::unwrap);
+        let (renewed, ()) = tokio::join!(responses.map(|it| (it.id, it.ttl)).collect::<Vec<_>>(), async {
+            clock::sleep(SECOND * 20).await;
+            assert_eq!(local.store.metrics().counters.leases_expired.get(), 0);
+            drop(stall);
+        });
+        assert_eq!(renewed, ids.into_iter().map(|id| (id, 2)).collect::<Vec<_>>());
+    }
 }
 
 #[tokio::test]

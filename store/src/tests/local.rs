@@ -229,6 +229,10 @@ impl Consensus for LocalLog {
         std::future::ready(Ok(self.unapplied.lock().clone())).boxed()
     }
 
+    fn commit_ahead(&self, _: u64, _: Vec<Bytes>) -> BoxFuture<'_, Result<(), LeaderCallError>> {
+        unreachable!("this log applies an entry as it commits it")
+    }
+
     fn all_members_know_windows(&self) -> BoxFuture<'_, bool> {
         std::future::ready(self.is_upgraded.load(Ordering::SeqCst)).boxed()
     }

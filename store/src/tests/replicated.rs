@@ -138,7 +138,7 @@ async fn acknowledged_writes_survive_single_member_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocked_apply_delays_only_renewal_of_lease_that_it_revokes() {
+async fn blocked_apply_holds_up_no_renewal_of_old_new_or_revoked_lease() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], pintle_base::ports::free().unwrap()));
     tokio::time::timeout(DEADLINE * 4, async {
@@ -148,14 +148,15 @@ async fn blocked_apply_delays_only_renewal_of_lease_that_it_revokes() {
             client.lease_grant(LeaseGrantRequest { ttl: 600, id }).await.unwrap();
             client.lease_keep_alive(id).await.unwrap();
         }
+        client.lease_grant(LeaseGrantRequest { ttl: 600, id: 3 }).await.unwrap();
 
         let closed = running.gate.closed.lock().await;
         // The revocation takes effect even if its response times out.
         let _ = tokio::join!(client.lease_revoke(2), async {
             running.gate.reached.notified().await;
             assert_eq!(client.lease_keep_alive(1).await.unwrap().ttl, 600);
-            let revoked = tokio::time::timeout(crate::limits::LEASE_LOG_WAIT * 3, client.lease_keep_alive(2)).await;
-            assert!(revoked.is_err(), "its revocation is not applied yet");
+            assert_eq!(client.lease_keep_alive(2).await.unwrap().ttl, 0);
+            assert_eq!(client.lease_keep_alive(3).await.unwrap().ttl, 600, "its first renewal needs a log entry");
             drop(closed);
         });
         assert_eq!(client.lease_keep_alive(2).await.unwrap().ttl, 0);
