@@ -105,13 +105,19 @@ mod tests {
     async fn renewals_are_not_logged_and_survive_the_leader() -> Result<()> {
         let (cluster, _dir) = cluster(20).await?;
         let leader = cluster.leader().context("a leader")?;
-        let (follower, logged) = ((leader + 1) % 3, cluster.last_log(leader));
-        // Longer than the TTL, and too short for the next window.
-        for round in 0..25 {
-            clock::sleep(SECOND).await;
-            assert_eq!([renew(&cluster, round % 3, 1).await, renew(&cluster, round % 3, 2).await], [Some(20); 2]);
+        let (follower, logged) = ((leader + 1) % 3, cluster.last_log(leader).context("a log")?);
+        let began = clock::now();
+        let mut member = 0;
+        // Halfway through its window, each lease opens the next. The leader crashes more than a TTL after that.
+        for (until, entries) in [(LEASE_WINDOW / 2 - SECOND * 2, 0..=0), (LEASE_WINDOW - SECOND * 7, 1..=2)] {
+            while began.elapsed() < until {
+                clock::sleep(SECOND).await;
+                member = (member + 1) % 3;
+                assert_eq!([renew(&cluster, member, 1).await, renew(&cluster, member, 2).await], [Some(20); 2]);
+            }
+            let added = cluster.last_log(leader).context("a log")? - logged;
+            assert!(entries.contains(&added), "{added} entries after {until:?}");
         }
-        assert_eq!(cluster.last_log(leader), logged);
         assert_eq!(left(&cluster, follower, 1).await?, 19, "a follower reports the leader's deadline");
         cluster.crash(leader).await;
         clock::sleep(SECOND * 19).await;
