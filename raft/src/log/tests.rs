@@ -268,6 +268,23 @@ async fn until(done: impl Fn() -> bool) {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn commit_index_of_idle_log_survives_a_crash() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut log = Stepwise::open(&dir);
+    log.vote(1);
+    log.append([entry(1, 0)]).await;
+    log.store.save_committed(Some(id(1, 0))).await.expect("commit");
+    for _ in 0..2 {
+        tokio::time::advance(limits::MARK_AGE_IDLE).await;
+        log.step();
+    }
+    drop(log); // as a crash
+
+    let mut log = Stepwise::open(&dir);
+    assert_eq!(log.store.read_committed().await.expect("read"), Some(id(1, 0)));
+}
+
 /// While little is written, too.
 #[tokio::test(start_paused = true)]
 async fn low_water_mark_lags_log_by_at_most_mark_age() {

@@ -270,6 +270,12 @@ impl Worker {
         }
     }
 
+    /// Writes the commit index of a log that has had no write since the last mark. A member that crashes and finds no
+    /// quorum would otherwise serve without the last change, however old, and that may have enabled authentication.
+    fn write_deferred_if_idle(&mut self) -> io::Result<()> {
+        if self.unmarked == 0 { self.write_deferred() } else { Ok(()) }
+    }
+
     fn write_deferred(&mut self) -> io::Result<()> {
         if self.committed.is_none() && self.elected.is_none() {
             return Ok(());
@@ -290,7 +296,7 @@ impl Worker {
         }
         if self.failed.is_none()
             && self.marked.elapsed() >= self.mark_age()
-            && let Err(error) = self.raise_mark()
+            && let Err(error) = self.write_deferred_if_idle().and_then(|()| self.raise_mark())
         {
             self.fail(&error);
         }
