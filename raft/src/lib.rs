@@ -51,6 +51,7 @@ mod metrics;
 mod node;
 pub mod offline;
 mod options;
+mod peer_certificates;
 mod peer_monitor;
 mod propose;
 mod read;

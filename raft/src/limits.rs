@@ -252,6 +252,10 @@ pub(crate) const RESOLVED_NAMES: usize = 256;
 /// DNS names of a peer's certificate that are looked up to find its address. Certificates of members have a few.
 pub(crate) const CERTIFICATE_LOOKUPS: usize = 16;
 
+/// Longest wait for those lookups, and then for the other members, before an unknown certificate is judged. Both
+/// together end before the sender gives its connection up, after [`PING_INTERVAL`] and [`PING_TIMEOUT`].
+pub(crate) const CERTIFICATE_CHECK_STEP: Duration = Duration::from_millis(600);
+
 /// Period in which refused connections with the same sender and reason are logged once.
 pub(crate) const REFUSAL_LOG_PERIOD: Duration = Duration::from_secs(60);
 

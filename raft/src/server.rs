@@ -35,7 +35,7 @@ use crate::snapshot::{Incoming, Snapshot};
 use crate::transport::tls::{self, Accepted, Caller, ServerTls};
 use crate::transport::{SYNC_TIME_KEY, log_hint};
 use crate::wire::{self, WireError};
-use crate::{fence, limits};
+use crate::{fence, limits, peer_certificates};
 
 /// Serves peers on `listeners` until `stop`. Open connections are cut, not drained: peers reconnect elsewhere.
 pub(crate) async fn serve(
@@ -45,8 +45,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (accepted, connections) = mpsc::channel(limits::HANDSHAKES);
-    let member = Arc::clone(&node);
-    let server_tls = ServerTls::new(peering, move || peer_addresses(&member));
+    let server_tls = ServerTls::new(peering, Arc::<Node>::clone(&node));
     let accepting = listeners.into_iter().map(|listener| accept(listener, server_tls.clone(), accepted.clone()));
     let accepting = futures::future::join_all(accepting);
     let serving = tonic::transport::Server::builder()
@@ -61,13 +60,6 @@ pub(crate) async fn serve(
         _ = accepting => Ok(()),
         served = serving => served,
     }
-}
-
-/// The addresses of the members: those in the log, and those given at the start, which are all that a new member has.
-fn peer_addresses(node: &Node) -> Vec<String> {
-    let peers = node.current().peers;
-    let recorded = peers.iter().map(|status| status.peer.peer_addr.clone());
-    recorded.chain(node.given.values().map(|record| record.peer_addr.clone())).collect()
 }
 
 /// The peer services. Each request must carry the [`Caller`] of its sender.
@@ -311,6 +303,7 @@ impl Consensus for Service {
         let sync_micros = u32::try_from(self.node.sync_time().as_micros()).unwrap_or(u32::MAX);
         self.node.snapshots.integrity.mark(response.metadata_mut());
         response.metadata_mut().insert(LAST_INDEX_KEY, self.node.current().last_log.into());
+        peer_certificates::mark(response.metadata_mut());
         response.metadata_mut().insert(SYNC_TIME_KEY, sync_micros.into());
         Ok(response)
     }

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rustls::client::verify_server_name;
@@ -21,6 +22,9 @@ pub enum AddressCheck {
     #[default]
     Skip,
     Warn,
+    /// Refuses it once all other members confirm that it is not theirs, and warns otherwise. Only for a member that
+    /// dials with its server certificate, which is valid for its peer URL.
+    EnforceIfConfirmed,
     Enforce,
 }
 
@@ -33,9 +37,18 @@ impl AddressCheck {
         *INSTALLED.lock() = self;
     }
 
-    pub(super) fn installed() -> Self {
+    pub(crate) fn installed() -> Self {
         *INSTALLED.lock()
     }
+}
+
+/// What the check needs to know about the cluster.
+pub(crate) trait Members: Send + Sync {
+    /// The current peer addresses, each in the format of [`crate::Peer::peer_addr`].
+    fn addresses(&self) -> Vec<String>;
+
+    /// Confirms that every member's certificate passes [`verify`]. The error says which may not.
+    fn confirm_certificates(&self) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// Accepts a certificate that is for `from`, or that names no host, as etcd does. Also accepts one for the peer address

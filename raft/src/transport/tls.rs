@@ -18,7 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
-use super::address_check::{self, AddressCheck};
+use super::address_check::{self, AddressCheck, Members};
 use super::dial::{self, Provisional};
 use super::resolve::Resolver;
 use super::throttle::LogThrottle;
@@ -70,34 +70,45 @@ pub(crate) struct ServerTls {
     tls: Option<Current<rustls::ServerConfig>>,
     named: bool,
     address_check: AddressCheck,
-    members: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    members: Arc<dyn Members>,
     throttle: Arc<LogThrottle>,
 }
 
 impl ServerTls {
-    /// `members` returns the current peer addresses, each in the format of [`crate::Peer::peer_addr`].
-    pub fn new(peering: &Peering, members: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Self {
+    pub fn new(peering: &Peering, members: Arc<dyn Members>) -> Self {
         let (tls, named) = match peering {
             Peering::Named(tls) => (Some(tls.server.clone()), true),
             Peering::Trusting(tls) => (Some(tls.server.clone()), false),
             Peering::Plain => (None, false),
         };
         let address_check = AddressCheck::installed();
-        Self { tls, named, address_check, members: Arc::new(members), throttle: Arc::default() }
+        Self { tls, named, address_check, members, throttle: Arc::default() }
     }
 
     async fn check_address(&self, leaf: &CertificateDer<'_>, from: IpAddr) -> io::Result<()> {
         if self.address_check == AddressCheck::Skip {
             return Ok(());
         }
-        let members = (self.members)();
+        let members = self.members.addresses();
         let resolver = Resolver::system();
-        let Err(reason) = address_check::verify(leaf, from, &members, &resolver).await else { return Ok(()) };
+        let verifying = address_check::verify(leaf, from, &members, &resolver);
         if self.address_check == AddressCheck::Enforce {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+            return verifying.await.map_err(|reason| io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
+        let reason = match clock::timeout(limits::CERTIFICATE_CHECK_STEP, verifying).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(reason)) => reason,
+            Err(_) => "the certificate is for no member's peer URL, and its names did not resolve in time".to_owned(),
+        };
+
+        let confirmed = if self.address_check == AddressCheck::EnforceIfConfirmed {
+            self.members.confirm_certificates().await
+        } else {
+            Err("this member has a separate client certificate".to_owned())
+        };
+        let Err(because) = confirmed else { return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)) };
         if self.throttle.admits(from, &reason) {
-            tracing::warn!(%from, reason, "accepted a peer whose certificate is for another host");
+            tracing::warn!(%from, reason, because, "accepted a peer whose certificate is for another host");
         }
         Ok(())
     }

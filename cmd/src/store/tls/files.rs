@@ -160,11 +160,14 @@ fn address_check(given: &FlagValues) -> Result<AddressCheck> {
     if given.switch(SKIP)? {
         return Ok(AddressCheck::Skip);
     }
+    if given.is_given(SKIP) {
+        return Ok(AddressCheck::Enforce);
+    }
     // Earlier releases never compared the names in a separate client certificate, so a working cluster may have any.
-    if given.some("peer-client-cert-file").is_some() && !given.is_given(SKIP) {
+    if given.some("peer-client-cert-file").is_some() {
         return Ok(AddressCheck::Warn);
     }
-    Ok(AddressCheck::Enforce)
+    Ok(AddressCheck::EnforceIfConfirmed)
 }
 
 fn allowed(given: &FlagValues, cn_flag: &'static str, host_flag: &'static str) -> Result<Allowed> {
