@@ -52,6 +52,8 @@ impl ConnectionIdentity {
 #[derive(Clone, Debug)]
 struct Subject {
     user: UserInfo,
+    /// A revocation of any of them applies, because earlier releases took the first for the user.
+    common_names: Vec<String>,
     valid: RangeInclusive<i64>,
     /// Milliseconds since 1970.
     issued: u64,
@@ -59,7 +61,7 @@ struct Subject {
 
 impl Subject {
     fn at(&self, now: i64, policy: &CertificatePolicy) -> Result<UserInfo, CertificateError> {
-        if policy.is_revoked(&self.user.name, self.issued) {
+        if self.common_names.iter().any(|name| policy.is_revoked(name, self.issued)) {
             return Err(CertificateError::Revoked(self.user.name.clone()));
         }
         if self.valid.contains(&now) {
@@ -98,7 +100,8 @@ fn subject(certs: &PeerCerts) -> Option<Result<Subject, CertificateError>> {
         return Some(Err(CertificateError::Malformed));
     };
     let named = certificate.subject();
-    let name = named.iter_common_name().next().and_then(|cn| cn.as_str().ok()).filter(|cn| !cn.is_empty())?.to_owned();
+    // Go takes the last of several names, so that is the one which kubectl shows to the approver of a request.
+    let name = named.iter_common_name().last().and_then(|cn| cn.as_str().ok()).filter(|cn| !cn.is_empty())?.to_owned();
     let validity = certificate.validity();
     let valid = validity.not_before.timestamp()..=validity.not_after.timestamp();
     let groups = named.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned).collect();
@@ -107,6 +110,7 @@ fn subject(certs: &PeerCerts) -> Option<Result<Subject, CertificateError>> {
     let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
     Some(Ok(Subject {
         user: authenticated(UserInfo { name, uid: String::new(), groups, extra }),
+        common_names: named.iter_common_name().filter_map(|cn| cn.as_str().ok()).map(str::to_owned).collect(),
         valid,
         issued: issued_at(&certificate),
     }))
@@ -202,6 +206,23 @@ mod tests {
         let user = identity(&certificate("system:node:n1"), 1_750_000_000).expect("named").expect("valid");
         assert_eq!(user.name, "system:node:n1");
         assert_eq!(user.groups, ["system:nodes", "system:authenticated"]);
+    }
+
+    #[test]
+    fn last_common_name_is_the_user_and_each_can_be_revoked() {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "first");
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "last");
+        let signed = params.self_signed(&rcgen::KeyPair::generate().expect("key")).expect("certificate");
+        let certs = PeerCerts { chain: [signed.der().clone()].into(), trusted: true };
+        let found = subject(&certs).expect("named").expect("readable");
+        assert_eq!(found.user.name, "last");
+
+        for name in ["first", "last"] {
+            let revoked = [(name.to_owned(), u64::MAX)].into();
+            let policy = CertificatePolicy { revoked, ..CertificatePolicy::default() };
+            assert_eq!(found.at(1_750_000_000, &policy), Err(CertificateError::Revoked("last".into())));
+        }
     }
 
     #[test]

@@ -53,8 +53,9 @@ impl ClientCertificates {
     /// Whether the policy refuses this certificate, for other ports than the API's.
     pub fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
-        let user = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-        self.policy.load().is_revoked(user.unwrap_or_default(), issued_at(&parsed))
+        let policy = self.policy.load();
+        let mut names = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+        names.any(|name| policy.is_revoked(name, issued_at(&parsed)))
     }
 
     /// Returns the verifier for the listener's TLS configuration. It accepts no certificate, or any whose key the

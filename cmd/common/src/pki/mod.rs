@@ -6,6 +6,7 @@
 
 mod files;
 pub mod rotation;
+mod subject;
 
 use std::fs;
 use std::io::Write;
@@ -30,6 +31,8 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::files::Keyring;
+#[doc(hidden)]
+pub use self::subject::common_names;
 
 pub const KEYRING: &str = "keyring.json";
 
@@ -330,9 +333,9 @@ pub fn organizations(certificate: &CertificateDer<'_>) -> Vec<String> {
     parsed.subject().iter_organization().filter_map(|name| name.as_str().ok()).map(str::to_owned).collect()
 }
 
-/// The common name of the subject, if it has one.
+/// The common name of the subject, if it has one. Of several it is the last, as in etcd and Kubernetes.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    pintle_wire::tls::common_name(certificate)
+    common_names(certificate).pop().filter(|name| !name.is_empty())
 }
 
 /// Returns the expiry of the first certificate in `pem`, in Unix seconds.

@@ -73,6 +73,8 @@ fn check_usable(certificate: &X509Certificate<'_>, purpose: Purpose, now: UnixTi
         oid::OID_X509_EXT_KEY_USAGE,
         oid::OID_X509_EXT_EXTENDED_KEY_USAGE,
         oid::OID_X509_EXT_SUBJECT_ALT_NAME,
+        // No particular policy is required, so any will do.
+        oid::OID_X509_EXT_CERTIFICATE_POLICIES,
     ];
     for extension in certificate.extensions() {
         let is_binding = extension.critical || extension.oid == oid::OID_X509_EXT_NAME_CONSTRAINTS;

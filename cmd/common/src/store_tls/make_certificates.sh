@@ -29,6 +29,7 @@ issue v1 prime256v1 ca
 issue v1-p521 secp521r1 ca-p521
 issue marked-ca prime256v1 ca "$ca,pathlen:0 $host"
 issue v1-below-intermediate prime256v1 marked-ca
+issue critical-policy prime256v1 ca certificatePolicies=critical,1.2.3.4
 issue any-usage prime256v1 ca "extendedKeyUsage=anyExtendedKeyUsage $host"
 
 issue false-ca prime256v1 self $ca
@@ -46,3 +47,9 @@ issue sha1 prime256v1 ca '' -sha1
 
 issue pinned prime256v1 self "basicConstraints=CA:FALSE $host"
 issue below-pinned prime256v1 pinned $host
+
+# Two common names, the last as a UTF8String, a T61String and a BMPString.
+for mask in utf8only default pkix; do
+    printf '[req]\ndistinguished_name=name\nstring_mask=%s\n[name]\n' $mask > config
+    openssl req -x509 -config config -key server.key -subj /CN=Users/CN=db_admin -out "names-$mask.crt"
+done

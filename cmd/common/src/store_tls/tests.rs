@@ -71,7 +71,7 @@ impl Certificates {
 #[tokio::test]
 async fn certificates_that_etcd_accepts_are_accepted() {
     let made = Certificates::make();
-    for name in ["v1", "v1-p521", "v1-below-intermediate"] {
+    for name in ["v1", "v1-p521", "v1-below-intermediate", "critical-policy"] {
         assert_eq!(made.connects(made.identity(name), "server").await, [true; 2], "{name}");
     }
     for name in ["server", "p521", "own-ca", "marked-ca", "any-usage"] {
@@ -105,6 +105,14 @@ async fn unusual_certificates_still_need_their_key_their_validity_and_the_rules(
         let other_key = rustls::crypto::ring::sign::any_supported_type(&made.key("server")).unwrap();
         let mismatched = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, other_key)));
         assert_eq!(made.connects(mismatched, "server").await, [false; 2], "{name}");
+    }
+}
+
+#[test]
+fn last_common_name_counts_in_any_string_type() {
+    let made = Certificates::make();
+    for name in ["names-utf8only", "names-default", "names-pkix"] {
+        assert_eq!(pki::common_name(&made.chain(name)[0]).as_deref(), Some("db_admin"), "{name}");
     }
 }
 

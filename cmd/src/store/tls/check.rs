@@ -53,6 +53,7 @@ fn bare(serial: &[u8]) -> Vec<u8> {
 pub struct Rules {
     pub allowed: Allowed,
     pub revoked: Revoked,
+    pub is_peer: bool,
 }
 
 impl Rules {
@@ -69,7 +70,12 @@ impl Rules {
         }
         let allowed = match &self.allowed {
             Allowed::All => true,
-            Allowed::CommonNames(names) => pki::common_name(leaf).is_some_and(|name| names.contains(&name)),
+            Allowed::CommonNames(names) => {
+                let found = pki::common_names(leaf);
+                let is_allowed = |name: Option<&String>| name.is_some_and(|name| names.contains(name));
+                // Earlier releases compared the first name, and an upgrade must not split their clusters.
+                is_allowed(found.last()) || (self.is_peer && is_allowed(found.first()))
+            }
             Allowed::Hosts(hosts) => {
                 let parsed = ParsedCertificate::try_from(leaf)?;
                 let names = |host: &String| {

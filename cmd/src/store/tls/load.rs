@@ -117,6 +117,12 @@ fn verifier(files: &Files) -> Result<Option<Verifier>> {
     if !certificates.iter().any(is_valid_now) {
         bail!("{flag} {}: no certificate in it is valid today; renew the authority's", path.display());
     }
+    if !certificates.iter().all(is_valid_now) {
+        tracing::warn!(
+            file = %path.display(),
+            "a certificate in this CA file is not valid today; what it has signed is accepted until you remove it"
+        );
+    }
     let verifier =
         Verifier::from_pem(&text).with_context(|| broken(&flag, path, "certificates of authorities in PEM"))?;
     let rules = rules(files)?;
@@ -133,7 +139,7 @@ fn rules(files: &Files) -> Result<Rules> {
             Revoked::read(&bytes).with_context(|| broken(flag, path, "a revocation list, in PEM or DER"))?
         }
     };
-    Ok(Rules { allowed: files.allowed.clone(), revoked })
+    Ok(Rules { allowed: files.allowed.clone(), revoked, is_peer: files.is_peer })
 }
 
 pub fn is_valid_now(certificate: &CertificateDer<'_>) -> bool {
