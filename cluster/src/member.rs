@@ -63,7 +63,6 @@ pub async fn start(
 ) -> Result<raft::Handle> {
     options.registry = store.registry().clone();
     store.fit_to_disk(&mut options);
-    let is_rejoining = raft::repair::is_rejoining(&options.data_dir);
 
     let handle = match raft::start(options, machine, group).await {
         Ok(handle) => handle,
@@ -72,7 +71,7 @@ pub async fn start(
         Err(error) => return Err(store.damage().map_or_else(|| refused(error), |damage| Damaged(damage).into())),
     };
     store.attach(handle.clone(), group);
-    if is_rejoining {
+    if handle.status().joining {
         store.rejoin(group);
     }
     Ok(handle)

@@ -16,6 +16,7 @@ use pintle_proto::etcdserverpb::{
 use pintle_raft as raft;
 use pintle_store::{Store, StoreError, WatchOptions};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::data_dir::FORMAT;
 use crate::settings::Settings;
@@ -48,6 +49,7 @@ pub struct Shared {
     store: Store,
     raft: raft::Handle,
     clients: ClientCertificates,
+    policy_loaded: CancellationToken,
     view: watch::Sender<Arc<View>>,
     /// The fields of this server's record that other tasks set.
     own: watch::Sender<ServerRecord>,
@@ -62,8 +64,20 @@ impl Shared {
         clients: ClientCertificates,
         group: &Group,
     ) -> Result<Arc<Self>> {
-        let shared =
-            Arc::new(Self { store, raft, clients, view: watch::Sender::default(), own: watch::Sender::default() });
+        // This precedes the read, during which the store may catch up.
+        let policy_loaded = CancellationToken::new();
+        if !store.is_rejoining() {
+            policy_loaded.cancel();
+        }
+
+        let shared = Arc::new(Self {
+            store,
+            raft,
+            clients,
+            policy_loaded,
+            view: watch::Sender::default(),
+            own: watch::Sender::default(),
+        });
         shared.refresh().await.context("read the shared settings")?;
         let follower = Arc::clone(&shared);
         group.spawn_until_stopped("shared-settings", async move {
@@ -110,7 +124,16 @@ impl Shared {
     /// A linearizable read.
     pub async fn current(&self) -> Result<Arc<View>, StoreError> {
         self.store.read_barrier().await?;
-        self.refresh().await
+        let view = self.refresh().await?;
+        self.policy_loaded.cancel();
+        Ok(view)
+    }
+
+    /// Internal. Returns a token that is cancelled once the list of revoked certificates is in force. A server that
+    /// starts without data has no list until its first linearizable read.
+    #[doc(hidden)]
+    pub fn policy_loaded(&self) -> CancellationToken {
+        self.policy_loaded.clone()
     }
 
     /// Changes this server's record, which is then published.
@@ -144,8 +167,7 @@ impl Shared {
 
     /// Whether this server may serve before [`Self::verify`] has succeeded.
     pub fn is_trusted(&self, settings: &Settings, encryption: &Encryption) -> bool {
-        // It has lost the list of revoked certificates with its data.
-        if self.store.is_rejoining() {
+        if !self.policy_loaded.is_cancelled() {
             return false;
         }
 

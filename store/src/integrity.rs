@@ -25,18 +25,29 @@ impl Store {
         self.shared().engine.verify(pace)
     }
 
-    /// Internal. Refuses clients until this member has caught up. For a member that has set its data aside: its empty
+    /// Internal. Refuses clients until this member has caught up. For a new, emptied or repaired member: its empty
     /// state says that no key exists, and that authentication is off. Call it after [`Store::attach`].
     #[doc(hidden)]
     pub fn rejoin(&self, group: &task::Group) {
         self.shared().is_rejoining.store(true, Ordering::Release);
         let store = self.clone();
         group.spawn_until_stopped("store-rejoin", async move {
-            while store.barrier().await.is_err() {
+            // Without a leader, every new cluster would begin with failed reads in its metrics.
+            while store.published().leader.is_none() || !store.catch_up().await {
                 clock::sleep(limits::REJOIN_RETRY).await;
             }
-            store.shared().is_rejoining.store(false, Ordering::Release);
         });
+    }
+
+    /// Waits up to the request timeout for this member to catch up, and returns whether it has. A member that has not
+    /// even received its own membership is too far behind to wait for.
+    pub(crate) async fn catch_up(&self) -> bool {
+        let me = self.options().member_id;
+        let is_listed = self.members().iter().any(|member| member.id == me);
+        if is_listed && self.barrier().await.is_ok() {
+            self.shared().is_rejoining.store(false, Ordering::Release);
+        }
+        !self.is_rejoining()
     }
 
     /// Internal. Whether this member has not caught up since [`Store::rejoin`].

@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     pub cluster_info: ClusterInfo,
     pub corruption: Corruption,
     pub disk: DiskState,
-    /// This member has set damaged data aside, and is not known to have caught up.
+    /// This member has started without data, and is not known to have caught up.
     pub is_rejoining: AtomicBool,
     pub metrics: Metrics,
     pub auth: ArcSwap<AuthState>,

@@ -100,9 +100,8 @@ fn a_server_of_another_cluster_disturbs_nobody() {
         ],
     );
     let stranger = Background::start(&cluster, cluster.command(&pintle()).args(["server", "--config"]).arg(file));
-    stranger.until_prints("server runs", 20);
     // It reports this after waiting seconds for a leader; an election takes a third of a second.
-    stranger.until_prints("request timed out", 40);
+    stranger.until_prints("waiting for a quorum", 60);
     let output = ran(Command::new("curl")
         .args(["-sk", "--max-time", "5", "-o", "/dev/null", "-w", "%{http_code}"])
         .arg(format!("https://{free}/readyz")));

@@ -401,6 +401,39 @@ fn self_signed_p521_certificates_work_and_refusals_are_logged() {
 }
 
 #[test]
+fn separate_client_certificate_of_one_member_locks_nobody_out() {
+    let mut store = Store::new(2).steady();
+    let trusted = [self_signed(&store, "member", "127.0.0.1"), self_signed(&store, "elsewhere", "127.0.0.9")];
+    fs::write(file(&store, "ca.crt"), trusted.concat()).expect("write");
+    let mut flags = [mutual(&store, "member"), peer_files(&store, "member")].concat();
+    start(&mut store, 0, true, &flags);
+    flags.push(format!("--peer-client-cert-file={}", file(&store, "elsewhere.crt")));
+    flags.push(format!("--peer-client-key-file={}", file(&store, "elsewhere.key")));
+    start(&mut store, 1, true, &flags);
+
+    let writes = |store: &Store, at| etcdctl(store, at, &identity(store, "member"), &["put", "a", "1"]).code == 0;
+    store.until("both members serve", || writes(&store, 0) && writes(&store, 1));
+
+    // This time the first member has a membership, and asks the second.
+    store.signal(1, nix::sys::signal::Signal::SIGKILL);
+    store.ended(1);
+    start(&mut store, 1, true, &flags);
+    store.until("both members serve again", || writes(&store, 0) && writes(&store, 1));
+    assert!(store.log(0).contains("accepted a peer whose certificate is for another host"), "{}", store.log(0));
+}
+
+#[test]
+fn member_without_data_serves_no_reads_before_it_knows_whether_authentication_is_on() {
+    let mut store = Store::new(3);
+    store.start(0, &[]);
+    let url = format!("http://127.0.0.1:{}/v3/kv/range", store.members[0].client);
+    let read = || curl(&[&url, "-d", r#"{"key": "YQ==", "serializable": true}"#]);
+    store.until("it responds", || read().code == 0);
+    let response = read().stdout;
+    assert!(response.contains("etcdserver: no leader"), "{response}");
+}
+
+#[test]
 fn scheme_change_of_one_member_is_refused_and_that_of_all_works() {
     let mut store = Store::new(3).steady();
     let home = store.home.path().to_owned();

@@ -154,7 +154,7 @@ async fn run_member(config: Arc<ServerConfig>, log_flags: Vec<String>, repair: &
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let health = Monitor::start(&me.name, &raft, &server);
-    let front = start_etcd_listener(&store, &health, &identity, clients.clone(), client_listener, &server)?;
+    let front = start_etcd_listener(&store, &shared, &health, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
     let parts = Parts { settings, identity, store, raft, health, shared, backups, encryption, clients };
 
@@ -267,15 +267,13 @@ pub(crate) fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Ident
 /// Admits only cluster administrators and servers to the etcd port, because reading the store exposes every Secret and
 /// writing to it controls the cluster. Nodes have certificates from the same CA, and are refused.
 fn may_use_the_store(
-    store: &Store,
+    knows_revocations: bool,
     clients: &ClientCertificates,
     certificates: &[CertificateDer<'_>],
 ) -> etcd::Admission {
-    // A rejoining server has lost the list of revoked certificates, and a connection is checked only once.
-    let admits_admins = !store.is_rejoining();
     let groups =
         certificates.first().filter(|leaf| !clients.is_revoked(leaf)).map(pki::organizations).unwrap_or_default();
-    match groups.iter().any(|group| (admits_admins && group == MASTERS) || group == SERVERS) {
+    match groups.iter().any(|group| (knows_revocations && group == MASTERS) || group == SERVERS) {
         true => etcd::Admission::As(None),
         false => etcd::Admission::Refused,
     }
@@ -283,18 +281,19 @@ fn may_use_the_store(
 
 fn start_etcd_listener(
     store: &Store,
+    shared: &Shared,
     health: &Monitor,
     identity: &Identity,
     clients: ClientCertificates,
     listener: TcpListener,
     group: &Group,
 ) -> Result<tokio::task::JoinHandle<()>> {
-    let admitting = store.clone();
+    let policy_loaded = shared.policy_loaded();
     let tls = etcd::Tls {
         config: identity.current(|authority, leaf| authority.server_config(leaf, &["h2", "http/1.1"]))?,
-        admit: Arc::new(move |certificates| may_use_the_store(&admitting, &clients, certificates)),
+        admit: Arc::new(move |certificates| may_use_the_store(policy_loaded.is_cancelled(), &clients, certificates)),
     };
-    let front = etcd::router(store).with_routes(health.routes());
+    let front = etcd::router(store).with_routes(health.routes()).with_refusals_after(shared.policy_loaded());
     Ok(member::spawn_listener(etcd::serve(front, listener, Some(tls), group.token())))
 }
 

@@ -205,7 +205,7 @@ fn announce(config: &Config, handle: &raft::Handle, group: &Group) {
     let mut status = handle.status_watch();
     let (name, urls, founds) = (config.name.clone(), shown(&config.listen_clients), !config.join);
     group.spawn_until_stopped("announce", async move {
-        if status.wait_for(|now| now.leader.is_some()).await.is_err() {
+        if status.wait_for(|now| now.leader.is_some() && !now.joining).await.is_err() {
             return;
         }
         if founds {

@@ -13,6 +13,7 @@ use axum::http::{Request, Response};
 use axum::routing::future::RouteFuture;
 use futures::future::{Either, Ready, ready};
 use pintle_proto::etcdserverpb::kv_server::{KvServer, SERVICE_NAME};
+use tokio_util::sync::CancellationToken;
 use tower::util::{MapResponse, MapResponseLayer};
 use tower::{Layer, Service};
 
@@ -33,6 +34,8 @@ type Direct = Instrumented<AuthInterceptor<MapResponse<KvServer<Kv>, AxumBody>>>
 pub struct Front {
     pub(super) entry: PortService,
     pub(super) http2: Http2,
+    /// See [`Self::with_refusals_after`].
+    pub(super) policy_loaded: Option<CancellationToken>,
 }
 
 /// Settings of HTTP/2 connections.
@@ -99,6 +102,14 @@ impl Front {
         self
     }
 
+    /// Internal. Returns this front for a port that cannot judge all certificates until `policy_loaded` is cancelled.
+    /// A connection that it refuses before then waits for that, and is judged again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_refusals_after(self, policy_loaded: CancellationToken) -> Self {
+        Self { policy_loaded: Some(policy_loaded), ..self }
+    }
+
     /// Returns this front with other HTTP/2 settings.
     #[must_use]
     pub fn with_http2(self, http2: Http2) -> Self {
@@ -114,7 +125,7 @@ impl From<Router> for Front {
 
 impl From<PortService> for Front {
     fn from(entry: PortService) -> Self {
-        Self { entry, http2: Http2::default() }
+        Self { entry, http2: Http2::default(), policy_loaded: None }
     }
 }
 

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, Response, header};
-use futures::future::{Either, Ready, ready};
+use futures::future::{BoxFuture, Either, Ready, ready};
 use pintle_proto::store_v1::Caller;
 use tonic::Status;
 use tower::{Layer, Service};
@@ -87,22 +87,43 @@ impl<S> Layer<S> for AuthLayer {
 
 impl<S> Service<Request<Body>> for AuthInterceptor<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S::Future: Send,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Either<S::Future, Charged<S::Future>>, Ready<Result<Response<Body>, Infallible>>>;
+    type Future = Either<Dispatched<S::Future>, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        // A rejoining member does not know yet whether authentication is on.
-        if self.store.is_rejoining() && !is_probe(request.uri().path()) {
-            return Either::Right(ready(Ok(leader::none().into_http())));
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if !self.store.is_rejoining() || is_probe(request.uri().path()) {
+            return Either::Left(self.dispatch(request));
         }
 
+        // Until it has caught up, the member does not know whether authentication is on. The clone needs no
+        // `poll_ready`, because all inner services are always ready.
+        let mut interceptor = self.clone();
+        let delayed: BoxFuture<'static, Result<Response<Body>, Infallible>> = Box::pin(async move {
+            if !interceptor.store.catch_up().await {
+                return Ok(leader::none().into_http());
+            }
+            interceptor.dispatch(request).await
+        });
+        Either::Right(delayed)
+    }
+}
+
+/// The response of a service, which may count towards a rate limit, or a refusal.
+type Dispatched<F> = Either<Either<F, Charged<F>>, Ready<Result<Response<Body>, Infallible>>>;
+
+impl<S> AuthInterceptor<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    fn dispatch(&mut self, mut request: Request<Body>) -> Dispatched<S::Future> {
         // While authentication is off this check is one load of a pointer.
         if self.store.auth().enabled {
             let (actor, peer) = (actor(&self.store, &request), request.extensions().get().copied());

@@ -68,7 +68,7 @@ pub enum Admission {
     As(Option<String>),
 }
 
-/// Called once per connection.
+/// Called when a client connects, and not for its requests.
 pub type Admit = Arc<dyn Fn(&[CertificateDer<'_>]) -> Admission + Send + Sync>;
 
 /// Numbers the connections of all ports of the process. 0 means none.
@@ -196,6 +196,19 @@ where
     let acceptor = TlsAcceptor::from(with_protocols(config.get()));
     match clock::timeout(limits::HANDSHAKE, acceptor.accept(stream).into_fallible()).await {
         Ok(Ok(stream)) => {
+            // A refusal lasts as long as its connection, so a client must not get one that is only preliminary.
+            if let Some(loaded) = front.policy_loaded.clone()
+                && !loaded.is_cancelled()
+            {
+                let preliminary = admit(stream.get_ref().1.peer_certificates().unwrap_or_default());
+                let waiting = clock::timeout(limits::HANDSHAKE, loaded.cancelled());
+                if preliminary == Admission::Refused && !matches!(stop.run_until_cancelled(waiting).await, Some(Ok(())))
+                {
+                    log_rejection(known.peer.address, "this server has not caught up with the cluster yet");
+                    return;
+                }
+            }
+
             let (front, name) = match admit(stream.get_ref().1.peer_certificates().unwrap_or_default()) {
                 Admission::Refused => {
                     log_rejection(known.peer.address, "its certificate gives no access to the store");
@@ -281,7 +294,7 @@ where
 {
     let stalled = known.client.stalled.clone();
     let known = Arc::new(known);
-    let Front { entry, http2 } = front;
+    let Front { entry, http2, .. } = front;
     let service = entry.map_request(move |request: hyper::Request<Incoming>| {
         let mut request = request.map(Body::new);
         known.attach(request.extensions_mut());

@@ -77,22 +77,19 @@ async fn member_with_unknown_learner_status_returns_retryable_error() {
 
 #[tokio::test]
 async fn rejoining_member_serves_only_its_status_until_it_has_caught_up() {
-    let (local, channel) = served().await;
+    let options = StoreOptions { request_timeout: Duration::from_millis(200), ..StoreOptions::default() };
+    let (local, _, channel) = served_with(options).await;
     let mut kv = KvClient::new(channel.clone());
-    local.store.shared().is_rejoining.store(true, Ordering::SeqCst);
+    local.log.leaderless.store(true, Ordering::SeqCst);
+    local.store.rejoin(&local.group);
     let read = kv.range(RangeRequest { serializable: true, ..range("a", "") }).await;
     assert_eq!(read.unwrap_err().code(), Code::Unavailable);
     let watch = WatchClient::new(channel.clone()).watch(tokio_stream::empty::<WatchRequest>()).await;
     assert_eq!(watch.unwrap_err().code(), Code::Unavailable);
     MaintenanceClient::new(channel).status(StatusRequest {}).await.unwrap();
 
-    local.store.rejoin(&local.group);
-    let is_served = async {
-        while kv.range(range("a", "")).await.is_err() {
-            clock::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(clock::timeout(Duration::from_secs(60), is_served).await.is_ok());
+    local.log.leaderless.store(false, Ordering::SeqCst);
+    kv.range(range("a", "")).await.unwrap();
 }
 
 #[tokio::test]

@@ -57,6 +57,25 @@ fn users_get_their_role_and_lose_everything_when_revoked() {
     assert!(all.contains("caExpires") && all.contains("apiserver_request_total") && !all.contains("PRIVATE KEY"));
 }
 
+#[test]
+fn emptied_server_never_accepts_a_revoked_certificate() {
+    let servers = Servers::found("abc", "");
+    servers.shell("cp c/admin.kubeconfig leaked").ok();
+    servers.at('c', "user revoke pintle-admin").ok();
+    servers.kill("abc");
+    servers.shell("rm -r c/data c.log").ok();
+
+    servers.spawn('c');
+    servers.until("c waits for the others", || servers.read("c.log").contains("waiting for a quorum"));
+    let version = || servers.kubectl_as("leaked", "get --raw /version --request-timeout 2s");
+    version().fails();
+    store(&servers, 'c', "leaked", "endpoint status").fails();
+
+    servers.spawn('a');
+    servers.spawn('b');
+    servers.until("c knows of the revocation", || version().fails().contains("logged in"));
+}
+
 /// Binds the user ann to a new ClusterRole, and waits until she may do what `probe` names.
 fn grant(servers: &Servers, role: &str, rules: &str, probe: &str) {
     let head = "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole";
