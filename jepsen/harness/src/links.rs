@@ -181,6 +181,10 @@ impl Links {
         })
     }
 
+    pub(crate) fn has_carried_messages(&self) -> bool {
+        self.ways.values().any(|way| way.counters.passed.load(Ordering::Relaxed) > 0)
+    }
+
     /// Proxies the peer traffic for member `to`.
     ///
     /// # Errors
@@ -255,11 +259,19 @@ impl Links {
         }
         let Ok(target) = TcpStream::connect(real).await else { return };
         let _ = (stream.set_nodelay(true), target.set_nodelay(true));
-        let ((read_here, write_here), (read_there, write_there)) = (stream.into_split(), target.into_split());
+        let (mut read_here, mut write_here) = stream.into_split();
+        let (mut read_there, mut write_there) = target.into_split();
         // When one side closes, close both: members reconnect.
         tokio::select! {
-            () = carry(read_here, write_there, there) => (),
-            () = carry(read_there, write_here, back) => (),
+            () = carry(&mut read_here, &mut write_there, there) => (),
+            () = carry(&mut read_there, &mut write_here, back) => (),
+        }
+
+        // The kernel refuses the next connection to a dead member at once, where a network takes a round trip. That
+        // would favour a system that starts an election when it is refused, so the close pays for it.
+        let has_exited = from.into_iter().chain([to]).any(|member| self.processes.borrow()[member].is_none());
+        if has_exited && !round_trip.is_zero() {
+            clock::sleep(round_trip).await;
         }
     }
 }
@@ -308,6 +320,9 @@ async fn carry(mut from: impl AsyncReadExt + Unpin, mut to: impl AsyncWriteExt +
                 open(&way.weather).await;
             }
             if to.write_all(&piece).await.is_err() {
+                // The reset has to travel back to the sender.
+                let delay = way.map_or(Duration::ZERO, |way| way.weather.borrow().delay);
+                clock::sleep(delay).await;
                 return;
             }
         }
@@ -452,5 +467,20 @@ mod tests {
         assert_eq!(answer(&mut stream, LIMIT).await, Some(3));
         assert!(began.elapsed() >= Duration::from_millis(100));
         group.stop(LIMIT).await.expect("stops");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sender_learns_of_a_closed_connection_only_after_a_round_trip() {
+        let links = Links::new(2);
+        let delay = Duration::from_millis(100);
+        links.set_lasting(NetworkConditions { delay, ..NetworkConditions::default() });
+        let (mut sender, from) = tokio::io::duplex(8);
+        let (to, receiver) = tokio::io::duplex(8);
+        drop(receiver);
+
+        let began = clock::now();
+        sender.write_u8(1).await.expect("write");
+        carry(from, to, links.ways.get(&(0, 1))).await;
+        assert!(began.elapsed() >= delay * 2);
     }
 }

@@ -7,17 +7,18 @@
 mod table;
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use pintle_base::clock::{self, Instant};
 use pintle_base::task::Group;
 
-use self::table::{Cell, Measurement, longest_outage};
+use self::table::{Cell, Measurement, has_failed_over, longest_outage};
 use crate::conditions::Conditions;
 use crate::evaluation::{Outcome, duration, seconds};
 use crate::guard::Guard;
@@ -49,6 +50,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const LEAD_IN: Duration = Duration::from_secs(3);
 /// Writes continue this long after the old leader is resumed or started, which may disturb the others.
 const AFTERMATH: Duration = Duration::from_secs(3);
+/// A cell is measured again if the leader changes just before its fault, which would then hit a follower.
+const CELL_ATTEMPTS: usize = 3;
 /// All writes of a cell are kept in memory.
 const LONGEST_CELL: Duration = Duration::from_secs(600);
 
@@ -109,7 +112,7 @@ struct Column {
 }
 
 /// Measures all cells, prints the table row by row, and saves it in `out`. The outcome is "violated" if a cell of
-/// pintle is worse than etcd's, and otherwise "unknown" if any cell is unavailable.
+/// pintle is worse than etcd's, and otherwise "unknown" if any cell is unavailable or had no failover.
 ///
 /// # Errors
 /// If the harness itself fails, or a condition has no effect.
@@ -138,7 +141,7 @@ pub async fn run(args: &Args, pintle: &Path, out: &Path, guard: &Guard) -> Resul
                 } else {
                     line.push_str(&format!(" {cell} |"));
                 }
-                if cell == Cell::Unavailable && outcome == Outcome::Passed {
+                if !matches!(cell, Cell::Measured(_)) && outcome == Outcome::Passed {
                     outcome = Outcome::Unknown;
                 }
             }
@@ -207,13 +210,17 @@ async fn measure_cluster(
             None => measure_cell(args, &mut nodes, &stores, *fault).await,
         };
         match measured {
-            Ok(measurement) => {
+            Ok(cell) => {
                 nodes.confirm_conditions().with_context(|| label.clone())?;
-                cells.push(Cell::Measured(measurement));
+                cells.push(cell);
             }
             Err(error) => {
                 eprintln!("{label}, fault {}: {error:#}", name_of(fault));
                 cells.push(Cell::Unavailable);
+                // A member that has exited by itself must not cost the following cells too.
+                for member in 0..MEMBERS {
+                    nodes.retire(member, WHOLE).await?;
+                }
             }
         }
     }
@@ -238,11 +245,22 @@ async fn start_missing(nodes: &mut Nodes) -> Result<()> {
     Ok(())
 }
 
-async fn measure_cell<P: Port>(args: &Args, nodes: &mut Nodes, ports: &[P], fault: LeaderFault) -> Result<Measurement> {
+async fn measure_cell<P: Port>(args: &Args, nodes: &mut Nodes, ports: &[P], fault: LeaderFault) -> Result<Cell> {
+    for _ in 0..CELL_ATTEMPTS {
+        if let Some(cell) = try_cell(args, nodes, ports, fault).await? {
+            return Ok(cell);
+        }
+        eprintln!("the leader changed before {}, so this measurement is discarded", name_of(&fault));
+    }
+    bail!("no leader stayed for {} s, in {CELL_ATTEMPTS} attempts", LEAD_IN.as_secs())
+}
+
+/// Returns `None` if the leader changed before the fault.
+async fn try_cell<P: Port>(args: &Args, nodes: &mut Nodes, ports: &[P], fault: LeaderFault) -> Result<Option<Cell>> {
     let clients = nodes.clients()?;
     wait_until_writable(nodes, ports).await?;
     let first_term = progress::leader_term(&clients).await?;
-    let (victim, _) = leader(&clients).await?;
+    let (victim, _) = retry("find the leader", || leader(&clients)).await?;
 
     // A write to a dead or paused member fails in any system, and would hide the differences.
     let mut targets = ports.to_vec();
@@ -255,27 +273,49 @@ async fn measure_cell<P: Port>(args: &Args, nodes: &mut Nodes, ports: &[P], faul
     let offsets = (0..u32::MAX).map(|number| args.period() * number).take_while(|offset| *offset < length);
     let writes: Vec<_> =
         offsets.zip(targets.iter().cycle()).map(|(offset, port)| write_at(port, began, offset)).collect();
-    let (responses, injected) = tokio::join!(join_all(writes), inject(nodes, fault, victim, args.time));
-    injected?;
+    let (responses, injected) = tokio::join!(join_all(writes), inject(nodes, fault, victim, began, args.time));
+    let Some(fault_span) = injected? else { return Ok(None) };
 
     wait_until_writable(nodes, ports).await?;
-    Ok(Measurement {
+    let acknowledged: Vec<Range<Duration>> = responses.iter().flatten().cloned().collect();
+    let measurement = Measurement {
         elections: progress::leader_term(&clients).await?.saturating_sub(first_term),
-        failed_writes: responses.iter().filter(|response| response.is_none()).count(),
-        longest_outage: longest_outage(responses.into_iter().flatten().collect(), LEAD_IN, length),
-    })
+        failed_writes: responses.len() - acknowledged.len(),
+        longest_outage: longest_outage(acknowledged.iter().map(|write| write.end).collect(), LEAD_IN, length),
+    };
+    let is_complete = fault == LeaderFault::None || has_failed_over(&acknowledged, &fault_span);
+    Ok(Some(if is_complete { Cell::Measured(measurement) } else { Cell::NoFailover(measurement) }))
 }
 
-async fn inject(nodes: &mut Nodes, fault: LeaderFault, victim: usize, lasts: Duration) -> Result<()> {
-    clock::sleep(LEAD_IN).await;
-    match fault {
-        LeaderFault::None => return Ok(()),
-        LeaderFault::KillLeader => nodes.end(victim, Signal::SIGKILL, WHOLE).await?,
-        LeaderFault::PauseLeader => nodes.pause(victim, WHOLE).await?,
-    };
+/// Returns when the fault lasted, counted from `began`, or `None` if `victim` no longer led.
+async fn inject(
+    nodes: &mut Nodes,
+    fault: LeaderFault,
+    victim: usize,
+    began: Instant,
+    lasts: Duration,
+) -> Result<Option<Range<Duration>>> {
+    let end = LEAD_IN + lasts;
+    if fault == LeaderFault::None {
+        return Ok(Some(LEAD_IN..end));
+    }
 
-    clock::sleep(lasts).await;
-    start_missing(nodes).await
+    clock::sleep(LEAD_IN).await;
+    let client = nodes.clients()?.swap_remove(victim);
+    if !retry("confirm the leader", || client.status(WRITE_TIMEOUT)).await?.status.leads {
+        return Ok(None);
+    }
+    if fault == LeaderFault::KillLeader {
+        nodes.end(victim, Signal::SIGKILL, WHOLE).await?;
+    } else {
+        nodes.pause(victim, WHOLE).await?;
+    }
+
+    let start = began.elapsed();
+    // A throttled process takes a while to exit, which must not shorten the aftermath.
+    clock::sleep_until(began + end).await;
+    start_missing(nodes).await?;
+    Ok(Some(start..end))
 }
 
 async fn wait_until_writable<P: Port>(nodes: &mut Nodes, ports: &[P]) -> Result<()> {
@@ -286,12 +326,12 @@ async fn wait_until_writable<P: Port>(nodes: &mut Nodes, ports: &[P]) -> Result<
     Ok(())
 }
 
-/// Sends one write at `offset`, without a retry. Returns the time of its acknowledgement, counted from `began`.
-async fn write_at(port: &impl Port, began: Instant, offset: Duration) -> Option<Duration> {
+/// Sends one write at `offset`, without a retry. Returns when it was sent and acknowledged, counted from `began`.
+async fn write_at(port: &impl Port, began: Instant, offset: Duration) -> Option<Range<Duration>> {
     clock::sleep_until(began + offset).await;
     // Boxed, so that the writes that still wait for their time stay small.
     let outcome = Box::pin(port.ask(&new_put(), WRITE_TIMEOUT)).await;
-    matches!(outcome, history::Outcome::Done { .. }).then(|| began.elapsed())
+    matches!(outcome, history::Outcome::Done { .. }).then(|| offset..began.elapsed())
 }
 
 /// Each put has its own key, because concurrent updates of one Kubernetes object conflict.

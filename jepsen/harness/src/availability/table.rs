@@ -1,6 +1,7 @@
 //! The results of the availability benchmark, and their comparison with etcd's. Pure.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::evaluation::seconds;
@@ -9,6 +10,8 @@ use crate::evaluation::seconds;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cell {
     Measured(Measurement),
+    /// The fault ended before the others acknowledged a write, so the figures are lower bounds.
+    NoFailover(Measurement),
     /// The members did not serve before the fault, or did not recover from it.
     Unavailable,
 }
@@ -26,7 +29,8 @@ impl Cell {
     pub fn is_worse_than(self, other: Self, tolerance: Duration) -> bool {
         match (self, other) {
             (_, Self::Unavailable) => false,
-            (Self::Unavailable, Self::Measured(_)) => true,
+            (Self::Unavailable, _) | (Self::NoFailover(_), Self::Measured(_)) => true,
+            (_, Self::NoFailover(_)) => false,
             (Self::Measured(own), Self::Measured(other)) => {
                 own.elections > other.elections
                     || own.failed_writes > other.failed_writes
@@ -42,9 +46,15 @@ impl fmt::Display for Cell {
             Self::Measured(Measurement { elections, failed_writes, longest_outage }) => {
                 write!(formatter, "{elections} / {failed_writes} / {}", seconds(*longest_outage))
             }
+            Self::NoFailover(measurement) => write!(formatter, "{}, no failover", Self::Measured(*measurement)),
             Self::Unavailable => formatter.write_str("unavailable"),
         }
     }
+}
+
+/// Whether any of the writes, from its start to its acknowledgement, lies within the fault.
+pub(super) fn has_failed_over(writes: &[Range<Duration>], fault: &Range<Duration>) -> bool {
+    writes.iter().any(|write| fault.contains(&write.start) && fault.contains(&write.end))
 }
 
 /// The longest time between `from` and `to` without an acknowledgement.
@@ -76,5 +86,20 @@ mod tests {
         let is_worse = |own: Cell| own.is_worse_than(cell(1, 5, 1000), Duration::from_millis(50));
         assert!(!is_worse(cell(1, 5, 1050)));
         assert!([cell(2, 0, 0), cell(0, 6, 0), cell(0, 0, 1051), Cell::Unavailable].into_iter().all(is_worse));
+    }
+
+    #[test]
+    fn writes_that_the_old_leader_may_have_served_prove_no_failover() {
+        let span = |from, to| Duration::from_secs(from)..Duration::from_secs(to);
+        assert!(!has_failed_over(&[span(2, 4), span(5, 9)], &span(3, 8)));
+        assert!(has_failed_over(&[span(2, 4), span(5, 7)], &span(3, 8)));
+    }
+
+    #[test]
+    fn waiting_for_the_old_leader_does_not_beat_an_election() {
+        let figures = |elections| Measurement { elections, failed_writes: 0, longest_outage: Duration::ZERO };
+        let elected = Cell::Measured(figures(1));
+        let waited = Cell::NoFailover(figures(0));
+        assert!(waited.is_worse_than(elected, Duration::ZERO) && !elected.is_worse_than(waited, Duration::ZERO));
     }
 }

@@ -96,8 +96,9 @@ async fn serve(socket: Arc<UdpSocket>, delay: Duration, lookups: Arc<AtomicU64>,
         let socket = Arc::clone(&socket);
         group.spawn_until_stopped("lookup", async move {
             clock::sleep(delay).await;
-            // The member may have been killed meanwhile.
-            let _ = socket.send_to(&response, client).await;
+            if let Err(error) = socket.send_to(&response, client).await {
+                eprintln!("pintle-jepsen: a member's name lookup gets no response: {error}");
+            }
         });
     }
 }

@@ -2,8 +2,9 @@
 //! process lets it continue (`seccomp_unotify(2)`, Linux 5.8).
 //!
 //! Unlike a preloaded library, this also affects Go programs. Unlike a tracer, it leaves signals alone. Concurrent syncs
-//! wait concurrently.
-#![allow(unsafe_code)]
+//! wait concurrently. A signal to a waiting thread starts its delay again.
+//!
+//! `nix` has no wrappers for seccomp, so the functions that make the system calls contain unsafe code.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -83,6 +84,7 @@ impl SyncDelay {
 
 /// Intercepts the syncs of the calling thread, and of all processes that it starts. Returns the listener for
 /// [`SyncDelay::serve`]. This cannot be undone, so the thread should exit afterwards.
+#[allow(unsafe_code)]
 pub(crate) fn intercept() -> nix::Result<OwnedFd> {
     let instruction = |code, k, jt| libc::sock_filter { code, jt, jf: 0, k };
     let mut filter = [
@@ -106,6 +108,7 @@ pub(crate) fn intercept() -> nix::Result<OwnedFd> {
 }
 
 /// Returns the listener's events, which are none after the timeout.
+#[allow(unsafe_code)]
 fn poll(listener: &OwnedFd, timeout: Option<Duration>) -> nix::Result<i16> {
     let millis = timeout.map_or(-1, |timeout| i32::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(i32::MAX));
     let mut entry = libc::pollfd { fd: listener.as_raw_fd(), events: libc::POLLIN, revents: 0 };
@@ -115,6 +118,7 @@ fn poll(listener: &OwnedFd, timeout: Option<Duration>) -> nix::Result<i16> {
 }
 
 /// Returns the id of a waiting sync.
+#[allow(unsafe_code)]
 fn receive(listener: &OwnedFd) -> nix::Result<u64> {
     // SAFETY: the structure consists of integers. The kernel requires that they are zero.
     let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
@@ -124,6 +128,7 @@ fn receive(listener: &OwnedFd) -> nix::Result<u64> {
 }
 
 /// Lets the kernel execute a waiting sync.
+#[allow(unsafe_code)]
 fn resume(listener: &OwnedFd, id: u64) -> nix::Result<()> {
     let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
     let mut response = libc::seccomp_notif_resp { id, val: 0, error: 0, flags };

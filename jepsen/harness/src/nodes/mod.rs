@@ -27,7 +27,7 @@ use crate::conditions::lookups::with_host_name;
 use crate::disks::Disk;
 use crate::guard::Guard;
 use crate::hosts::Hosts;
-use crate::links::Links;
+use crate::links::{Links, NetworkConditions};
 use crate::login::{LOGIN_TIMEOUT, Login, LoginSession};
 use crate::objects::Access;
 use crate::wire::{Client, Security};
@@ -278,6 +278,10 @@ impl Nodes {
 
         ensure!(syncs > 0 || self.conditions.sync.is_zero(), "no sync was delayed");
         ensure!(lookups > 0 || self.conditions.lookup.is_zero(), "no name lookup was delayed");
+        ensure!(
+            self.links.has_carried_messages() || self.conditions.network() == NetworkConditions::default(),
+            "no message passed a link between members"
+        );
         Ok(())
     }
 
