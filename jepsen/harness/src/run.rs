@@ -152,6 +152,7 @@ struct Placed {
 struct Run {
     nodes: Nodes,
     cluster: Option<WholeCluster>,
+    is_pintle: bool,
     upgrade_to: Option<PathBuf>,
     random: SmallRng,
     session: Session<Client>,
@@ -203,6 +204,7 @@ pub async fn execute(
     let objects = objects.transpose()?;
     let session = Session::new(nodes.clients()?, Recorder::new(Writer::create(history, &opening)?), prefix);
     let mut run = Run {
+        is_pintle: config.system.name() == "pintle",
         upgrade_to: match &config.system {
             System::Here { program, .. } if config.previous.is_some() => Some(program.path.clone()),
             _ => None,
@@ -474,7 +476,7 @@ impl Run {
     /// Waits for a commit while a fault lasts. A pair of faults may take the quorum away.
     async fn check_progress_during(&mut self, faults: &[&Fault]) {
         let [fault] = faults else { return };
-        if !fault.leaves_quorum(self.nodes.count()) {
+        if !fault.leaves_quorum(self.nodes.count(), self.is_pintle) {
             return;
         }
 

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -22,6 +23,7 @@ use crate::wire::Client;
 
 /// Prefix of the directories into which a member moves its damaged files.
 const SET_ASIDE: &str = "damaged-";
+const PANIC_EXIT_CODE: i32 = 101;
 const RETRY: Duration = Duration::from_millis(500);
 /// If this many bytes on each side of the bit are unchanged, the member has not overwritten it.
 const CONTEXT_BYTES: usize = 32;
@@ -50,6 +52,7 @@ impl Stage<'_> {
         // The second round has cold caches, and includes the files that are read only at a start.
         for _ in 0..2 {
             exits += self.supervise(member).await?;
+            exits += usize::from(self.collect_exit(member)?);
             exits += usize::from(self.nodes.retire(member, END).await?.is_some());
         }
 
@@ -63,10 +66,7 @@ impl Stage<'_> {
         let deadline = clock::now() + (WHOLE + self.nodes.conditions().start_allowance()) * 2;
         let mut exits = 0;
         loop {
-            if self.nodes.has_ended(member)?.is_some() {
-                self.nodes.forget(member);
-                exits += 1;
-            }
+            exits += usize::from(self.collect_exit(member)?);
             if self.nodes.is_down(member) {
                 self.nodes.start(member).await?;
             }
@@ -78,6 +78,16 @@ impl Stage<'_> {
             clock::sleep(RETRY).await;
         }
     }
+
+    /// Returns whether the member has exited, and lets it be started again. Fails if it has crashed.
+    fn collect_exit(&mut self, member: usize) -> Result<bool> {
+        let Some(status) = self.nodes.has_ended(member)? else { return Ok(false) };
+        self.nodes.forget(member);
+        if is_crash(status) {
+            bail!("it crashed ({status}): {}", self.nodes.last_words(member));
+        }
+        Ok(true)
+    }
 }
 
 async fn read_everything(client: &Client) -> Result<()> {
@@ -85,9 +95,15 @@ async fn read_everything(client: &Client) -> Result<()> {
     progress::probe(client).await.map(drop)
 }
 
-/// A flipped bit.
-struct Flip {
-    path: PathBuf,
+/// Whether a process panicked or was ended by a signal, instead of exiting with advice.
+fn is_crash(status: ExitStatus) -> bool {
+    matches!(status.code(), None | Some(PANIC_EXIT_CODE))
+}
+
+/// Internal. A flipped bit.
+#[doc(hidden)]
+pub struct Flip {
+    pub path: PathBuf,
     /// Stays the same file if the member renames or replaces it.
     file: File,
     /// The damaged byte with its neighbours, and their offset in the file.
@@ -100,7 +116,7 @@ struct Flip {
 
 impl Flip {
     /// All files are equally likely, so that small ones get their turn.
-    fn in_any_file(dir: &Path, random: &mut SmallRng) -> Result<Self> {
+    pub fn in_any_file(dir: &Path, random: &mut SmallRng) -> Result<Self> {
         let mut files = Vec::new();
         list_files(dir, &mut files).with_context(|| format!("list {}", dir.display()))?;
         files.sort();
@@ -134,7 +150,7 @@ impl Flip {
     }
 
     /// Restores the bit, unless it was overwritten or truncated. The member must not run.
-    fn undo(&self) -> io::Result<()> {
+    pub fn undo(&self) -> io::Result<()> {
         let mut found = vec![0; self.context.len()];
         match self.file.read_exact_at(&mut found, self.start as u64) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
@@ -183,6 +199,8 @@ fn remove_set_aside(dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
     use rand::SeedableRng;
 
     use super::*;
@@ -207,5 +225,11 @@ mod tests {
             assert_eq!(fs::read(&path)?, rewritten);
         }
         Ok(())
+    }
+
+    #[test]
+    fn panic_or_segfault_is_a_crash_and_an_error_exit_is_not() {
+        let statuses = [PANIC_EXIT_CODE << 8, nix::libc::SIGSEGV, 1 << 8].map(ExitStatus::from_raw);
+        assert_eq!(statuses.map(is_crash), [true, true, false]);
     }
 }

@@ -26,6 +26,8 @@ use crate::nodes::Nodes;
 use crate::operator::admin::{self, leader};
 use crate::operator::{self, Operation, Performed};
 use crate::wire::{Client, Member};
+#[doc(hidden)]
+pub use bit_rot::Flip;
 pub(crate) use schedule::is_group;
 pub use schedule::{ALL, PAIRS, Schedule};
 pub(crate) use stage::Stage;

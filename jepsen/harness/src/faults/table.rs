@@ -184,11 +184,12 @@ impl Fault {
     }
 
     /// Whether a healthy, connected majority of `members` is left, which has to commit writes while the fault lasts.
-    pub(crate) fn leaves_quorum(&self, members: usize) -> bool {
+    pub(crate) fn leaves_quorum(&self, members: usize, is_pintle: bool) -> bool {
         match self.act {
             Act::Kill | Act::Terminate | Act::Pause | Act::CutPower => members >= 3 && self.whom != Whom::All,
-            Act::Cut { inward, outward } => inward && outward,
-            Act::Bridge | Act::Split | Act::Slow => true,
+            Act::Cut { inward: true, outward: true } | Act::Bridge | Act::Split | Act::Slow => true,
+            // Other stores do not promise to replace a leader that has failed only in part.
+            Act::Cut { .. } | Act::DropLarge | Act::HangDisk | Act::FailDisk | Act::FillDisk => is_pintle,
             _ => false,
         }
     }
@@ -241,5 +242,18 @@ impl Fault {
     /// Whether a member may end by itself meanwhile, as it should if its disk fails.
     pub fn may_end(&self) -> bool {
         matches!(self.act, Act::CutPower | Act::FillDisk | Act::HangDisk | Act::FailDisk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pintle_must_commit_while_its_leader_has_failed_in_part() {
+        for name in ["mute-leader", "deafen-leader", "drop-large-leader", "hang-disk-leader", "fail-disk-leader"] {
+            let fault = all().find(|fault| fault.name == name).expect(name);
+            assert!(fault.leaves_quorum(3, true) && !fault.leaves_quorum(3, false), "{name}");
+        }
     }
 }
