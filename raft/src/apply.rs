@@ -264,9 +264,14 @@ impl Worker {
         }
     }
 
-    /// Runs the worker as an async task, for simulations. Does nothing after `end` is cancelled.
-    pub async fn run_until(mut self, end: CancellationToken) {
+    /// Runs the worker as an async task, for simulations. Does nothing after `end` is cancelled. `next_delay`
+    /// returns how long a task waits before it runs.
+    pub async fn run_until(mut self, end: CancellationToken, next_delay: impl Fn() -> Duration) {
         while let Some(Some(task)) = end.run_until_cancelled(self.waiting.recv()).await {
+            let delay = next_delay();
+            if !delay.is_zero() {
+                end.run_until_cancelled(pintle_base::clock::sleep(delay)).await;
+            }
             if end.is_cancelled() || !self.perform(task) {
                 return;
             }

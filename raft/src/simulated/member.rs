@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pintle_base::clock;
+use parking_lot::Mutex;
+use pintle_base::clock::{self, Instant};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -71,6 +72,8 @@ pub struct Running {
     address: String,
     net: Arc<Net>,
     alive: CancellationToken,
+    /// Nothing is applied before this time.
+    stalled_until: Arc<Mutex<Instant>>,
 }
 
 /// Starts a member where its data directory left off. `dice` draws how long its syncs take.
@@ -88,7 +91,14 @@ pub async fn start(
     let Storage { writer, applier, tasks: _, opened } = storage::open(options, machine, &fatal)?;
     let log = Arc::downgrade(&opened.log);
     tokio::spawn(sync(Arc::clone(&opened.log), writer, alive.clone(), Arc::clone(disk), dice));
-    tokio::spawn(applier.run_until(alive.clone()));
+
+    let stalled_until = Arc::new(Mutex::new(clock::now()));
+    let apply_delay = {
+        let (net, id, stalled_until) = (Arc::clone(net), options.id, Arc::clone(&stalled_until));
+        move || net.cpu_wait(id).max(stalled_until.lock().saturating_duration_since(clock::now()))
+    };
+    tokio::spawn(applier.run_until(alive.clone(), apply_delay));
+
     let ends_with_an_error = alive.clone().drop_guard();
     let identity = Me::new(options, own_name(options)?, opened.tag);
     let dial = net.dial(options.id, &identity.name, &alive);
@@ -102,14 +112,20 @@ pub async fn start(
     let (_, closed) = watch::channel(true);
     let handle = Handle { node, proposals, reads, runtime: Runtime::current(), halt: alive.clone(), closed };
     ends_with_an_error.disarm();
-    Ok(Running { handle, log, address, net: Arc::clone(net), alive })
+    Ok(Running { handle, log, address, net: Arc::clone(net), alive, stalled_until })
 }
 
 impl Running {
+    /// Internal. Applies nothing for `time`, as if one entry took that long.
+    #[doc(hidden)]
+    pub fn stall_apply(&self, time: Duration) {
+        *self.stalled_until.lock() = clock::now() + time;
+    }
+
     /// Ends it at this moment, as a loss of power does. Returns once its files are closed; false if something still
     /// holds them, which is a fault of whoever does.
     pub async fn crash(self) -> bool {
-        let Self { handle, log, address, net, alive } = self;
+        let Self { handle, log, address, net, alive, .. } = self;
         alive.cancel();
         net.detach(&address);
         handle.node.stop.cancel();

@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use parking_lot::Mutex;
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
@@ -66,6 +66,8 @@ struct Inner {
     dice: Dice,
     weather: Weather,
     conditions: Conditions,
+    lookup_time: Duration,
+    cpu_share: Option<CpuShare>,
     /// By address.
     members: BTreeMap<String, Attached>,
     /// Blocked directions, as (from, to).
@@ -103,6 +105,44 @@ impl Conditions {
     }
 }
 
+/// A CPU limit that each member always uses up: it runs at the start of each period, and is throttled for the rest.
+#[derive(Clone, Copy)]
+struct CpuShare {
+    per_thousand: u32,
+    since: Instant,
+}
+
+impl CpuShare {
+    /// The default of the kernel and of Kubernetes.
+    const PERIOD_MILLIS: u64 = 100;
+
+    /// The time from `now` until the member runs.
+    fn wait(self, member: u64, now: Instant) -> Duration {
+        // The periods of different machines are not aligned.
+        let phase = Dice::new(member, 0).below(Self::PERIOD_MILLIS);
+        let position = ((now - self.since).as_millis() as u64 + phase) % Self::PERIOD_MILLIS;
+        let quota = Self::PERIOD_MILLIS * u64::from(self.per_thousand) / 1000;
+        if position < quota { Duration::ZERO } else { Duration::from_millis(Self::PERIOD_MILLIS - position) }
+    }
+}
+
+/// When the first lookup of each address ends, in one process. Later connections use the resolver's cache.
+#[derive(Default)]
+struct Lookups(Mutex<BTreeMap<String, Instant>>);
+
+impl Lookups {
+    /// Waits as long as the real resolver does. Returns whether the address is known by then.
+    async fn resolve(&self, addr: &str, lookup_time: Duration) -> bool {
+        let now = clock::now();
+        let ends = *self.0.lock().entry(addr.to_owned()).or_insert(now + lookup_time);
+        let deadline = now + limits::LOOKUP_WAIT;
+        if ends > now {
+            clock::sleep_until(ends.min(deadline)).await;
+        }
+        ends <= deadline
+    }
+}
+
 struct Lost;
 
 fn reset() -> Broken {
@@ -115,6 +155,8 @@ impl Net {
             dice: Dice::new(seed, 1),
             weather: Weather::FAIR,
             conditions: Conditions::default(),
+            lookup_time: Duration::ZERO,
+            cpu_share: None,
             members: BTreeMap::new(),
             blocked: BTreeSet::new(),
             refusing: BTreeSet::new(),
@@ -140,6 +182,23 @@ impl Net {
     #[doc(hidden)]
     pub fn set_conditions(&self, round_trip: Duration, jitter: Duration, lost_per_thousand: u64) {
         self.0.lock().conditions = Conditions { round_trip, jitter, lost_per_thousand };
+    }
+
+    /// Internal. Delays the first connection of each process to each peer, as a slow name server does.
+    #[doc(hidden)]
+    pub fn set_lookup_time(&self, time: Duration) {
+        self.0.lock().lookup_time = time;
+    }
+
+    /// Internal. Lets members receive messages and apply entries only during this share of the time.
+    #[doc(hidden)]
+    pub fn set_cpu_share(&self, per_thousand: u32) {
+        self.0.lock().cpu_share = Some(CpuShare { per_thousand, since: clock::now() });
+    }
+
+    /// The time until a member is no longer throttled.
+    pub(super) fn cpu_wait(&self, member: u64) -> Duration {
+        self.0.lock().cpu_share.map_or(Duration::ZERO, |share| share.wait(member, clock::now()))
     }
 
     /// Nothing gets from one to the other.
@@ -186,11 +245,13 @@ impl Net {
     /// The member's connections, for its [`crate::transport::Links`].
     pub(crate) fn dial(self: &Arc<Self>, from: u64, name: &str, alive: &CancellationToken) -> Dial {
         let (net, name, alive) = (Arc::clone(self), Arc::<str>::from(name), alive.clone());
+        let lookups = Arc::new(Lookups::default());
         Arc::new(move |peer, _| {
             let way = Way { net: Arc::clone(&net), from, to: 0, ours: alive.clone(), theirs: CancellationToken::new() };
             let (name, addr) = (Arc::clone(&name), peer.peer_addr.clone());
+            let lookups = Arc::clone(&lookups);
             BoxCloneSyncService::new(tower::service_fn(move |request| {
-                way.clone().call(Arc::clone(&name), addr.clone(), request)
+                way.clone().call(Arc::clone(&name), addr.clone(), Arc::clone(&lookups), request)
             }))
         })
     }
@@ -208,6 +269,11 @@ impl Net {
             return Err(Lost);
         }
         self.unblocked(from, to, limits::PING_INTERVAL + limits::PING_TIMEOUT).await?;
+
+        let throttled = self.cpu_wait(to);
+        if !throttled.is_zero() {
+            clock::sleep(throttled).await;
+        }
         self.0.lock().messages += 1;
         Ok(())
     }
@@ -264,11 +330,17 @@ impl Way {
         mut self,
         name: Arc<str>,
         addr: String,
+        lookups: Arc<Lookups>,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Broken> {
         let failed = |reason: &str, refused| {
             Broken(ConnectError { addr: addr.clone(), reason: reason.to_owned(), refused }.into())
         };
+        let lookup_time = self.net.0.lock().lookup_time;
+        if !lookups.resolve(&addr, lookup_time).await {
+            return Err(failed("the name server has not responded yet", false));
+        }
+
         let target = {
             let inner = self.net.0.lock();
             inner.members.get(&addr).filter(|member| !inner.refusing.contains(&member.id)).cloned()
@@ -357,5 +429,26 @@ impl Way {
                 Err(status) => Some((Err(status), None)),
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttled_member_runs_for_its_share_of_each_period() {
+        let share = CpuShare { per_thousand: 50, since: clock::now() };
+        let times = || (0..1000).map(|millis| share.since + Duration::from_millis(millis));
+        assert_eq!(times().filter(|now| share.wait(1, *now).is_zero()).count(), 50);
+        assert!(times().all(|now| share.wait(1, now + share.wait(1, now)).is_zero()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_lookup_serves_a_later_attempt() {
+        let lookups = Lookups::default();
+        for is_known in [false, true, true] {
+            assert_eq!(lookups.resolve("peer:1", limits::LOOKUP_WAIT * 3 / 2).await, is_known);
+        }
     }
 }
