@@ -154,10 +154,22 @@ fn simulated_members_survive_their_operators() {
     }
 }
 
+/// The planned time alone has too few requests to the Kubernetes API for a verdict.
+#[test]
+fn simulated_members_survive_bit_rot_and_a_slow_apply() {
+    let home = home();
+    for fault in ["bit-rot", "slow-apply"] {
+        let mut command = Command::new(program());
+        command.args(["sim", "--seed", "1", "--time", "90s", "--rate", "12", "--conditions", "none"]);
+        let output = ran(command.args(["--faults", fault, "--out"]).arg(home.path().join(fault)));
+        assert_eq!(output.code, 0, "{fault}: {output:?}");
+    }
+}
+
 #[test]
 fn simulated_members_fail_over_on_slow_disks_and_networks() {
     let home = home();
-    for conditions in ["sync=250ms", "rtt=250ms,jitter=20ms,loss=1%"] {
+    for conditions in ["sync=250ms", "rtt=250ms,jitter=20ms,loss=1%", "lookup=3000ms,cpu=5%"] {
         let mut command = Command::new(program());
         command.args(["sim", "--seed", "1", "--time", "60s", "--faults", "cut-power-leader,cut-leader"]);
         let output = ran(command.args(["--conditions", conditions, "--out"]).arg(home.path().join("out")));
@@ -170,7 +182,7 @@ fn availability_table_counts_the_election_after_a_kill() {
     let home = home();
     let out = home.path().join("out");
     let mut command = jepsen(home.path(), &["availability", "--conditions", "sync=10ms", "--faults", "kill-leader"]);
-    let output = ran(command.args(["--time", "3s", "--out"]).arg(&out));
+    let output = ran(command.args(["--time", "10s", "--out"]).arg(&out));
     assert_eq!(output.code, 0, "{output:?}");
 
     let table = std::fs::read_to_string(out.join("availability.md")).expect("a table");
@@ -197,6 +209,7 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     check(&["--faults", "kill-node"], 2, "kill-node needs --nodes");
     check(&["--endpoints", "127.0.0.1:1", "--password", "secret"], 2, "--password needs --user");
     check(&["--members", "1", "--faults", "cut-leader"], 2, "cut-leader needs 3 members");
+    check(&["sim", "--members", "1", "--faults", "lose-disk"], 2, "lose-disk needs 3 members");
     let output =
         ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/nowhere/pintle", "--out", &out]));
     assert!(output.code == 4 && output.stderr.contains("run /nowhere/pintle"), "{output:?}");

@@ -19,7 +19,7 @@ use crate::run::Ran;
 use crate::summary::INTERRUPTED;
 
 /// A run with fewer acknowledged requests is inconclusive.
-const REQUESTS: u64 = 500;
+pub(crate) const REQUESTS: u64 = 500;
 
 /// Qualifies a pass that rests on the history alone.
 const NO_FINDINGS_FILE: &str = "; crashes, recovery and workloads were not checked, because this history of an \
@@ -142,7 +142,7 @@ pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
             doubts.push(format!("the run ended before {planned} had its turn"));
         }
     }
-    let done = verdict.checked.requests - verdict.checked.refused - verdict.checked.unknown;
+    let done = verdict.checked.succeeded();
     if done < REQUESTS && broken.is_empty() {
         doubts.push(format!("only {done} requests were answered, {REQUESTS} are needed to say anything"));
     }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 
 use crate::check::{Checker, Verdict};
+use crate::evaluation::REQUESTS;
 use crate::findings::Findings;
 use crate::history::{Event, Note, Outcome, Record, Request, Writer};
 use crate::port::Port;
@@ -81,6 +82,12 @@ impl Recorder {
         let outcome = client.ask(request, limit).await;
         self.record(Event::End { op, outcome: outcome.clone() });
         outcome
+    }
+
+    /// Internal. Whether enough requests have succeeded for a verdict.
+    #[doc(hidden)]
+    pub fn has_enough_responses(&self) -> bool {
+        self.inner.lock().checker.checked().succeeded() >= REQUESTS
     }
 
     /// The time around a fault in which no write was acknowledged.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pintle_base::clock;
-use pintle_harness::operator::Operation;
+use pintle_harness::operator::{self, Operation};
 use pintle_raft::simulated::{Dice, Weather};
 
 use super::cluster::Cluster;
@@ -34,7 +34,20 @@ enum Act {
     MoveLeader,
     /// A follower comes back with an empty disk.
     LoseDisk,
+    /// One bit flips in a file of any member.
+    RotBit,
     Operate(Operation),
+}
+
+impl Act {
+    /// The smallest cluster that survives it.
+    fn min_members(self) -> usize {
+        match self {
+            Self::Operate(Operation::HoldManyLeases | Operation::SlowApply) => 1,
+            Self::LoseDisk | Self::RotBit | Self::Operate(_) => 3,
+            _ => 1,
+        }
+    }
 }
 
 /// The names of real faults where they mean the same.
@@ -53,13 +66,15 @@ const ACTS: [(&str, Act); 12] = [
     ("lose-disk", Act::LoseDisk),
 ];
 
-const OPERATIONS: [(&str, Act); 6] = [
+const OPERATIONS: [(&str, Act); 8] = [
     ("many-leases", Act::Operate(Operation::HoldManyLeases)),
     ("lose-majority", Act::Operate(Operation::LoseMajority)),
     ("remove-leader", Act::Operate(Operation::RemoveLeader)),
     ("restore", Act::Operate(Operation::Restore)),
     ("wipe-founder", Act::Operate(Operation::WipeFounder)),
     ("crash-in-change", Act::Operate(Operation::CrashInChange)),
+    ("slow-apply", Act::Operate(Operation::SlowApply)),
+    ("bit-rot", Act::RotBit),
 ];
 /// Operations take long, so only one in this many faults is one.
 const OPERATION_INTERVAL: u32 = 16;
@@ -73,6 +88,12 @@ impl Faults {
         // Crashes come last, because other faults have no effect on a crashed member.
         acts.sort_by_key(|(_, act)| matches!(act, Act::CrashLeader | Act::CrashFollower | Act::CrashAll));
         Self(acts)
+    }
+
+    /// Internal. The smallest cluster that survives them.
+    #[doc(hidden)]
+    pub fn min_members(&self) -> usize {
+        self.0.iter().map(|(_, act)| act.min_members()).max().unwrap_or(1)
     }
 
     /// Any one or two.
@@ -93,7 +114,8 @@ impl Faults {
 
 /// The first of several faults that can only come alone: with another one, it may be more than three members can bear.
 fn solitary<'a>(acts: &[(&'a str, Act)]) -> Option<&'a str> {
-    let is_solitary = |(_, act): &&(&str, Act)| acts.len() > 1 && matches!(act, Act::LoseDisk | Act::Operate(_));
+    let is_solitary =
+        |(_, act): &&(&str, Act)| acts.len() > 1 && matches!(act, Act::LoseDisk | Act::RotBit | Act::Operate(_));
     acts.iter().find(is_solitary).map(|(name, _)| *name)
 }
 
@@ -137,7 +159,12 @@ impl Draw {
             [] if members >= 3 && number.is_multiple_of(OPERATION_INTERVAL) => {
                 Faults(vec![OPERATIONS[usize::try_from(dice.below(OPERATIONS.len() as u64)).unwrap_or(0)]])
             }
-            [] => Faults::draw(dice),
+            [] => loop {
+                let faults = Faults::draw(dice);
+                if faults.min_members() <= members.max(1) {
+                    break faults;
+                }
+            },
             chosen => chosen[usize::try_from(dice.below(chosen.len() as u64)).unwrap_or(0)].clone(),
         };
         Self { faults, lasts: dice.millis(50, 6_000) }
@@ -224,9 +251,17 @@ async fn make(act: Act, cluster: &mut Cluster, dice: &mut Dice) -> Result<Vec<us
             cluster.lose_disk(follower)?;
             vec![follower]
         }
+        Act::RotBit => {
+            let member = dice.below(count as u64) as usize;
+            cluster.rot_bit(member).await?;
+            vec![member]
+        }
         Act::Operate(operation) => {
             let clients: Vec<_> = (0..count).map(|member| cluster.client(member)).collect();
-            let performed = operation.perform(cluster, &clients).await?;
+            let performed = match operation {
+                Operation::SlowApply => operator::stall_apply(&clients, |time| cluster.stall_apply(time)).await?,
+                _ => operation.perform(cluster, &clients).await?,
+            };
             cluster.troubles.lock().extend(performed.finding);
             performed.members
         }
@@ -263,5 +298,11 @@ mod tests {
             let drawn = Faults::draw(&mut dice);
             assert_eq!(drawn.to_string().parse(), Ok(drawn));
         }
+    }
+
+    #[test]
+    fn single_member_never_loses_its_disk() {
+        let mut dice = Dice::new(1, 1);
+        assert!((1..200).all(|number| Draw::new(&mut dice, number, 1, &[]).faults.to_string() != "lose-disk"));
     }
 }

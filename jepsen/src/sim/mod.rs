@@ -45,6 +45,8 @@ use faults::{Draw, heal};
 use leaders::Acting;
 
 const PREFIX: &str = "/pintle-jepsen/";
+/// A run with too few responses for a verdict goes on, for at most this multiple of its planned time.
+const MAX_TIME_FACTOR: u32 = 4;
 
 /// The parameters of a simulation.
 #[derive(Clone, Debug)]
@@ -108,6 +110,10 @@ async fn simulate(plan: &Plan, conditions: Conditions, dir: &Path, history: &Pat
     };
     let mut cluster = Cluster::new(plan.members, plan.seed, dir, plan.api)?;
     conditions::impose(conditions, &cluster);
+    // Slow hardware is hardest on the shortest timeouts.
+    if !conditions.is_none() && plan.seed.is_multiple_of(2) {
+        cluster.use_server_timing();
+    }
     for member in 0..plan.members {
         cluster.start(member).await?;
     }
@@ -166,10 +172,11 @@ async fn simulate(plan: &Plan, conditions: Conditions, dir: &Path, history: &Pat
 async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Result<()> {
     let clients: Vec<_> = (0..plan.members).map(|member| cluster.client(member)).collect();
     let mut dice = Dice::new(plan.seed, 3);
-    let deadline = clock::now() + plan.time;
+    let start = clock::now();
     for fault in 1.. {
         clock::sleep(dice.millis(200, 3_000)).await;
-        if clock::now() >= deadline {
+        let factor = if recorders.iter().all(Recorder::has_enough_responses) { 1 } else { MAX_TIME_FACTOR };
+        if start.elapsed() >= plan.time.saturating_mul(factor) {
             break;
         }
         let (draw, began) = (Draw::new(&mut dice, fault, plan.members, &plan.faults), recorders[0].now());

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pintle_harness::conditions::Conditions;
 
 use super::{Plan, conditions, run_under};
-use crate::evaluation::{Expectations, Outcome, evaluate};
+use crate::evaluation::{Evaluation, Expectations, Outcome, evaluate};
 use crate::results;
 
 /// Disk space that one simulation may need.
@@ -95,9 +95,8 @@ fn one(plan: &Plan, conditions: Conditions, dir: &Path, out: &Path, total: &Mute
     let history = kept.join("history.jsonl");
     let runs = run_under(plan, conditions, &files, &history)?;
     std::fs::remove_dir_all(&files)?;
-    let verdict: Vec<_> = runs.iter().map(|(ran, _)| evaluate(ran, &Expectations::default())).collect();
-    let shows = verdict.iter().find(|verdict| verdict.outcome != Outcome::Passed);
-    let verdict = shows.or(verdict.first()).context("nothing was simulated")?;
+    let verdicts: Vec<_> = runs.iter().map(|(ran, _)| evaluate(ran, &Expectations::default())).collect();
+    let verdict = worst(&verdicts).context("nothing was simulated")?;
     {
         let mut total = total.lock();
         total.seeds += 1;
@@ -116,4 +115,22 @@ fn one(plan: &Plan, conditions: Conditions, dir: &Path, out: &Path, total: &Mute
         println!("          again: {}; report: {}", plan.command, kept.join("report.html").display());
     }
     Ok(())
+}
+
+/// The verdict of a seed, from those of its histories.
+fn worst(verdicts: &[Evaluation]) -> Option<&Evaluation> {
+    let first = |outcome: Outcome| verdicts.iter().find(|verdict| verdict.outcome == outcome);
+    [Outcome::Violated, Outcome::Unknown, Outcome::Passed].into_iter().find_map(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inconclusive_history_does_not_hide_a_violation_in_another() {
+        let verdict = |outcome| Evaluation { outcome, sentence: String::new(), reasons: Vec::new() };
+        let verdicts = [Outcome::Unknown, Outcome::Violated].map(verdict);
+        assert_eq!(worst(&verdicts).map(|verdict| verdict.outcome), Some(Outcome::Violated));
+    }
 }

@@ -113,6 +113,13 @@ pub struct Checked {
     pub undecided: u64,
 }
 
+impl Checked {
+    /// The number of requests that succeeded.
+    pub(crate) fn succeeded(&self) -> u64 {
+        self.requests - self.refused - self.unknown
+    }
+}
+
 #[derive(Default)]
 pub struct Verdict {
     pub violations: Vec<Violation>,
@@ -174,6 +181,10 @@ impl Checker {
 
     pub fn violations(&self) -> &[Violation] {
         &self.violations
+    }
+
+    pub(crate) fn checked(&self) -> &Checked {
+        &self.checked
     }
 
     pub fn take(&mut self, record: &Record) {

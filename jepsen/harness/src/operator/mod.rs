@@ -151,6 +151,20 @@ pub async fn survive_each_loss(members: &mut impl Members, clients: &[Client]) -
     Ok(())
 }
 
+/// [`Operation::SlowApply`] for simulated members, whose work takes no time. `stall` keeps all of them from applying for
+/// the time that it is given.
+pub async fn stall_apply(clients: &[Client], stall: impl FnOnce(Duration)) -> Result<Performed> {
+    let ttl = leases::ttl_for(progress::wait_for_all(clients).await?);
+    let time = ttl * 3 / 2;
+    let work = async {
+        stall(time);
+        clock::sleep(time).await;
+        Ok(())
+    };
+    let ((), lost) = leases::hold(clients, FEW_LEASES, ttl, work).await?;
+    Ok(held((0..clients.len()).collect(), FEW_LEASES, ttl, lost, "while nothing was applied"))
+}
+
 async fn apply_slowly(clients: &[Client], leader: usize, ttl: Duration) -> Result<Performed> {
     slow_apply::create_keys(&clients[leader]).await?;
     let (took, lost) = leases::hold(clients, FEW_LEASES, ttl, slow_apply::delete_keys(&clients[leader])).await?;

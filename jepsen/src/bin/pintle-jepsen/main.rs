@@ -126,8 +126,9 @@ struct SimArgs {
     /// Comma-separated fault names, with + between faults that happen together; by default any
     #[arg(long, value_delimiter = ',', value_name = "cut-power-all+slow-disks")]
     faults: Vec<sim::Faults>,
-    /// Conditions of all seeds: none, or any of sync=100ms,rtt=60ms,jitter=10ms,loss=1%; by default the seed decides
-    #[arg(long, value_parser = simulated_conditions)]
+    /// Conditions of all seeds: none, or any of sync=100ms,rtt=60ms,jitter=10ms,loss=1%,lookup=1s,cpu=5%; by default
+    /// the seed decides
+    #[arg(long)]
     conditions: Option<Conditions>,
     /// Requests per simulated second, over all clients
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=20_000))]
@@ -138,13 +139,6 @@ struct SimArgs {
     /// Log level of the members, on standard error: info, debug
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
-}
-
-fn simulated_conditions(text: &str) -> Result<Conditions> {
-    let conditions: Conditions = text.parse()?;
-    let is_possible = conditions.lookup.is_zero() && conditions.cpu_per_thousand.is_none();
-    anyhow::ensure!(is_possible, "lookup and cpu need real members");
-    Ok(conditions)
 }
 
 /// Exit code for a usage error, the same as clap's.
@@ -285,6 +279,10 @@ fn seed(named: Option<u64>) -> u64 {
 }
 
 fn simulate(args: &SimArgs) -> Result<u8> {
+    if let Some(faults) = args.faults.iter().find(|faults| faults.min_members() > usize::from(args.members)) {
+        eprintln!("pintle-jepsen: {faults} needs {} members", faults.min_members());
+        return Ok(MISUSED);
+    }
     if let Some(level) = &args.log {
         telemetry::init(level, telemetry::Format::Text, &[])?;
     }

@@ -3,6 +3,7 @@
 //!
 //! Always holds: a crash preserves what was synced of the log and the state, and a crashed member refuses connections.
 
+mod bit_rot;
 mod operator;
 
 use std::io;
@@ -112,9 +113,25 @@ impl Cluster {
         for Member { raft, .. } in &mut self.members {
             let Options { id, cluster_id, data_dir, listen, peers, .. } = raft.clone();
             *raft = Options::new(id, cluster_id, data_dir, listen, peers, Peering::Plain);
+        }
+        self.use_server_timing();
+        Self { engine: EngineOptions { simulated: true, ..EngineOptions::default() }, ..self }
+    }
+
+    /// Gives the members the election timeouts of a server, which are shorter than a store's.
+    pub fn use_server_timing(&mut self) {
+        for Member { raft, .. } in &mut self.members {
             [raft.heartbeat, raft.election_min, raft.election_max] = [100, 160, 320].map(Duration::from_millis);
         }
-        Self { engine: EngineOptions { simulated: true, ..EngineOptions::default() }, ..self }
+    }
+
+    /// Keeps all running members from applying entries for `time`.
+    pub fn stall_apply(&self, time: Duration) {
+        for member in &self.members {
+            if let Some(running) = member.running.lock().as_ref() {
+                running.raft.stall_apply(time);
+            }
+        }
     }
 
     /// The process that runs at a member.
