@@ -12,6 +12,7 @@ use pintle_base::durable;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::integrity::is_unreadable;
 
 pub(crate) const FILE: &str = "identity";
 /// The format byte of a directory that releases up to `db24b0b` must not open. They check nothing else before they
@@ -49,6 +50,12 @@ pub(crate) enum IdentityError {
         #[source]
         source: codec::RecordError,
     },
+    #[error("identity file in {dir} is unreadable", dir = .dir.display())]
+    Unreadable {
+        dir: PathBuf,
+        #[source]
+        source: io::Error,
+    },
     #[error("access the identity file in {dir}", dir = .dir.display())]
     Io {
         dir: PathBuf,
@@ -62,6 +69,7 @@ pub(crate) fn read(dir: &Path) -> Result<Option<Identity>, IdentityError> {
     let mut record = match fs::read(dir.join(FILE)) {
         Ok(record) => record,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(source) if is_unreadable(&source) => return Err(IdentityError::Unreadable { dir: dir.to_owned(), source }),
         Err(source) => return Err(IdentityError::Io { dir: dir.to_owned(), source }),
     };
     if let Some(format @ &mut UPGRADED) = record.first_mut() {

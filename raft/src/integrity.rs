@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
+use nix::errno::Errno;
 use tokio::sync::watch;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -53,4 +54,11 @@ impl fmt::Debug for Integrity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Integrity").finish_non_exhaustive()
     }
+}
+
+/// Internal. Whether a failed read means that stored bytes are lost: a bad sector, or a failed check of the file
+/// system. Not for writes, because a new file on that disk would fail, too.
+#[doc(hidden)]
+pub fn is_unreadable(error: &io::Error) -> bool {
+    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN))
 }

@@ -184,7 +184,9 @@ impl From<IdentityError> for StartError {
     fn from(error: IdentityError) -> Self {
         let text = Chain(&error).to_string();
         match error {
-            IdentityError::Damaged { .. } | IdentityError::Missing { .. } => Self::Damaged(text),
+            IdentityError::Damaged { .. } | IdentityError::Unreadable { .. } | IdentityError::Missing { .. } => {
+                Self::Damaged(text)
+            }
             _ => Self::Identity(text),
         }
     }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tag;
 use crate::codec;
+use crate::integrity::is_unreadable;
 use crate::options::StartError;
 
 const FILE: &str = "history";
@@ -24,6 +25,9 @@ pub(crate) fn read(dir: &Path) -> Result<Option<Stored>, StartError> {
     let record = match fs::read(&path) {
         Ok(record) => record,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if is_unreadable(&error) => {
+            return Err(StartError::Damaged(format!("history file {} is unreadable: {error}", path.display())));
+        }
         Err(source) => return Err(StartError::Io { what: path.display().to_string(), source }),
     };
     let damaged = |error| StartError::Damaged(format!("history file {} is damaged: {error}", path.display()));

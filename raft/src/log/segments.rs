@@ -23,6 +23,7 @@ use super::segment::{self, Checkpoint, Draft, End, Head, Kind, SECTOR, WRITE_HEA
 use super::{ENTRY, OpenError, TRUNCATION};
 use crate::codec;
 use crate::core::{Entry, RaftLogId, next_index};
+use crate::integrity::is_unreadable;
 use crate::limits;
 use crate::machine::Pace;
 use crate::metrics::Took;
@@ -94,7 +95,7 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
 
 /// The numbers of the files in `dir`, and those that were not finished.
 pub(super) fn list(dir: &Path) -> Result<(Vec<u64>, Vec<PathBuf>), OpenError> {
-    let failed = |source| OpenError::Io { file: dir.to_owned(), source };
+    let failed = |source| failed_read(dir, source);
     let (mut numbers, mut unfinished) = (Vec::new(), Vec::new());
     for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
@@ -115,6 +116,14 @@ pub(super) fn list(dir: &Path) -> Result<(Vec<u64>, Vec<PathBuf>), OpenError> {
         return Err(OpenError::Missing { file: self::path(dir, pair[0] + 1) });
     }
     Ok((numbers, unfinished))
+}
+
+fn failed_read(file: &Path, source: io::Error) -> OpenError {
+    if is_unreadable(&source) {
+        OpenError::damaged(file, source.to_string())
+    } else {
+        OpenError::Io { file: file.to_owned(), source }
+    }
 }
 
 /// Receives all records of the files, in the order they were written.
@@ -160,7 +169,7 @@ impl Segments {
         let mut bytes = 0;
         for number in numbers {
             let path = path(dir, *number);
-            let failed = |source| OpenError::Io { file: path.clone(), source };
+            let failed = |source| failed_read(&path, source);
             let file = OpenOptions::new().read(true).write(write).open(&path).map_err(failed)?;
             let content = fs::read(&path).map_err(failed)?;
             bytes += content.len() as u64;
@@ -332,7 +341,7 @@ fn read_entries(open: &Open, location: Location) -> io::Result<Vec<(Entry, usize
     };
     let mut bytes = vec![0; location.length];
     open.file.read_exact_at(&mut bytes, location.at).map_err(|error| {
-        let is_lost = error.raw_os_error() == Some(Errno::EIO as i32) || error.kind() == io::ErrorKind::UnexpectedEof;
+        let is_lost = is_unreadable(&error) || error.kind() == io::ErrorKind::UnexpectedEof;
         if is_lost { damaged(format!("read at byte {}: {error}", location.at)) } else { error }
     })?;
     let write = segment::write_at(&bytes, 0, open.salt, location.sequence)

@@ -15,6 +15,7 @@ pub use self::quorum::NoQuorum;
 pub(crate) use self::roster::with_roster;
 pub use self::roster::{Roster, is_rejoining};
 use crate::handle::Handle;
+pub use crate::integrity::is_unreadable;
 pub use crate::machine::{Pace, Verifier};
 use crate::options::StartError;
 use crate::{history, identity};
@@ -84,4 +85,21 @@ impl Handle {
 fn to_io(error: &StartError) -> io::Error {
     let kind = if error.is_damage() { io::ErrorKind::InvalidData } else { io::ErrorKind::Other };
     io::Error::new(kind, Chain(error).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_identity_and_history_are_damage() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        for name in ["identity", "history"] {
+            // Nothing is mapped at address 0, so a read fails with EIO, as on a bad sector.
+            std::os::unix::fs::symlink("/proc/self/mem", dir.path().join(name)).expect("link");
+        }
+        assert!(identity::read(dir.path()).is_err_and(|error| StartError::from(error).is_damage()));
+        assert!(history::file::read(dir.path()).is_err_and(|error| error.is_damage()));
+        assert!(!is_unreadable(&nix::errno::Errno::EACCES.into()));
+    }
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use pintle_base::durable::{self, sync_dir};
+use pintle_raft::repair::is_unreadable;
 
 use crate::error::OpenError;
 use crate::mvcc::record::corrupt;
@@ -43,6 +44,9 @@ pub(super) fn read_current(root: &Path) -> io::Result<Option<u64>> {
     let text = match fs::read(root.join(CURRENT)) {
         Ok(text) => String::from_utf8(text).unwrap_or_default(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if is_unreadable(&error) => {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("read file CURRENT: {error}")));
+        }
         Err(error) => return Err(error),
     };
     let number =

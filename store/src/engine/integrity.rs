@@ -8,6 +8,7 @@ use rocksdb::{ErrorKind, ReadOptions};
 
 use super::directories::read_current;
 use super::{Engine, EngineOptions, FAMILIES, Generation};
+use crate::error::is_failed_read;
 use crate::limits;
 
 /// The checkpoint through which the running database is verified.
@@ -104,8 +105,7 @@ fn is_damage(error: &io::Error) -> bool {
         ErrorKind::Corruption => true,
         ErrorKind::IOError => {
             let is_missing = text.contains(".sst") && text.contains("No such file or directory");
-            let is_unreadable = text.contains("pread") && text.contains("Input/output error");
-            is_missing || is_unreadable
+            is_missing || is_failed_read(cause)
         }
         _ => false,
     }

@@ -17,6 +17,7 @@ use arc_swap::ArcSwap;
 use pintle_base::dbfiles;
 use pintle_base::durable::sync_dir;
 use pintle_proto::store_v1::StateRecord;
+use pintle_raft::repair::is_unreadable;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
@@ -489,7 +490,8 @@ fn no_database(dir: &Path) -> io::Error {
 fn damaged(error: dbfiles::FilesError) -> io::Error {
     match error {
         dbfiles::FilesError::Io { file, source } => {
-            io::Error::new(source.kind(), format!("read {}: {source}", file.display()))
+            let kind = if is_unreadable(&source) { io::ErrorKind::InvalidData } else { source.kind() };
+            io::Error::new(kind, format!("read {}: {source}", file.display()))
         }
         error => io::Error::new(io::ErrorKind::InvalidData, error),
     }

@@ -234,9 +234,17 @@ impl OpenError {
 fn found_damage(error: &rocksdb::Error) -> bool {
     match error.kind() {
         rocksdb::ErrorKind::Corruption | rocksdb::ErrorKind::InvalidArgument => true,
-        rocksdb::ErrorKind::IOError => error.as_ref().contains("No such file or directory"),
+        rocksdb::ErrorKind::IOError => error.as_ref().contains("No such file or directory") || is_failed_read(error),
         _ => false,
     }
+}
+
+/// Like [`pintle_raft::repair::is_unreadable`], for RocksDB, which reports the operation and its error only as text.
+pub(crate) fn is_failed_read(error: &rocksdb::Error) -> bool {
+    let text: &str = error.as_ref();
+    let is_read = text.contains("While pread") || text.contains("While reading");
+    let causes = ["Input/output error", "Bad message", "Structure needs cleaning"];
+    is_read && causes.into_iter().any(|cause| text.contains(cause))
 }
 
 /// Why a watch was rejected or ended.
