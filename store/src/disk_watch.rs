@@ -28,10 +28,11 @@ impl Store {
     /// Internal. Starts watching the free disk space. Call it once, after [`Store::attach`].
     #[doc(hidden)]
     pub fn watch_disk(&self, raft: &Handle, group: &task::Group) {
-        // Three tasks, because probes and compactions must not delay a measurement.
+        // Separate tasks, because probes and compactions must not delay a measurement.
         let (shortage, is_short) = watch::channel(false);
         group.spawn_until_stopped("store-disk", measure(self.clone(), raft.clone(), shortage));
         group.spawn_until_stopped("store-disk-alarm", maintain_alarm(self.clone(), raft.clone(), is_short.clone()));
+        group.spawn_until_stopped("store-disk-handover", avoid_leading(raft.clone(), is_short.clone()));
         group.spawn_until_stopped("store-disk-reclaim", free_space(self.clone(), raft.clone(), is_short));
     }
 
@@ -108,6 +109,23 @@ async fn maintain_alarm(store: Store, raft: Handle, mut shortage: watch::Receive
             let is_cleared = raft.read_index().await.is_ok() && set_alarm(&store, false).await;
             may_have_raised = !is_cleared;
         }
+    }
+}
+
+/// Hands leadership over during a shortage that raises no alarm. Writes then go on until a full disk ends this member,
+/// and the end of a leader would fail those in flight.
+async fn avoid_leading(raft: Handle, mut shortage: watch::Receiver<bool>) {
+    while shortage.changed().await.is_ok() {
+        let is_short = *shortage.borrow_and_update();
+        if !is_short || !raft.with_status(|status| status.is_leader()) || !can_be_spared(&raft).await {
+            continue;
+        }
+
+        match raft.transfer_leader(None).await {
+            Ok(()) => tracing::info!("handed leadership over, because the disk is nearly full"),
+            Err(error) => tracing::warn!(%error, "this member still leads with a nearly full disk, will retry"),
+        }
+        clock::sleep(limits::DISK_HANDOVER_INTERVAL).await;
     }
 }
 
