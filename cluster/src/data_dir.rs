@@ -12,9 +12,13 @@ use pintle_apiserver::skew;
 use pintle_base::durable;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
+use pintle_raft::repair::is_unreadable;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::member::Damaged;
 
 /// The newest cluster format that this version knows; [`crate::upgrade`] lists them.
 pub const FORMAT: u32 = 2;
@@ -26,7 +30,7 @@ const JOURNAL: &str = "restore-incomplete";
 const MEMBER_FILES: [&str; 3] = [STAMP, STATE_DIR, RAFT_DIR];
 
 /// Records the version and cluster that last used the directory. Releases up to `db24b0b` wrote none.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Stamp {
     pub version: String,
@@ -55,12 +59,48 @@ impl Stamp {
     }
 
     pub fn read(data_dir: &Path) -> Result<Self> {
-        read_json(&data_dir.join(STAMP)).map(Option::unwrap_or_default)
+        let path = data_dir.join(STAMP);
+        let damaged = |why: String| anyhow::Error::new(Damaged(format!("{} is damaged: {why}", path.display())));
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
+            Err(error) if is_unreadable(&error) => return Err(damaged(error.to_string())),
+            Err(error) => return Err(error).context(format!("read {}", path.display())),
+        };
+
+        let StampFile { stamp, checksum } =
+            serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
+        if checksum.is_some_and(|checksum| checksum != stamp.checksum()) {
+            return Err(damaged("checksum mismatch".to_owned()));
+        }
+        Ok(stamp)
     }
 
     pub fn write(&self, data_dir: &Path) -> Result<()> {
-        write_json(&data_dir.join(STAMP), self)
+        write_json(&data_dir.join(STAMP), &StampFile { stamp: self.clone(), checksum: Some(self.checksum()) })
     }
+
+    /// An intact stamp stays during a repair, so that older releases remain locked out.
+    pub(crate) fn set_aside_if_damaged(data_dir: &Path, aside: &Path) -> Result<()> {
+        match Self::read(data_dir) {
+            Err(error) if error.is::<Damaged>() => move_file(STAMP, data_dir, aside),
+            read => read.map(drop),
+        }
+    }
+
+    /// Must cover the same fields in every release, or a rollback would look like damage.
+    fn checksum(&self) -> String {
+        hex::encode(Sha256::digest(format!("{} {} {}", self.version, self.format, self.ca_keys.join(","))))
+    }
+}
+
+/// A [`Stamp`] on disk.
+#[derive(Serialize, Deserialize)]
+struct StampFile {
+    #[serde(flatten)]
+    stamp: Stamp,
+    /// Earlier releases write none, and ignore it.
+    checksum: Option<String>,
 }
 
 /// A restore that has begun to move files.
@@ -202,6 +242,29 @@ mod tests {
 
     fn contents(directory: &Path) -> [Option<String>; 3] {
         MEMBER_FILES.map(|name| fs::read_to_string(directory.join(name)).ok())
+    }
+
+    #[test]
+    fn flipped_bit_in_stamp_is_damage_or_changes_nothing() {
+        let (dir, aside) = (tempfile::tempdir().expect("tempdir"), tempfile::tempdir().expect("tempdir"));
+        let path = dir.path().join(STAMP);
+        let stamp = Stamp { version: VERSION.to_owned(), ca_keys: vec!["key".to_owned()], format: FORMAT };
+        stamp.write(dir.path()).expect("write");
+        Stamp::set_aside_if_damaged(dir.path(), aside.path()).expect("intact");
+        let intact = fs::read(&path).expect("it stays");
+
+        for bit in 0..intact.len() * 8 {
+            let mut bytes = intact.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&path, bytes).expect("write");
+            match Stamp::read(dir.path()) {
+                Ok(found) => assert_eq!(found, stamp, "bit {bit}"),
+                Err(error) => assert!(error.is::<Damaged>(), "bit {bit}: {error}"),
+            }
+        }
+
+        Stamp::set_aside_if_damaged(dir.path(), aside.path()).expect("moved");
+        assert!(aside.path().join(STAMP).exists() && !path.exists());
     }
 
     #[test]

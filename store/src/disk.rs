@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use nix::sys::statvfs::statvfs;
 
@@ -77,6 +77,8 @@ pub(crate) struct DiskState {
     pub allowance: AtomicU64,
     /// Bytes of writes since the last measurement.
     pub spent: AtomicU64,
+    /// Directories of damaged files that repairs have left.
+    pub damaged_directories: AtomicUsize,
 }
 
 impl Default for DiskState {
@@ -87,6 +89,7 @@ impl Default for DiskState {
             is_exhausted: AtomicBool::new(false),
             allowance: AtomicU64::new(u64::MAX),
             spent: AtomicU64::new(0),
+            damaged_directories: AtomicUsize::new(0),
         }
     }
 }

@@ -63,6 +63,20 @@ fn until_repaired(store: &Store, at: usize, count: usize) {
     assert_eq!(repairs(store, at), count);
 }
 
+fn compacted_index(store: &Store, at: usize) -> u64 {
+    let log = store.log(at);
+    let line = log.lines().rfind(|line| line.contains("compacted the raft log")).unwrap_or_default();
+    serde_json::from_str::<serde_json::Value>(line).ok().and_then(|line| line["index"].as_u64()).unwrap_or(0)
+}
+
+fn until_metric(store: &Store, at: usize, sample: &str) {
+    let url = format!("http://127.0.0.1:{}/metrics", store.members[at].client);
+    store.until(sample, || {
+        let scraped = ran(Command::new("curl").args(["-s", "--noproxy", "*", "--max-time", "30"]).arg(&url));
+        scraped.stdout.lines().any(|line| line == sample)
+    });
+}
+
 /// Returns three members, of which the returned leader has a damaged table and the one after it is stopped, and the
 /// value in that table.
 fn damaged_leader() -> (Store, usize, String) {
@@ -74,8 +88,7 @@ fn damaged_leader() -> (Store, usize, String) {
     for _ in 0..30 {
         store.etcdctl_of(&[leader], &["put", "warm", "1"]).ok();
     }
-    // The log is retained for a member that responded in the last three seconds, and nothing shows the purge.
-    std::thread::sleep(std::time::Duration::from_secs(6));
+    store.until("the stopped member needs a snapshot", || compacted_index(&store, leader) >= 15);
 
     let tables = || find(&data_dir(&store, leader).join("state"), &["-name", "*.sst", "-size", "+50k"]);
     store.until("the value is in a table", || !tables().is_empty());
@@ -102,6 +115,7 @@ fn damaged_member_keeps_its_vote_until_others_can_spare_it() {
     store.until("the damage is found", || store.log(damaged).contains("cannot repair itself"));
     store.until("there is a quorum", || store.etcdctl_of(&[damaged], &["put", "warm", "2"]).code == 0);
     assert_eq!(repairs(&store, damaged), 0);
+    until_metric(&store, damaged, "pintle_store_damaged 1");
 
     store.start((damaged + 1) % 3, &FLAGS);
     until_repaired(&store, damaged, 1);
@@ -120,6 +134,32 @@ fn damage_found_at_start_is_repaired_in_any_file() {
         until_repaired(&store, 0, count);
         until_served(&store, 0, "value");
     }
+}
+
+#[test]
+fn unreadable_file_at_start_is_repaired_and_counted() {
+    let mut store = start_three(&[]);
+    store.etcdctl(&["put", "cold", "value"]).ok();
+    let files = ["state/state-000001/CURRENT", "state/CURRENT", "raft/log/0000000000000001.log"];
+    for (count, file) in (1..).zip(files) {
+        stop(&mut store, 0);
+        let path = data_dir(&store, 0).join(file);
+        fs::remove_file(&path).expect("remove");
+        // Nothing is mapped at address 0, so a read fails with EIO, as on a bad sector.
+        std::os::unix::fs::symlink("/proc/self/mem", &path).expect("link");
+        store.start(0, &[]);
+        until_repaired(&store, 0, count);
+        until_served(&store, 0, "value");
+    }
+    until_metric(&store, 0, "pintle_store_damaged_directories 3");
+}
+
+#[test]
+fn damaged_roster_is_rewritten_while_member_runs() {
+    let store = start_three(&[]);
+    let path = data_dir(&store, 0).join("raft/roster");
+    fs::write(&path, "damaged").expect("write");
+    store.until("the roster is rewritten", || fs::read(&path).expect("read") != b"damaged");
 }
 
 #[test]
@@ -150,16 +190,32 @@ impl Drop for Mounted {
     }
 }
 
-#[test]
-fn nearly_full_disk_raises_nospace_until_keys_are_deleted_and_compacted() {
-    let mut store = Store::new(1).steady();
-    let dir = data_dir(&store, 0);
+fn small_disk(dir: PathBuf) -> Option<Mounted> {
     fs::create_dir(&dir).expect("make the mount point");
     if ran(Command::new("mount").args(["-t", "tmpfs", "-o", "size=60m,mode=700", "tmpfs"]).arg(&dir)).code != 0 {
         skip("a small disk can only be mounted by root");
-        return;
+        return None;
     }
-    let _disk = Mounted(dir);
+    Some(Mounted(dir))
+}
+
+#[test]
+fn leader_with_nearly_full_disk_hands_over_and_writes_continue() {
+    let mut store = Store::new(3).steady();
+    let Some(disks) = (0..3).map(|at| small_disk(data_dir(&store, at))).collect::<Option<Vec<_>>>() else { return };
+    store.start_all();
+    let leader = store.leader();
+
+    fs::write(disks[leader].0.join("ballast"), vec![1_u8; 53 << 20]).expect("write");
+    until_metric(&store, leader, "pintle_store_disk_space_low 1");
+    until_metric(&store, leader, "etcd_server_is_leader 0");
+    store.until("writes continue", || store.etcdctl(&["put", "k", "v"]).code == 0);
+}
+
+#[test]
+fn nearly_full_disk_raises_nospace_until_keys_are_deleted_and_compacted() {
+    let mut store = Store::new(1).steady();
+    let Some(_disk) = small_disk(data_dir(&store, 0)) else { return };
     store.start_all();
 
     let value = noise(120_000);

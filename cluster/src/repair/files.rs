@@ -58,8 +58,7 @@ pub(super) fn recover(data_dir: &Path) -> io::Result<()> {
 /// Refuses a repair unless the disk has room for a second database and its compaction, and few earlier repairs have
 /// left their files.
 pub(super) fn check_space(data_dir: &Path) -> Result<()> {
-    let entries = fs::read_dir(data_dir).context("count the earlier repairs")?.flatten();
-    let repairs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE_PREFIX)).count();
+    let repairs = count_set_aside(data_dir)?;
     ensure!(
         repairs < limits::REPAIRS_MAX,
         "it has done so {repairs} times; check the disk, and remove {}/{ASIDE_PREFIX}*",
@@ -71,6 +70,12 @@ pub(super) fn check_space(data_dir: &Path) -> Result<()> {
     let needed = size(&data_dir.join(STATE_DIR)).saturating_mul(2);
     ensure!(free >= needed, "a new copy needs {needed} bytes in {}, and {free} are free", data_dir.display());
     Ok(())
+}
+
+/// Counts the directories that earlier repairs have left.
+pub(super) fn count_set_aside(data_dir: &Path) -> Result<usize> {
+    let entries = fs::read_dir(data_dir).context("count the earlier repairs")?.flatten();
+    Ok(entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE_PREFIX)).count())
 }
 
 /// An estimate: files may be unreadable, or vanish meanwhile.

@@ -26,6 +26,8 @@ use pintle_store::snapshot::RAFT_DIR;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use crate::blocking::blocking;
+use crate::data_dir::Stamp;
 use crate::limits;
 use crate::member::{ADVICE, Damaged};
 
@@ -116,6 +118,7 @@ impl Repair {
         };
 
         let aside = files::set_aside(&self.data_dir, |dir| roster.prepare_rejoin(dir)).with_context(moving)?;
+        Stamp::set_aside_if_damaged(&self.data_dir, &aside)?;
         tracing::warn!(
             directory = %aside.display(),
             "set the damaged files aside; check the disk, and remove the directory once this member has rejoined"
@@ -133,6 +136,7 @@ impl Repair {
             raft.report_damage(restart.damage.clone());
         }
         group.spawn_until_stopped("roster", save_roster(raft.clone(), self.data_dir.join(RAFT_DIR)));
+        group.spawn_until_stopped("repair-count", count_repairs(store.clone(), self.data_dir.clone()));
         group.spawn_until_stopped("scrub", scrub::run(store.clone(), raft.clone(), group.token()));
         group.spawn_until_stopped("repair", wait_until_spared(raft.clone(), self.data_dir.clone(), self.due.clone()));
     }
@@ -185,16 +189,17 @@ fn log_damage(raft: &Handle) -> Option<String> {
     (error.kind() == std::io::ErrorKind::InvalidData).then(|| error.to_string())
 }
 
-/// Keeps the roster file current.
+/// Keeps the roster file current and intact.
 async fn save_roster(raft: Handle, raft_dir: PathBuf) {
     let mut status = raft.status_watch();
-    let mut saved = Roster::read(&raft_dir).ok();
+    let mut saved: Option<Roster> = None;
+    let mut check_due = clock::now();
     loop {
         if let Some(roster) = raft.roster()
-            && saved.as_ref() != Some(&roster)
+            && (saved.as_ref() != Some(&roster) || clock::now() >= check_due)
         {
             let dir = raft_dir.clone();
-            match tokio::task::spawn_blocking(move || roster.write(&dir).map(|()| roster)).await {
+            match tokio::task::spawn_blocking(move || roster.refresh(&dir).map(|()| roster)).await {
                 Ok(Ok(roster)) => saved = Some(roster),
                 Ok(Err(error)) => {
                     tracing::warn!(%error, "failed to save the member list for repairs, will retry");
@@ -203,10 +208,23 @@ async fn save_roster(raft: Handle, raft_dir: PathBuf) {
                 }
                 Err(_) => return,
             }
+            check_due = clock::now() + limits::REPAIR_FILES_INTERVAL;
         }
-        if status.changed().await.is_err() {
+        if let Ok(Err(_)) = clock::timeout(limits::REPAIR_FILES_INTERVAL, status.changed()).await {
             return;
         }
+    }
+}
+
+/// Keeps earlier repairs visible in metrics and alerts, until the operator has removed their directories.
+async fn count_repairs(store: Store, data_dir: PathBuf) {
+    loop {
+        let dir = data_dir.clone();
+        match blocking(move || files::count_set_aside(&dir)).await {
+            Ok(count) => store.set_damaged_directories(count),
+            Err(error) => tracing::warn!(error = format!("{error:#}"), "cannot list the data directory, will retry"),
+        }
+        clock::sleep(limits::REPAIR_FILES_INTERVAL).await;
     }
 }
 

@@ -40,9 +40,13 @@ pub(super) async fn start(
     }
     let stamp = Stamp { format: found.format, ..Stamp::new(VERSION, &identity.authority())? };
     let claimed = raft::claimed(&raft_dir).map_err(member::refused)?;
+    let has_data = claimed.is_some() && !raft::repair::is_rejoining(&raft_dir);
     let Start { cluster_id, peers, join } = match claimed {
         Some((cluster_id, _)) => {
-            check_authority(config, identity, cluster_id, &found, &stamp)?;
+            // A repair may have set the stamp aside, after the other servers accepted this server's certificate.
+            if has_data || !found.ca_keys.is_empty() {
+                check_authority(config, identity, cluster_id, &found, &stamp)?;
+            }
             Start::as_configured(settings, cluster_id)
         }
         None => tokio::select! {
@@ -58,7 +62,6 @@ pub(super) async fn start(
         ..StoreOptions::default()
     };
     let (store, machine) = member::open(&config.data_dir.join(STATE_DIR), options)?;
-    let has_data = claimed.is_some() && !raft::repair::is_rejoining(&raft_dir);
     if has_data && found.version != stamp.version && !me.witness {
         let cluster = shared::read(&store).await?.cluster_id;
         before_upgrade(&backup::owner(config), &backup::settings(config)?, &store, cluster).await?;

@@ -138,6 +138,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 state.last = Some(upto);
             }
         }
+        tracing::info!(index = upto.index, "compacted the raft log");
         self.0.queue.push(Operation::Purge(upto)).await
     }
 }

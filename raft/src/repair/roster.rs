@@ -62,8 +62,18 @@ impl Roster {
         Ok(roster)
     }
 
+    /// Writes the roster to `dir`, unless the file is intact and equal. Blocks.
+    pub fn refresh(&self, dir: &Path) -> io::Result<()> {
+        match Self::read(dir) {
+            Ok(stored) if stored == *self => return Ok(()),
+            Err(error) if dir.join(FILE).exists() => tracing::warn!(%error, "rewriting the member list for repairs"),
+            Ok(_) | Err(_) => (),
+        }
+        self.write(dir)
+    }
+
     /// Replaces the roster in `dir`, durably. Blocks.
-    pub fn write(&self, dir: &Path) -> io::Result<()> {
+    fn write(&self, dir: &Path) -> io::Result<()> {
         let record = codec::encode(FILE.as_bytes(), self).map_err(io::Error::other)?;
         durable::replace(&dir.join(FILE), &record)
     }

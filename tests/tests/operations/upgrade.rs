@@ -52,7 +52,7 @@ fn new_formats_wait_until_all_servers_are_upgraded_and_the_operator_confirms() {
     servers.at('a', "rotate ca").ok();
 
     servers.stop("c");
-    servers.shell(r#"sed -i 's/"format":2/"format":3/' c/data/server.json"#).ok();
+    edit_stamp(&servers, 'c', r#"s/"format":2/"format":3/"#);
     servers.spawn('c');
     contains(&servers.exits('c'), "is confirmed, so");
 }
@@ -74,7 +74,12 @@ fn assert_sample_objects(servers: &Servers) {
 }
 
 fn stamp_another_build(servers: &Servers) {
-    servers.shell(r#"sed -i -E 's/("version":"[0-9.]+)[+][^"]+/\1+20260101000000.0123abcd/' a/data/server.json"#).ok();
+    edit_stamp(servers, 'a', r#"s/("version":"[0-9.]+)[+][^"]+/\1+20260101000000.0123abcd/"#);
+}
+
+/// Also removes the checksum, or the edit would count as damage.
+fn edit_stamp(servers: &Servers, name: char, script: &str) {
+    servers.shell(&format!(r#"sed -i -E '{script}; s/,"checksum":"[^"]*"//' {name}/data/server.json"#)).ok();
 }
 
 fn upgrade_backups(servers: &Servers) -> usize {
