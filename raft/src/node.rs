@@ -84,6 +84,8 @@ pub(crate) struct Node {
     /// A leadership transfer holds the only permit, which pauses proposals.
     pub proposing: Semaphore,
     pub backlog: Mutex<Backlog>,
+    /// Members that last reported that they dial with their server certificate, see [`crate::peer_certificates`].
+    pub single_certificate: Mutex<BTreeSet<u64>>,
     pub leading: Leading,
     pub leader_handler: OnceLock<LeaderHandler>,
     /// Takes precedence over `leader_handler`; see [`crate::leader_call`].
@@ -130,6 +132,7 @@ impl Node {
             timing: Mutex::new(timing),
             pre_votes: Mutex::default(),
             backlog: Mutex::default(),
+            single_certificate: Mutex::default(),
             liveness: Liveness::new(timing.heartbeat, timing.configured_timeout()),
             elected: watch::Sender::new(false),
             heartbeat_due: Notify::new(),

@@ -1,9 +1,9 @@
 //! Asks the other members whether a certificate that fails the address check can be theirs (docs/internals/adr/0064).
 //!
-//! Always holds: a member's certificate is never ruled out. A member that cannot be asked may have any.
+//! A member that does not respond counts with its last confirmation, so that its failure does not open the port.
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
@@ -22,6 +22,24 @@ pub(crate) fn mark(metadata: &mut MetadataMap) {
     if AddressCheck::installed() == AddressCheck::EnforceIfConfirmed {
         metadata.insert(SINGLE_CERTIFICATE_KEY, MetadataValue::from_static("true"));
     }
+}
+
+/// Collects the members' confirmations while they can still give them.
+pub(crate) async fn refresh(node: &Node) {
+    if AddressCheck::installed() == AddressCheck::EnforceIfConfirmed {
+        join_all(node.other_members().into_iter().map(|id| probe(node, id))).await;
+    }
+}
+
+async fn probe(node: &Node, id: u64) -> Option<Response<pb::ProbeResponse>> {
+    let response = node.link(id)?.probe_integrity().await.ok()?;
+    let mut confirmed = node.single_certificate.lock();
+    if response.metadata().contains_key(SINGLE_CERTIFICATE_KEY) {
+        confirmed.insert(id);
+    } else {
+        confirmed.remove(&id);
+    }
+    Some(response)
 }
 
 impl Members for Node {
@@ -56,12 +74,10 @@ async fn ask_all(node: &Node) -> Result<(), String> {
 }
 
 async fn ask(node: &Node, id: u64, membership_index: u64) -> Result<(), String> {
-    let response = match node.link(id) {
-        Some(link) => {
-            clock::timeout(limits::CERTIFICATE_CHECK_STEP, link.probe_integrity()).await.ok().and_then(Result::ok)
-        }
-        None => None,
-    };
+    let response = clock::timeout(limits::CERTIFICATE_CHECK_STEP, probe(node, id)).await.ok().flatten();
+    if response.is_none() && node.single_certificate.lock().contains(&id) {
+        return Ok(());
+    }
     judge(response.as_ref(), membership_index).map_err(|doubt| format!("member {id:x} {doubt}"))
 }
 

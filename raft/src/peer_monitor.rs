@@ -7,8 +7,8 @@ use std::sync::Arc;
 use futures::future::join_all;
 use pintle_base::clock;
 
-use crate::limits;
 use crate::node::Node;
+use crate::{limits, peer_certificates};
 
 /// Probes until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -21,7 +21,8 @@ pub(crate) async fn run(node: Arc<Node>) {
             probed.difference(&others).for_each(|gone| node.links.metrics.forget(*gone));
 
             let links: Vec<_> = others.iter().filter_map(|id| node.link(*id)).collect();
-            join_all(links.iter().map(|link| link.measure())).await;
+            let measuring = join_all(links.iter().map(|link| link.measure()));
+            futures::join!(measuring, peer_certificates::refresh(&node));
             probed = others;
         }
     };

@@ -375,6 +375,14 @@ fn peer_files(store: &Store, name: &str) -> Vec<String> {
     mutual(store, name).iter().map(|flag| flag.replacen("--", "--peer-", 1)).collect()
 }
 
+/// Whether `port` serves the holder of the certificate `name`.
+fn responds(store: &Store, name: &str, port: u16) -> bool {
+    let [ca, certificate, key] =
+        ["ca.crt".to_owned(), format!("{name}.crt"), format!("{name}.key")].map(|name| file(store, &name));
+    let url = format!("https://127.0.0.1:{port}/health");
+    curl(&["--cacert", &ca, "--cert", &certificate, "--key", &key, &url]).code == 0
+}
+
 #[test]
 fn self_signed_p521_certificates_work_and_refusals_are_logged() {
     let mut store = Store::new(1).steady();
@@ -386,15 +394,9 @@ fn self_signed_p521_certificates_work_and_refusals_are_logged() {
     served(&store, 0);
     assert_eq!(etcdctl(&store, 0, &identity(&store, "elsewhere"), &["put", "a", "1"]).ok(), "OK\n");
 
-    let responds = |name: &str, port: u16| {
-        let [ca, certificate, key] =
-            ["ca.crt".to_owned(), format!("{name}.crt"), format!("{name}.key")].map(|name| file(&store, &name));
-        let url = format!("https://127.0.0.1:{port}/health");
-        curl(&["--cacert", &ca, "--cert", &certificate, "--key", &key, &url]).code == 0
-    };
-    assert!(!responds("stranger", store.members[0].client));
-    assert!(responds("member", store.members[0].peer));
-    assert!(!responds("elsewhere", store.members[0].peer));
+    assert!(!responds(&store, "stranger", store.members[0].client));
+    assert!(responds(&store, "member", store.members[0].peer));
+    assert!(!responds(&store, "elsewhere", store.members[0].peer));
     for text in ["CN=stranger", "rejected a connection to the client port", "neither for 127.0.0.1"] {
         store.until(text, || store.log(0).contains(text));
     }
@@ -420,6 +422,22 @@ fn separate_client_certificate_of_one_member_locks_nobody_out() {
     start(&mut store, 1, true, &flags);
     store.until("both members serve again", || writes(&store, 0) && writes(&store, 1));
     assert!(store.log(0).contains("accepted a peer whose certificate is for another host"), "{}", store.log(0));
+}
+
+#[test]
+fn certificate_for_another_host_stays_refused_while_a_member_is_down() {
+    let mut store = Store::new(2).steady();
+    let trusted = [self_signed(&store, "member", "127.0.0.1"), self_signed(&store, "elsewhere", "127.0.0.9")];
+    fs::write(file(&store, "ca.crt"), trusted.concat()).expect("write");
+    let flags = [mutual(&store, "member"), peer_files(&store, "member")].concat();
+    (0..2).for_each(|at| start(&mut store, at, true, &flags));
+    store.until_all_ready();
+
+    let port = store.members[0].peer;
+    store.until("it is refused", || !responds(&store, "elsewhere", port));
+    store.signal(1, nix::sys::signal::Signal::SIGKILL);
+    store.ended(1);
+    assert!(responds(&store, "member", port) && !responds(&store, "elsewhere", port));
 }
 
 #[test]

@@ -157,7 +157,8 @@ fn path(given: &FlagValues, name: &'static str) -> Option<PathBuf> {
 
 fn address_check(given: &FlagValues) -> Result<AddressCheck> {
     const SKIP: &str = "peer-skip-client-san-verification";
-    if given.switch(SKIP)? {
+    // Without a CA file there is nothing to check, and no reason to ask the other members.
+    if given.switch(SKIP)? || given.some("peer-trusted-ca-file").is_none() {
         return Ok(AddressCheck::Skip);
     }
     if given.is_given(SKIP) {

@@ -18,7 +18,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          inspect refusal
          leading readiness waiting
          node
-         confirm describe entries fence heartbeat history_guard leader_call peer_monitor propose read transfer
+         confirm describe entries fence heartbeat history_guard leader_call peer_certificates peer_monitor propose read transfer
          election members stall
          bootstrap handle server succession
          repair
