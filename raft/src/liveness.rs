@@ -10,6 +10,9 @@ use tokio::sync::{Notify, watch};
 
 use crate::core::Vote;
 
+/// Long enough for a live leader to reopen a broken connection. On a slow network, the probes add their round trips.
+const RECONNECT: Duration = Duration::from_millis(120);
+
 /// Evidence that the leader's process has ended, and the candidate that this member has agreed to as its successor.
 pub(crate) struct Liveness {
     turn: Duration,
@@ -58,13 +61,13 @@ struct Agreement {
 impl Liveness {
     pub const TICKS_IN_LEASE: u32 = 4;
 
-    /// `lease` is the shortest silence after which the election timeout fires. A quarter of it is long enough for a
-    /// live leader to reopen a broken connection.
+    /// `lease` is the shortest silence after which the election timeout fires.
     pub fn new(heartbeat: Duration, lease: Duration) -> Self {
         Self {
             // Follows the lease, so that rarer heartbeats do not slow a failover.
             turn: (lease / 5).clamp(heartbeat, heartbeat * 2),
-            silence: heartbeat.max(lease / 4),
+            // A live leader sends a heartbeat in this time, even if it is a little late.
+            silence: (lease / 4).min(RECONNECT).max(heartbeat * 6 / 5),
             messages: AtomicU64::new(0),
             silent_ticks: AtomicU64::new(0),
             heartbeats_served: AtomicU64::new(0),
@@ -157,7 +160,7 @@ mod tests {
             (liveness.silence.as_millis(), liveness.turn().as_millis())
         };
         assert_eq!([waits(50, 480), waits(100, 480)], [(120, 96), (120, 100)]);
-        assert_eq!(waits(100, 5000).1, 200, "a long election timeout does not lengthen a turn");
+        assert_eq!(waits(100, 5000), (120, 200), "a long election timeout does not slow a failover");
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //!
 //! When a process ends, its connections close and its port refuses new ones. A follower that loses a peer's stream
 //! probes the leader. The leader counts as ended if its port refuses connections, or if a new process there reports
-//! that it does not lead. This must happen twice, a quarter of the shortest election timeout apart, with no leader
+//! that it does not lead. This must happen twice, a little more than a heartbeat interval apart, with no leader
 //! message in between. Silence alone is no evidence: power loss, partitions and slow leaders are left to the election
 //! timeout.
 //!
