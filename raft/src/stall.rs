@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
 use pintle_base::clock;
 
@@ -19,6 +20,9 @@ use crate::readiness::View;
 
 /// A follower is measurably faster if it could have synced this many times during the stall.
 const FASTER: u32 = 4;
+
+/// Bytes per second below which a leader's link counts as broken, and not just as narrow.
+const SLOWEST_LINK: f64 = 128.0 * 1024.0;
 
 /// What holds this leader up, and for how long so far.
 #[derive(Clone, Copy, Debug)]
@@ -62,9 +66,10 @@ pub(crate) async fn run(node: Arc<Node>) {
 
             let timeout = node.timing().timeout();
             let waited = waits.map_or(Duration::ZERO, |(_, since)| since.elapsed());
-            // If all links are equally slow, a large entry stalls each leader in turn. So each waits longer next time.
+            // If all links are equally bad, each leader stalls in turn. So each waits longer next time.
             handovers.retain(|at| at.elapsed() < limits::STALL_MEMORY);
-            let replication_limit = timeout * (2 << handovers.len().min(8));
+            let sending = waits.map_or(Duration::ZERO, |((_, entry), _)| sending_time(&node, entry));
+            let replication_limit = timeout * (2 << handovers.len().min(8)) + sending;
             if node.write_takes() >= timeout && node.has_unsynced_entries() {
                 relieve(&node, Stall::Disk(node.write_takes())).await;
             } else if waited >= replication_limit && relieve(&node, Stall::Replication(waited)).await {
@@ -73,6 +78,14 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
     };
     node.stop.run_until_cancelled(watching).await;
+}
+
+/// How long the entry `index` takes to reach all followers over the slowest link that still works.
+fn sending_time(node: &Node, index: u64) -> Duration {
+    let entry = node.open_log().and_then(|log| log.entries_in_memory(index, index + 1).pop());
+    let Some(EntryPayload::Normal(batch)) = entry.map(|entry| entry.payload) else { return Duration::ZERO };
+    let bytes = batch.0.len() * node.other_members().len();
+    Duration::from_secs_f64(bytes as f64 / SLOWEST_LINK)
 }
 
 /// Hands over to a faster member, if there is one. Returns whether it has tried.
