@@ -42,9 +42,13 @@ impl Integrity {
         });
     }
 
+    pub fn is_impaired(&self) -> bool {
+        self.damage.borrow().is_some() || self.is_short_of_space.load(Ordering::Relaxed)
+    }
+
     /// Marks a probe response if this member is impaired.
     pub fn mark(&self, metadata: &mut MetadataMap) {
-        if self.damage.borrow().is_some() || self.is_short_of_space.load(Ordering::Relaxed) {
+        if self.is_impaired() {
             metadata.insert(IMPAIRED_KEY, MetadataValue::from_static("true"));
         }
     }

@@ -24,7 +24,7 @@ impl std::fmt::Display for LogId {
 /// Content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Written by every new leader.
+    /// Written by every new leader, and before a change of the voters.
     Blank,
     /// In the order they were proposed. Never empty.
     Commands(Vec<Bytes>),

@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::readiness::View;
 use crate::refusal::{Refused, failed, not_leader, refused};
 use crate::status::PeerStatus;
-use crate::transport::client::Link;
+use crate::transport::client::{Health, Link};
 use crate::wire::{self, WireError};
 
 /// Why a change was not made.
@@ -179,16 +179,17 @@ impl Node {
             }
             Change::Promote(id) => {
                 if known(id).ok_or_else(|| unknown(id))?.voter {
-                    return Ok(());
+                    return self.check_membership_committed();
                 }
-                self.ready(|view| view.check_promotion(id)).await?;
+                self.ready(None, |view| view.check_promotion(id)).await?;
+                self.ready_to_sync(|view| view.check_promotion(id)).await?;
                 let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
                 written(self.raft.change_membership(voters, true).await.map(drop))
             }
             Change::Remove(id) => {
                 let ids = BTreeSet::from([id]);
-                let Some(found) = known(id) else { return Ok(()) };
-                self.ready(|view| view.check_removal(id)).await?;
+                let Some(found) = known(id) else { return self.check_membership_committed() };
+                self.ready(None, |view| view.check_removal(id)).await?;
                 if found.voter && id == self.me().id {
                     // Transfer leadership first. Otherwise the others would wait for an election, and their forwarded
                     // writes for a response.
@@ -199,6 +200,10 @@ impl Node {
                         }
                     }
                 }
+                if found.voter {
+                    self.ready_to_sync(|view| view.check_removal(id)).await?;
+                }
+
                 let change: ChangeMembers<u64, Record> =
                     if found.voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
                 written(self.raft.change_membership(change, false).await.map(drop))
@@ -207,26 +212,50 @@ impl Node {
         }
     }
 
+    /// A change that a new leader has inherited can still be overwritten, so a repeated request must wait for it.
+    fn check_membership_committed(&self) -> Result<(), Refused> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let is_committed = metrics.membership_config.log_id() == metrics.committed_membership_config.log_id();
+        if is_committed { Ok(()) } else { Err(Refused::Overloaded) }
+    }
+
+    /// Like [`Node::ready`], but counts only members that sync a new, empty entry. In an idle cluster, nothing else
+    /// shows that a disk hangs.
+    async fn ready_to_sync(&self, check: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
+        let no_quorum = |_| Refused::Unhealthy("no quorum has synced an empty entry".to_owned());
+        let committed = clock::timeout(limits::CHANGE_TIMEOUT, self.raft.write_blank()).await.map_err(no_quorum)?;
+        let entry = written(committed)?.log_id;
+        self.ready(Some(entry.index), check).await
+    }
+
     /// Retries `check` until it passes, for about [`limits::READY_WAIT`]. A member counts as alive only once it has
-    /// passed a probe that was sent after this call: its last heartbeat may predate its death, and a member that is joining
-    /// or whose disk hangs responds to heartbeats, too.
-    async fn ready(&self, check: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
+    /// passed a probe that was sent after this call, and has the entry `synced`. Its last heartbeat may predate its
+    /// death, and a member that is joining or whose disk hangs responds to heartbeats, too.
+    async fn ready(&self, synced: Option<u64>, check: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
         let links: Vec<_> = self.other_members().into_iter().filter_map(|id| self.link(id)).collect();
         let farthest = links.iter().map(|link| link.round_trip()).max().unwrap_or_default();
         let deadline = clock::now() + limits::READY_WAIT + farthest * 2;
 
-        let mut healthy = BTreeSet::from([self.me().id]);
+        let own = Health { sync_time: Some(self.sync_time()), is_impaired: self.snapshots.integrity.is_impaired() };
+        let mut reports = BTreeMap::from([(self.me().id, own)]);
         let mut probes: FuturesUnordered<_> = links.into_iter().map(probe_until_healthy).collect();
         loop {
-            let view = View::of(&self.raft.metrics().borrow_watched(), self.timing().timeout() + farthest * 2);
-            let checked = check(&view.restricted_to(&healthy));
-            if checked.is_ok() || clock::now() >= deadline {
+            let impaired = reports.iter().filter(|(_, health)| health.is_impaired).map(|(id, _)| *id);
+            let view = View::of(&self.raft.metrics().borrow_watched(), self.timing().timeout() + farthest * 2)
+                .with_impaired(impaired)
+                .restricted_to(&reports.keys().copied().collect(), synced);
+
+            // The entry can wait behind one that is being synced.
+            let slowest_sync = synced.and(reports.values().filter_map(|health| health.sync_time).max());
+            let checked = check(&view);
+            if checked.is_ok() || clock::now() >= deadline + slowest_sync.unwrap_or_default() * 2 {
                 return checked;
             }
             tokio::select! {
                 biased;
-                Some(id) = probes.next() => {
-                    healthy.insert(id);
+                Some((id, health)) = probes.next() => {
+                    reports.insert(id, health);
                 }
                 () = clock::sleep(limits::READY_TICK) => (),
             }
@@ -269,11 +298,13 @@ pub(crate) async fn finish_interrupted_changes(node: Arc<Node>) {
     node.stop.run_until_cancelled(finishing).await;
 }
 
-async fn probe_until_healthy(link: Arc<Link>) -> u64 {
-    while link.check_health().await.is_err() {
+async fn probe_until_healthy(link: Arc<Link>) -> (u64, Health) {
+    loop {
+        if let Ok(health) = link.check_health().await {
+            return (link.id, health);
+        }
         clock::sleep(limits::READY_TICK).await;
     }
-    link.id
 }
 
 /// Rejects an address that another member has: the two would be mistaken for each other.
@@ -296,9 +327,9 @@ fn check_new(peer: &Peer, known: &[PeerStatus]) -> Result<(), Refused> {
     }
 }
 
-fn written(result: Result<(), RaftError<TypeConfig, ClientWriteError<TypeConfig>>>) -> Result<(), Refused> {
+fn written<T>(result: Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>) -> Result<T, Refused> {
     match result {
-        Ok(()) => Ok(()),
+        Ok(response) => Ok(response),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
         Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
             Err(Refused::Unknown("the leader changed meanwhile".to_owned()))

@@ -22,6 +22,8 @@ pub(crate) struct View {
     serving: BTreeSet<u64>,
     /// Members that responded recently, including the leader.
     alive: BTreeSet<u64>,
+    /// Members that respond to heartbeats, and are not known to have a damaged or full disk.
+    unimpaired: BTreeSet<u64>,
     /// The index after the last entry each has on stable storage; absent before anything is known.
     matched: BTreeMap<u64, u64>,
     /// The index after the leader's last entry.
@@ -33,19 +35,22 @@ impl View {
     pub fn of(metrics: &RaftMetrics<TypeConfig>, max_age: Duration) -> Self {
         let heard = metrics.heartbeat.iter().flatten();
         let lately = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() <= max_age));
+        let alive: BTreeSet<u64> = lately.map(|(id, _)| *id).chain([metrics.id]).collect();
         let replicated = metrics.replication.iter().flatten();
         let serving = metrics.membership_config.nodes().filter(|(_, record)| !record.api_addr.is_empty());
         Self {
             voters: metrics.membership_config.voter_ids().collect(),
             serving: serving.map(|(id, _)| *id).collect(),
-            alive: lately.map(|(id, _)| *id).chain([metrics.id]).collect(),
+            unimpaired: alive.clone(),
+            alive,
             matched: replicated.filter_map(|(id, last)| last.map(|last| (*id, next_index(Some(last))))).collect(),
             next: metrics.last_log_index.map_or(0, |last| last + 1),
         }
     }
 
     /// Allows a removal if a quorum of the current voters is alive, to commit it, and a quorum of the remaining voters
-    /// too. A dead member can therefore be removed whenever the cluster can commit at all.
+    /// too. A dead member can therefore be removed whenever the cluster can commit at all. A healthy one must
+    /// stay while the quorum would need a damaged or full disk, which may stop its member at any time.
     pub fn check_removal(&self, id: u64) -> Result<(), Refused> {
         let mut staying = self.voters.clone();
         if !staying.remove(&id) {
@@ -55,7 +60,13 @@ impl View {
             return Err(Refused::Invalid("re-configuration failed due to not enough started members".to_owned()));
         }
         self.check_quorum(&self.voters, "there are")?;
-        self.check_quorum(&staying, "there would be")
+        self.check_quorum(&staying, "there would be")?;
+
+        let healthy = staying.intersection(&self.alive).filter(|voter| self.unimpaired.contains(voter));
+        if self.unimpaired.contains(&id) && healthy.count() <= staying.len() / 2 {
+            return Err(Refused::Unhealthy("the quorum would need a voter whose disk is damaged or full".to_owned()));
+        }
+        Ok(())
     }
 
     /// Allows a promotion if the learner is alive and nearly caught up, and the larger quorum is alive too. A lagging
@@ -100,9 +111,20 @@ impl View {
         awaits_snapshot || (matched.is_some() && self.lag(id) > limits::ENTRIES_KEPT_ALWAYS)
     }
 
-    /// Counts only the members in `healthy` as alive.
-    pub fn restricted_to(mut self, healthy: &BTreeSet<u64>) -> Self {
-        self.alive.retain(|id| healthy.contains(id));
+    /// Counts a member as alive only if it is in `probed`, and has the entry `synced`.
+    pub fn restricted_to(mut self, probed: &BTreeSet<u64>, synced: Option<u64>) -> Self {
+        self.alive.retain(|id| probed.contains(id));
+        if let Some(index) = synced {
+            self.alive.retain(|id| self.matched.get(id).is_some_and(|next| *next > index));
+        }
+        self
+    }
+
+    /// Records the members that have reported a damaged or full disk.
+    pub fn with_impaired(mut self, impaired: impl IntoIterator<Item = u64>) -> Self {
+        for id in impaired {
+            self.unimpaired.remove(&id);
+        }
         self
     }
 
@@ -127,6 +149,7 @@ mod tests {
             serving: BTreeSet::new(),
             voters: voters.iter().copied().collect(),
             alive: alive.iter().copied().collect(),
+            unimpaired: alive.iter().copied().collect(),
             matched: lacks.iter().map(|(id, missing)| (*id, 101 - missing)).collect(),
             next: 101,
         }
@@ -159,6 +182,14 @@ mod tests {
         ] {
             check(&view(voters, alive, &[]).check_removal(id), want);
         }
+    }
+
+    #[test]
+    fn healthy_voter_stays_while_quorum_would_need_an_impaired_one() {
+        let remove = |id, alive: &[u64]| view(&[1, 2, 3], alive, &[]).with_impaired([2]).check_removal(id);
+        check(&remove(3, &[1, 2, 3]), "the quorum would need a voter whose disk is damaged or full");
+        check(&remove(2, &[1, 2, 3]), "");
+        check(&remove(3, &[1, 2]), "");
     }
 
     #[test]

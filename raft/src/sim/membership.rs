@@ -115,6 +115,48 @@ fn removal_is_refused_while_the_disk_of_a_remaining_member_hangs() {
 }
 
 #[test]
+fn removal_keeps_the_quorum_when_a_disk_hangs_in_an_idle_cluster() {
+    log();
+    for (hung, leaving) in [(1, 2), (1, 0), (2, 0)] {
+        let report = simulate(0, |cluster| async move {
+            let roles = roles(&cluster).await;
+            let node = cluster.running(roles[0]).node;
+            cluster.member(roles[hung]).disk.set_delay(MS * 20_000);
+
+            let removed = change(&node, Change::Remove(roles[leaving])).await;
+            assert!(removed.is_err());
+            clock::sleep(MS * 10_000).await;
+            assert_eq!(node.membership().voter_ids().count(), 3, "{removed:?}");
+
+            drop(node);
+            cluster.member(roles[hung]).disk.set_delay(Duration::ZERO);
+            cluster.settle().await
+        });
+        assert_eq!(report.violations, [""; 0]);
+    }
+}
+
+#[test]
+fn large_entry_on_a_narrow_link_causes_no_transfer() {
+    log();
+    let report = simulate(0, |cluster| async move {
+        let [leader, ..] = roles(&cluster).await;
+        let term = cluster.term();
+        cluster.net.withhold_entries(leader);
+        let arrival = async {
+            clock::sleep(MS * 3000).await;
+            cluster.net.heal();
+        };
+
+        let running = cluster.running(leader);
+        let (is_acknowledged, ()) = tokio::join!(cluster.append(&running, "x".repeat(1 << 20), MS * 6000), arrival);
+        assert_eq!((is_acknowledged, cluster.term()), (true, term));
+        cluster.settle().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}
+
+#[test]
 fn transfer_to_a_dead_member_fails_without_an_election() {
     log();
     let report = simulate(0, |cluster| async move {
