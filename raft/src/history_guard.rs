@@ -14,13 +14,10 @@ use tonic::Status;
 
 use crate::core::{TypeConfig, Vote};
 use crate::fatal::StopReason;
-use crate::history::{Tag, file};
+use crate::history::{FOREIGN, Tag, file};
 use crate::limits;
 use crate::node::Node;
 use crate::refusal::Refused;
-
-/// The refusal on the wire. Its receiver recognises it by this text.
-const FOREIGN: &str = "this member belongs to another history of the cluster";
 
 impl Node {
     pub fn history(&self) -> Tag {

@@ -17,6 +17,9 @@ use parking_lot::Mutex;
 use self::file::Stored;
 pub(crate) use self::tag::{METADATA_KEY, Tag};
 
+/// The refusal of a call from another history. Its receiver recognises it by this text.
+pub(crate) const FOREIGN: &str = "this member belongs to another history of the cluster";
+
 /// This member's history, as it is on disk.
 #[derive(Debug)]
 pub(crate) struct History {

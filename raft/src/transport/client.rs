@@ -24,7 +24,7 @@ use super::exchange::Exchange;
 use super::reachability::Reachability;
 use super::{Me, SYNC_TIME_KEY};
 use crate::core::{Record, TypeConfig};
-use crate::history::METADATA_KEY;
+use crate::history::{FOREIGN, METADATA_KEY};
 use crate::integrity::IMPAIRED_KEY;
 use crate::limits;
 use crate::metrics::{LinkMetrics, PeerMetrics, Traffic};
@@ -261,7 +261,9 @@ impl Link {
             self.measured.failed();
             self.mark_late();
             let cause = describe(&status);
-            if self.reachability.lock().record_failure(&cause) {
+            // A new member is refused until the leader's first message gives it the cluster's history.
+            let is_new = status.message() == FOREIGN && !self.me.history.tag().settled;
+            if !is_new && self.reachability.lock().record_failure(&cause) {
                 tracing::warn!(member = format!("{:x}", self.id), name = self.name, cause, "peer is unreachable");
             }
         } else if self.round_trip() >= limits::PRECONNECT_ROUND_TRIP {
@@ -284,7 +286,7 @@ impl Link {
         Ok(took)
     }
 
-    /// Sends a request, and records its response as a sign of life and a sample of the round trip.
+    /// Sends a request, and records from its response that the peer is reachable, and the round-trip time.
     async fn send_timed(&self, limit: Duration, request: Question) -> Result<Option<Outcome>, Status> {
         let was_open = self.small.is_open();
         let began = clock::now();
@@ -336,12 +338,12 @@ impl Link {
     }
 
     pub async fn probe(&self) -> Result<pb::ProbeResponse, Status> {
-        self.send_probe(None).await.map(tonic::Response::into_inner)
+        self.send_probe(None, limits::PROBE_TIMEOUT).await.map(tonic::Response::into_inner)
     }
 
     /// Probes whether the peer can count in a quorum now. The error is the cause.
     pub async fn check_health(&self) -> Result<Health, String> {
-        let response = self.send_probe(None).await.map_err(|status| describe(&status))?;
+        let response = self.send_probe(None, limits::PROBE_TIMEOUT).await.map_err(|status| describe(&status))?;
         if response.get_ref().joining {
             return Err("it is still joining".to_owned());
         }
@@ -407,19 +409,17 @@ impl Link {
     async fn send_probe(
         &self,
         succession: Option<pb::Succession>,
+        limit: Duration,
     ) -> Result<tonic::Response<pb::ProbeResponse>, Status> {
         let header = if self.me.history.tag().settled { self.header() } else { self.me.plain_header(self.id) };
         let request = pb::ProbeRequest { header: Some(header), succession };
-        let limit = limits::PROBE_TIMEOUT + self.network_time();
+        let limit = limit + self.network_time();
         clock::timeout(limit, self.control.clone().probe(request)).await.map_err(|_| timed_out(limit))?
     }
 
     /// Probes a peer of this member's settled history. The metadata says whether it is [impaired](crate::integrity).
     pub async fn probe_integrity(&self) -> Result<tonic::Response<pb::ProbeResponse>, Status> {
-        let request = pb::ProbeRequest { header: Some(self.header()), succession: None };
-        let mut control = self.control.clone();
-        let response = clock::timeout(limits::INTEGRITY_PROBE_TIMEOUT, control.probe(request)).await;
-        response.map_err(|_| Status::deadline_exceeded("no response to a probe"))?
+        self.send_probe(None, limits::INTEGRITY_PROBE_TIMEOUT).await
     }
 
     /// Probes whether the peer still leads. A refused connection means that it does not.
@@ -434,7 +434,8 @@ impl Link {
 
     /// Whether the peer agrees that this member succeeds the leader at once, see [`crate::succession`].
     pub async fn agrees(&self, succession: pb::Succession) -> bool {
-        self.send_probe(Some(succession)).await.is_ok_and(|response| response.get_ref().agrees)
+        let response = self.send_probe(Some(succession), limits::PROBE_TIMEOUT).await;
+        response.is_ok_and(|response| response.get_ref().agrees)
     }
 }
 
