@@ -296,6 +296,9 @@ fn a_founder_that_lost_its_disk_stops_and_joins_as_advised() {
         store.start(at, &[]);
         store.until("it votes", || !store.etcdctl_of(&[0], &["member", "list"]).ok().contains("true"));
     }
+    store.until("it warns of its flags", || store.log(0).contains("would bootstrap an empty store"));
+    assert!(!store.log(1).contains("would bootstrap an empty store"));
+
     store.signal(0, Signal::SIGKILL);
     store.ended(0);
     let data = store.home.path().join("m0");

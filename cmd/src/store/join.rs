@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
+use pintle_base::task::Group;
 use pintle_raft as raft;
 
 use super::config::{Config, InitialMember};
@@ -70,6 +71,24 @@ pub async fn plan(config: &Config, peering: &raft::Peering, raft_dir: &Path) -> 
         _ => initial_members(config),
     };
     Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, others), join: true })
+}
+
+/// Warns once the cluster has outgrown flags that bootstrap this member alone. After a lost disk, nothing but the flags
+/// can tell a member that is cut off that its cluster exists.
+pub fn warn_of_bootstrap_flags(config: &Config, handle: &raft::Handle, group: &Group) {
+    if config.join || config.discovery_srv.is_some() || config.initial_members.len() > 1 {
+        return;
+    }
+
+    let mut status = handle.status_watch();
+    group.spawn_until_stopped("bootstrap flags", async move {
+        if status.wait_for(|now| now.voters().count() > 1).await.is_ok() {
+            tracing::warn!(
+                "after a lost disk, this member's flags would bootstrap an empty store beside its cluster; list all \
+                 members in --initial-cluster, and set --initial-cluster-state=existing"
+            );
+        }
+    });
 }
 
 /// Refuses the data directory of another initial member. Another name at this member's address is a renaming.

@@ -92,6 +92,7 @@ async fn run_member(mut config: Config, repair: &Repair) -> Result<()> {
     };
     let fronts: Vec<JoinHandle<()>> = listeners.into_iter().map(front).collect();
     announce(&config, &handle, &server);
+    join::warn_of_bootstrap_flags(&config, &handle, &server);
     if let Some(backup) = backup {
         backup.start(&store, &handle, &server)?;
     }
