@@ -79,6 +79,9 @@ pub(crate) const REPAIR_RETRY: Duration = Duration::from_millis(500);
 /// Directories of damaged files at which a member stops repairing itself. A fault that returns after each repair would
 /// otherwise fill the disk, and keep the leader sending snapshots.
 pub(crate) const REPAIRS_MAX: usize = 5;
+/// How often a member reads its roster file and counts its directories of damaged files. Both are cheap, and a damaged
+/// roster prevents a repair until it is rewritten.
+pub(crate) const REPAIR_FILES_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a member logs damage that it cannot repair.
 pub(crate) const REPAIR_REMINDER: Duration = Duration::from_secs(300);
 

@@ -112,6 +112,10 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     fn sync_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }
+    /// Whether damage was found in this member's files.
+    fn is_damaged(&self) -> bool {
+        false
+    }
     fn members(&self) -> Vec<Member>;
     fn change(&self, change: MemberChange) -> BoxFuture<'_, Result<(), ChangeFailure>>;
     /// Requests a Raft snapshot soon, to free the disk space that only the previous snapshot holds.
@@ -179,6 +183,10 @@ impl Consensus for Handle {
 
     fn sync_time(&self) -> std::time::Duration {
         Self::sync_time(self)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.damage().borrow().is_some()
     }
 
     fn snapshot(&self) {

@@ -16,6 +16,18 @@ impl Store {
         self.shared().engine.damage()
     }
 
+    /// Internal. How many directories of damaged files the operator has yet to remove after repairs.
+    #[doc(hidden)]
+    pub fn damaged_directories(&self) -> usize {
+        self.shared().disk.damaged_directories.load(Ordering::Relaxed)
+    }
+
+    /// Internal. Records the count for [`Store::damaged_directories`].
+    #[doc(hidden)]
+    pub fn set_damaged_directories(&self, count: usize) {
+        self.shared().disk.damaged_directories.store(count, Ordering::Relaxed);
+    }
+
     /// Internal. Verifies the database's files. Only one call may run at a time. Blocks.
     ///
     /// # Errors

@@ -90,6 +90,9 @@ pub(crate) const DISK_MARGIN_BYTES: u64 = 256 << 20;
 /// How often the free disk space is measured when it is near the reserve. Writes through other members are not counted
 /// in between.
 pub(crate) const DISK_TICK: Duration = Duration::from_millis(100);
+/// The least time between two handovers of a leader that is short of disk space. Each pauses writes, and a slower
+/// successor may hand the leadership back.
+pub(crate) const DISK_HANDOVER_INTERVAL: Duration = Duration::from_secs(30);
 /// How often a member that is short of disk space renews its Raft snapshot, which holds on to replaced tables.
 pub(crate) const DISK_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(30);
 /// Disk space that a Raft snapshot needs besides the flush: copies of the database's manifest and options.

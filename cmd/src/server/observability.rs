@@ -210,6 +210,13 @@ impl pintle_collector::Server for Server {
         self.api.unreadable_keys()
     }
 
+    fn damage(&self) -> Option<String> {
+        if self.parts.raft.damage().borrow().is_some() {
+            return Some("not repaired".to_owned());
+        }
+        (self.parts.store.damaged_directories() > 0).then(|| "set aside in damaged-*".to_owned())
+    }
+
     fn has_slow_syncs(&self) -> bool {
         self.parts.health.has_slow_syncs()
     }

@@ -149,6 +149,11 @@ pub trait Server: Send + Sync + 'static {
     fn unreadable_keys(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Internal. The state of this server's damaged files in a few words, if it has any.
+    #[doc(hidden)]
+    fn damage(&self) -> Option<String> {
+        None
+    }
     /// Internal. Whether the syncs of this server's Raft log are persistently slow, or have stalled.
     #[doc(hidden)]
     fn has_slow_syncs(&self) -> bool {

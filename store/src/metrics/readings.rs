@@ -23,6 +23,9 @@ pub(crate) struct Readings {
     /// The size at which writes are rejected; `None` if it is unknown.
     pub quota_bytes: Option<u64>,
     pub sync_time: Duration,
+    pub is_damaged: bool,
+    pub damaged_directories: usize,
+    pub is_short_of_space: bool,
     pub write_stalls: Option<WriteStalls>,
     pub alarms: Vec<Alarm>,
     pub auth_revision: u64,
@@ -93,6 +96,11 @@ const METRICS: &[Metric] = &[
     gauge("pintle_store_log_sync_seconds", "Duration of a recent log sync, or of a longer one in progress.", |now| {
         now.sync_time.as_secs_f64()
     }),
+    gauge("pintle_store_damaged", "Whether this member runs on damaged files.", |now| flag(now.is_damaged)),
+    gauge("pintle_store_damaged_directories", "Directories of damaged files that repairs have left.", |now| {
+        number(now.damaged_directories as u64)
+    }),
+    gauge("pintle_store_disk_space_low", "Whether free space is below the reserve.", |now| flag(now.is_short_of_space)),
     gauge("pintle_store_rocksdb_writes_delayed", "Whether RocksDB limits the rate of writes.", |now| {
         now.write_stalls.map_or(f64::NAN, |stalls| flag(stalls.is_delayed))
     }),

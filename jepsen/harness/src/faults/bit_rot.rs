@@ -119,6 +119,8 @@ impl Flip {
     pub fn in_any_file(dir: &Path, random: &mut SmallRng) -> Result<Self> {
         let mut files = Vec::new();
         list_files(dir, &mut files).with_context(|| format!("list {}", dir.display()))?;
+        // Nothing reads RocksDB's text logs, and each start adds one, so they would attract many of the flips.
+        files.retain(|path| !path.file_name().unwrap_or_default().to_string_lossy().starts_with("LOG"));
         files.sort();
         files.shuffle(random);
 

@@ -140,6 +140,7 @@ impl Records {
             export_problems: self.export.problems(),
             failing_components: Outage::all().into_iter().map(describe).collect(),
             failing_objects: failures::current(),
+            damage: server.damage(),
             has_slow_syncs: server.has_slow_syncs(),
             has_frequent_elections: server.has_frequent_elections(),
         }

@@ -35,6 +35,8 @@ pub(crate) struct HealthReport {
     pub has_slow_syncs: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_frequent_elections: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,7 +72,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 16] = [
+pub(super) static RULES: [Rule; 17] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -118,6 +120,12 @@ pub(super) static RULES: [Rule; 16] = [
         severity: "warning",
         check: elections,
         next: "`pintle status` names slow disks and unreachable servers. Also check the servers' CPU load and restarts.",
+    },
+    Rule {
+        name: "DataDamaged",
+        severity: "warning",
+        check: damage,
+        next: "That server's log names the file. Check its disk, and see docs/operate/corruption.md.",
     },
     Rule {
         name: "DiskSlow",
@@ -202,6 +210,11 @@ fn elections(facts: &Facts) -> Option<String> {
 fn syncs(facts: &Facts) -> Option<String> {
     let slow = facts.reports().filter(|(_, report)| report.has_slow_syncs);
     listed("Syncs of the Raft log are slow or have stalled", slow.map(|(name, _)| name.to_owned()))
+}
+
+fn damage(facts: &Facts) -> Option<String> {
+    let all = facts.reports().filter_map(|(name, report)| Some(format!("{name} ({})", report.damage.as_ref()?)));
+    listed("Damaged files were found", all)
 }
 
 fn alarms(facts: &Facts) -> Option<String> {
@@ -333,6 +346,13 @@ mod tests {
             "FrequentElections: Leader elections are frequent, and writes pause during each. \
              DiskSlow: Syncs of the Raft log are slow or have stalled: s1."
         );
+    }
+
+    #[test]
+    fn damage_on_any_server_is_an_alert() {
+        let mut facts = servers("uuu");
+        facts.servers[1].1 = Some(HealthReport { damage: Some("not repaired".to_owned()), ..HealthReport::default() });
+        assert_eq!(firing(&facts), "DataDamaged: Damaged files were found: s1 (not repaired).");
     }
 
     #[test]

@@ -113,7 +113,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "cluster",
-        "blocking bundle data_dir errors identity limits member settings
+        "blocking bundle errors identity limits member settings
+         data_dir
          repair view
          shared
          api_address::plan api_address
