@@ -58,6 +58,7 @@ impl Store {
             write_stalls: shared.engine.current().write_stalls(),
             alarms: self.alarms(),
             auth_revision: self.auth().revision,
+            held_leases: shared.leases.held(),
             proposals_pending: metrics.pending.load(Ordering::Relaxed),
             ranges: metrics.counters.ranges.get(),
             long_ranges: shared.readers.reading(),

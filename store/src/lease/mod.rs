@@ -263,6 +263,10 @@ impl LeaseTimes {
     pub fn time_to_live(&self, id: i64) -> Option<(i64, i64)> {
         let table = self.table.lock();
         let lease = table.leases.get(&id)?;
+        if table.is_held(lease) {
+            // Its TTL starts when the hold ends. The switchover's background process recognizes a held lease by this.
+            return Some((lease.record.ttl_seconds, lease.record.ttl_seconds));
+        }
         let left = lease.deadline.saturating_sub(table.clock.now()).as_secs();
         Some((lease.record.ttl_seconds, i64::try_from(left).unwrap_or(i64::MAX)))
     }
