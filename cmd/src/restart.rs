@@ -5,14 +5,18 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use pintle_cluster::repair::Restart;
 
 /// Carries the [`Restart`]. Unlike a file, it cannot outlive data that an operator replaces.
 const VARIABLE: &str = "_PINTLE_RESTART";
 
-/// Why the previous process has replaced itself by this one, if it has.
+/// Why the previous process has replaced itself by this one, if it has. Call it before starting a child process.
 pub fn inherited() -> Option<Restart> {
-    serde_json::from_str(&std::env::var(VARIABLE).ok()?).ok()
+    let restart = serde_json::from_str(&std::env::var(VARIABLE).ok()?).ok()?;
+    // The children that the previous process has killed would remain as zombies.
+    while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status != WaitStatus::StillAlive) {}
+    Some(restart)
 }
 
 /// Executes this program again if `error` asks for it. Returns otherwise, or if that fails.
