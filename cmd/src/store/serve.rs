@@ -91,7 +91,7 @@ async fn run_member(mut config: Config, repair: &Repair) -> Result<()> {
         listener.serve(router.with_http2(config.http2), tls, &server)
     };
     let fronts: Vec<JoinHandle<()>> = listeners.into_iter().map(front).collect();
-    announce(&config, &handle, &server);
+    announce(&config, store.clone(), &handle, &server);
     join::warn_of_bootstrap_flags(&config, &handle, &server);
     if let Some(backup) = backup {
         backup.start(&store, &handle, &server)?;
@@ -200,9 +200,12 @@ async fn start(
 /// How long an initial member waits to become a voter before it logs that it is ready.
 const VOTE: Duration = Duration::from_secs(10);
 
+/// How often a member that started without data checks whether it serves clients yet.
+const CATCH_UP_POLL: Duration = Duration::from_millis(20);
+
 /// Logs the readiness line that scripts and test frameworks wait for, once there is a leader. An initial member refuses
 /// clients until it is a voter, which takes a moment longer.
-fn announce(config: &Config, handle: &raft::Handle, group: &Group) {
+fn announce(config: &Config, store: Store, handle: &raft::Handle, group: &Group) {
     let mut status = handle.status_watch();
     let (name, urls, founds) = (config.name.clone(), shown(&config.listen_clients), !config.join);
     group.spawn_until_stopped("announce", async move {
@@ -213,6 +216,9 @@ fn announce(config: &Config, handle: &raft::Handle, group: &Group) {
             // A member that was later added as a learner may have the same flags, so this wait is bounded.
             let votes = status.wait_for(|now| now.leader.is_some() && now.role != raft::Role::Learner);
             let _ = clock::timeout(VOTE, votes).await;
+        }
+        while store.is_rejoining() {
+            clock::sleep(CATCH_UP_POLL).await;
         }
         tracing::info!(name, urls, "ready to serve client requests");
     });
