@@ -72,6 +72,9 @@ pub struct Args {
     /// How long the fault of each cell lasts
     #[arg(long, default_value = "20s", value_parser = duration)]
     time: Duration,
+    /// Measurements of each cell, of which the table shows the medians
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=99))]
+    repeats: u8,
     /// Writes per second
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=200))]
     rate: u32,
@@ -160,6 +163,9 @@ fn heading(args: &Args, columns: &[Column]) -> Result<String> {
         args.rate,
         seconds(args.time)
     );
+    if args.repeats > 1 {
+        text.push_str(&format!("Each figure is the median of {} measurements.\n", args.repeats));
+    }
     if args.beside.is_some() {
         let tolerance = args.period().as_millis();
         text.push_str(&format!("Bold cells are worse than etcd's. Outages within {tolerance} ms count as equal.\n"));
@@ -203,7 +209,8 @@ async fn measure_cluster(
     let stores = nodes.clients()?;
     let apis: Option<Vec<Server>> = cluster.as_ref().map(|cluster| cluster.apis_in("default"));
     let mut cells = Vec::new();
-    for fault in &args.faults {
+    let repeats = usize::from(args.repeats);
+    for fault in args.faults.iter().flat_map(|fault| std::iter::repeat_n(fault, repeats)) {
         start_missing(&mut nodes).await?;
         let measured = match &apis {
             Some(apis) => measure_cell(args, &mut nodes, apis, *fault).await,
@@ -231,7 +238,7 @@ async fn measure_cluster(
     drop((nodes, cluster));
     group.stop(WHOLE).await.context("links do not end")?;
     fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
-    Ok(cells)
+    Ok(cells.chunks(repeats).map(Cell::median).collect())
 }
 
 /// Starts or resumes the members that do not run.

@@ -25,6 +25,21 @@ pub(super) struct Measurement {
 }
 
 impl Cell {
+    /// The median of each figure. A single sample without a failover or a recovery is the result, so that it is not hidden.
+    pub fn median(samples: &[Self]) -> Self {
+        let mut measured = Vec::new();
+        for sample in samples {
+            let Self::Measured(measurement) = sample else { return *sample };
+            measured.push(*measurement);
+        }
+
+        Self::Measured(Measurement {
+            elections: median(measured.iter().map(|sample| sample.elections)),
+            failed_writes: median(measured.iter().map(|sample| sample.failed_writes)),
+            longest_outage: median(measured.iter().map(|sample| sample.longest_outage)),
+        })
+    }
+
     /// Outages that differ by no more than `tolerance` are equal.
     pub fn is_worse_than(self, other: Self, tolerance: Duration) -> bool {
         match (self, other) {
@@ -50,6 +65,13 @@ impl fmt::Display for Cell {
             Self::Unavailable => formatter.write_str("unavailable"),
         }
     }
+}
+
+/// Of an even number of values, the upper median.
+fn median<T: Copy + Default + Ord>(values: impl Iterator<Item = T>) -> T {
+    let mut values: Vec<T> = values.collect();
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
 /// Whether any of the writes, from its start to its acknowledgement, lies within the fault.
@@ -78,11 +100,18 @@ mod tests {
         assert_eq!([outage(&[]), outage(&[1, 17]), outage(&[12, 30]), outage(&[18, 12])], [10, 7, 8, 6]);
     }
 
+    fn cell(elections: u64, failed_writes: usize, millis: u64) -> Cell {
+        Cell::Measured(Measurement { elections, failed_writes, longest_outage: Duration::from_millis(millis) })
+    }
+
+    #[test]
+    fn median_is_per_figure_and_does_not_hide_a_failure() {
+        assert_eq!(Cell::median(&[cell(1, 9, 200), cell(3, 2, 100), cell(1, 5, 900)]), cell(1, 5, 200));
+        assert_eq!(Cell::median(&[cell(1, 9, 200), Cell::Unavailable, cell(1, 5, 900)]), Cell::Unavailable);
+    }
+
     #[test]
     fn cell_is_worse_if_any_figure_is() {
-        let cell = |elections, failed_writes, millis| {
-            Cell::Measured(Measurement { elections, failed_writes, longest_outage: Duration::from_millis(millis) })
-        };
         let is_worse = |own: Cell| own.is_worse_than(cell(1, 5, 1000), Duration::from_millis(50));
         assert!(!is_worse(cell(1, 5, 1050)));
         assert!([cell(2, 0, 0), cell(0, 6, 0), cell(0, 0, 1051), Cell::Unavailable].into_iter().all(is_worse));
