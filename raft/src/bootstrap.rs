@@ -9,6 +9,7 @@
 //! Raft assumes that votes and acknowledged entries are never lost. A member whose disk was wiped has lost both, and
 //! these steps keep it from doing harm (I14).
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use pintle_base::clock;
 use crate::fatal::StopReason;
 use crate::identity::{self, Identity};
 use crate::node::Node;
+use crate::options::Options;
 use crate::{fence, limits, read};
 
 /// The outcome of probing the founders.
@@ -33,11 +35,32 @@ enum Decision {
     Unclear,
 }
 
+/// How long a sole founder waits for a call from an existing cluster. Nothing else tells a lost disk from a first start.
+pub(crate) fn founder_wait(options: &Options) -> Duration {
+    let heartbeats = options.heartbeat * limits::FOUNDER_LISTENS;
+    let mut advertised = options.peers.iter().flat_map(|peer| peer.peer_addr.split(','));
+    if advertised.all(|address| is_local(address, &options.listen)) {
+        heartbeats
+    } else {
+        heartbeats.max(limits::FOUNDER_LISTENS_REMOTE)
+    }
+}
+
+/// Whether peers reach the address `advertised` on this machine, without a proxy or a tunnel.
+fn is_local(advertised: &str, listen: &[SocketAddr]) -> bool {
+    let Some((host, port)) = advertised.rsplit_once(':') else { return false };
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_loopback = host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
+    let is_direct = listen.iter().any(|address| address.port() == 0 || Ok(address.port()) == port.parse());
+    is_loopback && is_direct
+}
+
 /// Brings the member into the cluster, then ends. `step` is the longest election timeout.
-pub(crate) async fn run(node: Arc<Node>, has_log: bool, step: Duration, heartbeat: Duration) {
+pub(crate) async fn run(node: Arc<Node>, has_log: bool, step: Duration, founder_wait: Duration) {
     let run = async {
         if node.founded_alone {
-            clock::sleep(heartbeat * limits::FOUNDER_LISTENS).await;
+            tracing::info!(wait = ?founder_wait, "no data yet: listening for an existing cluster before starting a new one");
+            clock::sleep(founder_wait).await;
         }
         if node.fatal.get().is_none() {
             enter(&node, has_log, step).await;
@@ -127,4 +150,20 @@ async fn probe(node: &Node) -> Decision {
         }
     }
     if fresh >= majority && !node.is_established() { Decision::Found } else { Decision::Unclear }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loopback_address_without_a_proxy_is_local() {
+        let listen = [SocketAddr::from(([0, 0, 0, 0], 2380))];
+        for address in ["localhost:2380", "127.0.0.2:2380", "[::1]:2380"] {
+            assert!(is_local(address, &listen), "{address}");
+        }
+        for address in ["192.0.2.1:2380", "etcd-0.etcd:2380", "127.0.0.1:12380", ""] {
+            assert!(!is_local(address, &listen), "{address}");
+        }
+    }
 }

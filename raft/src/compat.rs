@@ -59,6 +59,12 @@ pub mod limits {
 
     #[deprecated(note = "renamed to `PURGE_INTERVAL`")]
     pub const CUT_TICK: Duration = crate::limits::PURGE_INTERVAL;
+
+    #[deprecated(note = "an append stream has no limit")]
+    pub const STREAM_REQUESTS: usize = 4096;
+
+    #[deprecated(note = "an append stream has no limit")]
+    pub const STREAM_AGE: Duration = Duration::from_secs(2);
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ async fn wait_for_timeout(node: &Node, attempts: &mut Attempts) {
         }
 
         let retry = timing.retry_delay(node.sync_time(), attempts.elections.saturating_sub(1), random);
-        let mut deadline = timing.silence_deadline(random).unwrap_or(now);
+        let mut deadline = timing.silence_deadline(random).map_or(now, |at| at - timing.pre_vote_lead());
         if timing.last_contact() != Some(attempts.ended) {
             // No leader was heard since the last attempt. A refused pre-vote has synced nothing.
             deadline = deadline.max(attempts.ended + timing.retry_delay(Duration::ZERO, 0, random));
@@ -147,6 +147,11 @@ async fn pre_vote(node: &Node) -> bool {
             Ok(_) => deadline = deadline.min(clock::now() + timing.heartbeat + farthest),
             Err(_) => deadline = deadline.min(clock::now() + timing.timeout() + farthest),
         }
+    }
+
+    // The voters may be nearer than the leader, which still has the whole timeout.
+    if let Some(timeout) = timing.silence_deadline(0.0).filter(|timeout| *timeout > clock::now()) {
+        clock::sleep_until(timeout).await;
     }
 
     let pre_votes = *node.pre_votes.lock();

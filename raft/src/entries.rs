@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The batcher fills its slot as late as possible, so commands that arrive while one entry is in flight go into the
-//! next.
+//! next. On a slow network, several entries are in flight ([`crate::pipeline`]).
 //!
 //! Batching does not affect Raft's safety. To Raft an entry is one opaque command, which commits as a whole or not at
 //! all, and every member applies the commands inside it in the same order.
@@ -28,18 +28,19 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::core::{Responder, TypeConfig};
 use crate::leading::{Batch, BatchResult, Part, ReplyTo};
 use crate::limits;
 use crate::node::Node;
+use crate::pipeline::Pipeline;
 use crate::refusal::{Refused, not_leader};
 use crate::wire;
 
 /// Builds entries from the waiting parts until the node stops, then rejects the parts that still wait.
 pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
-    let permits = Arc::new(Semaphore::new(limits::ENTRIES_IN_FLIGHT));
+    let mut pipeline = Pipeline::new(limits::ENTRIES_IN_FLIGHT);
     let mut in_flight = VecDeque::new();
     let mut waiting = VecDeque::new();
     let mut own_first = true;
@@ -56,8 +57,7 @@ pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
             }
         }
         node.links.set_filling(true);
-        let permits = expiring(&mut in_flight, Arc::clone(&permits).acquire_owned());
-        let Ok(permit) = permits.await else { return };
+        let permit = expiring(&mut in_flight, pipeline.acquire(node.timing().round_trip)).await;
         expiring(&mut in_flight, node.wait_until_applied_enough()).await;
         waiting.extend(std::iter::from_fn(|| parts.try_recv().ok()));
         let batches = gather(&mut waiting, &mut own_first).await;
@@ -69,6 +69,7 @@ pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
             batches.into_iter().for_each(Batch::give_back);
             continue;
         }
+        pipeline.record_sent(batches.iter().map(|batch| batch.bytes).sum());
         let entry = propose(&node, batches, permit).await;
         in_flight.push_back((clock::now() + limits::COMMIT_TIMEOUT, entry));
     }
@@ -283,6 +284,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::Semaphore;
+
     use super::*;
 
     fn reply(text: &'static str) -> Bytes {

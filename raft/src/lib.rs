@@ -53,6 +53,7 @@ pub mod offline;
 mod options;
 mod peer_certificates;
 mod peer_monitor;
+mod pipeline;
 mod propose;
 mod read;
 mod readiness;

@@ -29,11 +29,18 @@ pub const PROPOSAL_LINGER: Duration = Duration::from_millis(1);
 /// synced writes, and does not raise throughput.
 pub const ENTRIES_IN_FLIGHT: usize = 1;
 
+/// Further batches, entries and ReadIndex rounds in flight on a slow network. A request then waits for an eighth of a
+/// round trip. With [`BATCHES_IN_FLIGHT`], this stays below the peer's [`REQUESTS_IN_FLIGHT`].
+pub(crate) const PIPELINE_DEPTH: usize = 8;
+
+/// Time in transit from which a network counts as slow for that purpose: more than within a data centre.
+pub(crate) const PIPELINE_NETWORK_TIME: Duration = Duration::from_millis(16);
+
 /// Batches that wait at the leader to become entries. Senders wait when the queue is full; each has few batches.
 pub const BATCHES_WAITING: usize = 64;
 
 /// Batches of followers that the leader works on at once: the bounds of each follower, with room for their retries.
-pub const FORWARDED_IN_FLIGHT: usize = 64;
+pub const FORWARDED_IN_FLIGHT: usize = 128;
 
 /// Requests of one peer that are served at once: its batches, a read index, heartbeats. Further ones wait in its
 /// stream.
@@ -105,12 +112,6 @@ pub const REPLY_BYTES: usize = 12 << 20;
 /// delay for all followers. Followers with watchers get the commit index at once, unless commands already wait for the
 /// next entry.
 pub const COMMIT_LINGER: Duration = Duration::from_millis(1);
-
-/// Append requests in one stream; then the leader ends it. An open stream keeps openraft from purging the log.
-pub const STREAM_REQUESTS: usize = 4096;
-
-/// Age at which the leader ends an append stream, for the same reason.
-pub const STREAM_AGE: Duration = Duration::from_secs(2);
 
 /// Bytes of recent entries kept in memory for replication and apply. Entries that are not yet on disk are kept beyond
 /// it.
@@ -315,6 +316,10 @@ pub(crate) const HISTORY_PROBE: Duration = Duration::from_secs(2);
 /// Heartbeat intervals that a sole founder listens before it founds. If it was a member before, its leader calls by
 /// then.
 pub(crate) const FOUNDER_LISTENS: u32 = 2;
+
+/// The same wait if peers may be on other machines: a failed attempt to connect, a lost packet, and the handshakes of a
+/// slow network.
+pub(crate) const FOUNDER_LISTENS_REMOTE: Duration = Duration::from_secs(3);
 
 /// Age of the oldest election that a member of a release up to `98433dc5` may still be running, in configured election
 /// timeouts: its own, the responses in transit, and one for a clock that runs differently.

@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::leading::{Batch, BatchResult, ReplyTo};
 use crate::node::Node;
+use crate::pipeline::Pipeline;
 use crate::refusal::{ProposeError, Refused, failed, refused};
 use crate::waiting::{Lane, Load, Proposal, Waiting, Weight};
 use crate::{arrivals, limits};
@@ -96,7 +97,8 @@ impl Proposals {
 impl Batcher {
     /// Builds batches until the node stops, then rejects the commands that still wait.
     pub async fn run(mut self, node: Arc<Node>) {
-        let [own, others] = [(); 2].map(|()| Arc::new(Semaphore::new(limits::BATCHES_IN_FLIGHT)));
+        let own = Arc::new(Semaphore::new(limits::BATCHES_IN_FLIGHT + limits::PIPELINE_DEPTH));
+        let mut forwarded = Pipeline::new(limits::BATCHES_IN_FLIGHT);
         let mut before = 0;
         loop {
             if self.waiting.is_empty() {
@@ -118,11 +120,10 @@ impl Batcher {
             }
             let permit = tokio::select! {
                 biased;
-                permit = Arc::clone(&others).acquire_owned() => permit,
+                permit = forwarded.acquire(node.timing().forwarding_time()) => permit,
                 () = node.leads_or_not(true) => continue,
             };
-            let Ok(permit) = permit else { return };
-            if others.available_permits() + 1 < limits::BATCHES_IN_FLIGHT && self.waiting.is_empty() {
+            if forwarded.in_flight() > 1 && self.waiting.is_empty() {
                 // Other batches are in flight, so this one can wait a moment to fill up.
                 let _ = clock::timeout(limits::PROPOSAL_LINGER, self.queue.until(before * 3 / 4)).await;
             }
@@ -130,6 +131,7 @@ impl Batcher {
             let proposals = self.batch();
             before = proposals.len();
             if !proposals.is_empty() {
+                forwarded.record_sent(proposals.iter().map(|proposal| proposal.command.len()).sum());
                 let batch = InFlight { proposals, deadline: clock::now() + limits::LEADER_WAIT, permit: Some(permit) };
                 tokio::spawn(dispatch(Arc::clone(&node), batch));
             }

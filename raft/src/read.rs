@@ -1,5 +1,5 @@
-//! Linearizable reads by ReadIndex (Raft thesis, section 6.4). One round runs at a time, and serves all reads that
-//! arrived before it began.
+//! Linearizable reads by ReadIndex (Raft thesis, section 6.4). A round serves all reads that arrived before it
+//! began. One runs at a time, unless the network is slow ([`crate::pipeline`]).
 //!
 //! 1. The member asks the leader for a read index.
 //! 2. The leader confirms with a quorum that it has not been deposed, once for all members that asked before
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use pintle_base::clock;
 use pintle_proto::raft_v1::answer::Outcome;
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
 
 use crate::leading::ReadIndexRequest;
 use crate::node::Node;
+use crate::pipeline::Pipeline;
 use crate::refusal::{Refused, refused};
 use crate::{arrivals, limits};
 
@@ -60,50 +60,59 @@ impl Reads {
 }
 
 impl Rounds {
-    /// Makes one round after the other until the node stops.
+    /// Starts rounds until the node stops.
     pub async fn run(self, node: Arc<Node>) {
-        let mut before = 0;
-        while let Some(waiters) = self.gather(&node.stop, before * 3 / 4).await {
-            before = waiters.len();
-            let result = round(&node).await;
-            // The next round need not wait until this one's index is applied.
-            node.callers.spawn(release(Arc::clone(&node), waiters, result));
-        }
+        node.stop.run_until_cancelled(self.start_rounds(&node)).await;
     }
 
-    /// Collects the reads of the next round: waits for one, then briefly for `wanted` of them. `None` once the node
-    /// stops.
-    async fn gather(&self, stop: &CancellationToken, wanted: usize) -> Option<Vec<Waiter>> {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return None,
-            () = self.0.until(1) => (),
+    async fn start_rounds(&self, node: &Arc<Node>) {
+        let mut pipeline = Pipeline::new(1);
+        let mut before = 0;
+        loop {
+            self.0.until(1).await;
+            let permit = pipeline.acquire(node.timing().forwarding_time()).await;
+            // The round starts after the timeout, too.
+            let _ = clock::timeout(limits::READ_LINGER, self.0.until(before * 3 / 4)).await;
+            let waiters = self.0.take();
+            before = waiters.len();
+            pipeline.record_sent(0);
+
+            let node = Arc::clone(node);
+            tokio::spawn(async move {
+                let Some(result) = node.stop.run_until_cancelled(round(&node)).await else { return };
+                // The next round need not wait until this one's index is applied.
+                drop(permit);
+                node.callers.spawn(release(Arc::clone(&node), waiters, result));
+            });
         }
-        // The round starts after the timeout, too.
-        let _ = clock::timeout(limits::READ_LINGER, self.0.until(wanted)).await;
-        Some(self.0.take())
     }
 }
 
-/// Runs one leadership confirmation after another until the node stops. A request that arrives during a confirmation is
-/// served by the next one: a quorum that responded before a read arrived proves nothing about that read.
-pub(crate) async fn confirm(mut read_requests: mpsc::Receiver<ReadIndexRequest>, node: Arc<Node>) {
-    loop {
-        let first = tokio::select! {
-            biased;
-            () = node.stop.cancelled() => None,
-            first = read_requests.recv() => first,
-        };
-        let Some(first) = first else { return };
+/// Confirms leadership until the node stops. A request that arrives during a confirmation is served by the next one: a
+/// quorum that responded before a read arrived proves nothing about that read.
+pub(crate) async fn confirm(read_requests: mpsc::Receiver<ReadIndexRequest>, node: Arc<Node>) {
+    node.stop.run_until_cancelled(start_confirmations(read_requests, &node)).await;
+}
+
+async fn start_confirmations(mut read_requests: mpsc::Receiver<ReadIndexRequest>, node: &Arc<Node>) {
+    let mut pipeline = Pipeline::new(1);
+    while let Some(first) = read_requests.recv().await {
+        let permit = pipeline.acquire(node.timing().round_trip).await;
         let mut requests = vec![first];
         while let Ok(next) = read_requests.try_recv() {
             requests.push(next);
         }
-        let result = node.confirm().await;
-        for request in requests {
-            // The reader may have given up.
-            let _ = request.send(result.clone());
-        }
+        pipeline.record_sent(0);
+
+        let node = Arc::clone(node);
+        tokio::spawn(async move {
+            let Some(result) = node.stop.run_until_cancelled(node.confirm()).await else { return };
+            for request in requests {
+                // The reader may have given up.
+                let _ = request.send(result.clone());
+            }
+            drop(permit);
+        });
     }
 }
 

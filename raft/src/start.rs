@@ -239,7 +239,7 @@ pub(crate) async fn compose(
     tokio::spawn(peer_monitor::run(Arc::clone(&node)));
     tokio::spawn(members::finish_interrupted_changes(Arc::clone(&node)));
     tokio::spawn(history_guard::run(Arc::clone(&node)));
-    tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, options.heartbeat));
+    tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, bootstrap::founder_wait(options)));
     Ok((node, proposals, reads))
 }
 

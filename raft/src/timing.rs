@@ -45,6 +45,16 @@ impl Timing {
         measured.min(limits::ELECTION_TIMEOUT_MAX).max(self.configured_timeout())
     }
 
+    /// The time in transit of a follower's write or read: one round trip to the leader, and one from there to a quorum.
+    pub fn forwarding_time(&self) -> Duration {
+        self.round_trip * 2
+    }
+
+    /// How long before the timeout a pre-vote begins, so that the election can start when the timeout expires.
+    pub fn pre_vote_lead(&self) -> Duration {
+        self.round_trip.min(self.timeout() / ROUND_TRIPS)
+    }
+
     /// Records a message from the leader of `term`.
     pub fn record_contact(&mut self, term: u64, now: Instant) {
         let Some((previous_term, previous)) = self.contact.replace((term, now)) else { return };
@@ -84,7 +94,8 @@ impl Timing {
     /// Whether a leader was heard so recently that this member refuses pre-votes. That ends well before its own
     /// timeout, because the candidate may have heard the leader's last heartbeat but one.
     pub fn hears_leader(&self, now: Instant) -> bool {
-        self.last_contact().is_some_and(|at| now < at + self.timeout() * 2 / 3)
+        let refusing = self.timeout() * 2 / 3 - self.pre_vote_lead() / 2;
+        self.last_contact().is_some_and(|at| now < at + refusing)
     }
 
     /// When this member campaigns unless a leader is heard again. `random` is in `0.0..1.0`.

@@ -43,6 +43,29 @@ fn slow_cluster_keeps_its_leader() {
 }
 
 #[test]
+fn requests_on_a_slow_network_do_not_wait_for_earlier_ones() {
+    log();
+    let report = simulate(1, |mut cluster| async move {
+        let leader = slow_down(&mut cluster, 0, 200).await;
+        let follower = cluster.others(leader).next().expect("a follower");
+
+        for (member, limit) in [(leader, MS * 330), (follower, MS * 600)] {
+            let at = cluster.running(member);
+            let write_and_read = async |number: u32| {
+                clock::sleep(MS * 70 * number).await;
+                assert!(cluster.append(&at, format!("{member}-{number}"), limit).await, "write {number} at {member}");
+                let began = clock::now();
+                cluster.read(&at).await;
+                assert!(began.elapsed() < limit, "read {number} at {member}: {:?}", began.elapsed());
+            };
+            futures::future::join_all((0..50).map(write_and_read)).await;
+        }
+        cluster.settle().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}
+
+#[test]
 fn slow_cluster_replaces_its_leader_in_one_election() {
     log();
     for (sync, round_trip) in CONDITIONS {

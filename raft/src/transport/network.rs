@@ -115,8 +115,7 @@ impl Network {
         self.links.newest(self.id).unwrap_or_else(|| Arc::clone(&self.first))
     }
 
-    /// Sends appends over one bidirectional stream, which [`super::outgoing`] ends. Its first message has the header
-    /// for all of them.
+    /// Sends appends over one bidirectional stream. Its first message has the header for all of them.
     async fn pipeline<S>(&mut self, input: S) -> Result<AppendResults<'static>, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,

@@ -2,15 +2,13 @@
 //! carries a newer commit index. It may wait a moment for the next request, and is skipped if one comes.
 //!
 //! Always holds: a skipped request is followed by one from the same leader with at least the same commit index, whose
-//! response openraft counts for both. The last request is never skipped. The stream ends after a number of messages, or
-//! after some seconds once it is idle, and openraft opens the next one. While a stream is open, all entries after its
-//! first count as in use and the log is not purged.
+//! response openraft counts for both. The last request is never skipped.
 
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
-use pintle_base::clock::{self, Instant};
+use pintle_base::clock;
 use tokio::sync::Notify;
 
 use crate::core::TypeConfig;
@@ -25,9 +23,8 @@ where
     S: Stream<Item = Request> + Send + Unpin + 'static,
     W: Fn() -> bool + Send + 'static,
 {
-    let end = clock::now() + limits::STREAM_AGE;
     // openraft's stream must not be polled after its end, which may come while a request is held.
-    let outgoing = Outgoing { input: input.fuse(), hurry, may_wait, end, left: limits::STREAM_REQUESTS, next: None };
+    let outgoing = Outgoing { input: input.fuse(), hurry, may_wait, next: None };
     stream::unfold(outgoing, |mut outgoing| async move {
         let request = outgoing.request().await?;
         Some((request, outgoing))
@@ -38,8 +35,6 @@ struct Outgoing<S, W> {
     input: S,
     hurry: Arc<Notify>,
     may_wait: W,
-    end: Instant,
-    left: usize,
     /// Taken from the input, and goes next.
     next: Option<Request>,
 }
@@ -48,10 +43,7 @@ impl<S: Stream<Item = Request> + Unpin, W: Fn() -> bool> Outgoing<S, W> {
     async fn request(&mut self) -> Option<Request> {
         let first = match self.next.take() {
             Some(request) => request,
-            None => {
-                self.left = self.left.checked_sub(1)?;
-                clock::timeout_at(self.end, self.input.next()).await.ok()??
-            }
+            None => self.input.next().await?,
         };
         if !first.entries.is_empty() || !(self.may_wait)() {
             return Some(first);
@@ -89,7 +81,6 @@ mod tests {
     use crate::core::{Entry, Vote, raft_log_id};
     use crate::machine::LogId;
     use openraft::EntryPayload;
-    use std::time::Duration;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -169,23 +160,5 @@ mod tests {
         drop(input);
         assert_eq!(sent(&mut stream).await, Some((0, 3, 0)));
         assert_eq!(sent(&mut stream).await, None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stream_ends_by_age_or_request_count_and_flushes_held_request() {
-        let (input, mut stream) = stream(&Arc::default());
-        clock::sleep(limits::STREAM_AGE - Duration::from_micros(500)).await;
-        input.send(request(1, 0, 1)).expect("it listens");
-        assert!(sent(&mut stream).await.is_some(), "the last is sent although its time is over meanwhile");
-        assert_eq!(sent(&mut stream).await, None);
-        let (input, mut stream) = self::stream(&Arc::default());
-        for index in 0..=limits::STREAM_REQUESTS as u64 {
-            input.send(request(index, 1, index)).expect("it listens");
-        }
-        let mut count = 0;
-        while sent(&mut stream).await.is_some() {
-            count += 1;
-        }
-        assert_eq!(count, limits::STREAM_REQUESTS);
     }
 }

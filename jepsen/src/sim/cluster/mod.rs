@@ -90,7 +90,7 @@ impl Cluster {
         let peer = |id: u64| Peer {
             id,
             name: format!("m{}", id - 1),
-            peer_addr: format!("127.0.0.1:{id}"),
+            peer_addr: format!("192.0.2.1:{id}"),
             ..Peer::default()
         };
         let peers: Vec<Peer> = (1..=members as u64).map(peer).collect();

@@ -8,7 +8,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "raft",
         "arrivals fatal machine metrics samples thread
          core limits
-         backlog codec integrity liveness recent status timing wire
+         backlog codec integrity liveness pipeline recent status timing wire
          mark snapshot
          apply log
          identity
