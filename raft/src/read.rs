@@ -69,11 +69,8 @@ impl Rounds {
         let mut pipeline = Pipeline::new(1);
         let mut before = 0;
         loop {
-            self.0.until(1).await;
             let permit = pipeline.acquire(node.timing().forwarding_time()).await;
-            // The round starts after the timeout, too.
-            let _ = clock::timeout(limits::READ_LINGER, self.0.until(before * 3 / 4)).await;
-            let waiters = self.0.take();
+            let waiters = self.gather(before * 3 / 4).await;
             before = waiters.len();
             pipeline.record_sent(0);
 
@@ -85,6 +82,14 @@ impl Rounds {
                 node.callers.spawn(release(Arc::clone(&node), waiters, result));
             });
         }
+    }
+
+    /// Collects the reads of the next round: waits for one, then briefly for `wanted` of them.
+    async fn gather(&self, wanted: usize) -> Vec<Waiter> {
+        self.0.until(1).await;
+        // The round starts after the timeout, too.
+        let _ = clock::timeout(limits::READ_LINGER, self.0.until(wanted)).await;
+        self.0.take()
     }
 }
 
@@ -189,13 +194,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn read_round_batches_waiters_and_lingers_for_previous_batch_size() {
         let (reads, rounds) = channel();
-        let stop = CancellationToken::new();
         let take = async |wanted: usize, arriving: usize| {
             let began = clock::now();
             let asking: Vec<_> = (0..arriving).map(|_| reads.read_index()).collect();
             let (taken, responses) = tokio::join!(
                 async {
-                    let taken = rounds.gather(&stop, wanted).await.expect("reads");
+                    let taken = rounds.gather(wanted).await;
                     let count = taken.len();
                     taken.into_iter().for_each(|waiter| drop(waiter.send(Ok(7))));
                     count
