@@ -94,7 +94,12 @@ pub(crate) async fn change(node: &Arc<Node>, change: Change) -> Result<(), Chang
             None => Err(Refused::NotLeader(None)),
         };
         match made {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                if let Change::AddLearner(peer) = &change {
+                    return wait_until_listed(node, peer.id).await;
+                }
+                return Ok(());
+            }
             Err(Refused::NotLeader(_) | Refused::Overloaded) if clock::now() >= deadline => {
                 return Err(ChangeError::NoLeader);
             }
@@ -105,6 +110,14 @@ pub(crate) async fn change(node: &Arc<Node>, change: Change) -> Result<(), Chang
             Err(Refused::Unknown(reason)) => return Err(ChangeError::Unknown(reason)),
         }
     }
+}
+
+/// The leader's response can overtake its entry, and callers give this member's list to the new member.
+async fn wait_until_listed(node: &Node, id: u64) -> Result<(), ChangeError> {
+    let mut status = node.watch();
+    let listed = status.wait_for(|status| status.peer(id).is_some());
+    let is_listed = clock::timeout(limits::CHANGE_TIMEOUT, listed).await.is_ok();
+    if is_listed { Ok(()) } else { Err(ChangeError::Unknown("the change has not reached this member".to_owned())) }
 }
 
 async fn forward(node: &Node, leader: u64, change: Change) -> Result<(), Refused> {
@@ -172,8 +185,13 @@ impl Node {
                 written(self.raft.add_learner(peer.id, peer.into(), false).await.map(drop))
             }
             Change::Update(peer) => {
-                known(peer.id).ok_or_else(|| unknown(peer.id))?;
+                let found = known(peer.id).ok_or_else(|| unknown(peer.id))?;
                 check_address(&peer, &status.peers)?;
+                let has_other_voters = status.voters().count() > 1;
+                if found.voter && has_other_voters && found.peer.peer_addr != peer.peer_addr {
+                    self.prepare_move(&peer).await?;
+                }
+
                 let nodes = ChangeMembers::SetNodes(BTreeMap::from([(peer.id, peer.into())]));
                 written(self.raft.change_membership(nodes, true).await.map(drop))
             }
@@ -193,12 +211,7 @@ impl Node {
                 if found.voter && id == self.me().id {
                     // Transfer leadership first. Otherwise the others would wait for an election, and their forwarded
                     // writes for a response.
-                    match self.transfer_during_change(None).await {
-                        Ok(()) => return Err(Refused::NotLeader(self.leader())),
-                        Err(refused) => {
-                            tracing::warn!(?refused, "leadership was not handed over before this member leaves")
-                        }
-                    }
+                    self.defer_to_successor().await?;
                 }
                 if found.voter {
                     self.ready_to_sync(|view| view.check_removal(id)).await?;
@@ -209,6 +222,37 @@ impl Node {
                 written(self.raft.change_membership(change, false).await.map(drop))
             }
             Change::TransferLeader(to) => self.transfer_during_change(to).await,
+        }
+    }
+
+    /// Keeps the cluster available if a voter does not listen at its new address. Members dial that address as soon as
+    /// the entry is in their log, so the voter could help neither to commit the change nor to undo it.
+    async fn prepare_move(&self, peer: &Peer) -> Result<(), Refused> {
+        if self.links.responds_at(peer.id, &Record::from(peer.clone())).await {
+            return Ok(());
+        }
+        let others_suffice = self.ready_to_sync(|view| view.check_quorum_without(peer.id)).await;
+        if peer.id != self.me().id {
+            return others_suffice;
+        }
+
+        // Followers could not forward requests to this leader. It is never refused, because it still reaches its quorum,
+        // and behind NAT it may be unable to dial itself.
+        if others_suffice.is_ok() {
+            self.defer_to_successor().await?;
+        }
+        Ok(())
+    }
+
+    /// Transfers leadership, and returns the refusal that sends the change to the new leader. If the transfer fails,
+    /// this member makes the change itself.
+    async fn defer_to_successor(&self) -> Result<(), Refused> {
+        match self.transfer_during_change(None).await {
+            Ok(()) => Err(Refused::NotLeader(self.leader())),
+            Err(refused) => {
+                tracing::warn!(?refused, "leadership was not handed over before this member leaves or moves");
+                Ok(())
+            }
         }
     }
 
@@ -237,7 +281,11 @@ impl Node {
         let farthest = links.iter().map(|link| link.round_trip()).max().unwrap_or_default();
         let deadline = clock::now() + limits::READY_WAIT + farthest * 2;
 
-        let own = Health { sync_time: Some(self.sync_time()), is_impaired: self.snapshots.integrity.is_impaired() };
+        let own = Health {
+            sync_time: Some(self.sync_time()),
+            applied: Some(self.applying.last()),
+            is_impaired: self.snapshots.integrity.is_impaired(),
+        };
         let mut reports = BTreeMap::from([(self.me().id, own)]);
         let mut probes: FuturesUnordered<_> = links.into_iter().map(probe_until_healthy).collect();
         loop {

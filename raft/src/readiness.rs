@@ -85,6 +85,13 @@ impl View {
         self.check_quorum(&voting, "there would be")
     }
 
+    /// Allows a change that makes voter `id` unreachable, if the others are a live quorum.
+    pub fn check_quorum_without(&self, id: u64) -> Result<(), Refused> {
+        let mut view = self.clone();
+        view.alive.remove(&id);
+        view.check_quorum(&self.voters, "there would be")
+    }
+
     /// The possible successors of leader `id`, the best first: voters that are alive, then those that are not witnesses,
     /// then the most up to date.
     pub fn successors(&self, id: u64) -> Vec<u64> {

@@ -1,6 +1,6 @@
-//! Transfers leadership away from a leader that cannot make progress: its disk hangs, or its entries do not reach a
-//! majority (a router may drop only large packets). Such a leader still sends heartbeats, so no election would start,
-//! although no write is acknowledged.
+//! Transfers leadership away from a leader that cannot make progress: its log or its database hangs, or its entries do
+//! not reach a majority (a router may drop only large packets). Such a leader still sends heartbeats, so no election
+//! would start, although no write is acknowledged.
 //!
 //! Always holds: a leader hands over only if a majority without it is measurably faster. Where all disks are slow, an
 //! election would add an outage to the slowness.
@@ -17,6 +17,8 @@ use crate::confirm::Tally;
 use crate::limits;
 use crate::node::Node;
 use crate::readiness::View;
+use crate::status::Status;
+use crate::transport::client::Health;
 
 /// A follower is measurably faster if it could have synced this many times during the stall.
 const FASTER: u32 = 4;
@@ -24,11 +26,18 @@ const FASTER: u32 = 4;
 /// Bytes per second below which a leader's link counts as broken, and not just as narrow.
 const SLOWEST_LINK: f64 = 128.0 * 1024.0;
 
+/// Time without an applied entry after which the leader compares itself with the followers.
+const APPLY_STALL: Duration = Duration::from_secs(1);
+
+/// Allowance for a checkpoint, in syncs. It pauses applying on every member, but not at the same entry.
+const CHECKPOINT_SYNCS: u32 = 8;
+
 /// What holds this leader up, and for how long so far.
 #[derive(Clone, Copy, Debug)]
 enum Stall {
     Disk(Duration),
     Replication(Duration),
+    Apply { stalled: Duration, applied: u64, committed: u64 },
 }
 
 impl Stall {
@@ -36,17 +45,31 @@ impl Stall {
         match self {
             Self::Disk(_) => "the disk does not respond",
             Self::Replication(_) => "entries do not arrive at a majority",
+            Self::Apply { .. } => "the database does not apply entries",
         }
     }
 
-    /// Whether a follower would do better. `sync_time` is `None` from releases that do not report it.
-    fn spares(self, sync_time: Option<Duration>, has_last_entry: bool) -> bool {
+    /// Whether a follower would do better.
+    fn spares(self, health: &Health, has_last_entry: bool) -> bool {
+        let sync_time = health.sync_time;
         match self {
             // An idle follower's sync time is old. It must have synced what this leader could not.
             Self::Disk(stalled) => has_last_entry && sync_time.is_none_or(|sync| sync * FASTER <= stalled),
             Self::Replication(stalled) => sync_time.is_some_and(|sync| sync * FASTER <= stalled),
+            Self::Apply { stalled, committed, .. } => {
+                health.applied >= Some(committed) && sync_time.is_some_and(|sync| sync * CHECKPOINT_SYNCS <= stalled)
+            }
         }
     }
+}
+
+/// A committed entry that this leader has not applied yet.
+struct ApplyWait {
+    /// The leader's term and applied index.
+    position: (u64, u64),
+    since: clock::Instant,
+    /// The time after which the followers were first found to be ahead.
+    followers_took: Option<Duration>,
 }
 
 /// Watches this member's progress as the leader, until the node stops.
@@ -56,6 +79,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let mut waits: Option<((u64, u64), clock::Instant)> = None;
         // When this member has handed over because of replication.
         let mut handovers: Vec<clock::Instant> = Vec::new();
+        let mut apply_wait = None;
         loop {
             node.heartbeat_due.notified().await;
             let term = node.status.borrow().term;
@@ -74,10 +98,34 @@ pub(crate) async fn run(node: Arc<Node>) {
                 relieve(&node, Stall::Disk(node.write_takes())).await;
             } else if waited >= replication_limit && relieve(&node, Stall::Replication(waited)).await {
                 handovers.push(clock::now());
+            } else if let Some(stall) = apply_stall(&node, &mut apply_wait).await {
+                relieve(&node, stall).await;
             }
         }
     };
     node.stop.run_until_cancelled(watching).await;
+}
+
+/// Detects that applying takes this leader much longer than it took the followers. That they finish first is not
+/// enough, because a large deletion is slow on all members.
+async fn apply_stall(node: &Node, wait: &mut Option<ApplyWait>) -> Option<Stall> {
+    let Status { term, applied, committed, .. } = node.current();
+    if !node.leads() || applied >= committed {
+        return None;
+    }
+    let position = (term, applied);
+    if wait.as_ref().is_some_and(|wait| wait.position != position) {
+        *wait = None;
+    }
+    let wait = wait.get_or_insert_with(|| ApplyWait { position, since: clock::now(), followers_took: None });
+
+    let stalled = wait.since.elapsed();
+    let stall = Stall::Apply { stalled, applied, committed };
+    if wait.followers_took.is_none() && stalled >= APPLY_STALL && faster_member(node, stall).await.is_some() {
+        wait.followers_took = Some(stalled);
+    }
+    let limit = node.timing().timeout().max(wait.followers_took? * FASTER);
+    (stalled >= limit).then_some(stall)
 }
 
 /// How long the entry `index` takes to reach all followers over the slowest link that still works.
@@ -95,6 +143,7 @@ async fn relieve(node: &Node, stall: Stall) -> bool {
     let is_over = match stall {
         Stall::Disk(stalled) => node.write_takes() < stalled,
         Stall::Replication(_) => node.uncommitted() != uncommitted,
+        Stall::Apply { applied, .. } => node.applying.last() != applied,
     };
     if is_over || !node.leads() {
         return false;
@@ -121,7 +170,7 @@ async fn faster_member(node: &Node, stall: Stall) -> Option<u64> {
         let Ok(health) = health else { continue };
         // Any leader would wait for this voter, and a new one would start its snapshot again.
         let is_catching_up = view.is_catching_up(voter, node.links.snapshot_of(voter));
-        if !is_catching_up && stall.spares(health.sync_time, view.lag(voter) == 0) {
+        if !is_catching_up && stall.spares(&health, view.lag(voter) == 0) {
             tally.count(voter);
             faster.push((voter, health.is_impaired));
         }

@@ -34,7 +34,7 @@ pub(super) struct Running {
     pub reads: Reads,
     pub ledger: Ledger,
     pub log: Weak<Shared>,
-    member: simulated::Running,
+    pub member: simulated::Running,
 }
 
 impl Member {

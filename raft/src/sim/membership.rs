@@ -10,6 +10,7 @@ use pintle_base::clock;
 use super::log;
 use super::run::{Cluster, simulate, simulate_members};
 use crate::core::Membership;
+use crate::machine::Peer;
 use crate::members::{Change, ChangeError, change};
 
 const MS: Duration = Duration::from_millis(1);
@@ -134,6 +135,130 @@ fn removal_keeps_the_quorum_when_a_disk_hangs_in_an_idle_cluster() {
         });
         assert_eq!(report.violations, [""; 0]);
     }
+}
+
+/// Changes the peer address of member `id`, through member `via`.
+async fn update(cluster: &Cluster, via: u64, id: u64, address: &str) -> Result<(), ChangeError> {
+    let node = cluster.running(via).node;
+    let recorded = node.current().peer(id).cloned().expect("a member");
+    change(&node, Change::Update(Peer { peer_addr: address.to_owned(), ..recorded })).await
+}
+
+#[test]
+fn voter_that_the_quorum_needs_moves_only_to_an_address_where_it_responds() {
+    log();
+    let report = simulate(0, |cluster| async move {
+        let [leader, dead, moving] = roles(&cluster).await;
+        cluster.member(dead).crash().await;
+        let address = "127.0.0.1:99";
+
+        let updated = update(&cluster, leader, moving, address).await;
+        assert!(matches!(updated, Err(ChangeError::Unhealthy(_))), "{updated:?}");
+        cluster.time_to_write(leader).await;
+
+        cluster.net.add_alias(address, moving);
+        assert_eq!(update(&cluster, leader, moving, address).await, Ok(()));
+        cluster.time_to_write(leader).await;
+        cluster.net.detach(address);
+        cluster.end().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}
+
+#[test]
+fn leader_hands_over_before_it_moves_to_an_address_where_it_does_not_respond() {
+    log();
+    let report = simulate(0, |cluster| async move {
+        let [old, first, second] = roles(&cluster).await;
+        assert_eq!(update(&cluster, old, old, "127.0.0.1:99").await, Ok(()));
+        clock::sleep(MS * 3000).await;
+        cluster.time_to_write(first).await;
+        cluster.time_to_write(second).await;
+
+        assert_eq!(update(&cluster, first, old, &format!("127.0.0.1:{old}")).await, Ok(()));
+        cluster.settle().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}
+
+#[test]
+fn follower_lists_a_learner_as_soon_as_it_has_added_it() {
+    log();
+    let report = simulate(0, |cluster| async move {
+        let [_, follower, _] = roles(&cluster).await;
+        cluster.net.set_conditions(Duration::ZERO, Duration::ZERO, 200);
+        let node = cluster.running(follower).node;
+        for id in 10..30 {
+            let peer = Peer { id, peer_addr: format!("127.0.0.1:{id}"), ..Peer::default() };
+            // The losses can cause an election.
+            if change(&node, Change::AddLearner(peer)).await.is_ok() {
+                assert!(node.current().peer(id).is_some(), "member {id}");
+            }
+        }
+        assert!(node.current().peers.len() > 3);
+        drop(node);
+        cluster.end().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}
+
+#[test]
+fn member_without_a_history_does_not_report_its_peers_as_unreachable() {
+    log();
+    let report = simulate(0, |cluster| async move {
+        let [leader, wiped, other] = roles(&cluster).await;
+        cluster.net.isolate(wiped, [leader]);
+        cluster.restart(wiped, MS * 100, true).await;
+
+        let link = cluster.running(wiped).node.link(other).expect("a member");
+        link.measure().await;
+        assert_eq!(link.problem(), None);
+        drop(link);
+        cluster.settle().await
+    });
+    assert_eq!(report.violations, [""; 0]);
+}
+
+#[test]
+fn leader_hands_over_only_if_followers_apply_much_faster() {
+    log();
+    for (followers_take, transfers) in [(0, 1), (5000, 0), (12_000, 0)] {
+        let report = simulate(0, |cluster| async move {
+            let [leader, first, second] = roles(&cluster).await;
+            let term = cluster.term();
+            cluster.running(leader).member.stall_apply(MS * 12_000);
+            for follower in [first, second] {
+                cluster.running(follower).member.stall_apply(MS * followers_take);
+            }
+
+            cluster.append(&cluster.running(first), "stalls".to_owned(), MS * 6000).await;
+            let is_available = cluster.append(&cluster.running(second), "next".to_owned(), MS * 3000).await;
+            assert_eq!(is_available, transfers == 1, "followers take {followers_take} ms");
+            clock::sleep(MS * 10_000).await;
+            assert_eq!(cluster.term(), term + transfers, "followers take {followers_take} ms");
+            cluster.settle().await
+        });
+        assert_eq!(report.violations, [""; 0]);
+    }
+}
+
+#[test]
+fn only_the_leader_of_the_given_term_commits_ahead_of_a_slow_apply() {
+    log();
+    let report = simulate(0, |cluster| async move {
+        let [leader, follower, _] = roles(&cluster).await;
+        let current = cluster.term();
+        let applied = cluster.running(leader).node.applying.last();
+        cluster.running(leader).member.stall_apply(MS * 2000);
+
+        for (id, term) in [(follower, current), (leader, current - 1), (leader, current), (leader, current)] {
+            let committed = cluster.running(id).node.commit_ahead(term, vec!["renewal".into()]).await;
+            assert_eq!(committed.is_ok(), (id, term) == (leader, current), "member {id}, term {term}");
+        }
+        assert_eq!(cluster.running(leader).node.applying.last(), applied);
+        cluster.end().await
+    });
+    assert_eq!(report.violations, [""; 0]);
 }
 
 #[test]

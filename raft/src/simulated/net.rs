@@ -170,6 +170,13 @@ impl Net {
         self.0.lock().members.insert(addr.to_owned(), member);
     }
 
+    /// Lets a running member listen at a second address.
+    #[cfg(test)]
+    pub(crate) fn add_alias(&self, addr: &str, id: u64) {
+        let member = self.0.lock().members.values().find(|member| member.id == id).cloned();
+        self.attach(addr, member.expect("it runs"));
+    }
+
     pub(crate) fn detach(&self, addr: &str) {
         self.0.lock().members.remove(addr);
     }

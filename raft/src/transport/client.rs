@@ -22,7 +22,7 @@ use tower::ServiceExt;
 use super::connection::{Client, Connection, Dial, client, connect_error};
 use super::exchange::Exchange;
 use super::reachability::Reachability;
-use super::{Me, SYNC_TIME_KEY};
+use super::{APPLIED_KEY, Me, SYNC_TIME_KEY};
 use crate::core::{Record, TypeConfig};
 use crate::history::{FOREIGN, METADATA_KEY};
 use crate::integrity::IMPAIRED_KEY;
@@ -119,6 +119,15 @@ impl Links {
         link
     }
 
+    /// Whether member `id` responds at the address of `peer`. Its link is not affected.
+    pub async fn responds_at(&self, id: u64, peer: &Record) -> bool {
+        let mut control = client(self.tagged((self.dial)(peer, Traffic::default())));
+        let request = pb::ProbeRequest { header: Some(self.me.header(id)), succession: None };
+        // Twice the usual time, because the connection is new.
+        let response = clock::timeout(limits::PROBE_TIMEOUT * 2, control.probe(request)).await;
+        matches!(response, Ok(Ok(_)))
+    }
+
     /// Adds this member's current history to every call.
     fn tagged(&self, connection: Connection) -> Connection {
         let history = Arc::clone(&self.me.history);
@@ -200,6 +209,8 @@ pub(crate) enum Leadership {
 pub(crate) struct Health {
     /// `None` from releases that do not report it.
     pub sync_time: Option<Duration>,
+    /// The index of its last applied entry; `None` from releases that do not report it.
+    pub applied: Option<u64>,
     /// See [`crate::integrity`]. It still votes, but should not lead.
     pub is_impaired: bool,
 }
@@ -348,12 +359,14 @@ impl Link {
             return Err("it is still joining".to_owned());
         }
 
-        let micros = response.metadata().get(SYNC_TIME_KEY).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        let metadata = response.metadata();
+        let applied = metadata.get(APPLIED_KEY).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        let micros = metadata.get(SYNC_TIME_KEY).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         match micros.map(|micros| Duration::from_micros(micros.into())) {
             Some(sync_time) if sync_time >= limits::SYNC_UNHEALTHY => {
                 Err(format!("its disk needs {sync_time:.1?} to sync"))
             }
-            sync_time => Ok(Health { sync_time, is_impaired: response.metadata().contains_key(IMPAIRED_KEY) }),
+            sync_time => Ok(Health { sync_time, applied, is_impaired: metadata.contains_key(IMPAIRED_KEY) }),
         }
     }
 

@@ -38,6 +38,9 @@ pub(crate) use {connection::Broken, connection::Dial, tls::ConnectError};
 /// Metadata of a probe's response: the sender's sync time in microseconds. Releases up to `98433dc5` send none.
 pub(crate) const SYNC_TIME_KEY: &str = "pintle-sync-micros";
 
+/// Metadata of a probe's response: the sender's applied index. Releases up to `98433dc5` send none.
+pub(crate) const APPLIED_KEY: &str = "pintle-applied-index";
+
 /// This member as its messages name it.
 #[derive(Clone, Debug)]
 pub(crate) struct Me {
