@@ -92,7 +92,10 @@ fn interrupted(error: impl std::fmt::Display) -> Failure {
 
 /// Saves a snapshot of the connected member at `path`. `progress` gets the bytes so far.
 pub async fn download_snapshot(client: &Client, path: &Path, progress: &mut dyn FnMut(u64)) -> Done {
-    fetch(client, Part::create(path)?, progress).await?.finish(path)
+    let part = fetch(client, Part::create(path)?, progress).await?;
+    let path = path.to_owned();
+    // Syncing a large file would stall whatever else the caller's task does.
+    tokio::task::spawn_blocking(move || part.finish(&path)).await.map_err(interrupted)?
 }
 
 async fn fetch(client: &Client, mut part: Part, progress: &mut dyn FnMut(u64)) -> Result<Part, Failure> {

@@ -12,6 +12,7 @@ mod auth;
 mod file;
 mod follow;
 mod report;
+mod slow_step;
 mod source;
 mod target;
 
@@ -147,7 +148,7 @@ pub async fn run(mut globals: Globals, args: MigrateArgs) -> Done {
         overwrite: args.overwrite,
         most: usize::try_from(args.max_txn_ops).unwrap_or_default().max(1),
     };
-    let source = Source::open(&args, &settings).await?;
+    let source = slow_step::run("opening the source", Source::open(&args, &settings)).await?;
     let target = Target::open(settings.clone(), mode).await?;
     let report = migrate(source, target, &settings).await?;
     print::out(match settings.format {
@@ -173,9 +174,9 @@ fn source_settings(args: &MigrateArgs, target: &Settings) -> Result<Settings, Fa
 
 async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<Report, Failure> {
     let began = clock::now();
-    let outline = source.outline().await?;
+    let outline = slow_step::run("reading the leases and users", source.outline()).await?;
     let before = target.check_writable(outline.cluster).await?;
-    let leases = target.grant(&outline.leases).await?;
+    let leases = slow_step::run("granting the leases", target.grant(&outline.leases)).await?;
     let done = Arc::new(Progress::default());
     let (pages, arriving) = mpsc::channel(PAGES_AHEAD);
     let running = source.running();
@@ -189,7 +190,7 @@ async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<
     if clock::now() - began > REPORT_INTERVAL {
         eprintln!("{} keys are written; comparing", written.keys);
     }
-    let there = target.sum().await?;
+    let there = slow_step::run("comparing", target.sum()).await?;
     let warning = match running {
         Some(source) => source.later_writes().await,
         None => None,

@@ -1,17 +1,19 @@
 //! Downloads a snapshot of the source, and writes its users and changes to the target, or hashes them.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
 use pintle_base::clock;
 use pintle_cluster::data_dir::Scratch;
 use pintle_etcdctl::go;
-use pintle_proto::store_v1::ImportChanges;
 use pintle_proto::store_v1::import_step::Step;
+use pintle_proto::store_v1::{ImportChanges, ImportLoad};
 use pintle_store::snapshot::ImportSource;
 use prost::Message;
 use tokio::sync::mpsc;
 
+use super::super::slow_step;
 use super::POLL_INTERVAL;
 use super::events::STEP_BYTES;
 use super::session::{Error, Session};
@@ -34,7 +36,7 @@ pub(super) async fn load(session: &Session) -> Result<(), Error> {
     let snapshot = download(session).await?;
     // First, so that the data is never served without its permissions.
     import_auth(session, &snapshot).await?;
-    let (revisions, total) = snapshot.read(ImportSource::outline).await?;
+    let (revisions, total) = snapshot.outline().await?;
     session.apply(Step::Load(revisions)).await?;
     let (steps, mut queue) = mpsc::channel(2);
     let reading = snapshot.read(move |contents| {
@@ -77,13 +79,14 @@ pub(super) async fn reload_auth(session: &Session) -> Result<(), Error> {
 /// Hashes a new snapshot at `revision`. etcd's own `HashKV` would block the member's writes while it reads all data.
 pub(super) async fn digest(session: &Session, revision: i64) -> Result<Digest, Error> {
     let snapshot = download(session).await?;
-    let (found, _) = snapshot.read(ImportSource::outline).await?;
+    let (found, _) = snapshot.outline().await?;
     let compact_revision = found.compact_revision.max(session.compact_revision.get());
     if !(compact_revision..=found.revision).contains(&revision) {
         return Err(Error::Transient(format!("the source's snapshot lacks revision {revision}")));
     }
 
-    let (hash, keys) = snapshot.read(move |contents| contents.hash_and_count(revision, compact_revision)).await?;
+    let hashing = snapshot.read(move |contents| contents.hash_and_count(revision, compact_revision));
+    let (hash, keys) = slow_step::run("hashing the source's snapshot (1 of 2 hashes)", hashing).await?;
     Ok(Digest { hash, compact_revision, keys })
 }
 
@@ -95,20 +98,23 @@ async fn import_auth(session: &Session, snapshot: &Snapshot) -> Result<(), Error
 async fn download(session: &Session) -> Result<Snapshot, Error> {
     let directory = Scratch::temporary().map_err(|error| Error::Fatal(format!("{error:#}")))?;
     let path = directory.join("snapshot");
-    let mut reported = clock::now();
-    let mut report = |bytes| {
-        if reported.elapsed() >= POLL_INTERVAL {
-            reported = clock::now();
-            eprintln!("downloading a snapshot: {}", go::size(bytes));
-        }
-    };
-    let downloaded = pintle_etcdctl::download_snapshot(&session.source, &path, &mut report).await;
+    let received = Cell::new(0);
+    let mut count = |bytes: u64| received.set(bytes);
+    let downloading = pintle_etcdctl::download_snapshot(&session.source, &path, &mut count);
+    let report = |_elapsed| eprintln!("downloading a snapshot: {}", go::size(received.get()));
+    let downloaded = slow_step::run_with(report, downloading).await;
     downloaded.map_err(|failure| Error::Transient(format!("download a snapshot of the source: {}", failure.text)))?;
-    let contents = blocking(move || ImportSource::open(&path)).await?;
+
+    let opening = blocking(move || ImportSource::open(&path));
+    let contents = slow_step::run("verifying the snapshot's checksum", opening).await?;
     Ok(Snapshot { contents: Arc::new(contents), _directory: directory })
 }
 
 impl Snapshot {
+    async fn outline(&self) -> Result<(ImportLoad, u64), Error> {
+        slow_step::run("counting the snapshot's changes", self.read(ImportSource::outline)).await
+    }
+
     async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&ImportSource) -> io::Result<T> + Send + 'static,

@@ -10,6 +10,7 @@ use pintle_proto::etcdserverpb::{
 use pintle_proto::store_v1::import_step::Step;
 use pintle_proto::store_v1::{ImportLease, ImportLeases};
 
+use super::super::slow_step;
 use super::load;
 use super::session::{Error, Session, probe};
 
@@ -19,7 +20,8 @@ const LEASES_PER_STEP: usize = 10_000;
 /// Compacts the target at most up to `revision`, which it must have.
 pub(super) async fn copy(session: &Session, revision: i64) -> Result<(), Error> {
     copy_auth(session).await?;
-    tokio::try_join!(copy_leases(session), copy_compaction(session, revision)).map(drop)
+    let leases = slow_step::run("copying the leases", copy_leases(session));
+    tokio::try_join!(leases, copy_compaction(session, revision)).map(drop)
 }
 
 /// Like [`copy`], but never makes a frozen source wait for a snapshot. Returns the number of the source's leases.

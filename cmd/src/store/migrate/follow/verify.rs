@@ -13,6 +13,7 @@ use pintle_proto::mvccpb::event::EventType;
 use pintle_proto::store_v1::import_step::Step;
 use tokio::sync::watch;
 
+use super::super::slow_step;
 use super::events::Revisions;
 use super::load;
 use super::session::{self, Error, Session};
@@ -68,7 +69,7 @@ impl Comparison {
     pub async fn compare_hashes(&self, session: &Session) -> Result<CommonHash, Error> {
         eprintln!("comparing the hashes; the source still takes writes");
         let count_all = RangeRequest { range_end: Bytes::from_static(b"\0"), ..session::probe(0) };
-        let counted = session.ask_source("count the keys", count_all).await?;
+        let counted = slow_step::run("counting the keys", session.ask_source("count the keys", count_all)).await?;
         let revision = counted.header.unwrap_or_default().revision;
         if revision < self.start {
             return Err(Error::Transient(format!("a member of the source lags behind, at revision {revision}")));
@@ -85,12 +86,13 @@ impl Comparison {
         }
 
         // The hash depends on the compact revision. The target stays at this one, even if the source compacts again.
-        self.reached(revision).await;
+        slow_step::run("comparing the recent changes", self.reached(revision)).await;
         if source.compact_revision > session.compact_revision.get() {
             session.apply(Step::Compact(source.compact_revision)).await?;
         }
         session.target_status().await?;
-        let hash = target_hash(&session.target, revision).await?;
+        let hashing = target_hash(&session.target, revision);
+        let hash = slow_step::run("hashing the target's data (2 of 2 hashes)", hashing).await?;
         if source.hash != hash {
             return Err(Error::Fatal(format!(
                 "the hashes of revision {revision} differ: {} at the source, {hash} at the target. {ADVICE}. The source \
