@@ -247,6 +247,22 @@ fn users_move_with_their_passwords_also_if_they_change_meanwhile() {
 }
 
 #[test]
+fn expired_token_of_the_target_is_replaced_without_starting_over() {
+    let Some(mut migration) = Migration::start(1) else { return };
+    migration.target = Store::new(1);
+    // It expires between two polls of the follower.
+    migration.target.start(0, &["--auth-token-ttl=1"]);
+    migration.target.until_all_ready();
+    let Migration { source, target } = &migration;
+    source.enable_auth();
+    let follower = migration.follow(&["--from-user=root:secret"]);
+
+    source.etcdctl(&[ROOT, "lease", "grant", "1000"]).ok();
+    target.until("a poll copies the lease", || target.etcdctl(&[ROOT, "lease", "list"]).stdout.contains("found 1"));
+    assert!(!follower.log().contains("invalid auth token"), "{}", follower.log());
+}
+
+#[test]
 fn the_same_command_continues_after_a_kill_a_compaction_and_a_dead_source() {
     let Some(mut migration) = Migration::start(1) else { return };
     drop(migration.follow(&[]));

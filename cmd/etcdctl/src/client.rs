@@ -70,6 +70,8 @@ pub struct Client {
     pub settings: Settings,
     targets: Vec<Target>,
     link: Mutex<Link>,
+    /// Held while an expired token is replaced, so that concurrent calls share one login.
+    refreshing: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -88,7 +90,7 @@ impl Client {
     pub async fn new(settings: Settings) -> Result<Self, Failure> {
         let targets: Result<Vec<Target>, Failure> =
             settings.endpoints.iter().map(|endpoint| Target::new(endpoint, &settings)).collect();
-        let client = Self { targets: targets?, link: Mutex::default(), settings };
+        let client = Self { targets: targets?, link: Mutex::default(), refreshing: Mutex::default(), settings };
         if client.settings.user.is_some() {
             client.authenticate().await.map_err(|error| Failure::bad_connection(error.to_string()))?;
         }
@@ -129,7 +131,12 @@ impl Client {
         let (mut pause, mut refreshed) = (BACKOFF.0, false);
         loop {
             let channel = self.channel(deadline).await?;
-            let call = self.call(channel, request.clone());
+            let mut identity = self.identity().await;
+            if Q::PATH == <AuthenticateRequest as Request>::PATH {
+                // The old token is not sent along with the password.
+                identity.token = None;
+            }
+            let call = Self::call(channel, &identity, request.clone());
             let response = match deadline {
                 Some(deadline) => {
                     tokio::time::timeout_at(deadline, call).await.map_err(|_| CallError::DeadlineExceeded)?
@@ -143,9 +150,8 @@ impl Client {
             if self.settings.debug {
                 eprintln!("{}: {}", Q::PATH, format_status(&status));
             }
-            if status.message() == "etcdserver: invalid auth token" && self.settings.user.is_some() && !refreshed {
+            if !refreshed && self.refresh_token(&identity, &status).await? {
                 refreshed = true;
-                self.authenticate().await?;
                 continue;
             }
             if lost(&status) {
@@ -159,10 +165,10 @@ impl Client {
         }
     }
 
-    async fn call<Q: Request>(&self, channel: Channel, request: Q) -> Result<Q::Response, Status> {
+    async fn call<Q: Request>(channel: Channel, identity: &Identity, request: Q) -> Result<Q::Response, Status> {
         let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let request = self.identity().await.call(tonic::Request::new(request))?;
+        let request = Identity::call(identity, tonic::Request::new(request))?;
         let codec = ProstCodec::<Q, Q::Response>::default();
         Ok(grpc.unary(request, PathAndQuery::from_static(Q::PATH), codec).await?.into_inner())
     }
@@ -253,18 +259,34 @@ impl Client {
         self.link.lock().await.token.is_some()
     }
 
+    /// Internal. Logs in again if `status` rejects the token in `sent`. Returns whether the request should be repeated.
+    #[doc(hidden)]
+    pub async fn refresh_token(&self, sent: &Identity, status: &Status) -> Result<bool, CallError> {
+        if sent.token.is_none() || status.message() != "etcdserver: invalid auth token" {
+            return Ok(false);
+        }
+        let _refreshing = self.refreshing.lock().await;
+        let current = self.identity().await;
+        if current.token == sent.token {
+            self.authenticate().await?;
+        }
+        Ok(true)
+    }
+
     /// Fetches a token, unless authentication is disabled.
     pub async fn authenticate(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         // Each member that does not respond uses up one dial timeout.
         let timeout: Duration = std::iter::repeat_n(self.settings.dial_timeout, self.targets.len()).sum();
         let deadline = clock::now() + timeout;
-        // Drop the old token, so that it is not sent along with the password.
-        self.link.lock().await.token = None;
+        // The old token stays meanwhile. Without one, concurrent calls would be rejected as anonymous.
         let result = Box::pin(self.send_until(AuthenticateRequest { name, password }, Some(deadline))).await;
         let token = match result {
             Ok(response) => response.token,
-            Err(error) if error.has_message("etcdserver: authentication is not enabled") => return Ok(()),
+            Err(error) if error.has_message("etcdserver: authentication is not enabled") => {
+                self.link.lock().await.token = None;
+                return Ok(());
+            }
             Err(error) => return Err(error),
         };
         let token = token.parse().map_err(|_| CallError::Refused(Status::internal("the token is not text")))?;

@@ -13,7 +13,6 @@ use pintle_proto::store_v1::import_client::ImportClient;
 use pintle_proto::store_v1::import_step::Step;
 use pintle_proto::store_v1::{ImportLeases, ImportStatus, ImportStatusRequest, ImportStep};
 use tokio::sync::watch;
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -104,14 +103,12 @@ impl Session {
     }
 
     pub async fn target_status(&self) -> Result<ImportStatus, Error> {
-        let mut import = self.import().await?;
-        self.record(import.status(ImportStatusRequest {})).await
+        self.import(None).await
     }
 
     pub async fn apply(&self, step: Step) -> Result<ImportStatus, Error> {
-        let mut import = self.import().await?;
         let is_load = matches!(step, Step::Load(_));
-        let status = self.record(import.apply(ImportStep { session: self.id, step: Some(step) })).await?;
+        let status = self.import(Some(ImportStep { session: self.id, step: Some(step) })).await?;
         if is_load {
             self.revision.send_replace(status.revision);
             self.compact_revision.set(status.compact_revision);
@@ -128,28 +125,45 @@ impl Session {
         self.apply(Step::Leases(ImportLeases::default())).await.map(drop)
     }
 
-    async fn import(&self) -> Result<ImportClient<InterceptedService<Channel, Identity>>, Error> {
-        let channel = channel("target", &self.target).await?;
-        Ok(ImportClient::with_interceptor(channel, self.target.identity().await))
-    }
+    /// Applies `step`, or only reads the status, and records the target's revisions.
+    async fn import(&self, step: Option<ImportStep>) -> Result<ImportStatus, Error> {
+        let identity = self.target.identity().await;
+        let mut response = call_import(channel("target", &self.target).await?, identity.clone(), step.clone()).await;
+        // A download, a load or a hash can outlast the token, and would do so again in a new attempt.
+        if let Err(CallError::Refused(status)) = &response {
+            let is_refreshed = self.target.refresh_token(&identity, status).await;
+            if is_refreshed.map_err(|error| Error::of("log in to the target", &error))? {
+                let identity = self.target.identity().await;
+                response = call_import(channel("target", &self.target).await?, identity, step).await;
+            }
+        }
 
-    async fn record(
-        &self,
-        call: impl Future<Output = Result<tonic::Response<ImportStatus>, Status>>,
-    ) -> Result<ImportStatus, Error> {
-        let status = match clock::timeout(STEP_TIMEOUT, call).await {
-            Ok(Ok(response)) => response.into_inner(),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+        let status = match response {
+            Ok(status) => status,
+            Err(CallError::Refused(status)) if status.code() == Code::Unimplemented => {
                 return Err(Error::Fatal("the target is an etcd, or an older pintle; it cannot follow".to_owned()));
             }
-            Ok(Err(status)) => return Err(Error::of_status("write to the target", status)),
-            Err(_) => return Err(Error::of("write to the target", &CallError::DeadlineExceeded)),
+            Err(error) => return Err(Error::of("write to the target", &error)),
         };
         // Responses to concurrent steps arrive in any order.
         self.revision.send_modify(|revision| *revision = status.revision.max(*revision));
         self.compact_revision.set(status.compact_revision.max(self.compact_revision.get()));
         Ok(status)
     }
+}
+
+async fn call_import(
+    channel: Channel,
+    identity: Identity,
+    step: Option<ImportStep>,
+) -> Result<ImportStatus, CallError> {
+    let mut import = ImportClient::with_interceptor(channel, identity);
+    let response = match step {
+        Some(step) => clock::timeout(STEP_TIMEOUT, import.apply(step)).await,
+        None => clock::timeout(STEP_TIMEOUT, import.status(ImportStatusRequest {})).await,
+    };
+    let response = response.map_err(|_| CallError::DeadlineExceeded)?;
+    response.map(tonic::Response::into_inner).map_err(CallError::Refused)
 }
 
 pub(super) async fn connect(side: &str, settings: &Settings) -> Result<Client, Error> {
