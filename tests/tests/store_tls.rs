@@ -403,6 +403,23 @@ fn self_signed_p521_certificates_work_and_refusals_are_logged() {
 }
 
 #[test]
+fn sessions_with_a_client_certificate_are_not_resumed() {
+    let mut store = Store::new(1).steady();
+    fs::write(file(&store, "ca.crt"), self_signed(&store, "member", "127.0.0.1")).expect("write");
+    let flags = [mutual(&store, "member"), peer_files(&store, "member")].concat();
+    start(&mut store, 0, true, &flags);
+    served(&store, 0);
+    for port in [store.members[0].client, store.members[0].peer] {
+        let arguments =
+            format!("60 openssl s_client -tls1_2 -reconnect -cert member.crt -key member.key 127.0.0.1:{port}");
+        let mut command = Command::new("timeout");
+        command.args(arguments.split(' ')).current_dir(store.home.path()).stdin(std::process::Stdio::null());
+        let output = ran(&mut command).stdout;
+        assert!(output.contains("New, TLSv1.2") && !output.contains("Reused, "), "{output}");
+    }
+}
+
+#[test]
 fn separate_client_certificate_of_one_member_locks_nobody_out() {
     let mut store = Store::new(2).steady();
     let trusted = [self_signed(&store, "member", "127.0.0.1"), self_signed(&store, "elsewhere", "127.0.0.9")];

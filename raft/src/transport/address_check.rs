@@ -114,10 +114,32 @@ fn hosts(leaf: &CertificateDer<'_>) -> Option<Hosts> {
 }
 
 fn is_for_member(leaf: &CertificateDer<'_>, members: &[String]) -> bool {
-    let Ok(parsed) = ParsedCertificate::try_from(leaf) else { return false };
-    let addresses = members.iter().flat_map(|addresses| addresses.split(','));
-    let mut names = addresses.filter_map(|address| ServerName::try_from(host(address)).ok());
-    names.any(|name| verify_server_name(&parsed, &name).is_ok())
+    let mut addresses = members.iter().flat_map(|addresses| addresses.split(','));
+    addresses.any(|address| is_certificate_for_host(leaf, host(address)))
+}
+
+/// Internal. Whether a subject alternative name matches `host` for rustls or for Go. Only Go accepts a wildcard before a
+/// single label, such as `*.etcd` for the pods of a StatefulSet.
+#[doc(hidden)]
+pub fn is_certificate_for_host(leaf: &CertificateDer<'_>, host: &str) -> bool {
+    let Ok(name) = ServerName::try_from(host) else { return false };
+    if ParsedCertificate::try_from(leaf).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok()) {
+        return true;
+    }
+
+    let Some(Hosts { ips, names }) = hosts(leaf) else { return false };
+    match host.parse::<IpAddr>() {
+        Ok(ip) => ips.contains(&ip),
+        Err(_) => names.iter().any(|pattern| matches_dns_name(pattern, host.trim_end_matches('.'))),
+    }
+}
+
+/// A wildcard stands for exactly the first label.
+fn matches_dns_name(pattern: &str, name: &str) -> bool {
+    match pattern.strip_prefix("*.") {
+        Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
+        None => pattern.eq_ignore_ascii_case(name),
+    }
 }
 
 #[cfg(test)]

@@ -184,7 +184,9 @@ impl Authority {
     /// Builds the mutual TLS configuration of the cluster's internal listeners: presents `leaf`, and requires a client
     /// certificate from this CA.
     pub fn server_config(&self, leaf: &Leaf, alpn: &[&str]) -> Result<Arc<rustls::ServerConfig>> {
-        self.listening(self.clients()?, leaf, alpn)
+        let mut config = self.listening(self.clients()?, leaf, alpn)?;
+        disable_resumption(Arc::make_mut(&mut config));
+        Ok(config)
     }
 
     /// Returns the client certificate verifier for the API server, which verifies after the handshake.
@@ -316,6 +318,14 @@ pub fn self_signed(organization: &str, names: &[String], lifetime: Duration) -> 
     set_validity(&mut params, lifetime);
     let certificate = params.self_signed(&key).context("sign a certificate with its own key")?;
     Ok(Leaf { certificate: certificate.pem(), key: key.serialize_pem() })
+}
+
+/// Internal. Makes a listener verify the client's certificate on each connection. rustls resumes a session also after its
+/// certificate has expired, and then issues tickets for the next one.
+#[doc(hidden)]
+pub fn disable_resumption(config: &mut rustls::ServerConfig) {
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
 }
 
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {

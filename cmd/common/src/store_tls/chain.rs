@@ -41,6 +41,8 @@ pub(super) fn verify(
             match check_issued(&current, root, depth).and_then(|()| check_usable(root, purpose, now)) {
                 Ok(()) => return Ok(()),
                 Err(CertificateError::UnknownIssuer) => (),
+                // The true issuer was found already. Its successor often has the same name.
+                Err(_) if is_about_dates(&reason) => (),
                 Err(error) => reason = error,
             }
         }
@@ -56,6 +58,10 @@ pub(super) fn verify(
         current = issuer;
     }
     Err(reason)
+}
+
+pub(super) fn is_about_dates(reason: &CertificateError) -> bool {
+    matches!(reason, CertificateError::Expired | CertificateError::NotValidYet)
 }
 
 /// Checks what every certificate of a chain must satisfy.

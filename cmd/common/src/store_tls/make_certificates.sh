@@ -48,6 +48,14 @@ issue sha1 prime256v1 ca '' -sha1
 issue pinned prime256v1 self "basicConstraints=CA:FALSE $host"
 issue below-pinned prime256v1 pinned $host
 
+issue wildcard prime256v1 ca 'subjectAltName=DNS:*.etcd,DNS:*.0.0.1'
+
+# A CA that expires before its leaf, another with its name, and its renewal with the same key.
+issue short-ca prime256v1 self $ca -days 1
+issue below-short-ca prime256v1 short-ca $host
+issue false-short-ca prime256v1 self $ca
+openssl x509 -in short-ca.crt -signkey short-ca.key -days 2 -out renewed-ca.crt
+
 # Two common names, the last as a UTF8String, a T61String and a BMPString.
 for mask in utf8only default pkix; do
     printf '[req]\ndistinguished_name=name\nstring_mask=%s\n[name]\n' $mask > config

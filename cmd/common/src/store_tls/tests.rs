@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use rustls::client::danger::ServerCertVerifier;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{ServerName, UnixTime};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -125,5 +126,38 @@ fn leaf_in_the_ca_file_is_trusted_but_cannot_issue() {
             let chain = made.chain(name);
             assert_eq!(verifier.check_client(&chain[0], &chain[1..], UnixTime::now()).is_ok(), is_accepted, "{name}");
         }
+    }
+}
+
+#[test]
+fn ca_stops_being_trusted_when_it_expires_unless_it_is_renewed() {
+    let made = Certificates::make();
+    let chain = made.chain("below-short-ca");
+    let name = ServerName::try_from("localhost").unwrap();
+    let check = |other_ca: &str, hours: u64, want: Result<(), rustls::Error>| {
+        let verifier = Verifier::from_pem(&[made.read("short-ca.crt"), made.read(other_ca)].concat()).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs() + hours * 3600));
+        assert_eq!(verifier.check_client(&chain[0], &[], now), want, "{other_ca}");
+        assert_eq!(verifier.verify_server_cert(&chain[0], &[], &name, &[], now).map(drop), want, "{other_ca}");
+    };
+    check("ca.crt", 0, Ok(()));
+    check("ca.crt", 36, Err(rustls::CertificateError::Expired.into()));
+    check("false-short-ca.crt", 36, Err(rustls::CertificateError::Expired.into()));
+    check("renewed-ca.crt", 36, Ok(()));
+}
+
+#[test]
+fn wildcard_before_a_single_label_matches_as_in_go() {
+    let made = Certificates::make();
+    let chain = made.chain("wildcard");
+    let accepts = |host: &str| {
+        let name = ServerName::try_from(host).unwrap();
+        made.verifier().verify_server_cert(&chain[0], &[], &name, &[], UnixTime::now()).is_ok()
+    };
+    for host in ["etcd-0.etcd", "etcd-0.ETCD."] {
+        assert!(accepts(host), "{host}");
+    }
+    for host in ["etcd", "a.b.etcd", "etcd-0.other", "etcd-0.etcd.test", "127.0.0.1"] {
+        assert!(!accepts(host), "{host}");
     }
 }

@@ -1,15 +1,17 @@
 //! Verifies clients and servers against a CA file, and says why it refuses one.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use pintle_raft::LogThrottle;
+use pintle_raft::{LogThrottle, is_certificate_for_host};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
+use x509_parser::prelude::X509Certificate;
 
 use super::chain::{self, Purpose};
 use super::signatures::{self, ALGORITHMS};
@@ -21,9 +23,7 @@ const LOGGED_NAME_CHARS: usize = 256;
 /// Trusts the certificates of a CA file, and those that its CAs have signed. Clients must present a certificate.
 pub struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
-    roots: Arc<RootCertStore>,
-    /// `None` if the file has no CA.
-    clients: Option<Arc<dyn ClientCertVerifier>>,
+    roots: Vec<Root>,
     subjects: Vec<DistinguishedName>,
     rules: Box<dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>]) -> Result<(), Error> + Send + Sync>,
     /// The CA file's name, if refusals are logged.
@@ -31,24 +31,32 @@ pub struct Verifier {
     throttle: LogThrottle,
 }
 
+/// A CA of the file.
+struct Root {
+    anchor: TrustAnchor<'static>,
+    /// In Unix seconds.
+    validity: RangeInclusive<i64>,
+}
+
 impl Verifier {
     pub fn from_pem(pem: &str) -> anyhow::Result<Self> {
         let trusted = pki::certificates(pem)?;
-        // rustls lets every root sign. The holder of a trusted leaf could then take any name, or another serial number.
-        let mut roots = RootCertStore::empty();
+        let mut roots = Vec::new();
         for certificate in &trusted {
-            if !is_leaf(certificate) {
-                roots.add(certificate.clone())?;
+            let Ok(parsed) = signatures::parse(certificate) else { continue };
+            // rustls lets every root sign. The holder of a trusted leaf could then take any name or serial number.
+            if is_leaf(&parsed) {
+                continue;
             }
+            let validity = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
+            let mut store = RootCertStore::empty();
+            store.add(certificate.clone())?;
+            roots.extend(store.roots.pop().map(|anchor| Root { anchor, validity }));
         }
 
-        let roots = Arc::new(roots);
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::new(super::provider()));
-        let clients = if roots.is_empty() { None } else { Some(clients.build()?) };
         Ok(Self {
             trusted,
             roots,
-            clients,
             subjects: pki::roots(pem)?.subjects(),
             rules: Box::new(|_, _| Ok(())),
             file: None,
@@ -76,9 +84,11 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let strict = match &self.clients {
-            Some(clients) => clients.verify_client_cert(leaf, intermediates, now),
-            None => Err(CertificateError::UnknownIssuer.into()),
+        let roots = Arc::new(self.roots_at(now));
+        let strict = match WebPkiClientVerifier::builder_with_provider(roots, Arc::new(super::provider())).build() {
+            Ok(clients) => clients.verify_client_cert(leaf, intermediates, now),
+            // The file has no valid CA.
+            Err(_) => Err(CertificateError::UnknownIssuer.into()),
         };
         if let Err(first) = strict {
             let verified = chain::verify(leaf, intermediates, &self.trusted, Purpose::Client, now);
@@ -100,13 +110,24 @@ impl Verifier {
         }
         let parsed = ParsedCertificate::try_from(leaf)?;
         let strict =
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, ALGORITHMS.all);
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots_at(now), intermediates, now, ALGORITHMS.all);
         if let Err(first) = strict {
             let verified = chain::verify(leaf, intermediates, &self.trusted, Purpose::Server, now);
             verified.map_err(|second| clearer(first, second))?;
         }
-        verify_server_name(&parsed, name)?;
+        if let Err(mismatch) = verify_server_name(&parsed, name)
+            && !is_certificate_for_host(leaf, &name.to_str())
+        {
+            return Err(mismatch);
+        }
         (self.rules)(leaf, intermediates)
+    }
+
+    /// Returns the CAs that are valid at `now`. Unlike Go, rustls ignores the dates of a root.
+    fn roots_at(&self, now: UnixTime) -> RootCertStore {
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let valid = self.roots.iter().filter(|root| root.validity.contains(&now));
+        RootCertStore { roots: valid.map(|root| root.anchor.clone()).collect() }
     }
 
     fn log(&self, leaf: &CertificateDer<'_>, error: &Error) {
@@ -124,8 +145,7 @@ impl Verifier {
 
 /// Whether a certificate of the CA file is no CA. Unlike in Go, a self-signed one without basic constraints is a CA,
 /// because clusters of earlier releases may have such a root.
-fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
-    let Ok(parsed) = signatures::parse(certificate) else { return false };
+fn is_leaf(parsed: &X509Certificate<'_>) -> bool {
     match parsed.basic_constraints() {
         Ok(Some(basic)) => !basic.value.ca,
         Ok(None) | Err(_) => parsed.issuer().as_raw() != parsed.subject().as_raw(),
@@ -137,6 +157,8 @@ fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
 fn clearer(first: Error, second: CertificateError) -> Error {
     match first {
         Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer) => second.into(),
+        // rustls has tried only the valid CAs, of which one has the issuer's name.
+        Error::InvalidCertificate(CertificateError::BadSignature) if chain::is_about_dates(&second) => second.into(),
         first => first,
     }
 }

@@ -9,10 +9,9 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, bail};
 use pintle_base::text;
 use pintle_common::pki;
-use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::files::Allowed;
@@ -76,18 +75,39 @@ impl Rules {
                 // Earlier releases compared the first name, and an upgrade must not split their clusters.
                 is_allowed(found.last()) || (self.is_peer && is_allowed(found.first()))
             }
-            Allowed::Hosts(hosts) => {
-                let parsed = ParsedCertificate::try_from(leaf)?;
-                let names = |host: &String| {
-                    ServerName::try_from(host.as_str())
-                        .is_ok_and(|host| rustls::client::verify_server_name(&parsed, &host).is_ok())
-                };
-                hosts.iter().any(names)
-            }
+            Allowed::Hosts(hosts) => hosts.iter().any(|host| pintle_raft::is_certificate_for_host(leaf, host)),
         };
         if !allowed {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowed_hostname_matches_a_wildcard_before_a_single_label() {
+        let made = rcgen::generate_simple_self_signed(["*.etcd".to_owned()]).unwrap();
+        for (host, is_allowed) in [("etcd-0.etcd", true), ("etcd-0.other", false)] {
+            let allowed = Allowed::Hosts(vec![host.to_owned()]);
+            let rules = Rules { allowed, revoked: Revoked::default(), is_peer: true };
+            assert_eq!(rules.check(made.cert.der(), &[]).is_ok(), is_allowed, "{host}");
+        }
+    }
+
+    #[test]
+    fn first_of_several_common_names_is_allowed_only_for_peers() {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "first");
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "last");
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        for (name, is_peer, is_allowed) in [("first", true, true), ("first", false, false), ("last", false, true)] {
+            let allowed = Allowed::CommonNames(vec![name.to_owned()]);
+            let rules = Rules { allowed, revoked: Revoked::default(), is_peer };
+            assert_eq!(rules.check(certificate.der(), &[]).is_ok(), is_allowed, "{name} {is_peer}");
+        }
     }
 }

@@ -34,7 +34,11 @@ pub fn server(files: &Files) -> Result<ServerConfig> {
         None => builder.with_no_client_auth(),
     };
     let identity = store_tls::identity(chain, &key).with_context(|| unusable(files))?;
-    Ok(builder.with_cert_resolver(identity))
+    let mut config = builder.with_cert_resolver(identity);
+    if files.authorities.is_some() {
+        pki::disable_resumption(&mut config);
+    }
+    Ok(config)
 }
 
 /// Settings for dialling the other members.
@@ -120,7 +124,7 @@ fn verifier(files: &Files) -> Result<Option<Verifier>> {
     if !certificates.iter().all(is_valid_now) {
         tracing::warn!(
             file = %path.display(),
-            "a certificate in this CA file is not valid today; what it has signed is accepted until you remove it"
+            "a certificate in this CA file is not valid today; what only it has signed is refused; renew or remove it"
         );
     }
     let verifier =
