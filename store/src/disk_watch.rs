@@ -160,9 +160,8 @@ async fn free_space(store: Store, raft: Handle, mut shortage: watch::Receiver<bo
         }
 
         let scrubbed = store.shared().scrubbed();
-        if scrubbed > reclaimed && !store.shared().disk.is_exhausted.load(Ordering::Relaxed) {
+        if scrubbed > reclaimed && store.reclaim(&stop).await {
             reclaimed = scrubbed;
-            store.reclaim(&stop).await;
         } else if clock::now() < snapshot_due {
             continue;
         }
@@ -172,16 +171,9 @@ async fn free_space(store: Store, raft: Handle, mut shortage: watch::Receiver<bo
             tracing::debug!(%error, "the snapshot may not be renewed, will retry");
         }
         let measured = store.clone();
-        if tokio::task::spawn_blocking(move || has_room_for_snapshot(&measured)).await.unwrap_or(false) {
+        if tokio::task::spawn_blocking(move || measured.shared().has_room_to_flush()).await.unwrap_or(false) {
             raft.snapshot();
         }
         snapshot_due = clock::now() + limits::DISK_SNAPSHOT_INTERVAL;
     }
-}
-
-/// A flush that fails ends the member, which could still serve reads and write to its allocated log file. Blocks.
-fn has_room_for_snapshot(store: &Store) -> bool {
-    let engine = &store.shared().engine;
-    let needed = engine.current().unflushed() + limits::DISK_SNAPSHOT_BYTES;
-    Volume::of(engine.root()).is_ok_and(|volume| volume.free >= needed)
 }

@@ -23,7 +23,7 @@ use crate::census::Census;
 use crate::cluster_info::ClusterInfo;
 use crate::consensus::Consensus;
 use crate::corruption::Corruption;
-use crate::disk::DiskState;
+use crate::disk::{DiskState, Volume};
 use crate::engine::Engine;
 use crate::error::{OpenError, StoreError};
 use crate::lease::LeaseTimes;
@@ -283,7 +283,17 @@ impl Shared {
         self.watches.hub.age();
         let generation = self.engine.current();
         generation.age_blocks();
-        if generation.unflushed() >= limits::IDLE_WRITES_BYTES { generation.flush() } else { Ok(()) }
+        if generation.unflushed() >= limits::IDLE_WRITES_BYTES && self.has_room_to_flush() {
+            generation.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Whether a flush and a Raft snapshot fit on the disk, or it cannot be measured. Ask before each flush that can
+    /// wait: a failed one ends the member, which could still serve reads and write to its allocated log file. Blocks.
+    pub fn has_room_to_flush(&self) -> bool {
+        let Ok(volume) = Volume::of(self.engine.root()) else { return true };
+        volume.free >= self.engine.current().unflushed() + limits::DISK_SNAPSHOT_BYTES
     }
 
     pub fn consensus(&self) -> Result<&Arc<dyn Consensus>, StoreError> {

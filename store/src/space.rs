@@ -122,17 +122,24 @@ impl Store {
         Alarm { member: self.options().member_id, kind: AlarmType::Nospace.into() }
     }
 
-    /// Compacts the database's tables, until `stop` or until the disk has no room for that.
-    pub(crate) async fn reclaim(&self, stop: &CancellationToken) {
+    /// Compacts the database's tables, until `stop` or until the disk has no room for that. Returns false if it had no
+    /// room to begin.
+    pub(crate) async fn reclaim(&self, stop: &CancellationToken) -> bool {
         let (shared, stop) = (Arc::clone(self.shared()), stop.clone());
         let reclaim = move || {
-            let going = || !stop.is_cancelled() && !shared.disk.is_exhausted.load(Ordering::Relaxed);
-            shared.engine.current().reclaim(&going)
+            let is_exhausted = || shared.disk.is_exhausted.load(Ordering::Relaxed);
+            if is_exhausted() || !shared.has_room_to_flush() {
+                return false;
+            }
+            let going = || !stop.is_cancelled() && !is_exhausted();
+            if let Err(error) = shared.engine.current().reclaim(&going) {
+                tracing::warn!(%error, "failed to reclaim disk space");
+            }
+            true
         };
-        match tokio::task::spawn_blocking(reclaim).await {
-            Ok(Ok(())) => (),
-            Ok(Err(error)) => tracing::warn!(%error, "failed to reclaim disk space"),
-            Err(error) => tracing::debug!(%error, "reclaiming disk space was interrupted"),
-        }
+        tokio::task::spawn_blocking(reclaim).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "reclaiming disk space was interrupted");
+            true
+        })
     }
 }

@@ -184,9 +184,8 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
         loop {
             ticker.tick().await;
             let (raised, scrubbed) = (store.has_space_alarm(), store.shared().scrubbed());
-            if raised && scrubbed > reclaimed {
+            if raised && scrubbed > reclaimed && store.reclaim(&stop).await {
                 reclaimed = scrubbed;
-                store.reclaim(&stop).await;
             }
             let size = store.measure_size();
             if raised && size < quota / 10 * 9 && !store.shared().disk.is_full() {
@@ -212,8 +211,10 @@ pub(crate) fn reclaim_after_compaction(store: &Store, group: &task::Group) {
             if removed - reclaimed < (left / 2).max(limits::RECLAIM_ROWS) {
                 continue;
             }
+            if !store.reclaim(&stop).await {
+                continue;
+            }
             reclaimed = removed;
-            store.reclaim(&stop).await;
             if let Ok(consensus) = store.shared().consensus() {
                 consensus.snapshot();
             }
