@@ -10,11 +10,12 @@ use pintle_raft as raft;
 use pintle_store::{Store, StoreMachine, StoreOptions};
 
 /// How an operator recovers from damage that the member cannot repair.
-pub(crate) const ADVICE: &str = "nothing is served from damaged data. A server of a Kubernetes cluster: while the \
-    other servers run, move its data directory away (it may hold backups) and start it; without them, run `pintle \
-    restore`. A member of a store without Kubernetes: have the others remove it, move its data directory away and add \
-    it again. Without other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else is \
-    damaged";
+pub(crate) const ADVICE: &str = "nothing is served from damaged data. Keep the data directory, which may hold \
+    backups. A server of a Kubernetes cluster: if the other servers have a quorum, move the directory away and start \
+    it; otherwise run `pintle restore DATA-DIR` on an intact server, or restore a backup if none is intact. A member \
+    of a store without Kubernetes: if the others have a quorum, have them remove it, move the directory away and add \
+    it again; otherwise start one intact member with --force-new-cluster, or restore a snapshot if none is intact. \
+    `pintle store verify --data-dir DIR` checks a member, and docs/operate/corruption.md has the steps";
 
 /// The error of a member that cannot start on its files.
 #[derive(Debug)]

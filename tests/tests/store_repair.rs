@@ -176,7 +176,7 @@ fn damaged_majority_names_the_file_and_moves_nothing() {
         assert_eq!(store.ended(at), Some(1));
         let log = store.log(at);
         let last = log.lines().next_back().unwrap_or_default();
-        assert!(last.contains(file) && last.contains("restore a snapshot"), "{log}");
+        assert!(last.contains(file) && last.contains("--force-new-cluster"), "{log}");
         assert_eq!(repairs(&store, at), 0);
     }
 }
@@ -229,4 +229,26 @@ fn nearly_full_disk_raises_nospace_until_keys_are_deleted_and_compacted() {
     let revision = store.json(&["get", "x"])["header"]["revision"].to_string();
     store.etcdctl(&["compact", &revision]).ok();
     store.until("writes resume", || store.etcdctl(&["put", "k", &value]).code == 0);
+}
+
+#[test]
+fn compaction_on_completely_full_disk_does_not_end_the_member() {
+    let mut store = Store::new(1).steady();
+    let Some(disk) = small_disk(data_dir(&store, 0)) else { return };
+    // With a quota, a compaction during the alarm is followed by a flush.
+    store.start(0, &["--quota-backend-bytes=2000000000"]);
+    store.until_all_ready();
+    store.etcdctl(&["put", "cold", "value"]).ok();
+    store.etcdctl(&["put", "k", "v"]).ok();
+
+    let ballast = disk.0.join("ballast");
+    fs::write(&ballast, vec![1_u8; 60 << 20]).expect_err("the disk fills");
+    store.until("the alarm is raised", || store.log(0).contains("raised the NOSPACE alarm"));
+    store.etcdctl(&["compact", "3"]).ok();
+    store.etcdctl(&["defrag", "--command-timeout=60s"]).ok();
+    store.etcdctl(&["del", "k"]).ok();
+    until_served(&store, 0, "value");
+
+    fs::remove_file(ballast).expect("remove");
+    store.until("writes resume", || store.etcdctl(&["put", "k", "v"]).code == 0);
 }

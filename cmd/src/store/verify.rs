@@ -101,14 +101,17 @@ fn claim(dir: &Path) -> Result<Option<Flock<File>>, Failure> {
 fn next(dir: &Path, found: &Verified) -> String {
     let (id, dir) = (found.member_id, dir.display());
     match found.members.len() {
-        0 | 1 => format!(
-            "restore a snapshot into an empty directory: pintle store snapshot restore FILE --data-dir {dir} \
+        // The damage hides the members. A restore would lose writes that others may still have.
+        0 => format!("keep {dir}, and follow docs/operate/corruption.md; restore only if no other member is intact"),
+        1 => format!(
+            "move {dir} away, and restore a snapshot: pintle store snapshot restore FILE --data-dir {dir} \
              (for a server of a Kubernetes cluster, follow docs/operate/corruption.md instead)"
         ),
         _ => format!(
-            "for a server of a Kubernetes cluster, empty {dir} and start it while the others run, or replace it \
-             (docs/operate/members.md); for a store without Kubernetes, have the others remove this member \
-             (member remove {id:x}), empty {dir}, and add it again (member add)"
+            "if the others have no quorum, keep {dir} and follow docs/operate/corruption.md; otherwise, for a server \
+             of a Kubernetes cluster, move {dir} away and start it, or replace it (docs/operate/members.md); \
+             for a store without Kubernetes, have the others remove this member (member remove {id:x}), move {dir} \
+             away, and add it again (member add)"
         ),
     }
 }
@@ -191,6 +194,14 @@ fn table(dir: &Path, found: &Verified) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_never_discards_data() {
+        let advice = |members| next(Path::new("/data"), &Verified { members, ..Verified::default() });
+        assert!(advice(vec![]).starts_with("keep /data"));
+        assert!(advice(vec![1]).starts_with("move /data away"));
+        assert!(advice(vec![1, 2, 3]).starts_with("if the others have no quorum, keep /data"));
+    }
 
     #[test]
     fn removal_is_advised_only_for_a_store_without_kubernetes() {
