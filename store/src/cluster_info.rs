@@ -13,6 +13,8 @@ pub(crate) struct ClusterInfo {
     known: Mutex<ClusterState>,
     /// Database size in bytes, refreshed periodically.
     size: AtomicU64,
+    /// The size, and the part of it in use, for the status. `None` unless the disk is watched.
+    reported_sizes: Mutex<Option<(u64, u64)>>,
 }
 
 #[derive(Default)]
@@ -54,6 +56,14 @@ impl ClusterInfo {
     /// Whether a learner is promoted automatically once it has caught up.
     pub fn is_expected_to_vote(&self, id: u64) -> bool {
         self.known.lock().expected.contains(&id)
+    }
+
+    pub fn reported_sizes(&self) -> Option<(u64, u64)> {
+        *self.reported_sizes.lock()
+    }
+
+    pub fn set_reported_sizes(&self, sizes: (u64, u64)) {
+        *self.reported_sizes.lock() = Some(sizes);
     }
 
     pub fn size(&self) -> u64 {

@@ -171,7 +171,8 @@ pub const SLICE: Duration = Duration::from_millis(5);
 pub const ROW_COST: u64 = 256;
 /// Cost up to which a read runs at once, without a turn: handing it to another thread takes about as long.
 pub const BRIEF_BYTES: u64 = 128 << 10;
-/// Deleted keys that such an inline read may skip, and its time limit, for slow disks and busy cores.
+/// Deleted keys and keys of leases that such an inline read may visit, and its time limit, for slow disks. Time spent
+/// waiting for a core does not count.
 pub const BRIEF_PASSED: u64 = 100;
 pub const BRIEF: Duration = Duration::from_millis(5);
 /// Units of tokio's cooperative budget that such a read uses, out of the 128 that a connection has before it yields.

@@ -124,7 +124,7 @@ impl Store {
             }
             Ok(())
         };
-        Box::pin(self.read(Extent::Many, may_write_keys)).await.is_ok()
+        Box::pin(self.read(Extent::Unknown, may_write_keys)).await.is_ok()
     }
 
     /// The remaining TTL of a lease, and its keys if requested. A TTL of -1 means that there is no such lease.
@@ -140,7 +140,7 @@ impl Store {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() });
         };
         let keys = match request.keys {
-            true => self.read(Extent::Many, move |view| view.lease_keys(id).map_err(StoreError::storage)).await?,
+            true => self.read(Extent::Unknown, move |view| view.lease_keys(id).map_err(StoreError::storage)).await?,
             false => Vec::new(),
         };
         let mut named = keys.iter().map(|key| Interval::Key(key.clone()));
@@ -175,10 +175,13 @@ impl Store {
                     for key in view.lease_keys(*id).map_err(StoreError::storage)? {
                         grant.read(&Interval::Key(key))?;
                     }
+                    if view.spend(0).is_break() {
+                        break;
+                    }
                 }
                 Ok(())
             };
-            self.read(Extent::Many, all_readable).await?;
+            self.read(Extent::Unknown, all_readable).await?;
         }
         let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
         Ok(LeaseLeasesResponse { header: self.header(self.revision()), leases })

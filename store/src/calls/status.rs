@@ -24,7 +24,9 @@ pub struct StoreStatus {
 impl Store {
     /// Returns the current status of this member.
     pub fn status(&self) -> StoreStatus {
-        let (db_size, db_size_in_use) = self.shared().engine.current().size();
+        // Measuring takes RocksDB's mutex, which a thread of low priority may hold while it waits for a core.
+        let reported = self.shared().cluster_info.reported_sizes();
+        let (db_size, db_size_in_use) = reported.unwrap_or_else(|| self.shared().engine.current().size());
         StoreStatus {
             cluster_id: self.options().cluster_id,
             member_id: self.options().member_id,

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use pintle_proto::store_v1::{Alarm, LeaseRecord, MemberAttributes, StateRecord};
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMode};
+use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, PrefixRange, ReadOptions, SnapshotWithThreadMode};
 
 use super::key::{self, Interval};
 use super::lookup::Lookup;
@@ -50,7 +50,7 @@ pub(crate) struct View<'a> {
     generation: &'a Generation,
     snapshot: SnapshotWithThreadMode<'a, DB>,
     pub state: StateRecord,
-    /// Number of deleted keys that scans may still pass over.
+    /// Number of deleted keys and keys of leases that scans may still pass over.
     passes: Cell<u64>,
 }
 
@@ -72,8 +72,8 @@ impl<'a> View<'a> {
         Ok(Self { generation, snapshot, state, passes: Cell::new(u64::MAX) })
     }
 
-    /// Limits scans to passing over `keys` deleted keys, which visitors never see. Beyond it they end with
-    /// [`io::ErrorKind::Interrupted`].
+    /// Limits scans to passing over `keys` deleted keys and keys of leases, which visitors never see. Beyond it they
+    /// end with [`io::ErrorKind::Interrupted`].
     pub fn passing_few(self, keys: u64) -> Self {
         self.passes.set(keys);
         self
@@ -295,15 +295,27 @@ impl Source for View<'_> {
 
     fn lease_keys(&self, id: i64) -> io::Result<Vec<Bytes>> {
         let prefix = attachment_key(id, &[]);
-        let mut iterator = self.snapshot.raw_iterator_cf(self.generation.family(LEASE)?);
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(PrefixRange(prefix.as_slice()));
+        // Detached keys leave tombstones, which only RocksDB sees. It takes 0 for no limit.
+        options.set_max_skippable_internal_keys(self.passes.get().max(1));
+        let mut iterator = self.snapshot.raw_iterator_cf_opt(self.generation.family(LEASE)?, options);
         iterator.seek(&prefix);
+
         let mut keys = Vec::new();
         while let Some(key) = iterator.key().and_then(|raw| raw.strip_prefix(prefix.as_slice())) {
+            self.pass()?;
             keys.push(Bytes::copy_from_slice(key));
             iterator.next();
         }
-        iterator.status().map_err(io::Error::other)?;
-        Ok(keys)
+        match iterator.status() {
+            Ok(()) => Ok(keys),
+            Err(error) if error.kind() == ErrorKind::Incomplete => {
+                self.passes.set(0);
+                Err(io::ErrorKind::Interrupted.into())
+            }
+            Err(error) => Err(io::Error::other(error)),
+        }
     }
 }
 

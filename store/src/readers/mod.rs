@@ -18,6 +18,7 @@
 
 mod pool;
 mod reading;
+mod stopwatch;
 #[cfg(test)]
 mod tests;
 
@@ -31,13 +32,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use pintle_base::clock::{self, Instant};
 use pintle_base::fair;
 use pintle_base::priority::CoreTime;
 use tokio::sync::oneshot;
 
 use self::pool::Pool;
 pub(crate) use self::reading::Reading;
+use self::stopwatch::Stopwatch;
 use crate::error::StoreError;
 use crate::limits;
 
@@ -213,8 +214,7 @@ impl Readers {
             slice: 0,
             before: 0,
             rows: 0,
-            began: clock::now(),
-            waited: CoreTime::own().waited,
+            stopwatch: Stopwatch::start(),
         });
     }
 
@@ -385,9 +385,8 @@ pub(crate) struct Turn {
     slice: u64,
     before: u64,
     rows: u32,
-    /// Start of the slice, and the time that the thread had waited for a core by then.
-    began: Instant,
-    waited: Duration,
+    /// Times the slice.
+    stopwatch: Stopwatch,
 }
 
 impl Turn {
@@ -397,15 +396,8 @@ impl Turn {
         self.slice += limits::ROW_COST + bytes as u64;
         self.rows = self.rows.wrapping_add(1);
         let timed = self.rows.is_multiple_of(ROWS_UNTIMED) || bytes > limits::SLICE_BYTES / 8;
-        let over = self.slice >= limits::SLICE_BYTES as u64 || (timed && self.is_slow());
+        let over = self.slice >= limits::SLICE_BYTES as u64 || (timed && self.stopwatch.has_reached(limits::SLICE));
         if over { self.end_slice() } else { ControlFlow::Continue(()) }
-    }
-
-    /// Whether the slice takes too long because of the disk; waiting for a core does not count.
-    fn is_slow(&self) -> bool {
-        let took = self.began.elapsed();
-        took >= limits::SLICE
-            && took.saturating_sub(CoreTime::own().waited.saturating_sub(self.waited)) >= limits::SLICE
     }
 
     fn end_slice(&mut self) -> ControlFlow<()> {
@@ -422,7 +414,7 @@ impl Turn {
         self.before += work;
         self.readers.rest();
         self.readers.pause(self.flow, work, self.before);
-        (self.began, self.waited) = (clock::now(), CoreTime::own().waited);
+        self.stopwatch = Stopwatch::start();
         ControlFlow::Continue(())
     }
 }

@@ -5,10 +5,10 @@ use std::io;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use pintle_base::clock::{self, Instant};
 use pintle_proto::store_v1::{Alarm, LeaseRecord};
 
 use super::Turn;
+use super::stopwatch::Stopwatch;
 use crate::cache::Session;
 use crate::limits;
 use crate::mvcc::key::Interval;
@@ -30,7 +30,7 @@ enum Account {
     /// Stopped if it takes too long.
     Brief {
         left: Cell<u64>,
-        began: Instant,
+        stopwatch: Stopwatch,
     },
     Turn(RefCell<Turn>),
 }
@@ -42,7 +42,7 @@ impl<'a> Reading<'a> {
 
     /// For a read that may be short. The cache's session must begin before the view is taken.
     pub fn brief(view: View<'a>, cache: Session) -> Self {
-        let account = Account::Brief { left: Cell::new(limits::BRIEF_BYTES), began: clock::now() };
+        let account = Account::Brief { left: Cell::new(limits::BRIEF_BYTES), stopwatch: Stopwatch::start() };
         let view = view.passing_few(limits::BRIEF_PASSED);
         Self { view, cache: Some(cache), account, interrupted: Cell::new(false) }
     }
@@ -61,9 +61,9 @@ impl<'a> Reading<'a> {
         let flow = match &self.account {
             Account::Free => return ControlFlow::Continue(()),
             Account::Turn(turn) => turn.borrow_mut().spend(bytes),
-            Account::Brief { left, began } => {
+            Account::Brief { left, stopwatch } => {
                 // Only a further row stops the read: if this was the last one, its result counts.
-                let over = left.get() == 0 || began.elapsed() >= limits::BRIEF;
+                let over = left.get() == 0 || stopwatch.has_reached(limits::BRIEF);
                 left.set(left.get().saturating_sub(limits::ROW_COST + bytes as u64));
                 if over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             }

@@ -1,5 +1,7 @@
 //! Turns, permits and sleeps of reads, tested without a store.
 
+use pintle_base::clock;
+
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pintle_base::clock::{sleep, timeout};
-use pintle_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
+use pintle_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
+    RangeResponse,
+};
 use rocksdb::WriteBatch;
 
 use super::local::Local;
@@ -157,4 +160,48 @@ async fn hash_kv_reports_compact_revision_of_hashed_view() {
     assert_eq!(after.compact_revision, 3);
     assert_ne!(after.hash, before.hash);
     drop(blockers);
+}
+
+#[tokio::test]
+async fn keys_of_small_lease_need_no_turn_and_those_of_large_lease_are_complete() {
+    let local = Local::open().attached();
+    let many = 2 * usize::try_from(limits::BRIEF_PASSED).expect("a number");
+    for (id, numbers) in [(1, 0..1), (2, 1..many + 1)] {
+        local.store.lease_grant(LeaseGrantRequest { id, ttl: 3600 }).await.expect("grant");
+        for number in numbers {
+            local.store.put(PutRequest { key: key_of(number), lease: id, ..PutRequest::default() }).await.expect("put");
+        }
+    }
+    let count_keys = async |id: i64| {
+        let response = local.store.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true });
+        timeout(DEADLINE, response).await.expect("in time").expect("a lease").keys.len()
+    };
+    assert_eq!(count_keys(2).await, many);
+
+    // The last key follows more tombstones than an inline read may skip.
+    let others = DeleteRangeRequest { key: key_of(1), range_end: key_of(many), prev_kv: false };
+    local.store.delete_range(others).await.expect("delete");
+    assert_eq!(count_keys(2).await, 1);
+
+    let readers = &local.store.shared().readers;
+    let waiter_guard = Arc::new(());
+    let mut blockers = Vec::new();
+    for flow in 0..std::thread::available_parallelism().expect("cores").get() {
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let mut blocker = Box::pin(readers.run(flow as u64, None, &waiter_guard, move |_| released.recv().is_ok()));
+        assert!(futures::poll!(&mut blocker).is_pending());
+        blockers.push((blocker, release));
+    }
+    assert_eq!(count_keys(1).await, 1);
+    drop(blockers);
+}
+
+#[tokio::test]
+async fn status_reports_last_measured_size() {
+    let local = Local::open().attached();
+    local.store.shared().cluster_info.set_reported_sizes((2, 1));
+    assert_eq!(local.store.status().db_size, 2);
+
+    let measured = local.store.measure_size();
+    assert_eq!(local.store.status().db_size, measured);
 }
