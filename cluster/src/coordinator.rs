@@ -2,6 +2,7 @@
 //! add their requests as methods.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use futures::future::join_all;
@@ -22,6 +23,8 @@ use tower::ServiceExt;
 
 use crate::data_dir::FORMAT;
 use crate::health::{self, CheckedStatus};
+use crate::identity::STATUS_TIMEOUT;
+use crate::limits;
 use crate::parts::Parts;
 
 /// The size limit of a Kubernetes API response: one object, or the bindings of all users.
@@ -42,17 +45,24 @@ impl Coordinator {
         let raft = self.parts.raft.status();
         let voters = raft.voters().map(|peer| (peer.name.clone(), peer.client_addr.clone())).collect();
 
-        let (cluster, findings) = tokio::join!(self.status(), health::check(&https, voters));
+        // With a shorter timeout, a busy server could report good health and yet count as down.
+        let status = self.status_within(limits::HEALTH_REPORT_TIMEOUT);
+        let (cluster, findings) = tokio::join!(status, health::check(&https, voters));
         Ok(CheckedStatus { cluster, findings })
     }
 
     /// Returns the cluster's status. Needs no quorum.
     pub async fn status(&self) -> ClusterStatus {
+        self.status_within(STATUS_TIMEOUT).await
+    }
+
+    /// Like [`Self::status`], with the time that each server has to respond.
+    pub(crate) async fn status_within(&self, timeout: Duration) -> ClusterStatus {
         let (parts, view) = (&self.parts, self.parts.shared.view());
         let raft = parts.raft.status();
         let member = async |member: PeerStatus| {
             let record = view.servers.get(&member.peer.id).cloned().unwrap_or_default();
-            let status = parts.identity.member_status(&member.peer.client_addr).await;
+            let status = parts.identity.member_status_within(&member.peer.client_addr, timeout).await;
             // Another server may have taken over the address.
             let header = status.and_then(|status| status.header).filter(|header| header.member_id == member.peer.id);
             MemberStatus {

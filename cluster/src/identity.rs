@@ -16,7 +16,7 @@ use pintle_common::pki::{Authority, Leaf, Subject};
 use pintle_proto::etcdserverpb::StatusResponse;
 
 /// A server that takes longer counts as down.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a failed renewal is retried.
 const RETRY: Duration = Duration::from_secs(60);
 /// The clock may be set back by this much without a renewal. Certificates are backdated by more.
@@ -121,8 +121,12 @@ impl Identity {
 
     /// etcd's `Maintenance.Status` of the server with this client address; `None` if it does not respond in time.
     pub async fn member_status(&self, client_address: &str) -> Option<StatusResponse> {
+        self.member_status_within(client_address, STATUS_TIMEOUT).await
+    }
+
+    pub(crate) async fn member_status_within(&self, client_address: &str, timeout: Duration) -> Option<StatusResponse> {
         let https = self.https().ok()?;
-        clock::timeout(STATUS_TIMEOUT, https.member_status_at(client_address)).await.ok()?.ok()
+        clock::timeout(timeout, https.member_status_at(client_address)).await.ok()?.ok()
     }
 
     /// A client for the other servers, with the current certificate.

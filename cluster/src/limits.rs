@@ -66,6 +66,8 @@ pub(crate) const UPGRADE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const UPGRADE_CONFIRM_RETRY: Duration = Duration::from_secs(60);
 /// A key rotation does not begin if a server fails this many probes in a row. A busy one may miss a single probe.
 pub(crate) const ROTATION_FAILURE_THRESHOLD: usize = 3;
+/// The timeout of each of these probes. On a server that is short of CPU, a new TLS connection takes seconds.
+pub(crate) const ROTATION_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nodes that renew their credentials at the same time. Each reconnects, and requests a token for each of its pods.
 pub(crate) const ROTATION_PARALLEL_NODES: usize = 100;
 

@@ -44,7 +44,7 @@ impl Coordinator {
     async fn begin_rotation(&self, view: &View, request: &RotationRequest) -> Result<RotationState, Status> {
         upgrade::plan::require_confirmed(view, "a key rotation")?;
         let probe = move || async move {
-            let status = self.status().await;
+            let status = self.status_within(limits::ROTATION_PROBE_TIMEOUT).await;
             let down: Vec<String> = plan::unresponsive(&status).collect();
             Probe { down, key_conflicts: status.key_conflicts }
         };

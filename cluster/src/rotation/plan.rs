@@ -50,7 +50,9 @@ pub fn unresponsive(status: &ClusterStatus) -> impl Iterator<Item = String> {
 /// Refuses to begin while a server is `down`, or lacks the keys of another.
 pub fn check_servers(down: &[String], key_conflicts: &[String]) -> Result<(), Status> {
     if let Some(name) = down.first() {
-        return Err(conflict(format!("server {name} is down; start it, or run `pintle member remove {name}`")));
+        return Err(conflict(format!(
+            "server {name} does not respond; check that it runs, is reachable and is not overloaded, and try again"
+        )));
     }
     if let Some(text) = key_conflicts.first() {
         return Err(conflict(format!("{text}; first give all servers the same keys")));
@@ -229,4 +231,16 @@ pub fn follow_up(request: &mut RotationRequest, response: &RotationState) {
     request.may_retire &= request.id == response.id;
     request.id.clone_from(&response.id);
     request.cursor.clone_from(&response.cursor);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_servers;
+
+    /// The server may only be busy, and the quorum may depend on it.
+    #[test]
+    fn failed_probes_are_no_reason_to_remove_a_server() {
+        let refusal = format!("{:?}", check_servers(&["s1".to_owned()], &[]));
+        assert!(refusal.contains("s1 does not respond") && !refusal.contains("remove"), "{refusal}");
+    }
 }

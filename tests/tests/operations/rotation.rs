@@ -26,7 +26,7 @@ fn a_rotated_ca_ends_old_certificates_and_keeps_nodes_joins_and_backups() {
     let (moment, old_join) = (now(), servers.join_line('d', 'a'));
 
     servers.kill("c");
-    refused(servers.at('a', "rotate ca"), 4, "server c is down");
+    refused(servers.at('a', "rotate ca"), 4, "server c does not respond");
     servers.start("c");
     refused(servers.run("rotate ca --kubeconfig ann"), 2, "cannot administer");
     contains(&servers.run("rotate ca --keep-old --kubeconfig laptop").ok(), "To retire the old one");
