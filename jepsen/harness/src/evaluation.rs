@@ -142,6 +142,7 @@ pub fn evaluate(ran: &Ran, expected: &Expectations) -> Evaluation {
             doubts.push(format!("the run ended before {planned} had its turn"));
         }
     }
+    doubts.extend(summary.inconclusive.iter().cloned());
     let done = verdict.checked.succeeded();
     if done < REQUESTS && broken.is_empty() {
         doubts.push(format!("only {done} requests were answered, {REQUESTS} are needed to say anything"));

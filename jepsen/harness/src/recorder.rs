@@ -69,6 +69,11 @@ impl Recorder {
         }
     }
 
+    /// Records that a check has no result, so that the run cannot pass.
+    pub(crate) fn record_inconclusive(&self, reason: String) {
+        self.inner.lock().summary.inconclusive.push(reason);
+    }
+
     /// Sends request number `op`, and records its invocation and its outcome.
     pub async fn send(
         &self,
@@ -115,11 +120,13 @@ impl Recorder {
 
     /// Internal. Ends the history of a run that has completed, with what the run found.
     #[doc(hidden)]
-    pub fn finish_with(self, findings: Findings) -> Result<Ran> {
+    pub fn finish_with(self, mut findings: Findings) -> Result<Ran> {
+        findings.inconclusive.append(&mut self.inner.lock().summary.inconclusive);
         self.note(Note::Findings(findings.clone()));
         let opening = self.inner.lock().writer.opening().clone();
 
         let (verdict, mut summary) = self.finish()?;
+        summary.inconclusive = findings.inconclusive;
         summary.checked_workloads = findings.checked_workloads;
         Ok(Ran { opening, verdict, summary, unhealed: findings.violations })
     }

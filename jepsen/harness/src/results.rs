@@ -67,7 +67,8 @@ fn read_with_expectations(path: &Path) -> Result<(Ran, Expectations)> {
         None => Completeness::Truncated,
     };
 
-    let Findings { violations, checked_workloads } = findings.unwrap_or_default();
+    let Findings { violations, inconclusive, checked_workloads } = findings.unwrap_or_default();
+    summary.inconclusive = inconclusive;
     summary.checked_workloads = checked_workloads;
 
     let limits = reader.expect.as_deref().or_else(|| expect_flag(&reader.opening.command)).unwrap_or_default();
@@ -96,7 +97,8 @@ pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Res
     for (ran, history) in runs {
         if ran.opening.format == RECORDS_ONLY_FORMAT {
             let checked_workloads = ran.summary.checked_workloads.clone();
-            Findings { violations: ran.unhealed.clone(), checked_workloads }.save_beside(history)?;
+            let inconclusive = ran.summary.inconclusive.clone();
+            Findings { violations: ran.unhealed.clone(), inconclusive, checked_workloads }.save_beside(history)?;
         }
         let prove = |violation: &Violation| {
             eprintln!("shrinking the history for the rule `{}`", violation.rule.name());

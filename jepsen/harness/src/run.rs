@@ -240,7 +240,7 @@ pub async fn execute(
     let Run { session: Session { recorder, .. }, nodes, cluster, objects, .. } = run;
     drop((nodes, cluster));
     links.stop(load::REQUEST_TIMEOUT).await.context("links do not end")?;
-    let ran = recorder.finish_with(Findings { violations: unhealed, checked_workloads: None })?;
+    let ran = recorder.finish_with(Findings { violations: unhealed, ..Findings::default() })?;
     let mut runs = vec![(ran, history.to_owned())];
     if let Some(objects) = objects {
         runs.push(objects.finish()?);

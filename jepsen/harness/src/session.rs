@@ -22,6 +22,12 @@ use crate::wire::Client;
 
 /// Timeout for recovery after faults.
 pub const WHOLE: Duration = Duration::from_secs(60);
+/// Members hash with a low priority, which takes long on a busy machine. A repeated request starts from the beginning.
+const HASH_TIMEOUT: Duration = Duration::from_mins(2);
+/// The time for which a hash is requested again.
+const HASH_RETRY_TIME: Duration = Duration::from_mins(3);
+/// How the client's errors end if it has lost its connection. It drops one itself when a ping takes a second.
+const CONNECTION_LOST: [&str; 2] = ["http2 error", "transport error"];
 const RETRY: Duration = Duration::from_millis(100);
 /// The response of an API server whose watch cache is not filled yet.
 const CACHE_NOT_FILLED: &str = "429 Too Many Requests: storage is (re)initializing";
@@ -126,16 +132,14 @@ impl<P: Port> Session<P> {
         Ok(())
     }
 
-    /// Sends a request, and repeats it while an API server that has just started fills its watch cache. Any other 429
-    /// is a failure: without load, it means that a queue or a budget has not recovered.
+    /// Sends a request, and repeats it after a lost connection, and while an API server that has just started fills its
+    /// watch cache. Any other 429 is a failure: without load, it means that a queue or a budget has not recovered.
     async fn send_with_retry(&self, member: usize, request: impl Fn(u64) -> Request) -> Outcome {
         let deadline = clock::now() + WHOLE;
         loop {
             let op = self.recorder.number();
             match self.recorder.send(op, &self.clients[member], member, &request(op), load::REQUEST_TIMEOUT).await {
-                Outcome::Refused(why) if why == CACHE_NOT_FILLED && clock::now() < deadline => {
-                    clock::sleep(RETRY).await
-                }
+                outcome if is_transient(&outcome) && clock::now() < deadline => clock::sleep(RETRY).await,
                 outcome => return outcome,
             }
         }
@@ -174,17 +178,19 @@ impl<P: Port> Session<P> {
     }
 
     /// Internal. Records each member's hash at `revision`, and returns the failures. A hash covers the history since the last
-    /// compaction, so all are requested again if the store compacts between them.
+    /// compaction, so all are requested again if the store compacts between them. A member that does not respond in
+    /// time makes the run inconclusive.
     #[doc(hidden)]
     pub async fn record_hashes(&self, revision: i64) -> Vec<String> {
-        let deadline = clock::now() + WHOLE;
+        // Starts after the first round, which may itself take longer.
+        let mut deadline = None;
         let responses = loop {
             let responses = join_all(self.clients.iter().map(|client| request_hash(client.store(), revision))).await;
             let compacted: BTreeSet<i64> = responses.iter().flatten().map(|it| it.compact_revision).collect();
             if compacted.len() <= 1 {
                 break responses;
             }
-            if clock::now() >= deadline {
+            if clock::now() >= *deadline.get_or_insert_with(|| clock::now() + WHOLE) {
                 return vec![format!("the members do not agree on the compact revision: {compacted:?}")];
             }
             clock::sleep(RETRY).await;
@@ -193,6 +199,9 @@ impl<P: Port> Session<P> {
         for (member, response) in responses.into_iter().enumerate() {
             match response {
                 Ok(response) => self.recorder.record(Event::Hash { member, revision, hash: response.hash }),
+                Err(error) if is_unanswered(&error) || is_compacted(&error) => {
+                    self.recorder.record_inconclusive(format!("the hash of m{member} was not compared: {error:#}"));
+                }
                 Err(error) => failures.push(format!("m{member} does not report the hash of its data: {error:#}")),
             }
         }
@@ -200,23 +209,35 @@ impl<P: Port> Session<P> {
     }
 }
 
-/// Requests a member's hash until it is available, for up to [`WHOLE`]. The client drops its connection when a ping
-/// takes a second, which on a busy machine says nothing about the member's data.
-async fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse> {
-    let deadline = clock::now() + WHOLE;
-    loop {
-        // Members hash with a low priority, which takes long on a busy machine.
-        let error = match client.hash_kv(revision, WHOLE).await {
-            Ok(response) => return Ok(response),
-            Err(error) => error,
-        };
-
-        let is_unavailable = error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable);
-        if !is_unavailable || clock::now() >= deadline {
-            return Err(error);
-        }
-        clock::sleep(RETRY).await;
+fn is_transient(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Done { .. } => false,
+        Outcome::Refused(reason) => reason == CACHE_NOT_FILLED,
+        Outcome::Unknown(reason) => CONNECTION_LOST.into_iter().any(|ending| reason.ends_with(ending)),
     }
+}
+
+/// Requests a member's hash until it responds, or [`HASH_RETRY_TIME`] has passed.
+async fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse> {
+    let deadline = clock::now() + HASH_RETRY_TIME;
+    loop {
+        match client.hash_kv(revision, HASH_TIMEOUT).await {
+            Err(error) if is_unanswered(&error) && clock::now() < deadline => clock::sleep(RETRY).await,
+            result => return result,
+        }
+    }
+}
+
+/// Whether a request timed out or lost its connection, which says nothing about the member's data.
+fn is_unanswered(error: &anyhow::Error) -> bool {
+    let Some(status) = error.downcast_ref::<Status>() else { return error.is::<clock::Elapsed>() };
+    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+        || CONNECTION_LOST.into_iter().any(|ending| status.message().ends_with(ending))
+}
+
+/// Servers compact on their own, also while a hash is retried.
+fn is_compacted(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Status>().is_some_and(|status| status.message().ends_with("has been compacted"))
 }
 
 #[cfg(test)]
@@ -228,9 +249,42 @@ mod tests {
     use tonic::transport::Endpoint;
 
     use super::*;
+    use crate::evaluation::{self, Expectations, evaluate};
+    use crate::findings::Findings;
+    use crate::history::{CURRENT_FORMAT, Opening, Writer};
 
     #[tokio::test(start_paused = true)]
-    async fn hash_request_fails_only_after_the_recovery_timeout() {
+    async fn hash_timeout_is_retried_and_then_inconclusive() -> Result<()> {
+        let hang = tower::service_fn(|_| std::future::pending::<io::Result<TokioIo<DuplexStream>>>());
+        let client = Client::over(Endpoint::from_static("http://member.invalid").connect_with_connector_lazy(hang));
+        let dir = tempfile::tempdir()?;
+        let history = dir.path().join("pintle.jsonl");
+        let opening = Opening { format: CURRENT_FORMAT, members: vec!["m0".to_owned()], ..Opening::default() };
+        let session = Session::new(vec![client], Recorder::new(Writer::create(&history, &opening)?), String::new());
+        let began = clock::now();
+
+        let violations = session.record_hashes(1).await;
+        assert!(began.elapsed() >= HASH_TIMEOUT * 2);
+
+        let live = session.recorder.finish_with(Findings { violations, ..Findings::default() })?;
+        for ran in [live, crate::results::read(&history)?] {
+            let verdict = evaluate(&ran, &Expectations::default());
+            assert_eq!(verdict.outcome, evaluation::Outcome::Unknown);
+            assert!(verdict.sentence.contains("the hash of m0 was not compared"), "{verdict:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn lost_connection_is_retried_but_an_error_of_the_member_is_not() {
+        assert!(is_transient(&Outcome::Unknown("The service is currently unavailable: http2 error".to_owned())));
+        assert!(!is_transient(&Outcome::Unknown("etcdserver: request timed out".to_owned())));
+        assert!(is_unanswered(&Status::unknown("transport error").into()));
+        assert!(!is_unanswered(&Status::data_loss("etcdserver: corrupt cluster").into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hash_request_fails_only_after_its_retries() {
         let refuse = tower::service_fn(|_| async {
             Err::<TokioIo<DuplexStream>, _>(io::Error::from(io::ErrorKind::ConnectionRefused))
         });
@@ -238,6 +292,6 @@ mod tests {
         let began = clock::now();
 
         assert!(request_hash(&client, 1).await.is_err());
-        assert_eq!(began.elapsed().as_secs(), WHOLE.as_secs());
+        assert_eq!(began.elapsed().as_secs(), HASH_RETRY_TIME.as_secs());
     }
 }

@@ -101,6 +101,8 @@ pub struct Summary {
     pub end: u64,
     /// How many objects of a whole cluster had their invariants checked.
     pub(crate) checked_workloads: Option<String>,
+    /// Checks that ended without a result.
+    pub(crate) inconclusive: Vec<String>,
     pub(crate) completeness: Completeness,
     /// Requests in flight: when they began, and whether they write.
     open: HashMap<u64, (u64, bool)>,

@@ -122,7 +122,7 @@ async fn simulate(plan: &Plan, conditions: Conditions, dir: &Path, history: &Pat
         for member in 0..plan.members {
             cluster.crash(member).await;
         }
-        let findings = Findings { violations: vec![format!("at the first start: {error:#}")], checked_workloads: None };
+        let findings = Findings { violations: vec![format!("at the first start: {error:#}")], ..Findings::default() };
         let ran = Recorder::new(Writer::create(history, &opening)?).finish_with(findings)?;
         return Ok(vec![(ran, history.to_owned())]);
     }
@@ -164,7 +164,7 @@ async fn simulate(plan: &Plan, conditions: Conditions, dir: &Path, history: &Pat
     }
     unhealed.append(&mut cluster.troubles.lock());
     drop(cluster);
-    let ran = recorder.finish_with(Findings { violations: unhealed, checked_workloads: None })?;
+    let ran = recorder.finish_with(Findings { violations: unhealed, ..Findings::default() })?;
     Ok(std::iter::once((ran, history.to_owned())).chain(objects).collect())
 }
 

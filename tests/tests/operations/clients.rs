@@ -139,6 +139,7 @@ impl Clients {
         std::fs::remove_file(history).expect("remove the history");
         let checked = &ran.verdict.checked;
         println!("checked {} requests and {} watch events at {hosts:?}", checked.requests, checked.events);
+        assert_eq!(checked.hashes, hosts.len() as u64, "the data of every server is compared");
         assert_eq!((ran.verdict.violations, ran.unhealed), (Vec::new(), Vec::new()));
         assert!(checked.acknowledged_writes > 0 && checked.events > 0, "the checker has seen nothing");
     }

@@ -15,7 +15,10 @@ use pintle_proto::etcdserverpb::{
 use crate::session::WHOLE;
 use crate::wire::{Client, Member};
 
+/// Short at first, so that a paused member does not delay the search for the leader.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// A leader that is short of CPU goes on committing, but takes seconds for each response.
+const LONGEST_STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// A busy machine may need several elections.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -33,24 +36,38 @@ pub async fn retry<T, F: Future<Output = Result<T>>>(what: &str, attempt: impl F
 }
 
 /// The status of each member that responds.
-async fn statuses(clients: &[Client]) -> Vec<Option<Member>> {
-    let responses = futures::future::join_all(clients.iter().map(|client| client.status(STATUS_TIMEOUT))).await;
+async fn statuses(clients: &[Client], timeout: Duration) -> Vec<Option<Member>> {
+    let responses = futures::future::join_all(clients.iter().map(|client| client.status(timeout))).await;
     responses.into_iter().map(Result::ok).collect()
 }
 
 /// Returns the leader and the status of all members. Waits if there is no leader.
 pub async fn leader(clients: &[Client]) -> Result<(usize, Vec<Option<Member>>)> {
+    find_leader(|timeout| statuses(clients, timeout)).await
+}
+
+async fn find_leader<F: Future<Output = Vec<Option<Member>>>>(
+    request_statuses: impl Fn(Duration) -> F,
+) -> Result<(usize, Vec<Option<Member>>)> {
     let deadline = clock::now() + ELECTION_TIMEOUT;
+    let mut timeout = STATUS_TIMEOUT;
     loop {
-        let statuses = statuses(clients).await;
+        let statuses = request_statuses(timeout).await;
         let term = |(at, member): (usize, &Option<Member>)| {
             member.as_ref().filter(|member| member.status.leads).map(|member| (member.status.term, at))
         };
         match statuses.iter().enumerate().filter_map(term).max() {
             Some((_, leader)) => return Ok((leader, statuses)),
-            None if clock::now() > deadline => bail!("no member leads"),
+            None if clock::now() > deadline => {
+                bail!(
+                    "{} of {} members respond, and none of them leads",
+                    statuses.iter().flatten().count(),
+                    statuses.len()
+                )
+            }
             None => clock::sleep(RETRY / 2).await,
         }
+        timeout = LONGEST_STATUS_TIMEOUT.min(timeout * 2);
     }
 }
 
@@ -121,4 +138,25 @@ pub async fn save_snapshot(client: &Client, path: &Path) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Status;
+
+    async fn search(latency: Duration) -> Result<usize> {
+        let respond = move |timeout: Duration| async move {
+            let leader = Member { id: 1, leader: 1, status: Status { leads: true, ..Status::default() } };
+            let has_responded = clock::timeout(timeout, clock::sleep(latency)).await.is_ok();
+            vec![has_responded.then_some(leader)]
+        };
+        Ok(find_leader(respond).await?.0)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_leader_is_found_and_silence_is_reported() {
+        assert_eq!(search(STATUS_TIMEOUT * 3).await.expect("a leader"), 0);
+        assert!(search(WHOLE).await.expect_err("no response").to_string().starts_with("0 of 1 members respond"));
+    }
 }
