@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use nix::sys::signal::Signal;
 use pintle_base::testing::skip;
 use pintle_tests::store::Store;
 use pintle_tests::{KillOnDrop, etcd, ran, tool};
@@ -180,4 +181,32 @@ fn everything_is_measured_that_etcd_measures_and_counted_as_it_counts() {
         }
     }
     assert!(differences.is_empty(), "{differences}");
+}
+
+#[test]
+fn member_logs_its_readiness_and_the_state_of_its_peers() {
+    let mut store = Store::new(3).steady();
+    store.start_all();
+
+    // A member that has logged its readiness needs no quorum for a serializable read.
+    for at in [0, 1] {
+        store.signal(at, Signal::SIGKILL);
+        store.ended(at);
+    }
+    store.etcdctl_of(&[2], &["get", "key", "--consistency=s"]).ok();
+
+    let last_state_is = |store: &Store, state: &str| {
+        let log = store.log(2);
+        let last = log.lines().rfind(|line| line.contains("peer is ") && line.contains("\"m0\""));
+        last.is_some_and(|line| line.contains(state))
+    };
+    store.until("the loss is logged", || last_state_is(&store, "peer is unreachable"));
+    store.start(0, &[]);
+    store.until("the return is logged", || last_state_is(&store, "peer is reachable"));
+
+    // Founders are refused until they have the cluster's history, which is no reason for a warning.
+    for log in (0..3).map(|at| store.log(at)) {
+        let is_refusal = |line: &str| line.contains("peer is unreachable") && line.contains("another history");
+        assert!(!log.lines().any(is_refusal), "{log}");
+    }
 }
