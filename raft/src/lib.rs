@@ -96,7 +96,7 @@ pub use refusal::ProposeError;
 pub use start::start;
 pub use status::{PeerStatus, Role, Status};
 #[doc(hidden)]
-pub use transport::address_check::AddressCheck;
+pub use transport::address_check::{AddressCheck, is_certificate_for_host};
 #[doc(hidden)]
 pub use transport::throttle::LogThrottle;
 pub use transport::tls::CERTIFICATE_NAME_PREFIX;
