@@ -8,7 +8,7 @@ use pintle_raft as raft;
 use pintle_store::Store;
 
 use crate::backup::Backups;
-use crate::health::Monitor;
+use crate::health::{self, Monitor};
 use crate::identity::Identity;
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -25,4 +25,14 @@ pub struct Parts {
     pub backups: Arc<Backups>,
     pub encryption: Encryption,
     pub clients: ClientCertificates,
+}
+
+impl Parts {
+    /// Internal. The damage that the server `name` reports, in a few words. A witness reports it, too.
+    #[doc(hidden)]
+    pub async fn reported_damage(&self, name: &str) -> Option<String> {
+        let member = self.raft.members().into_iter().find(|member| member.peer.name == name)?;
+        let https = self.identity.https().ok()?;
+        health::reported_damage(&https, name, &member.peer.client_addr).await
+    }
 }

@@ -19,11 +19,12 @@ use pintle_base::task::Group;
 use pintle_common::admin_api::ClusterStatus;
 use pintle_common::https::Https;
 use pintle_raft as raft;
+use pintle_store::Store;
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
 pub use plan::Findings;
-use plan::{Probe, Report, Sample, Samples};
+use plan::{FileHealth, Probe, Report, Sample, Samples};
 
 const PATH: &str = "/pintle/v1/consensus";
 
@@ -40,14 +41,15 @@ pub struct CheckedStatus {
 #[derive(Clone)]
 pub struct Monitor {
     name: String,
+    store: Store,
     raft: raft::Handle,
     samples: Arc<Mutex<Samples>>,
 }
 
 impl Monitor {
     /// Takes samples until `group` stops.
-    pub fn start(name: &str, raft: &raft::Handle, group: &Group) -> Self {
-        let monitor = Self { name: name.to_owned(), raft: raft.clone(), samples: Arc::default() };
+    pub fn start(name: &str, store: &Store, raft: &raft::Handle, group: &Group) -> Self {
+        let monitor = Self { name: name.to_owned(), store: store.clone(), raft: raft.clone(), samples: Arc::default() };
         group.spawn_until_stopped("consensus-health", monitor.clone().take_samples());
         monitor
     }
@@ -63,6 +65,21 @@ impl Monitor {
 
     pub fn has_frequent_elections(&self) -> bool {
         self.recent_elections() >= limits::FREQUENT_ELECTIONS
+    }
+
+    /// Internal. The state of this server's damaged files in a few words, if it has any.
+    #[doc(hidden)]
+    pub fn damage(&self) -> Option<String> {
+        self.files().damage_summary()
+    }
+
+    fn files(&self) -> FileHealth {
+        let damage = self.raft.damage().borrow().clone();
+        FileHealth {
+            damage,
+            damaged_directories: self.store.damaged_directories(),
+            is_short_of_space: self.store.is_short_of_space(),
+        }
     }
 
     fn recent_elections(&self) -> usize {
@@ -90,6 +107,7 @@ impl Monitor {
             is_behind: read_failed && status.leader.is_some(),
             sync_millis: u64::try_from(self.raft.sync_time().as_millis()).unwrap_or(u64::MAX),
             recent_elections: self.recent_elections(),
+            files: self.files(),
             unreachable: self.raft.peer_problems().into_iter().filter_map(named).collect(),
         }
     }
@@ -108,6 +126,12 @@ pub async fn check(https: &Https, voters: Vec<(String, String)>) -> Findings {
     });
     let probes = join_all(probes).await;
     plan::findings(&probes.into_iter().collect())
+}
+
+/// Like [`Monitor::damage`], for another server. `None` also if it sends no report.
+pub(crate) async fn reported_damage(https: &Https, name: &str, address: &str) -> Option<String> {
+    let Probe::Reported(report) = probe(https, name, address).await else { return None };
+    report.files.damage_summary()
 }
 
 async fn probe(https: &Https, name: &str, address: &str) -> Probe {

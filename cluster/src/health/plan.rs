@@ -21,6 +21,42 @@ pub(crate) struct Report {
     pub recent_elections: usize,
     /// Why it cannot reach other servers, by their names.
     pub unreachable: BTreeMap<String, String>,
+    pub files: FileHealth,
+}
+
+/// The state of a server's data directory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct FileHealth {
+    /// The damage with which the server runs. It names the file.
+    pub damage: Option<String>,
+    /// The directories of damaged files that repairs have left.
+    pub damaged_directories: usize,
+    pub is_short_of_space: bool,
+}
+
+impl FileHealth {
+    /// The damage in a few words, for an alert.
+    pub fn damage_summary(&self) -> Option<String> {
+        if self.damage.is_some() {
+            return Some("not repaired".to_owned());
+        }
+        (self.damaged_directories > 0).then(|| "set aside in damaged-*".to_owned())
+    }
+
+    fn explain(&self, name: &str, found: &mut Findings) {
+        if let Some(damage) = &self.damage {
+            found.problems.push(format!("{name} runs on damaged files: {damage}; see docs/operate/corruption.md"));
+        }
+        if self.damaged_directories > 0 {
+            found.warnings.push(format!(
+                "{name} has set damaged files aside: check its disk, and remove damaged-* from its data directory"
+            ));
+        }
+        if self.is_short_of_space {
+            found.warnings.push(format!("the disk of {name} is nearly full: enlarge it, or remove other files"));
+        }
+    }
 }
 
 /// The outcome of a request for a [`Report`].
@@ -57,6 +93,7 @@ pub(crate) fn findings(probes: &BTreeMap<String, Probe>) -> Findings {
     let has_leader = reports.iter().any(|report| !report.is_leaderless);
     for report in &reports {
         let name = &report.name;
+        report.files.explain(name, &mut found);
         found.problems.extend(problem(report, has_leader));
         if (limits::SLOW_SYNC..limits::STALLED_SYNC).contains(&Duration::from_millis(report.sync_millis)) {
             found.warnings.push(format!("the disk of {name} is slow: a log sync takes {} ms", report.sync_millis));
@@ -159,6 +196,18 @@ mod tests {
         assert!(problems(Report { sync_millis: 36_000, ..behind.clone() }).starts_with("the disk of a stalls"));
         assert!(problems(behind).starts_with("a cannot serve a consistent read"));
         assert!(problems(Report { is_leaderless: true, ..healthy("a") }).starts_with("a is cut off"));
+    }
+
+    #[test]
+    fn damage_is_a_problem_and_its_repair_leaves_a_warning() {
+        let found = |files| check(Report { files, ..healthy("a") }, Probe::Reported(healthy("b")));
+        let damaged = found(FileHealth { damage: Some("7.sst".to_owned()), ..FileHealth::default() });
+        assert!(damaged.problems[0].starts_with("a runs on damaged files: 7.sst"));
+
+        let repaired = found(FileHealth { damage: None, damaged_directories: 1, is_short_of_space: true });
+        assert!(repaired.problems.is_empty(), "{repaired:?}");
+        assert!(repaired.warnings[0].starts_with("a has set damaged files aside"));
+        assert!(repaired.warnings[1].starts_with("the disk of a is nearly full"));
     }
 
     #[test]

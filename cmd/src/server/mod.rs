@@ -153,7 +153,7 @@ async fn run_member(config: Arc<ServerConfig>, log_flags: Vec<String>, repair: &
     repair.watch(&store, &raft, &server);
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
-    let health = Monitor::start(&me.name, &raft, &server);
+    let health = Monitor::start(&me.name, &store, &raft, &server);
     let front = start_etcd_listener(&store, &shared, &health, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
     let parts = Parts { settings, identity, store, raft, health, shared, backups, encryption, clients };

@@ -211,10 +211,11 @@ impl pintle_collector::Server for Server {
     }
 
     fn damage(&self) -> Option<String> {
-        if self.parts.raft.damage().borrow().is_some() {
-            return Some("not repaired".to_owned());
-        }
-        (self.parts.store.damaged_directories() > 0).then(|| "set aside in damaged-*".to_owned())
+        self.parts.health.damage()
+    }
+
+    fn reported_damage<'a>(&'a self, server: &'a str) -> BoxFuture<'a, Option<String>> {
+        Box::pin(self.parts.reported_damage(server))
     }
 
     fn has_slow_syncs(&self) -> bool {

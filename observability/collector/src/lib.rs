@@ -154,6 +154,11 @@ pub trait Server: Send + Sync + 'static {
     fn damage(&self) -> Option<String> {
         None
     }
+    /// Internal. Like [`Server::damage`], for a witness. It has a timeout of its own.
+    #[doc(hidden)]
+    fn reported_damage<'a>(&'a self, _server: &'a str) -> BoxFuture<'a, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
     /// Internal. Whether the syncs of this server's Raft log are persistently slow, or have stalled.
     #[doc(hidden)]
     fn has_slow_syncs(&self) -> bool {

@@ -7,6 +7,7 @@ mod address;
 mod backups;
 mod clients;
 mod credentials;
+mod damage;
 mod import;
 mod interrupted;
 mod life;

@@ -228,8 +228,11 @@ impl Evaluator {
             let (target, path) = (Target::Server(member.name.clone()), format!("{RECORDS}/standing"));
             let report = match self.cluster.fetch(&target, &path, limits::HEALTH_BYTES, limits::HEALTH_TIMEOUT).await {
                 Ok(response) => serde_json::from_slice(&response).ok(),
-                // The server runs an earlier version, during an upgrade.
-                Err(status) if status.code == 404 => Some(HealthReport::default()),
+                // The server is a witness, or runs an earlier version during an upgrade.
+                Err(status) if status.code == 404 => {
+                    let damage = self.cluster.server.reported_damage(&member.name).await;
+                    Some(HealthReport { damage, ..HealthReport::default() })
+                }
                 // A starting server responds, but does not take part yet.
                 Err(status) if status.code == 429 => {
                     Some(HealthReport { is_leaderless: true, ..HealthReport::default() })
