@@ -68,7 +68,8 @@ async fn measure(store: Store, raft: Handle, shortage: watch::Sender<bool>) {
 fn measure_once(store: &Store) -> io::Result<u64> {
     let shared = store.shared();
     let generation = shared.engine.current();
-    let (size, _) = generation.size();
+    let (size, in_use) = generation.size();
+    shared.cluster_info.set_reported_sizes((size, in_use));
     let mut volume = Volume::of(shared.engine.root())?;
     shared.disk.is_exhausted.store(volume.free < volume.margin() / 2, Ordering::Relaxed);
     volume.free = volume.free.saturating_sub(generation.unflushed());

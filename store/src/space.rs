@@ -91,8 +91,13 @@ impl Store {
     }
 
     pub(crate) fn measure_size(&self) -> u64 {
-        let (size, _) = self.shared().engine.current().size();
-        self.shared().cluster_info.set_size(size);
+        let (size, in_use) = self.shared().engine.current().size();
+        let info = &self.shared().cluster_info;
+        info.set_size(size);
+        // The status shows the effect of a defragmentation at once.
+        if info.reported_sizes().is_some() {
+            info.set_reported_sizes((size, in_use));
+        }
         size
     }
 
