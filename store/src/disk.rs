@@ -44,6 +44,12 @@ impl Volume {
         self.free < self.reserve(size) + if was_short { self.margin() / 4 } else { 0 }
     }
 
+    /// The free space after a flush has had its time, if the volume keeps filling as in the tick since `earlier`.
+    pub fn expected_free(self, earlier: Self) -> u64 {
+        let used = earlier.free.saturating_sub(self.free);
+        self.free.saturating_sub(used.saturating_mul(limits::DISK_FLUSH_TICKS))
+    }
+
     /// The bytes of writes to admit until the next measurement. Each is stored in the log and in the database, and adds
     /// to the reserve.
     pub fn allowance(self, size: u64) -> u64 {
@@ -128,5 +134,13 @@ mod tests {
         assert!(!is_short(10_000, 360, 100, false));
         assert!(is_short(10_000, 360, 100, true));
         assert!(!is_short(10_000, 430, 100, true));
+    }
+
+    #[test]
+    fn volume_that_is_being_filled_has_no_room() {
+        let volume = |free| Volume { total: 1000, free };
+        assert_eq!(volume(80).expected_free(volume(100)), 0);
+        assert_eq!(volume(80).expected_free(volume(80)), 80);
+        assert_eq!(volume(80).expected_free(volume(10)), 80);
     }
 }

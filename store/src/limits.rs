@@ -97,6 +97,8 @@ pub(crate) const DISK_HANDOVER_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const DISK_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(30);
 /// Disk space that a Raft snapshot needs besides the flush: copies of the database's manifest and options.
 pub(crate) const DISK_SNAPSHOT_BYTES: u64 = 2 << 20;
+/// Measurement intervals that a flush is assumed to take. An optional one waits if the disk would be full by then.
+pub(crate) const DISK_FLUSH_TICKS: u64 = 10;
 /// The pause after a rejoining member's failed read. It refuses clients for at most this long after it has caught up.
 pub(crate) const REJOIN_RETRY: Duration = Duration::from_millis(100);
 /// Log entries retained behind a snapshot on the smallest volumes, so that a purge stays clear of those being applied.

@@ -292,8 +292,14 @@ impl Shared {
     /// Whether a flush and a Raft snapshot fit on the disk, or it cannot be measured. Ask before each flush that can
     /// wait: a failed one ends the member, which could still serve reads and write to its allocated log file. Blocks.
     pub fn has_room_to_flush(&self) -> bool {
-        let Ok(volume) = Volume::of(self.engine.root()) else { return true };
-        volume.free >= self.engine.current().unflushed() + limits::DISK_SNAPSHOT_BYTES
+        let Ok(earlier) = Volume::of(self.engine.root()) else { return true };
+        if self.disk.is_short.load(Ordering::Relaxed) {
+            // A shortage often begins while another program is still filling the disk.
+            std::thread::sleep(limits::DISK_TICK);
+        }
+
+        let volume = Volume::of(self.engine.root()).unwrap_or(earlier);
+        volume.expected_free(earlier) >= self.engine.current().unflushed() + limits::DISK_SNAPSHOT_BYTES
     }
 
     pub fn consensus(&self) -> Result<&Arc<dyn Consensus>, StoreError> {
