@@ -85,16 +85,21 @@ impl Node {
     /// Confirms leadership and returns the read index for every read that arrived before this call.
     pub(crate) async fn confirm(&self) -> Result<u64, Refused> {
         let term = self.led_term().ok_or(Refused::NotLeader(None))?;
+        let quorum = async { if planted::is(Bug::StaleRead) { Ok(()) } else { self.confirm_with_quorum(term).await } };
+
+        // Both need only follow the read's arrival, so a new leader asks the quorum while its first entry commits.
+        let (index, ()) = futures::try_join!(self.exposed_index(term), quorum)?;
+        Ok(index)
+    }
+
+    /// The last index that a client may have seen of `term` or an earlier one. An entry that is acknowledged later is
+    /// concurrent with the read, which need not see it.
+    async fn exposed_index(&self, term: u64) -> Result<u64, Refused> {
         let began = clock::timeout(self.timing().timeout(), self.term_began(term)).await;
         began.map_err(|_| Refused::NotLeader(None))?;
-        // Take the index before contacting the quorum. An entry that is acknowledged later is concurrent with the read,
-        // which need not see it. The quorum then proves that no later term had committed anything at this point.
-        let index = self.applying.begun().max(self.links.commit_sent());
+
         debug_assert!(self.applying.last() <= self.applying.begun(), "a read index covers every applied entry");
-        if !planted::is(Bug::StaleRead) {
-            self.confirm_with_quorum(term).await?;
-        }
-        Ok(index)
+        Ok(self.applying.begun().max(self.links.commit_sent()))
     }
 
     /// The term in which this process was elected, according to openraft. It may have been deposed since.
