@@ -154,6 +154,16 @@ fn simulated_members_survive_their_operators() {
     }
 }
 
+#[test]
+fn wiped_founder_serves_no_empty_store_on_a_slow_network() {
+    let home = home();
+    let mut command = Command::new(program());
+    command.args(["sim", "--seed", "12", "--time", "6m", "--rate", "2", "--faults", "wipe-founder", "--conditions"]);
+    command.arg("sync=30ms,rtt=250ms,jitter=20ms,lookup=3000ms,loss=1%,cpu=25%");
+    let output = ran(command.arg("--out").arg(home.path().join("out")));
+    assert_eq!(output.code, 0, "{output:?}");
+}
+
 /// The planned time alone has too few requests to the Kubernetes API for a verdict.
 #[test]
 fn simulated_members_survive_bit_rot_and_a_slow_apply() {
