@@ -297,6 +297,7 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let mut cluster = Cluster::new(1, 1, dir.path(), false)?;
         cluster.start(0).await?;
+        cluster.is_whole().await?;
         let starting = "storage is (re)initializing";
         let overloaded = "too many requests, please try again later";
         for (seconds, refusal, has_recovered) in [(2, starting, true), (3, overloaded, false), (3600, starting, false)]
