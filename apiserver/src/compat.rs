@@ -79,6 +79,7 @@ pub mod modules {
             crate::server::wiring::hooks(
                 ctx,
                 Arc::new(Issuer::new(&ctx.config.service_accounts).map_err(BuildError::Keys)?),
+                Default::default(),
             )
         }
 

@@ -67,6 +67,7 @@ pub mod resource_claim;
 pub mod resource_quota;
 pub mod root_ca;
 pub mod runtime;
+mod selection;
 pub mod service_account_token;
 pub mod serviceaccount;
 pub mod servicecidrs;
@@ -94,6 +95,8 @@ use pintle_kinds as _;
 
 pub use keys::KeyUpdates;
 use runtime::{Context, Runtime, dependencies};
+#[doc(hidden)]
+pub use selection::Selection;
 
 /// Settings of the controllers.
 pub struct Options {
@@ -131,9 +134,23 @@ pub fn start(
     liveness: LivenessClock,
     group: &task::Group,
 ) -> KeyUpdates {
+    start_selected(clients, reflectors, gate, options, liveness, &Selection::default(), group)
+}
+
+/// Internal. As [`start`], for the controllers of `selection`.
+#[doc(hidden)]
+pub fn start_selected(
+    clients: Clients,
+    reflectors: Reflectors,
+    gate: LeaderGate,
+    options: Options,
+    liveness: LivenessClock,
+    selection: &Selection,
+    group: &task::Group,
+) -> KeyUpdates {
     let context = Context::new(clients, reflectors.clone(), group.essential_child("controllers"));
     let lease = LeaderLease::new("kube-controller-manager", &options.server);
-    let mut runtime = Runtime::new(context.clone(), lease);
+    let mut runtime = Runtime::new(context.clone(), lease).only(selection.clone());
     runtime.add(replicaset::controller(&context));
     runtime.add(replicationcontroller::controller(&context));
     runtime.add(deployment::Deployments::new(&context));
@@ -178,7 +195,7 @@ pub fn start(
     let root_ca = root_ca::RootCa::new(&context, certificate.clone());
     let bundle = trust_bundle::ServingBundle::new(&context, root_ca.certificate.clone());
     let tokens = service_account_token::ServiceAccountTokens::new(&context, options.token_keys, certificate.clone());
-    let requests = csr::CertificateRequests::new(&context, options.authority);
+    let requests = csr::CertificateRequests::new(&context, options.authority).only(selection.clone());
     let keys = KeyUpdates {
         signer: requests.authority.clone(),
         token_keys: tokens.keys.clone(),
@@ -218,6 +235,14 @@ pub fn start(
         .register(resource_quota::ResourceQuotas::new(&context, departures.clone()))
         .keyed_by(reflectors.of::<ResourceQuota>());
     let recorder = context.recorder("garbage-collector-controller");
+    if !selection.is_enabled(selection::GARBAGE_COLLECTOR) {
+        // Quotas learn of deletions from the collector's watches.
+        let departures = departures.clone();
+        let recorder = recorder.clone();
+        runtime.add_loop("deletion-watches", move |lead| {
+            garbage_collector::observe(lead, departures.clone(), recorder.clone())
+        });
+    }
     runtime.add_loop("garbage-collector", move |lead| {
         garbage_collector::collect(lead, departures.clone(), recorder.clone())
     });

@@ -15,6 +15,7 @@ mod claim_status;
 mod classes;
 mod derived;
 mod devices;
+mod disabled;
 mod expressions;
 pub(crate) mod external_ips;
 mod ingress_annotations;
@@ -47,6 +48,8 @@ use serde_json::{Map, Value};
 use crate::auth::authz::{Authorizer, escalation, rbac};
 use crate::storage::lister::{Lister, name_of, text};
 use crate::types::{Admit, Extra, Operation, Review};
+#[doc(hidden)]
+pub use disabled::DisabledPlugins;
 
 pub struct Chain {
     pub(crate) lister: Arc<dyn Lister>,
@@ -58,6 +61,7 @@ pub struct Chain {
     pub(crate) versions: Arc<dyn matching::Versions>,
     pub(crate) policies: policies::Policies,
     pub(crate) webhooks: webhooks::Webhooks,
+    pub(crate) disabled: DisabledPlugins,
 }
 
 /// A plugin's function, by phase. Mutating and validating steps run once per submitted object, so they may call
@@ -166,6 +170,10 @@ impl Row {
 }
 
 impl Chain {
+    fn steps(&self) -> impl Iterator<Item = &'static Row> + Send {
+        STEPS.iter().filter(|row| !self.disabled.contains(row.name))
+    }
+
     /// Runs the mutating steps. As upstream, they are reinvoked once if a policy or webhook changed the object, because
     /// the change may need further mutation.
     async fn change(&self, review: &mut Review<'_>) -> Result<(), Status> {
@@ -177,7 +185,7 @@ impl Chain {
     }
 
     async fn change_once(&self, review: &mut Review<'_>) -> Result<(), Status> {
-        for row in STEPS {
+        for row in self.steps() {
             let done = match row.step {
                 Step::Change(step) if row.applies_to(review) => step(self, review),
                 Step::WaitAndChange(step) if row.applies_to(review) => step(self, review).await,
@@ -189,7 +197,7 @@ impl Chain {
     }
 
     async fn run_allocating(&self, review: &mut Review<'_>) -> Result<(), Status> {
-        for row in STEPS {
+        for row in self.steps() {
             if let Step::Allocate(step) = row.step
                 && row.applies_to(review)
             {
@@ -201,7 +209,7 @@ impl Chain {
 
     async fn run_validating(&self, review: &Review<'_>) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
-        for row in STEPS {
+        for row in self.steps() {
             let said = match row.step {
                 Step::Refuse(step) if row.applies_to(review) => step(self, review).map(|()| Vec::new()),
                 Step::Validate(step) if row.applies_to(review) => step(self, review).await,
@@ -219,7 +227,7 @@ impl Chain {
     }
 
     async fn charge_quota(&self, review: &mut Review<'_>) -> Result<(), Status> {
-        for row in STEPS {
+        for row in self.steps() {
             if let Step::Charge(step) = row.step
                 && row.applies_to(review)
             {
@@ -325,10 +333,22 @@ pub(crate) mod tests {
         let claims = Arc::new(service_allocator::tests::Held::default());
         let external_ips = external_ips::Allowed::default();
         let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
-        let (quotas, webhooks) = Default::default();
+        let (quotas, webhooks, disabled) = Default::default();
         let versions = Arc::new(matching::tests::Renamed::default());
         let policies = policies::Policies::new(Arc::new(policies::tests::Kept::default()));
-        Chain { authorizer, lister, ranges, claims, external_ips, quotas, versions, policies, webhooks }
+        Chain { authorizer, lister, ranges, claims, external_ips, quotas, versions, policies, webhooks, disabled }
+    }
+
+    #[test]
+    fn each_optional_plugin_can_be_disabled() {
+        for name in disabled::OPTIONAL {
+            let disabled = DisabledPlugins::parse(&[(*name).to_owned()]).unwrap();
+            let chain = Chain { disabled, ..chain(FakeLister::default()) };
+            assert!(chain.steps().count() < STEPS.len(), "{name}");
+        }
+        for name in ["RoleEscalation", "NodeRestriction", "serviceaccount"] {
+            assert!(DisabledPlugins::parse(&[name.to_owned()]).is_err(), "{name}");
+        }
     }
 
     /// A create of `object` by `user`, not yet run.

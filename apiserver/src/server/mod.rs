@@ -22,6 +22,7 @@ use pintle_store::Store;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::DisabledPlugins;
 use crate::aggregation::{self, Aggregation};
 use crate::auth::authn::x509::Expiring;
 use crate::auth::tokens::{Issuer, KeyError};
@@ -60,9 +61,15 @@ impl ApiServer {
     /// # Errors
     /// [`BuildError`] if keys or address ranges of the configuration cannot be used.
     pub fn new(config: Config, store: Store) -> Result<Self, BuildError> {
+        Self::without_plugins(config, store, DisabledPlugins::default())
+    }
+
+    /// Internal. As [`ApiServer::new`], with some admission plugins turned off.
+    #[doc(hidden)]
+    pub fn without_plugins(config: Config, store: Store, disabled: DisabledPlugins) -> Result<Self, BuildError> {
         let issuer = Arc::new(Issuer::new(&config.service_accounts).map_err(BuildError::Keys)?);
         let server = Self { issuer: Some(Arc::clone(&issuer)), ..Self::bare(config, store) };
-        let hooks = wiring::hooks(&server.handler.ctx, issuer)?;
+        let hooks = wiring::hooks(&server.handler.ctx, issuer, disabled)?;
         server.handler.ctx.registry.install(hooks);
         Ok(server)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pintle_base::task::Group;
 
+use crate::admission::DisabledPlugins;
 use crate::admission::policies::Policies;
 use crate::admission::service_allocator::{Ranges, ranges, repair};
 use crate::admission::webhooks::Webhooks;
@@ -36,7 +37,7 @@ pub enum BuildError {
 ///
 /// # Errors
 /// [`BuildError`] if the address ranges of the configuration cannot be used.
-pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildError> {
+pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>, disabled: DisabledPlugins) -> Result<Hooks, BuildError> {
     let config = &ctx.config;
     let ranges = Ranges::new(&config.service_cidr, config.node_ports.clone()).map_err(BuildError::Ranges)?;
     let lister: Arc<dyn Lister> = Arc::new(CacheLister::new(Arc::clone(&ctx.cache), ctx.store.clone()));
@@ -61,6 +62,7 @@ pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildE
         versions: Arc::new(ctx.registry.downgrade()),
         policies: Policies::new(Arc::new(ctx.registry.downgrade())),
         webhooks: Webhooks::new(webhooks.clone()),
+        disabled,
     };
     let virtuals = VirtualResources {
         authenticator: Arc::clone(&authenticator),

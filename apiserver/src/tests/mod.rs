@@ -122,6 +122,7 @@ fn admitting() -> ApiServer {
         quotas: Default::default(),
         versions: Arc::clone(&registry) as _,
         policies: Policies::new(registry),
+        disabled: Default::default(),
         webhooks: Default::default(),
     };
     server_with(Hooks { admission: Arc::new(admission), ..crate::hooks::closed() })

@@ -69,6 +69,11 @@ fn addresses(members: &[MemberConfig]) -> Result<()> {
 }
 
 fn check_runnable(config: &ServerConfig) -> Result<()> {
+    config.controllers()?;
+    config.disabled_plugins()?;
+    if config.disable_scheduler && config.scheduler_config.is_some() {
+        bail!("scheduler-config has no effect with disable-scheduler; remove one of them");
+    }
     config.scheduler()?;
     addresses(&config.members)?;
     if config.api_addresses().is_empty() {

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use pintle_apiserver::admission::DisabledPlugins;
 use pintle_apiserver::webhook::Receiver;
 use pintle_cluster::api_address;
 use pintle_cluster::settings::Settings;
 use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
 use pintle_common::exit::{self, Exit};
 use pintle_common::yaml;
+use pintle_controllers::Selection;
 use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
@@ -86,6 +88,16 @@ pub struct ServerConfig {
     /// Default: `7d`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) confirm_upgrade_after: Option<Amount>,
+    /// The controllers to run, the same on all servers: `*` for all, `NAME` for one, `-NAME` to turn one off.
+    /// Default: `["*"]`. See docs/operate/controllers.md.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) controllers: Option<Vec<String>>,
+    /// Run no scheduler, because another one places the pods. The same on all servers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) disable_scheduler: bool,
+    /// The admission plugins to turn off, the same on all servers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) disable_admission_plugins: Vec<String>,
     /// A KubeSchedulerConfiguration, the same on all servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduler_config: Option<PathBuf>,
@@ -145,6 +157,9 @@ impl Default for ServerConfig {
             export: None,
             backup: None,
             confirm_upgrade_after: None,
+            controllers: None,
+            disable_scheduler: false,
+            disable_admission_plugins: Vec::new(),
             scheduler_config: None,
             manifests_dir: None,
             node_grace_seconds: 8,
@@ -177,6 +192,16 @@ impl ServerConfig {
 
     pub(super) fn records(&self) -> Result<pintle_collector::Options> {
         observability::options(self.records.as_ref(), self.alerts.as_ref())
+    }
+
+    pub(super) fn controllers(&self) -> Result<Selection> {
+        let Some(entries) = &self.controllers else { return Ok(Selection::default()) };
+        Selection::parse(entries).map_err(|why| anyhow!("controllers: {why}"))
+    }
+
+    pub(super) fn disabled_plugins(&self) -> Result<DisabledPlugins> {
+        let parsed = DisabledPlugins::parse(&self.disable_admission_plugins);
+        parsed.map_err(|why| anyhow!("disable-admission-plugins: {why}"))
     }
 
     pub(super) fn scheduler(&self) -> Result<pintle_scheduler::Options> {

@@ -88,6 +88,15 @@ pub struct ServerArgs {
     /// Longest election timeout in milliseconds; overrides the file
     #[arg(long, env = "PINTLE_ELECTION_MAX_MS", value_name = "MS")]
     election_max_ms: Option<u64>,
+    /// Controllers to run: * for all, NAME for one, -NAME to turn one off; overrides the file
+    #[arg(long, env = "PINTLE_CONTROLLERS", value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
+    controllers: Option<Vec<String>>,
+    /// Run no scheduler
+    #[arg(long, env = "PINTLE_DISABLE_SCHEDULER")]
+    disable_scheduler: bool,
+    /// Admission plugins to turn off; overrides the file
+    #[arg(long, env = "PINTLE_DISABLE_ADMISSION_PLUGINS", value_name = "NAMES", value_delimiter = ',')]
+    disable_admission_plugins: Option<Vec<String>>,
     /// A KubeSchedulerConfiguration: profiles, plugins, extenders; overrides the file
     #[arg(long, env = "PINTLE_SCHEDULER_CONFIG", value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
@@ -109,6 +118,11 @@ impl ServerArgs {
         config.heartbeat_ms = self.heartbeat_ms.or(config.heartbeat_ms);
         config.election_min_ms = self.election_min_ms.unwrap_or(config.election_min_ms);
         config.election_max_ms = self.election_max_ms.unwrap_or(config.election_max_ms);
+        config.controllers = self.controllers.clone().or(config.controllers);
+        config.disable_scheduler |= self.disable_scheduler;
+        if let Some(plugins) = &self.disable_admission_plugins {
+            config.disable_admission_plugins.clone_from(plugins);
+        }
         config.scheduler_config = self.scheduler_config.clone().or(config.scheduler_config);
         config.security = self.security.over(&config.security)?;
         Ok(config)
@@ -339,7 +353,11 @@ fn start_api(
         peer_tls: Some(identity.current(|authority, leaf| authority.client_config(leaf, &["http/1.1"]))?),
         peers: Arc::new(peers),
     };
-    let api = ApiServer::new(settings, store.clone()).context("set up the API server")?;
+    if !config.disable_admission_plugins.is_empty() {
+        tracing::warn!(plugins = ?config.disable_admission_plugins, "admission plugins are turned off");
+    }
+    let api = ApiServer::without_plugins(settings, store.clone(), config.disabled_plugins()?)
+        .context("set up the API server")?;
     api.start(group);
     let verifier = clients.clone();
     let server_config =
@@ -383,10 +401,30 @@ fn start_controllers(
         balancers: balancers(config)?,
         acme: config.acme.as_ref().map(Acme::authority).transpose()?,
     };
-    let key_updates =
-        pintle_controllers::start(controllers, reflectors.clone(), gate.clone(), options, api.liveness(), group);
-    let started = pintle_scheduler::run(scheduler, reflectors.clone(), gate.clone(), &config.scheduler()?, group);
-    started.map_err(|why| anyhow!("scheduler-config: {why}"))?;
+
+    let selection = config.controllers()?;
+    for warning in selection.warnings() {
+        tracing::warn!(warning, "the setting controllers has an unused entry");
+    }
+    if !selection.disabled().is_empty() {
+        tracing::warn!(controllers = ?selection.disabled(), "controllers are turned off");
+    }
+    let key_updates = pintle_controllers::start_selected(
+        controllers,
+        reflectors.clone(),
+        gate.clone(),
+        options,
+        api.liveness(),
+        &selection,
+        group,
+    );
+
+    if config.disable_scheduler {
+        tracing::warn!("the scheduler is turned off");
+    } else {
+        let started = pintle_scheduler::run(scheduler, reflectors.clone(), gate.clone(), &config.scheduler()?, group);
+        started.map_err(|why| anyhow!("scheduler-config: {why}"))?;
+    }
     Ok((reflectors, gate, key_updates))
 }
 

@@ -25,6 +25,7 @@ use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
 };
+use crate::selection::{CSR_APPROVER, CSR_CLEANER, CSR_SIGNER, Selection};
 
 /// Recheck period for a CSR that may become approvable, for example when its Node is deleted.
 const RECHECK: Duration = Duration::from_secs(15);
@@ -38,11 +39,23 @@ pub struct Authority {
 pub struct CertificateRequests {
     requests: SharedReflector<CertificateSigningRequest>,
     pub(crate) authority: Replaceable<Authority>,
+    selection: Selection,
 }
 
 impl CertificateRequests {
     pub fn new(context: &Context, authority: Authority) -> Self {
-        Self { requests: context.reflectors.of(), authority: authority.into() }
+        Self { requests: context.reflectors.of(), authority: authority.into(), selection: Selection::default() }
+    }
+
+    /// Upstream approves, signs and cleans up in three controllers, which are selected separately.
+    pub(crate) fn only(self, selection: Selection) -> Self {
+        Self { selection, ..self }
+    }
+
+    fn next(&self, request: &CertificateSigningRequest) -> plan::Next {
+        let next = plan::next(request);
+        let controller = if matches!(next, plan::Next::Ask(_)) { CSR_APPROVER } else { CSR_SIGNER };
+        if self.selection.is_enabled(controller) { next } else { plan::Next::Wait }
     }
 }
 
@@ -65,17 +78,18 @@ impl Controller for CertificateRequests {
             let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or(since);
             Duration::try_from(now.duration_since(since)).unwrap_or_default()
         });
-        if age >= lifetime {
+        let remaining = if self.selection.is_enabled(CSR_CLEANER) { lifetime.saturating_sub(age) } else { lifetime };
+        if remaining.is_zero() {
             let deleted = delete_same(&stored, &request.metadata, DeleteParams::default()).await;
             return deleted.map(|_| Outcome::Done).map_err(api("delete an old certificate request"));
         }
         let mut updated = (*request).clone();
         let status = updated.status.get_or_insert_default();
-        let result = match plan::next(&request) {
-            plan::Next::Wait => return Ok(Outcome::After(lifetime - age)),
+        let result = match self.next(&request) {
+            plan::Next::Wait => return Ok(Outcome::After(remaining)),
             plan::Next::Ask(claim) => {
                 let Some(why) = approve::verdict(&lead.client, &request, &claim).await? else {
-                    return Ok(Outcome::After(RECHECK.min(lifetime - age)));
+                    return Ok(Outcome::After(RECHECK.min(remaining)));
                 };
                 status.conditions.get_or_insert_default().push(condition("Approved", "AutoApproved", why));
                 stored.replace_subresource("approval", &key.name, &PostParams::default(), &updated).await.map(drop)

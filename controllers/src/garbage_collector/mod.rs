@@ -84,6 +84,14 @@ pub(crate) async fn collect(lead: Lead, departures: Departures, recorder: Record
     tokio::join!(kinds::discover(&collector.lead, &collector.redefined, found), collector.feed(kinds), attend);
 }
 
+/// As [`collect`], but changes no object.
+pub(crate) async fn observe(lead: Lead, departures: Departures, recorder: Recorder) {
+    let collector = Collector::new(lead, departures, recorder);
+    let discard = collector.queue.drain(1, |_: String| async {});
+    let (found, kinds) = mpsc::channel(1);
+    tokio::join!(kinds::discover(&collector.lead, &collector.redefined, found), collector.feed(kinds), discard);
+}
+
 impl Collector {
     fn new(lead: Lead, departures: Departures, recorder: Recorder) -> Self {
         Self {

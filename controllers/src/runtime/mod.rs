@@ -60,6 +60,7 @@ pub use written::Written;
 
 pub use crate::compat::runtime::{hold, release};
 use crate::limits;
+use crate::selection::Selection;
 
 /// How often a key that waits for a quarantined object is checked again.
 const QUARANTINE_POLL: Duration = Duration::from_secs(5);
@@ -131,12 +132,18 @@ pub struct Runtime {
     context: Context,
     lease: LeaderLease,
     led: Vec<Arc<dyn Led>>,
+    selection: Selection,
 }
 
 impl Runtime {
     /// Creates a runtime that publishes the leader in `lease`.
     pub fn new(context: Context, lease: LeaderLease) -> Self {
-        Self { context, lease, led: Vec::new() }
+        Self { context, lease, led: Vec::new(), selection: Selection::default() }
+    }
+
+    /// Ignores later registrations that `selection` does not need.
+    pub(crate) fn only(self, selection: Selection) -> Self {
+        Self { selection, ..self }
     }
 
     pub fn add<C: Controller>(&mut self, controller: C) {
@@ -146,6 +153,9 @@ impl Runtime {
     /// As [`add`](Self::add), for a controller whose keys need to be described further.
     pub(crate) fn register<C: Controller>(&mut self, controller: C) -> Arc<Subjects> {
         let intake = Intake::default();
+        if !self.selection.needs(C::NAME) {
+            return intake.subjects;
+        }
         controller.watch(&intake);
         self.led.push(Arc::new(Keyed {
             name: C::NAME,
@@ -164,7 +174,9 @@ impl Runtime {
         F: Fn(Lead) -> W + Send + Sync + 'static,
         W: Future<Output = ()> + Send + 'static,
     {
-        self.led.push(Arc::new(Looped { name, run }));
+        if self.selection.needs(name) {
+            self.led.push(Arc::new(Looped { name, run }));
+        }
     }
 
     /// Starts to wait for leadership in the context's group.

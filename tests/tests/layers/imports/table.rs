@@ -82,7 +82,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "controllers",
-        "replaceable
+        "replaceable selection
          limits
          runtime
          clusterroleaggregation csr deployment device_taints endpoints garbage_collector gateways history job
