@@ -74,6 +74,7 @@ impl Coordinator {
                 api_address: record.api_address,
                 backup: record.backup,
                 rotation_error: record.keys.error,
+                disabled: record.disabled,
             }
         };
         let mut members = join_all(parts.raft.members().into_iter().map(member)).await;

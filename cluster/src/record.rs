@@ -34,6 +34,7 @@ async fn publish(parts: Parts) {
                 public_keys.iter().map(|key| hex::encode(&Sha256::digest(key)[..4])).collect();
             record.encryption_keys = parts.encryption.fingerprints();
             record.api_address = parts.settings.api_address;
+            record.disabled.clone_from(&parts.settings.disabled);
             record.backup = backup.borrow_and_update().clone();
         }
 

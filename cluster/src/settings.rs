@@ -22,6 +22,8 @@ pub struct Settings {
     pub api_address: Option<IpAddr>,
     /// The settings that must be the same on all servers, by key.
     pub shared: BTreeMap<String, String>,
+    /// The controllers and admission plugins that are turned off, and `scheduler` if that is.
+    pub disabled: Vec<String>,
     /// Zero for never.
     pub confirm_upgrade_after: Duration,
 }

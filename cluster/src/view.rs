@@ -90,6 +90,9 @@ pub struct ServerRecord {
     pub probe: String,
     /// Whether it has run for its `confirm-upgrade-after`.
     pub is_settled: bool,
+    /// The controllers and admission plugins that are turned off, and `scheduler` if that is.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disabled: Vec<String>,
 }
 
 /// A decoded snapshot of all shared keys.

@@ -1,5 +1,7 @@
 //! Presents a [`ClusterStatus`] to an operator: the member table and the problems that need attention.
 
+use std::collections::BTreeSet;
+
 use jiff::{SignedDuration, Timestamp};
 use pintle_cluster::health::Findings;
 use pintle_common::admin_api::{ClusterStatus, MemberStatus};
@@ -32,6 +34,10 @@ pub(crate) fn print_details(cluster: &ClusterStatus) {
     if let Some(end) = cluster.ca_expires {
         println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
     }
+    let disabled = disabled_anywhere(cluster);
+    if !disabled.is_empty() {
+        println!("Turned off by the configuration: {}.", plain(&disabled.join(", ")));
+    }
     if let Some(key) = cluster.unfinished_rotation {
         println!("A key rotation is unfinished, and the old key may still be in use. Finish it: pintle rotate {key}");
     }
@@ -57,6 +63,7 @@ pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
             problems.push(format!("{address} is down while {} leads: set api-address there, too", member.name));
         }
     }
+    problems.extend(unevenly_disabled(cluster));
     problems.extend(cluster.key_conflicts.iter().map(|conflict| format!("{conflict}: give all servers the same keys")));
     problems.extend(cluster.skewed_nodes.iter().cloned());
     if cluster.ca_expires.is_some_and(|end| end.duration_since(Timestamp::now()) < CA_NOTICE) {
@@ -66,6 +73,28 @@ pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
         );
     }
     problems.iter().map(|problem| plain(problem)).collect()
+}
+
+fn disabled_anywhere(cluster: &ClusterStatus) -> Vec<String> {
+    let names: BTreeSet<&String> = cluster.members.iter().flat_map(|status| &status.disabled).collect();
+    names.into_iter().cloned().collect()
+}
+
+/// Names each server that runs something which another has turned off: a failover would start or stop it.
+fn unevenly_disabled(cluster: &ClusterStatus) -> Vec<String> {
+    let mut problems = Vec::new();
+    for status in cluster.members.iter().filter(|status| !status.member.witness && !status.version.is_empty()) {
+        let mut running = disabled_anywhere(cluster);
+        running.retain(|name| !status.disabled.contains(name));
+        if !running.is_empty() {
+            problems.push(format!(
+                "{} runs {}, which another server has turned off: give all servers the same settings",
+                status.member.name,
+                running.join(", ")
+            ));
+        }
+    }
+    problems
 }
 
 /// The problem of a cluster without a leader, in which `up` of the `voters` respond.

@@ -204,6 +204,15 @@ impl ServerConfig {
         parsed.map_err(|why| anyhow!("disable-admission-plugins: {why}"))
     }
 
+    fn disabled(&self) -> Result<Vec<String>> {
+        let mut names = self.disable_admission_plugins.clone();
+        names.extend(self.controllers()?.disabled().iter().map(|name| (*name).to_owned()));
+        if self.disable_scheduler {
+            names.push("scheduler".to_owned());
+        }
+        Ok(names)
+    }
+
     pub(super) fn scheduler(&self) -> Result<pintle_scheduler::Options> {
         let read = |path: &PathBuf| {
             let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
@@ -244,6 +253,7 @@ impl ServerConfig {
             pki_dir: self.pki_dir.clone(),
             api_address: self.api_address,
             shared: self.shared_settings(),
+            disabled: self.disabled()?,
             confirm_upgrade_after: self.confirm_upgrade_after()?,
         })
     }

@@ -121,6 +121,31 @@ fn a_server_with_other_shared_settings_is_refused_and_other_keys_raise_an_alert(
 }
 
 #[test]
+fn a_disabled_controller_does_not_act_and_servers_that_differ_are_reported() {
+    let servers = Servers::found("ab", "controllers: ['*', -replicaset]");
+    servers.kubectl('a', "create deployment web --image=none").ok();
+    let names = |resource: &str| servers.kubectl('a', &format!("get {resource} -o name")).stdout;
+    servers.until("the Deployment controller acts", || names("replicasets").contains("web"));
+    let reports = |text: &str| servers.at('a', "status").stdout.contains(text);
+    servers.until("status names it", || reports("Turned off by the configuration: replicaset-controller."));
+    assert_eq!(names("pods"), "");
+
+    servers.stop("b");
+    servers.edit('b', "-replicaset", "-replicas");
+    servers.spawn('b');
+    contains(&servers.exits('b'), "is not in the list of known controllers");
+
+    servers.edit('b', "-replicas", "replicaset");
+    servers.start("b");
+    servers.until("status names the difference", || reports("b runs replicaset-controller"));
+
+    servers.stop("a");
+    servers.edit('a', "-replicaset", "replicaset");
+    servers.start("a");
+    servers.until("the ReplicaSet controller acts", || names("pods").contains("web"));
+}
+
+#[test]
 fn servers_move_to_new_addresses_alone_and_all_at_once() {
     let servers = Servers::found("abc", "");
     servers.create('a', "before");
