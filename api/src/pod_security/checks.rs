@@ -46,6 +46,7 @@ static ROWS: &[Row] = &[
             (27, |pod| sysctls(pod, 27)),
             (29, |pod| sysctls(pod, 29)),
             (32, |pod| sysctls(pod, 32)),
+            (37, |pod| sysctls(pod, 37)),
         ],
     ),
     baseline("windowsHostProcess", &[(0, host_process)]),

@@ -154,7 +154,7 @@ pub(super) fn se_linux(pod: &Value, minor: u32) -> Option<Violation> {
 }
 
 /// Safe sysctls, and since which version they count as such.
-const SYSCTLS: &[(&str, u32)] = &[
+pub(super) const SYSCTLS: &[(&str, u32)] = &[
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
     ("net.ipv4.tcp_syncookies", 0),

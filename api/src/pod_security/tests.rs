@@ -116,9 +116,11 @@ fn each_check_says_what_is_wrong() {
 
 #[test]
 fn versions_keep_their_rules() {
-    let sysctl = with("/spec/securityContext/sysctls", json!([{"name": "net.ipv4.tcp_rmem"}]));
-    assert_eq!(in_short(&violations(at(Level::Baseline, 31), &sysctl)), "forbidden sysctls");
-    assert_eq!(violations(at(Level::Baseline, 32), &sysctl), []);
+    for (name, since) in super::pod::SYSCTLS.iter().filter(|(_, since)| *since > 0) {
+        let sysctl = with("/spec/securityContext/sysctls", json!([{"name": name}]));
+        assert_eq!(in_short(&violations(at(Level::Baseline, since - 1), &sysctl)), "forbidden sysctls", "{name}");
+        assert_eq!(violations(at(Level::Baseline, *since), &sysctl), [], "{name}");
+    }
     let mut root = with("/spec/containers/0/securityContext/runAsUser", json!(0));
     root["spec"]["hostUsers"] = false.into();
     assert_eq!(in_short(&violations(at(Level::Restricted, 34), &root)), "runAsUser=0");
