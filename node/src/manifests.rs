@@ -3,7 +3,7 @@
 //! Each manifest becomes a mirror pod bound to this node, which then runs like any other pod.
 //!
 //! Invariants: mirror pods follow the files, and are recreated if deleted; only removing a file stops its pod, and an
-//! unreadable file does not.
+//! unreadable file does not; a mirror pod without a manifest is never started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Toleration};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::Api;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use pintle_base::clock;
@@ -26,8 +26,10 @@ use crate::shutdown::Shutdown;
 
 /// Annotation that marks a mirror pod and holds the hash of its manifest.
 const MIRROR: &str = "kubernetes.io/config.mirror";
+/// Status reason of a mirror pod that the node rejected, see [`lacks_manifest`].
+pub(crate) const NO_MANIFEST: &str = "StaticPodNotFound";
 /// Status reasons of pods that the node terminated.
-const ENDED_BY_NODE: [&str; 2] = ["Evicted", "Terminated"];
+const ENDED_BY_NODE: [&str; 3] = ["Evicted", "Terminated", NO_MANIFEST];
 /// Annotation with the manifest's file name.
 const FILE: &str = "pintle.io/manifest";
 
@@ -65,6 +67,17 @@ pub async fn run(
             () = changes.changed() => clock::sleep(limits::PROXY_SETTLE).await,
         }
     }
+}
+
+/// Returns true for a mirror pod that no manifest in `directory` describes. Whoever creates pods can set the annotation,
+/// and a drain would skip such a pod. One whose manifest is only unreadable for now is recreated later.
+pub(crate) async fn lacks_manifest(pod: &Pod, directory: Option<&Path>, node_name: &str) -> bool {
+    let Some(digest) = annotation(pod, MIRROR) else { return false };
+    let Some(directory) = directory.map(Path::to_owned) else { return true };
+    let metadata = ObjectMeta { name: Some(node_name.to_owned()), ..ObjectMeta::default() };
+    let node = Node { metadata, ..Node::default() };
+    let wanted = tokio::task::spawn_blocking(move || read(&directory, &node)).await.unwrap_or_default();
+    wanted.pods.get(&Key::of(&pod.metadata)).and_then(|own| annotation(own, MIRROR)) != Some(digest)
 }
 
 fn read(directory: &Path, node: &Node) -> Wanted {
@@ -216,5 +229,21 @@ mod tests {
         fs::remove_file(directory.path().join("web.yaml")).expect("removed");
         assert_eq!(outdated(&read(directory.path(), &node), &pods), 1);
         assert_eq!(outdated(&read(&directory.path().join("none"), &node), &pods), 0, "the directory cannot be read");
+    }
+
+    #[tokio::test]
+    async fn mirror_pod_needs_its_manifest() {
+        let directory = tempfile::tempdir().expect("directory");
+        let node: Node = serde_json::from_value(json!({ "metadata": { "name": "w1", "uid": "u" } })).expect("node");
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: []}\n";
+        let mut pod = mirror(text, "web.yaml", &node).expect("a pod");
+        assert!(!lacks_manifest(&Pod::default(), None, "w1").await);
+        assert!(lacks_manifest(&pod, None, "w1").await);
+        assert!(lacks_manifest(&pod, Some(directory.path()), "w1").await);
+
+        fs::write(directory.path().join("web.yaml"), text).expect("written");
+        assert!(!lacks_manifest(&pod, Some(directory.path()), "w1").await);
+        pod.metadata.namespace = Some("tenant".to_owned());
+        assert!(lacks_manifest(&pod, Some(directory.path()), "w1").await);
     }
 }

@@ -304,6 +304,7 @@ impl Agent {
         context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.options);
         context.host_dns.current = Some(self.host_resolver.subscribe());
         context.host_dns.forwarder = self.dns_forwarder();
+        context.static_pods.clone_from(&options.static_pods);
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
         let page_sizes = self.machine.huge_pages.keys().copied();
         context.cgroups.configure(self.options.pod_pids_limit, page_sizes, self.readiness.clone());

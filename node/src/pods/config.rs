@@ -56,6 +56,7 @@ pub enum ConfigError {
     Seccomp,
     #[error("missing localhost apparmor profile name")]
     AppArmor,
+    /// An invalid host name or user ID, with the whole message.
     #[error("{0}")]
     Name(String),
 }

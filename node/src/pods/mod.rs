@@ -120,6 +120,8 @@ pub struct Context {
     certificates: certificates::Certificates,
     pub(crate) dra: Arc<Dra>,
     pub(crate) clones: crate::volumes::clones::Clones,
+    /// The directory with the manifests of static pods.
+    pub(crate) static_pods: Option<PathBuf>,
     /// The cluster CIDRs.
     pub(crate) pod_networks: Vec<ipnet::IpNet>,
     client: kube::Client,
@@ -145,6 +147,7 @@ impl Context {
             dra: Arc::new(Dra::new(client.clone(), &node.data_dir, &node.name)),
             clones: Default::default(),
             certificates: Default::default(),
+            static_pods: None,
             pod_networks: Vec::new(),
             node_name: node.name,
             data_dir: node.data_dir,

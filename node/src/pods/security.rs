@@ -239,6 +239,12 @@ fn not_root(user: Option<i64>, image: &ImageUser, about: impl Fn() -> String) ->
     match (user, image) {
         (Some(0), _) => Err(ConfigError::RootBySpec(about())),
         (None, ImageUser::Id(0)) => Err(ConfigError::RootByImage(about())),
+        // A runtime that truncates the ID to 32 bits could arrive at 0.
+        (None, ImageUser::Id(id)) if !(1..=i64::from(i32::MAX)).contains(id) => Err(ConfigError::Name(format!(
+            "container has runAsNonRoot and image has an invalid user id ({id}). (Must be 1-({})) {}",
+            i32::MAX,
+            about()
+        ))),
         (None, ImageUser::Name(name)) => Err(ConfigError::NamedUser { name: name.clone(), about: about() }),
         _ => Ok(()),
     }
@@ -288,6 +294,9 @@ mod tests {
         let about = "(pod: \"p_()\", container: a)";
         assert_eq!(refusal(json!(5), ImageUser::Id(0)), None);
         assert_eq!(refusal(Value::Null, ImageUser::Id(5)), None);
+        for (id, is_valid) in [(-1, false), (1, true), ((1 << 31) - 1, true), (1 << 31, false), (1 << 32, false)] {
+            assert_eq!(refusal(Value::Null, ImageUser::Id(id)).is_none(), is_valid, "{id}");
+        }
         let text = refusal(json!(0), ImageUser::Id(5)).expect("refused");
         assert_eq!(text, format!("container's runAsUser breaks non-root policy {about}"));
         let text = refusal(Value::Null, ImageUser::Id(0)).expect("refused");

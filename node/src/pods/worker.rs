@@ -40,7 +40,7 @@ use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
 use crate::volumes::{PodDirs, exclusive};
-use crate::{limits, metrics, tree};
+use crate::{limits, manifests, metrics, tree};
 
 /// Initial backoff after a failed start, other than an image error. Most causes are short-lived races.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -381,6 +381,14 @@ impl Worker {
                     && let Some(node) = self.context.fresh_node().await
                 {
                     self.memory.verdict = admission::refusal(pod, &Host { node: Some(node), ..host });
+                }
+                if manifests::lacks_manifest(pod, self.context.static_pods.as_deref(), &self.context.node_name).await {
+                    self.memory.verdict = Some(Verdict {
+                        reason: manifests::NO_MANIFEST.to_owned(),
+                        message: "Pod is a mirror pod, but this node has no manifest for it".to_owned(),
+                        rejected: true,
+                        ..Verdict::default()
+                    });
                 }
             }
             self.others = None;
