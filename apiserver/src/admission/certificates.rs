@@ -23,7 +23,7 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let signer = text(&review.object, "/spec/signerName");
     match (review.operation, review.subresource) {
         (Operation::Create, "") => check_subject(review, signer),
-        (Operation::Update, "approval") if changed(review, "/status/conditions") => {
+        (Operation::Update, "approval") => {
             permit(chain, review, "approve", signer)?;
             check_subject(review, signer)
         }
@@ -31,6 +31,7 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
             permit(chain, review, "sign", signer)?;
             check_subject(review, signer)
         }
+        (Operation::Update, "status") if changed(review, "/status/conditions") => permit(chain, review, "sign", signer),
         _ => Ok(()),
     }
 }
@@ -87,13 +88,13 @@ fn check_subject(review: &Review<'_>, signer: &str) -> Result<(), Status> {
 }
 
 /// Organisations and common names of a request.
-struct Subject {
+pub(super) struct Subject {
     groups: Vec<String>,
-    names: Vec<String>,
+    pub names: Vec<String>,
 }
 
 /// Parses the subject of a CSR. Returns `None` if it is invalid or ambiguous.
-fn subject(request: &str) -> Option<Subject> {
+pub(super) fn subject(request: &str) -> Option<Subject> {
     use base64::Engine as _;
     let pem = base64::engine::general_purpose::STANDARD.decode(request).ok()?;
     let blocks = String::from_utf8_lossy(&pem).matches("-----BEGIN").count();
@@ -221,7 +222,9 @@ mod tests {
             )
         };
         let approved = csr("dev", json!({"conditions": [{"type": "Approved"}]}));
-        for (name, subresource, want) in [("ann", "approval", true), ("eve", "approval", false), ("eve", "", true)] {
+        for (name, subresource, want) in
+            [("ann", "approval", true), ("eve", "approval", false), ("eve", "", true), ("ann", "status", false)]
+        {
             let user = UserInfo { name: name.into(), ..UserInfo::default() };
             let mut review = creation(kind(GROUP, "certificatesigningrequests"), &approved, &user);
             review.operation = Operation::Update;

@@ -10,33 +10,87 @@ use pintle_api::status::Status;
 use pintle_api::tree;
 use serde_json::Value;
 
-use super::{Chain, forbidden, is_mirror_pod};
+use super::{Chain, certificates, forbidden, is_mirror_pod};
 use crate::auth::authz::node::{self, bound_to};
 use crate::auth::authz::references::{self, Reference};
 use crate::storage::lister::{NODES, PODS, get_or_fresh, items, name_of, text, uid_of};
 use crate::types::{Operation, Review};
 
+/// The signers whose certificates identify a node.
+const NODE_SIGNERS: [&str; 2] = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
+
+/// Types of volumes and projected sources that need API objects other than a [`Reference`].
+const API_VOLUMES: [(&str, &str); 5] = [
+    ("/csi", "csidrivers (via CSI volumes)"),
+    ("/glusterfs", "endpoints (via glusterFS volumes)"),
+    ("/serviceAccountToken", "serviceaccounts (via projected volumes)"),
+    ("/clusterTrustBundle", "clustertrustbundles"),
+    ("/podCertificate", "podcertificates"),
+];
+
+/// Also covers writes that the Node authorizer never allows, because RBAC may grant them to a node.
 pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
+    if review.user.name == node::NODE_USER_PREFIX && review.user.in_group(node::NODES_GROUP) {
+        return Err(forbidden(review, &format!("could not determine node from user {:?}", review.user.name)));
+    }
     let Some(node) = node::node_name(review.user) else { return Ok(()) };
-    match (review.kind.group(), review.kind.resource(), review.operation) {
-        ("", "pods", Operation::Create) if review.subresource.is_empty() => {
+    match (review.kind.group(), review.kind.resource(), review.subresource, review.operation) {
+        ("", "pods", "", Operation::Create) => {
             check_pod(node, review)?;
             check_owner(chain, node, review).await
         }
-        ("", "pods", Operation::Create) if review.subresource == "eviction" => {
-            check_eviction(chain, node, review).await
+        ("", "pods", "", Operation::Delete) => check_pod_delete(node, review),
+        ("", "pods", "", _) => {
+            let why = format!("unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods");
+            Err(forbidden(review, &why))
         }
-        ("", "pods", Operation::Update) if review.subresource == "status" => check_pod_status(node, review),
-        ("", "pods", Operation::Delete) => check_pod_delete(node, review),
-        ("", "persistentvolumeclaims", Operation::Update) => check_claim_status(node, review),
-        ("", "nodes", _) => check_node(node, review),
-        ("certificates.k8s.io", "podcertificaterequests", _) => {
+        ("", "pods", "eviction", _) => check_eviction(chain, node, review).await,
+        ("", "pods", "status", _) => check_pod_status(node, review),
+        ("", "pods", other, _) => {
+            let why = format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed");
+            Err(forbidden(review, &why))
+        }
+        ("", "persistentvolumeclaims", "status", _) => check_claim_status(node, review),
+        ("", "persistentvolumeclaims", ..) => Err(forbidden(review, "may only update PVC status")),
+        ("", "nodes", ..) => check_node(node, review),
+        ("certificates.k8s.io", "podcertificaterequests", ..) => {
             super::pod_certificates::check_node(chain, node, review).await
         }
-        ("coordination.k8s.io", "leases", _) => own_name(node, review, "lease"),
-        ("storage.k8s.io", "csinodes", _) => own_name(node, review, "CSINode"),
+        ("certificates.k8s.io", "certificatesigningrequests", _, Operation::Create) => check_csr(review),
+        ("coordination.k8s.io", "leases", ..) if review.namespace != node::LEASE_NAMESPACE => {
+            let why = format!("can only access leases in the {:?} system namespace", node::LEASE_NAMESPACE);
+            Err(forbidden(review, &why))
+        }
+        ("coordination.k8s.io", "leases", ..) => own_name(node, review, "node lease"),
+        ("storage.k8s.io", "csinodes", ..) => own_name(node, review, "CSINode"),
+        ("resource.k8s.io", "resourceslices", ..) => check_slice(node, review),
         _ => Ok(()),
     }
+}
+
+/// Operators approve serving certificates by hand, and could overlook that the subject is another node.
+fn check_csr(review: &Review<'_>) -> Result<(), Status> {
+    if !NODE_SIGNERS.contains(&text(&review.object, "/spec/signerName")) {
+        return Ok(());
+    }
+    match certificates::subject(text(&review.object, "/spec/request")) {
+        Some(subject) if subject.names == [review.user.name.as_str()] => Ok(()),
+        Some(_) => Err(forbidden(review, &format!("can only create a node CSR with CN={}", review.user.name))),
+        None => Err(forbidden(review, "unable to parse csr")),
+    }
+}
+
+fn check_slice(node: &str, review: &Review<'_>) -> Result<(), Status> {
+    let (verb, slice) = match review.operation {
+        Operation::Create => ("create", Some(&review.object)),
+        Operation::Delete => ("delete", review.old.as_deref()),
+        // `spec.nodeName` is immutable.
+        Operation::Update | Operation::Connect => return Ok(()),
+    };
+    if slice.is_some_and(|slice| bound_to(slice, node)) {
+        return Ok(());
+    }
+    Err(forbidden(review, &format!("can only {verb} ResourceSlice with the same NodeName as the requesting node")))
 }
 
 fn own_name(node: &str, review: &Review<'_>, what: &str) -> Result<(), Status> {
@@ -57,21 +111,30 @@ fn check_pod(node: &str, review: &Review<'_>) -> Result<(), Status> {
     if !bound_to(&review.object, node) {
         return Err(forbidden(review, &format!("node {node:?} can only create pods with spec.nodeName set to itself")));
     }
-    // A node may read whatever its pods reference, so it must not choose those references itself.
-    let from_template = items(&review.object, "/spec/resourceClaims").next().map(|_| Reference::ResourceClaim);
-    match references::of(&review.object).next().map(|(reference, _)| reference).or(from_template) {
+    match referenced_resource(&review.object) {
         None => Ok(()),
-        Some(reference) => {
-            let what = match reference {
-                Reference::ServiceAccount => "a service account",
-                Reference::Secret => "secrets",
-                Reference::ConfigMap => "configmaps",
-                Reference::Claim => "persistentvolumeclaims",
-                Reference::ResourceClaim => "resourceclaims",
-            };
-            Err(forbidden(review, &format!("node {node:?} can not create pods that reference {what}")))
-        }
+        Some(what) => Err(forbidden(review, &format!("node {node:?} can not create pods that reference {what}"))),
     }
+}
+
+/// Names the first resource that the pod depends on, if there is any.
+fn referenced_resource(pod: &Value) -> Option<&'static str> {
+    let from_template = items(pod, "/spec/resourceClaims").next().map(|_| Reference::ResourceClaim);
+    if let Some(reference) = references::of(pod).next().map(|(reference, _)| reference).or(from_template) {
+        return Some(match reference {
+            Reference::ServiceAccount => "serviceaccounts",
+            Reference::Secret => "secrets",
+            Reference::ConfigMap => "configmaps",
+            Reference::Claim => "persistentvolumeclaims",
+            Reference::ResourceClaim => "resourceclaims",
+        });
+    }
+
+    let mut sources =
+        items(pod, "/spec/volumes").flat_map(|volume| items(volume, "/projected/sources").chain([volume]));
+    sources
+        .find_map(|source| API_VOLUMES.into_iter().find(|(pointer, _)| tree::map(source, pointer).is_some()))
+        .map(|(_, what)| what)
 }
 
 /// Requires the Node as the mirror pod's owner. An ownerless pod would be adopted by any controller that selects its
@@ -124,6 +187,7 @@ fn check_pod_status(node: &str, review: &Review<'_>) -> Result<(), Status> {
     for (field, what) in [
         ("resourceClaimStatuses", "resource claim statuses"),
         ("extendedResourceClaimStatus", "extended resource claim status"),
+        ("nodeAllocatableResourceClaimStatuses", "node allocatable resource claim statuses"),
     ] {
         if !tree::same(old["status"].get(field), review.object["status"].get(field)) {
             return Err(forbidden(review, &format!("node {node:?} cannot update {what}")));
@@ -174,17 +238,25 @@ fn check_node(node: &str, review: &Review<'_>) -> Result<(), Status> {
     if name != node {
         return Err(forbidden(review, &format!("node {node:?} is not allowed to modify node {name:?}")));
     }
+    if review.operation == Operation::Delete {
+        return Ok(());
+    }
+
     let old = review.old.as_deref();
+    let config_source = tree::map(&review.object, "/spec/configSource");
+    if config_source.is_some() && config_source != old.and_then(|old| tree::map(old, "/spec/configSource")) {
+        return Err(forbidden(review, &format!("node {node:?} is not allowed to set configSource")));
+    }
     if review.operation == Operation::Update && taints(Some(&review.object)) != taints(old) {
         return Err(forbidden(review, &format!("node {node:?} is not allowed to modify taints")));
     }
     // Other nodes route pod traffic by this range, so a node that chose it could attract the traffic of others.
-    if !review.object.is_null() && ranges(Some(&review.object)) != ranges(old) {
+    if ranges(Some(&review.object)) != ranges(old) {
         return Err(forbidden(review, &format!("node {node:?} is not allowed to modify podCIDR and podCIDRs")));
     }
     let owners = |object: &Value| object.pointer("/metadata/ownerReferences").cloned().unwrap_or(Value::Null);
-    if old.is_some_and(|old| !review.object.is_null() && owners(old) != owners(&review.object)) {
-        return Err(forbidden(review, &format!("node {node:?} is not allowed to modify its owner references")));
+    if old.is_some_and(|old| owners(old) != owners(&review.object)) {
+        return Err(forbidden(review, &format!("node {node:?} is not allowed to modify ownerReferences")));
     }
     let denied: Vec<String> = changed_labels(&review.object, old).into_iter().filter(|key| !may_set(key)).collect();
     if !denied.is_empty() {
@@ -293,19 +365,22 @@ mod tests {
             let mirror = json!({"kubernetes.io/config.mirror": "x"});
             let mut pod = json!({"metadata": {"name": "p", "namespace": "a", "annotations": mirror}, "spec": spec});
             pod["spec"]["nodeName"] = json!("n1");
-            let (resource, what) = match reference {
-                Reference::Secret => ("secrets", "secrets"),
-                Reference::ConfigMap => ("configmaps", "configmaps"),
-                Reference::Claim => ("persistentvolumeclaims", "persistentvolumeclaims"),
-                Reference::ServiceAccount => ("serviceaccounts", "a service account"),
-                Reference::ResourceClaim => ("resourceclaims", "resourceclaims"),
+            let resource = match reference {
+                Reference::Secret => "secrets",
+                Reference::ConfigMap => "configmaps",
+                Reference::Claim => "persistentvolumeclaims",
+                Reference::ServiceAccount => "serviceaccounts",
+                Reference::ResourceClaim => "resourceclaims",
             };
             let name = if pod.pointer("/spec/volumes/0/ephemeral").is_some() { "p-x" } else { "x" };
             let group = if reference == Reference::ResourceClaim { "resource.k8s.io" } else { "" };
             let action = Action { verb: "get", group, resource, namespace: "a", name, ..Action::default() };
-            assert!(node::allows(&FakeLister::default().with(PODS, pod.clone()), "n1", &action), "{pod}");
+            let grants = |pod: &Value| node::allows(&FakeLister::default().with(PODS, pod.clone()), "n1", &action);
+            let mut ordinary = pod.clone();
+            ordinary["metadata"]["annotations"] = json!({});
+            assert!(grants(&ordinary) && !grants(&pod), "{pod}");
             let refused = run("pods", "", pod.clone(), None).expect_err("refused");
-            let why = format!(r#"pods "p" is forbidden: node "n1" can not create pods that reference {what}"#);
+            let why = format!(r#"pods "p" is forbidden: node "n1" can not create pods that reference {resource}"#);
             assert_eq!(refused.message, why, "{pod}");
         }
     }

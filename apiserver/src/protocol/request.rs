@@ -216,8 +216,10 @@ fn verb(method: &Method) -> &'static str {
 /// Adjusts the verb of a request for a collection. A list or watch with a `metadata.name` field selector gets that
 /// name.
 fn collection_verb(kinds: &Kinds, info: &mut RequestInfo, query: &Query, legacy_watch: bool) {
-    if legacy_watch && info.verb == "get" {
+    // An aggregated API server reads the path like this too: whatever the method, and without selectors.
+    if legacy_watch {
         info.verb = "watch".to_owned();
+        return;
     }
     if info.name.is_empty() {
         match info.verb.as_str() {
@@ -282,6 +284,7 @@ mod tests {
         check("GET /api/v1/pods", "list g= v=v1 r=pods");
         check("GET /api/v1/pods/", "list g= v=v1 r=pods");
         check("GET /api/v1/pods?watch=true", "watch g= v=v1 r=pods");
+        check("DELETE /api/v1/watch/nodes/n", "watch g= v=v1 r=nodes n=n");
         check("GET /api/v1/watch/pods", "watch g= v=v1 r=pods");
         check("GET /api/v1/namespaces/a/pods/p", "get g= v=v1 r=pods ns=a n=p");
         check("GET /api/v1/namespaces/a", "get g= v=v1 r=namespaces ns=a n=a");

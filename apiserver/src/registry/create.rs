@@ -27,6 +27,15 @@ use crate::storage::watch_cache::Object;
 use crate::types::{Operation, Review};
 use crate::{cpu_queue, limits};
 
+/// The request that creates an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A POST to the collection.
+    Create,
+    /// A PUT or an apply of an object that does not exist.
+    Update,
+}
+
 impl Registry {
     /// Creates `object` in `namespace` (empty for cluster-scoped kinds).
     ///
@@ -40,7 +49,7 @@ impl Registry {
         object: Value,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
-        self.create_managed(kind, namespace, object.into(), options).await
+        self.create_managed(kind, namespace, object.into(), Origin::Create, options).await
     }
 
     /// Creates an object whose `managedFields` may already have been computed by an apply.
@@ -49,6 +58,7 @@ impl Registry {
         kind: &Arc<Kind>,
         namespace: &str,
         Changed { mut object, managers }: Changed,
+        origin: Origin,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
         check_identity(&object, namespace, "")?;
@@ -71,13 +81,13 @@ impl Registry {
 
         let base = Meta::of(&object).generate_name().to_owned();
         if !Meta::of(&object).name().is_empty() || base.is_empty() {
-            let result = self.create_named(kind, namespace, (object, managers), &warnings, options).await;
+            let result = self.create_named(kind, namespace, (object, managers), &warnings, origin, options).await;
             return result.map_err(|error| error.into_status(kind));
         }
         for _ in 0..limits::NAME_RETRIES {
             let mut attempt = object.clone();
             MetaMut::of(&mut attempt).set_name(&names::generate(&base));
-            match self.create_named(kind, namespace, (attempt, managers.clone()), &warnings, options).await {
+            match self.create_named(kind, namespace, (attempt, managers.clone()), &warnings, origin, options).await {
                 Err(CreateError::Exists(_)) => (),
                 result => return result.map_err(|error| error.into_status(kind)),
             }
@@ -92,6 +102,7 @@ impl Registry {
         namespace: &str,
         (mut object, managers): (Value, String),
         warnings: &[String],
+        origin: Origin,
         options: &WriteOptions,
     ) -> Result<Written, CreateError> {
         let has_version = !Meta::of(&object).resource_version().is_empty();
@@ -99,6 +110,7 @@ impl Registry {
         let name = Meta::of(&object).name().to_owned();
         let mut review = review(Operation::Create, kind, (namespace, &name, ""), options, object, None);
         (review.managers, review.warnings) = (managers, [warnings, &deprecations].concat());
+        review.creates_on_update = origin == Origin::Update;
         self.admission().allocate(&mut review).await?;
         let validate = || self.validate_new(kind, &review.object);
         let verdict = cpu_queue::run_if(is_costly_to_validate(kind), &options.user, validate).await;

@@ -16,6 +16,7 @@ use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::tree;
 use serde_json::Value;
 
+use super::create::Origin;
 use super::managed_fields::{Changed, Writer};
 use super::update::{Old, Target};
 use super::{Registry, WriteOptions, Written, check_identity, invalid, metadata_path};
@@ -164,7 +165,7 @@ impl Registry {
                 let (changed, said) = patch.offload(&options.user, writer, None, validation).await?;
                 *warnings.lock() = said;
                 check_identity(&changed.object, namespace, name)?;
-                self.create_managed(kind, namespace, changed, options).await
+                self.create_managed(kind, namespace, changed, Origin::Update, options).await
             }
             other => other,
         };

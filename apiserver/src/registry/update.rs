@@ -18,6 +18,7 @@ use pintle_api::validate::Verdict;
 use pintle_api::{codec, defaults, validate, warnings};
 use serde_json::Value;
 
+use super::create::Origin;
 use super::history::Action;
 use super::managed_fields::{self, Changed, Managers, Writer};
 use super::{
@@ -109,7 +110,7 @@ impl Registry {
                     metadata.remove("resourceVersion");
                     metadata.remove("uid");
                 }
-                self.create(kind, namespace, object, options).await
+                self.create_managed(kind, namespace, object.into(), Origin::Update, options).await
             }
             other => other,
         }

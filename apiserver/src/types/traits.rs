@@ -64,6 +64,8 @@ pub struct Review<'a> {
     pub(crate) managers: String,
     /// The same for `old`.
     pub(crate) old_managers: String,
+    /// True in validating admission if a PUT or an apply creates the object, so that the path has its name.
+    pub(crate) creates_on_update: bool,
 }
 
 impl<'a> Review<'a> {
@@ -98,6 +100,7 @@ impl<'a> Review<'a> {
             rounds: None,
             managers: String::new(),
             old_managers: String::new(),
+            creates_on_update: false,
         }
     }
 

@@ -32,6 +32,8 @@ pub(super) struct Event {
     pub user: UserInfo,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "some_user")]
     pub impersonated_user: Option<UserInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authentication_metadata: Option<Value>,
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -113,6 +115,7 @@ impl Event {
             verb: String::new(),
             user: UserInfo::default(),
             impersonated_user: None,
+            authentication_metadata: None,
             sources: Vec::new(),
             user_agent: String::new(),
             object_ref: None,

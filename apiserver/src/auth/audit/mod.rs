@@ -202,6 +202,11 @@ pub(crate) fn impersonated_by(asker: &UserInfo) {
     change(|state| state.asker = Some(asker.clone()));
 }
 
+/// Records the verb that permitted a constrained impersonation.
+pub(crate) fn impersonation_constrained(verb: &str) {
+    change(|state| state.event.authentication_metadata = Some(serde_json::json!({ "impersonationConstraint": verb })));
+}
+
 /// Records the object in the request body.
 pub(crate) fn requested(object: &Value) {
     change(|state| {

@@ -1,41 +1,55 @@
 //! Impersonation through the `Impersonate-*` headers.
 //!
-//! Each requested attribute (user or service account, UID, each group, each extra value) is authorized separately with
-//! the verb `impersonate`. If one is denied, the whole request is.
+//! Each requested attribute (user, UID, each group, each extra value) is authorized separately. If one is denied, the
+//! whole request is. The verb `impersonate` permits any request as that user. Constrained impersonation needs the verb
+//! `impersonate:MODE` on the attributes, and `impersonate-on:MODE:VERB` on the target of the request.
 
 use http::header::HeaderMap;
+use pintle_api::names;
 use pintle_api::status::Status;
 
 use super::proxied::extras;
 use super::service_account::account_identity;
 use super::{authenticated, bearer_token};
+use crate::auth::audit;
+use crate::auth::authz::node::{NODE_USER_PREFIX, NODES_GROUP};
 use crate::auth::authz::rules::Action;
 use crate::auth::authz::{Authorizer, forbidden};
 use crate::auth::tokens::account_of;
-use crate::types::{ANONYMOUS, UNAUTHENTICATED, UserInfo};
+use crate::types::{ANONYMOUS, MASTERS, SERVERS, UNAUTHENTICATED, UserInfo};
 
 const USER: &str = "impersonate-user";
 const UID: &str = "impersonate-uid";
 const GROUP: &str = "impersonate-group";
 const EXTRA_PREFIX: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
+/// The extra with the node of a pod's service account token.
+const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
+/// From this many groups or extra values on, a constrained rule for the name `*` covers them all. Upstream's value.
+const WILDCARD_FROM: usize = 4;
 
 /// True if any impersonation header is there.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
 }
 
-/// Returns the impersonated user, if `asker` is authorized for it.
-pub(crate) fn impersonate(authorizer: &Authorizer, asker: &UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
-    let requested = requested_user(headers)?;
-    let actions = parts(&requested);
-    for action in actions.iter().map(Part::action) {
-        let verdict = authorizer.decide(asker, &action);
-        if !verdict.allowed {
-            return Err(forbidden(asker, &action, &verdict.reason));
+/// Returns the impersonated user, if `asker` is authorized to make `request` as that user.
+pub(crate) fn impersonate(
+    authorizer: &Authorizer,
+    asker: &UserInfo,
+    headers: &HeaderMap,
+    request: &Action<'_>,
+) -> Result<UserInfo, Status> {
+    let mut requested = requested_user(headers)?;
+    let constraint = Check { authorizer, asker, requested: &requested }.any_mode(request)?;
+    tracing::debug!(user = %asker.name, target = %requested.name, by_token = bearer_token(headers).is_some(), "impersonation");
+
+    if let Some(verb) = constraint {
+        audit::impersonation_constrained(&verb);
+        if node_of(&requested.name).is_some() {
+            requested.groups = vec![NODES_GROUP.into()];
         }
     }
-    tracing::debug!(user = %asker.name, target = %requested.name, by_token = bearer_token(headers).is_some(), "impersonation");
     Ok(complete(requested))
 }
 
@@ -56,44 +70,140 @@ fn requested_user(headers: &HeaderMap) -> Result<UserInfo, Status> {
     })
 }
 
-/// One attribute that must be authorized.
-struct Part<'a> {
-    group: &'static str,
-    resource: &'static str,
-    subresource: &'a str,
-    namespace: &'a str,
-    name: &'a str,
+/// The question whether `asker` may impersonate `requested`.
+struct Check<'a> {
+    authorizer: &'a Authorizer,
+    asker: &'a UserInfo,
+    requested: &'a UserInfo,
 }
 
-impl Part<'_> {
-    fn action(&self) -> Action<'_> {
-        Action {
-            verb: "impersonate",
-            group: self.group,
-            resource: self.resource,
-            subresource: self.subresource,
-            namespace: self.namespace,
-            name: self.name,
-            ..Action::default()
+impl Check<'_> {
+    /// Returns the constrained verb that permits the request, or `None` if only `impersonate` does.
+    ///
+    /// # Errors
+    /// The denial of the first mode that applies, as upstream.
+    fn any_mode(&self, request: &Action<'_>) -> Result<Option<String>, Status> {
+        let mut denial = None;
+        for (mode, user) in self.modes() {
+            let verb = format!("impersonate:{mode}");
+            let on_request = format!("impersonate-on:{mode}:{}", request.verb);
+            let result = self
+                .require(&Action { verb: &on_request, ..*request })
+                .and_then(|()| self.constrained(Action { verb: &verb, group: AUTHENTICATION, ..user }));
+            match result {
+                Ok(()) => return Ok(Some(verb)),
+                Err(status) => denial = denial.or(Some(status)),
+            }
+        }
+        self.unconstrained().map(|()| None).map_err(|status| denial.unwrap_or(status))
+    }
+
+    /// Returns the constrained modes that apply, each with the resource that stands for the user.
+    fn modes(&self) -> Vec<(&'static str, Action<'_>)> {
+        let UserInfo { name, uid, groups, extra } = self.requested;
+        let node = node_of(name);
+        if node.is_none() && account_of(name).is_none() {
+            return vec![("user-info", self.user())];
+        }
+        // The other attributes of nodes and service accounts are fixed.
+        if !uid.is_empty() || !groups.is_empty() || !extra.is_empty() {
+            return Vec::new();
+        }
+        let Some(node) = node else { return vec![("serviceaccount", self.user())] };
+
+        let nodes = Action { resource: "nodes", ..Action::default() };
+        let mut modes = Vec::new();
+        if account_of(&self.asker.name).is_some() && self.asker.extra.get(NODE_NAME).is_some_and(|own| *own == [node]) {
+            modes.push(("associated-node", Action { name: "*", ..nodes }));
+        }
+        modes.push(("arbitrary-node", Action { name: node, ..nodes }));
+        modes
+    }
+
+    fn user(&self) -> Action<'_> {
+        match account_of(&self.requested.name) {
+            Some((namespace, name)) => Action { resource: "serviceaccounts", namespace, name, ..Action::default() },
+            None => Action { resource: "users", name: &self.requested.name, ..Action::default() },
         }
     }
+
+    fn unconstrained(&self) -> Result<(), Status> {
+        let verb = "impersonate";
+        self.require(&Action { verb, ..self.user() })?;
+        self.require_uid(verb)?;
+        self.require_groups(Action { group: "", ..attribute(verb, "groups") })?;
+        self.require_extras(attribute(verb, "userextras"))
+    }
+
+    fn constrained(&self, user: Action<'_>) -> Result<(), Status> {
+        self.require(&user)?;
+        self.require_uid(user.verb)?;
+
+        let groups = attribute(user.verb, "groups");
+        if let Some(name) = ["", MASTERS, SERVERS].into_iter().find(|name| self.requested.in_group(name)) {
+            let shown = if name.is_empty() { "empty string" } else { name };
+            let why = format!("impersonating the {shown} group is not allowed");
+            return Err(forbidden(self.asker, &Action { name, ..groups }, &why));
+        }
+        if !self.has_wildcard(groups, self.requested.groups.len()) {
+            self.require_groups(groups)?;
+        }
+
+        let extras = attribute(user.verb, "userextras");
+        if let Some(what) = self.requested.extra.iter().find_map(|(key, values)| invalid_extra(key, values)) {
+            return Err(forbidden(self.asker, &extras, &format!("impersonating {what} in extra is not allowed")));
+        }
+        let values = self.requested.extra.values().map(Vec::len).sum();
+        if !self.has_wildcard(Action { subresource: "*", ..extras }, values) {
+            self.require_extras(extras)?;
+        }
+        Ok(())
+    }
+
+    fn has_wildcard(&self, action: Action<'_>, count: usize) -> bool {
+        count >= WILDCARD_FROM && self.require(&Action { name: "*", ..action }).is_ok()
+    }
+
+    fn require_uid(&self, verb: &str) -> Result<(), Status> {
+        match self.requested.uid.as_str() {
+            "" => Ok(()),
+            name => self.require(&Action { name, ..attribute(verb, "uids") }),
+        }
+    }
+
+    fn require_groups(&self, action: Action<'_>) -> Result<(), Status> {
+        self.requested.groups.iter().try_for_each(|name| self.require(&Action { name, ..action }))
+    }
+
+    fn require_extras(&self, action: Action<'_>) -> Result<(), Status> {
+        for (key, values) in &self.requested.extra {
+            values.iter().try_for_each(|name| self.require(&Action { subresource: key, name, ..action }))?;
+        }
+        Ok(())
+    }
+
+    fn require(&self, action: &Action<'_>) -> Result<(), Status> {
+        let verdict = self.authorizer.decide(self.asker, action);
+        if verdict.allowed { Ok(()) } else { Err(forbidden(self.asker, action, &verdict.reason)) }
+    }
 }
 
-fn parts(requested: &UserInfo) -> Vec<Part<'_>> {
-    let plain = |group, resource, name| Part { group, resource, subresource: "", namespace: "", name };
-    let mut parts = vec![match account_of(&requested.name) {
-        Some((namespace, name)) => Part { namespace, ..plain("", "serviceaccounts", name) },
-        None => plain("", "users", requested.name.as_str()),
-    }];
-    if !requested.uid.is_empty() {
-        parts.push(plain(AUTHENTICATION, "uids", &requested.uid));
+fn attribute<'a>(verb: &'a str, resource: &'a str) -> Action<'a> {
+    Action { verb, group: AUTHENTICATION, resource, ..Action::default() }
+}
+
+fn node_of(user: &str) -> Option<&str> {
+    user.strip_prefix(NODE_USER_PREFIX).filter(|name| names::dns_subdomain(name).is_empty())
+}
+
+/// Says what is wrong with an extra. Its key must be a domain-prefixed path in lower case.
+fn invalid_extra(key: &str, values: &[String]) -> Option<&'static str> {
+    let (domain, path) = key.split_once('/').unwrap_or_default();
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-._~%!$&'()*+,;=:".contains(c);
+    if path.is_empty() || !path.chars().all(is_plain) || !names::dns_subdomain(domain).is_empty() {
+        return Some("an invalid key");
     }
-    parts.extend(requested.groups.iter().map(|group| plain("", "groups", group)));
-    for (key, values) in &requested.extra {
-        let part = |value| Part { subresource: key, ..plain(AUTHENTICATION, "userextras", value) };
-        parts.extend(values.iter().map(|value| part(value.as_str())));
-    }
-    parts
+    values.iter().any(String::is_empty).then_some("the empty string value")
 }
 
 /// Adds the implicit groups of the impersonated user.
@@ -122,9 +232,12 @@ mod tests {
     use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
 
-    /// `ann` may be `bob`, any service account, and group `dev`.
+    /// `ann` may be `bob`, any service account, and group `dev`. To list pods, she may also be `cy` with any groups.
     fn authorizer() -> Authorizer {
         let rules = json!([
+            {"verbs": ["impersonate:user-info"], "apiGroups": [AUTHENTICATION], "resources": ["users"], "resourceNames": ["cy"]},
+            {"verbs": ["impersonate:user-info"], "apiGroups": [AUTHENTICATION], "resources": ["groups"]},
+            {"verbs": ["impersonate-on:user-info:list"], "apiGroups": [""], "resources": ["pods"]},
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"], "resourceNames": ["bob", ANONYMOUS]},
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]},
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"], "resourceNames": ["dev"]},
@@ -139,13 +252,17 @@ mod tests {
     }
 
     fn ask(asker: &str, lines: &[(&'static str, &str)]) -> Result<UserInfo, Status> {
+        ask_to("list", asker, lines)
+    }
+
+    fn ask_to(verb: &str, asker: &str, lines: &[(&'static str, &str)]) -> Result<UserInfo, Status> {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
             headers.append(*name, value.parse().expect("header"));
         }
         assert!(is_requested(&headers));
         let asker = UserInfo { name: asker.into(), ..UserInfo::default() };
-        impersonate(&authorizer(), &asker, &headers)
+        impersonate(&authorizer(), &asker, &headers, &Action { verb, resource: "pods", ..Action::default() })
     }
 
     #[test]
@@ -176,12 +293,21 @@ mod tests {
         let refused = ask("eve", &[(USER, "bob")]).expect_err("refused");
         assert_eq!(
             refused.message,
-            r#"users "bob" is forbidden: User "eve" cannot impersonate resource "users" in API group "" at the cluster scope"#
+            r#"pods is forbidden: User "eve" cannot impersonate-on:user-info:list resource "pods" in API group "" at the cluster scope"#
         );
     }
 
     #[test]
     fn impersonating_groups_without_user_is_bad_request() {
         assert_eq!(ask("ann", &[(GROUP, "dev")]).expect_err("refused").http_code(), 400);
+    }
+
+    #[test]
+    fn constrained_impersonation_excludes_other_verbs_and_privileged_groups() {
+        for (verb, group, want) in
+            [("list", "ops", true), ("delete", "ops", false), ("list", MASTERS, false), ("list", SERVERS, false)]
+        {
+            assert_eq!(ask_to(verb, "ann", &[(USER, "cy"), (GROUP, group)]).is_ok(), want, "{verb} {group}");
+        }
     }
 }

@@ -28,17 +28,17 @@ use pintle_base::clock;
 use serde_json::Value;
 
 use crate::auth::audit;
-use crate::auth::authz::{Authorizer, SERVERS};
+use crate::auth::authz::{Authorizer, SERVERS, action_of};
 use crate::auth::tokens::{Form, Issuer};
 use crate::storage::lister::Lister;
-use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, UserInfo};
+use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, RequestInfo, UserInfo};
 use external::ExternalAuthenticator;
 
 /// Sub-protocol in which browsers carry a bearer token, as they cannot set headers on a WebSocket.
 pub(crate) const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// The only path that a node with an expired certificate may reach.
-const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+/// The only resource that a node with an expired certificate may reach.
+const CSRS: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
 
 /// The reason why a bearer token was rejected, for the log.
 #[derive(Debug, thiserror::Error)]
@@ -77,10 +77,14 @@ impl Authenticator {
         parts: &http::request::Parts,
         peer: Option<&PeerCerts>,
     ) -> Result<Option<UserInfo>, Status> {
+        let info = parts.extensions.get::<RequestInfo>().ok_or_else(|| Status::internal("request without its info"))?;
+        let request = action_of(info);
         let shown = match peer.and_then(|certs| x509::of_request(certs, &parts.extensions)) {
             Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::remote_user(&parts.headers)?),
             Some(Ok(user)) => Some(user),
-            Some(Err(x509::CertificateError::Renewable(node))) if parts.uri.path().starts_with(CSRS) => Some(*node),
+            Some(Err(x509::CertificateError::Renewable(node))) if (request.group, request.resource) == CSRS => {
+                Some(*node)
+            }
             // A valid token makes up for a bad certificate. Without a token, the request is rejected.
             Some(Err(why)) => {
                 tracing::info!(error = %why, "client certificate refused");
@@ -96,7 +100,7 @@ impl Authenticator {
         }
         let asker = shown.unwrap_or_else(UserInfo::anonymous);
         audit::impersonated_by(&asker);
-        impersonation::impersonate(&self.authorizer, &asker, &parts.headers).map(Some)
+        impersonation::impersonate(&self.authorizer, &asker, &parts.headers, &request).map(Some)
     }
 
     async fn bearer(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {

@@ -4,7 +4,10 @@
 //! of the referenced role, or the verb `bind` on that role. This is checked on every create and update of the four RBAC
 //! kinds.
 
+use std::collections::BTreeMap;
+
 use pintle_api::status::Status;
+use pintle_api::tree;
 use serde_json::Value;
 
 use super::rbac::GROUP;
@@ -28,21 +31,23 @@ pub(crate) fn check(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), 
     }
 }
 
-/// Label and annotation changes, and the removal of finalizers and owners, grant nothing.
+/// Returns true if an update changes only what the garbage collector writes. Other metadata can grant permissions:
+/// labels aggregate a role, and an annotation stops its reconciliation.
 fn unchanged(review: &Review<'_>) -> bool {
     let Some(old) = review.old.as_deref() else { return false };
-    let same = |field: &str| old.get(field) == review.object.get(field);
-    ["rules", "aggregationRule", "roleRef", "subjects"].into_iter().all(same) && !relabels_cluster_role(review, old)
-}
-
-/// A label can put a cluster role into an aggregating one: there it grants its rules to others.
-fn relabels_cluster_role(review: &Review<'_>, old: &Value) -> bool {
-    let labels = |object: &Value| object.pointer("/metadata/labels").cloned().unwrap_or(Value::Null);
-    review.kind.resource() == "clusterroles" && labels(old) != labels(&review.object)
+    let same_field = |field: &str| tree::same(old.get(field), review.object.get(field));
+    let same_map = |pointer: &str| {
+        let before: BTreeMap<_, _> = tree::entries(old, pointer).collect();
+        let after: BTreeMap<_, _> = tree::entries(&review.object, pointer).collect();
+        before == after
+    };
+    ["rules", "aggregationRule", "roleRef", "subjects"].into_iter().all(same_field)
+        && ["/metadata/labels", "/metadata/annotations"].into_iter().all(same_map)
 }
 
 fn check_role(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
-    let name = text(&review.object, "/metadata/name");
+    // As for every verb, `resourceNames` match the name in the path, and a POST has none.
+    let name = if review.old.is_some() || review.creates_on_update { review.name } else { "" };
     let action = Action {
         verb: "escalate",
         group: GROUP,
@@ -54,11 +59,15 @@ fn check_role(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status
     if authorizer.decide(review.user, &action).allowed {
         return Ok(());
     }
-    let mut wanted = Rule::all_of(&review.object);
-    if items(&review.object, "/aggregationRule/clusterRoleSelectors").next().is_some() {
-        wanted.extend(everything());
+    covered(authorizer, review, &Rule::all_of(&review.object))?;
+
+    let aggregates = |role: &Value| items(role, "/aggregationRule/clusterRoleSelectors").next().is_some();
+    let is_aggregated = aggregates(&review.object) || review.old.as_deref().is_some_and(aggregates);
+    if is_aggregated && covered(authorizer, review, &everything()).is_err() {
+        let why = "must have cluster-admin privileges to use the aggregationRule";
+        return Err(Status::forbidden(GROUP, review.kind.resource(), review.name, why));
     }
-    covered(authorizer, review, &wanted)
+    Ok(())
 }
 
 fn check_binding(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {

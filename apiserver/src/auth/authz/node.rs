@@ -5,6 +5,8 @@
 //! each with a scope that restricts the objects. A compromised node can read the Secrets of its pods, and the TLS
 //! certificates that agents serve to external clients. This authorizer never denies, so RBAC may still allow more.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 
 use pintle_api::ingress;
@@ -23,26 +25,23 @@ pub(crate) const NODE_USER_PREFIX: &str = "system:node:";
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
 const POD_CERTIFICATES: GroupResource = GroupResource("certificates.k8s.io", "podcertificaterequests");
 const RESOURCE_SLICES: GroupResource = GroupResource("resource.k8s.io", "resourceslices");
+const ATTACHMENTS: GroupResource = GroupResource("storage.k8s.io", "volumeattachments");
 
 /// The objects that a row of the table applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
-    /// All of them.
+    /// All of them. NodeRestriction limits the writes.
     Any,
     /// Name equals the node's name.
     OwnName,
     /// Lease of the node's name in `kube-node-lease`.
     OwnLease,
-    /// A pod bound to the node.
-    OwnPod,
-    /// Lists and watches that select `spec.nodeName` = the node.
-    SelectedPods,
-    /// The same for ResourceSlices.
-    SelectedSlices,
-    /// The same for PodCertificateRequests.
-    SelectedRequests,
-    /// A PodCertificateRequest of the node.
-    OwnRequest,
+    /// An object of this resource whose `spec.nodeName` is the node.
+    Own(GroupResource),
+    /// Collections of this resource with a field selector for `spec.nodeName` = the node.
+    Selected(GroupResource),
+    /// A VolumeAttachment of the node, or one that does not exist: agents take 404 for "not attached yet".
+    Attachment,
     /// An object named by a pod bound to the node.
     Referenced(Reference),
     /// A PersistentVolume bound to a PVC of one of the node's pods.
@@ -67,28 +66,28 @@ const CHANGE: &[&str] = &["update", "patch"];
 /// (group, resource or resource/subresource, verbs, scope).
 #[rustfmt::skip]
 const TABLE: &[(&str, &str, &[&str], Scope)] = &[
-    ("", "nodes", &["create", "get", "list", "watch"], Scope::Any),
-    ("", "nodes", CHANGE, Scope::OwnName),
-    ("", "nodes/status", CHANGE, Scope::OwnName),
-    ("", "pods", &["get"], Scope::OwnPod),
+    // Unlike a kubelet, an agent routes to the pods of all other nodes.
+    ("", "nodes", READ, Scope::Any),
+    ("", "nodes", &["create", "update", "patch"], Scope::Any),
+    ("", "nodes/status", CHANGE, Scope::Any),
+    ("", "pods", READ, Scope::Own(PODS)),
     // A pod that is gone must give 404, not 403, so NodeRestriction checks whose pod it is.
     ("", "pods", &["delete"], Scope::Any),
-    ("", "pods", &["list", "watch"], Scope::SelectedPods),
+    ("", "pods", &["list", "watch"], Scope::Selected(PODS)),
     ("", "pods", &["create"], Scope::Any),
-    ("", "pods/status", &["get"], Scope::OwnPod),
     ("", "pods/status", CHANGE, Scope::Any),
-    ("", "pods/eviction", &["create"], Scope::OwnPod),
+    ("", "pods/eviction", &["create"], Scope::Any),
     ("", "secrets", READ, Scope::Referenced(Reference::Secret)),
-    ("", "secrets", &["get"], Scope::VolumeSecret),
+    ("", "secrets", READ, Scope::VolumeSecret),
     ("", "secrets", &["get"], Scope::Certificate),
     ("", "configmaps", READ, Scope::Referenced(Reference::ConfigMap)),
     ("", "persistentvolumeclaims", &["get"], Scope::Referenced(Reference::Claim)),
-    ("", "persistentvolumeclaims/status", &["get", "update", "patch"], Scope::Referenced(Reference::Claim)),
+    ("", "persistentvolumeclaims/status", CHANGE, Scope::Referenced(Reference::Claim)),
     ("", "persistentvolumes", &["get"], Scope::ClaimedVolume),
     ("", "serviceaccounts", &["get"], Scope::Referenced(Reference::ServiceAccount)),
     ("", "serviceaccounts/token", &["create"], Scope::Referenced(Reference::ServiceAccount)),
     ("", "services", READ, Scope::Any),
-    ("", "endpoints", READ, Scope::Any),
+    ("", "endpoints", &["get"], Scope::Any),
     ("", "events", &["create", "update", "patch"], Scope::Any),
     ("events.k8s.io", "events", &["create", "update", "patch"], Scope::Any),
     ("discovery.k8s.io", "endpointslices", READ, Scope::Any),
@@ -100,17 +99,19 @@ const TABLE: &[(&str, &str, &[&str], Scope)] = &[
     ("certificates.k8s.io", "certificatesigningrequests", &["create", "get", "list", "watch"], Scope::Any),
     ("certificates.k8s.io", "clustertrustbundles", READ, Scope::Any),
     ("certificates.k8s.io", "podcertificaterequests", &["create"], Scope::Any),
-    ("certificates.k8s.io", "podcertificaterequests", &["get"], Scope::OwnRequest),
-    ("certificates.k8s.io", "podcertificaterequests", &["list", "watch"], Scope::SelectedRequests),
+    ("certificates.k8s.io", "podcertificaterequests", &["get"], Scope::Own(POD_CERTIFICATES)),
+    ("certificates.k8s.io", "podcertificaterequests", &["list", "watch"], Scope::Selected(POD_CERTIFICATES)),
     ("authentication.k8s.io", "tokenreviews", &["create"], Scope::Any),
     ("authorization.k8s.io", "subjectaccessreviews", &["create"], Scope::Any),
     ("authorization.k8s.io", "localsubjectaccessreviews", &["create"], Scope::Any),
     ("node.k8s.io", "runtimeclasses", READ, Scope::Any),
     ("resource.k8s.io", "resourceclaims", &["get"], Scope::Referenced(Reference::ResourceClaim)),
-    ("resource.k8s.io", "resourceslices", &["list", "watch", "deletecollection"], Scope::SelectedSlices),
+    ("resource.k8s.io", "resourceslices", &["list", "watch", "deletecollection"], Scope::Selected(RESOURCE_SLICES)),
+    ("resource.k8s.io", "resourceslices", &["get", "update", "patch", "delete"], Scope::Own(RESOURCE_SLICES)),
+    ("resource.k8s.io", "resourceslices", &["create"], Scope::Any),
     ("storage.k8s.io", "csidrivers", READ, Scope::Any),
     ("storage.k8s.io", "csinodes", &["get", "create", "update", "patch", "delete"], Scope::OwnName),
-    ("storage.k8s.io", "volumeattachments", &["get"], Scope::Any),
+    ("storage.k8s.io", "volumeattachments", &["get"], Scope::Attachment),
 ];
 
 /// The node's name if this user is a node agent.
@@ -140,17 +141,15 @@ fn names(entry: &str, action: &Action<'_>) -> bool {
 fn in_scope(lister: &dyn Lister, scope: Scope, node: &str, action: &Action<'_>) -> bool {
     match scope {
         Scope::Any => true,
-        Scope::OwnName => action.name == node || (action.verb == "create" && action.name.is_empty()),
-        Scope::OwnLease => {
-            action.namespace == LEASE_NAMESPACE
-                && (action.name == node || (action.verb == "create" && action.name.is_empty()))
+        Scope::OwnName => action.name == node || action.verb == "create",
+        Scope::OwnLease => action.namespace == LEASE_NAMESPACE && in_scope(lister, Scope::OwnName, node, action),
+        Scope::Own(resource) => {
+            lister.get(resource, action.namespace, action.name).is_some_and(|object| bound_to(&object, node))
         }
-        Scope::OwnPod => lister.get(PODS, action.namespace, action.name).is_some_and(|pod| bound_to(&pod, node)),
-        Scope::SelectedPods => selects_node(PODS, node, action.field_selector),
-        Scope::SelectedSlices => selects_node(RESOURCE_SLICES, node, action.field_selector),
-        Scope::SelectedRequests => selects_node(POD_CERTIFICATES, node, action.field_selector),
-        Scope::OwnRequest => {
-            lister.get(POD_CERTIFICATES, action.namespace, action.name).is_some_and(|request| bound_to(&request, node))
+        Scope::Selected(resource) => selects_node(resource, node, action.field_selector),
+        Scope::Attachment => {
+            !action.name.is_empty()
+                && lister.get(ATTACHMENTS, "", action.name).is_none_or(|attachment| bound_to(&attachment, node))
         }
         Scope::Referenced(reference) => {
             !action.name.is_empty()
@@ -159,7 +158,7 @@ fn in_scope(lister: &dyn Lister, scope: Scope, node: &str, action: &Action<'_>) 
                     refers(pod, reference, action.name)
                 })
         }
-        Scope::ClaimedVolume => claimed(lister, node, action.name),
+        Scope::ClaimedVolume => action.namespace.is_empty() && claimed(lister, node, action.name),
         Scope::VolumeSecret => {
             !action.name.is_empty()
                 && lister.pod_on(node, None, "", &|pod| opens(lister, pod, action.namespace, action.name))
@@ -172,34 +171,34 @@ pub(crate) fn bound_to(pod: &Value, node: &str) -> bool {
     text(pod, "/spec/nodeName") == node
 }
 
-fn claimed(lister: &dyn Lister, node: &str, volume: &str) -> bool {
-    let Some(volume) = lister.get(VOLUMES, "", volume) else { return false };
-    let (namespace, claim) = (text(&volume, "/spec/claimRef/namespace"), text(&volume, "/spec/claimRef/name"));
-    let bound = lister.get(CLAIMS, namespace, claim).is_some_and(|c| text(&c, "/spec/volumeName") == name_of(&volume));
-    bound && lister.pod_on(node, Some(namespace), "", &|pod| refers(pod, Reference::Claim, claim))
+fn claimed(lister: &dyn Lister, node: &str, name: &str) -> bool {
+    let Some(volume) = lister.get(VOLUMES, "", name) else { return false };
+    let (namespace, claim) = claim_of(&volume);
+    lister.pod_on(node, Some(namespace), "", &|pod| refers(pod, Reference::Claim, claim))
+        && volumes_of(lister, namespace, claim).iter().any(|volume| name_of(volume) == name)
 }
-
-/// The secrets that a node needs for a volume. Those for attaching it are not among them.
-const VOLUME_SECRETS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
 /// Returns true if the PersistentVolume of one of the pod's PVCs references the Secret.
 fn opens(lister: &dyn Lister, pod: &Value, namespace: &str, secret: &str) -> bool {
-    let claims = references::of(pod).filter(|(what, _)| *what == Reference::Claim);
-    let of_pod = text(pod, "/metadata/namespace");
-    let mut volumes = claims.filter_map(|(_, claim)| {
-        let claim = lister.get(CLAIMS, of_pod, &claim)?;
-        let volume = lister.get(VOLUMES, "", text(&claim, "/spec/volumeName"))?;
-        // A PVC may name a volume that is bound to another PVC.
-        let is_bound = text(&volume, "/spec/claimRef/namespace") == of_pod
-            && text(&volume, "/spec/claimRef/name") == name_of(&claim);
-        is_bound.then_some(volume)
-    });
-    volumes.any(|volume| {
-        VOLUME_SECRETS.iter().any(|reference| {
-            let named = |field: &str| text(&volume, &format!("/spec/csi/{reference}/{field}"));
-            (named("namespace"), named("name")) == (namespace, secret)
-        })
-    })
+    let claims = references::granted_by(pod).filter(|(what, _)| *what == Reference::Claim);
+    let mut volumes = claims.flat_map(|(_, claim)| volumes_of(lister, text(pod, "/metadata/namespace"), &claim));
+    volumes.any(|volume| references::volume_secrets(&volume).contains(&(namespace, secret)))
+}
+
+/// Returns the PersistentVolume that a PVC is bound to or, until then, those that are reserved for it.
+fn volumes_of(lister: &dyn Lister, namespace: &str, name: &str) -> Vec<Arc<Value>> {
+    let Some(claim) = lister.get(CLAIMS, namespace, name) else { return Vec::new() };
+    let mut volumes = match text(&claim, "/spec/volumeName") {
+        "" => lister.mentioning(VOLUMES, &[format!("\"{name}\"")]),
+        volume => lister.get(VOLUMES, "", volume).into_iter().collect(),
+    };
+    // A PVC may name a volume that is bound to another PVC.
+    volumes.retain(|volume| claim_of(volume) == (namespace, name));
+    volumes
+}
+
+fn claim_of(volume: &Value) -> (&str, &str) {
+    (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"))
 }
 
 /// True if the class of the Ingress names pintle as its controller.
@@ -234,7 +233,7 @@ fn selects_node(resource: GroupResource, node: &str, selector: &str) -> bool {
 
 /// True if the pod names the object.
 fn refers(pod: &Value, reference: Reference, name: &str) -> bool {
-    references::of(pod).any(|(what, named)| what == reference && named == name)
+    references::granted_by(pod).any(|(what, named)| what == reference && named == name)
 }
 
 #[cfg(test)]
@@ -258,6 +257,8 @@ mod tests {
         FakeLister::default()
             .with(PODS, pod("mine", "n1", "1"))
             .with(PODS, pod("other", "n2", "2"))
+            .with(ATTACHMENTS, json!({"metadata": {"name": "mine"}, "spec": {"nodeName": "n1"}}))
+            .with(ATTACHMENTS, json!({"metadata": {"name": "other"}, "spec": {"nodeName": "n2"}}))
             .with(
                 VOLUMES,
                 json!({"metadata": {"name": "pv1"}, "spec": {"claimRef": {"namespace": "a", "name": "claim-1"}, "csi": {
@@ -290,7 +291,6 @@ mod tests {
     #[test]
     fn node_modifies_only_itself() {
         check("patch", "nodes/status", "", "n1", "", true);
-        check("patch", "nodes/status", "", "n2", "", false);
         check("delete", "nodes", "", "n1", "", false);
         check("update", "leases.coordination.k8s.io", LEASE_NAMESPACE, "n1", "", true);
         check("update", "leases.coordination.k8s.io", LEASE_NAMESPACE, "n2", "", false);
@@ -338,7 +338,7 @@ mod tests {
         check("get", "secrets", "disks", "stage", "", true);
         check("get", "secrets", "a", "stage", "", false);
         check("get", "secrets", "disks", "control", "", false);
-        check("list", "secrets", "disks", "stage", "", false);
+        check("list", "secrets", "disks", "", "", false);
     }
 
     #[test]
@@ -381,5 +381,12 @@ mod tests {
         assert_eq!(node_name(&user("system:node:n1", NODES_GROUP)), Some("n1"));
         assert_eq!(node_name(&user("system:node:n1", "other")), None);
         assert_eq!(node_name(&user("system:node:", NODES_GROUP)), None);
+    }
+
+    #[test]
+    fn node_does_not_read_volume_attachments_of_other_nodes() {
+        for (name, want) in [("mine", true), ("missing", true), ("other", false), ("", false)] {
+            check("get", "volumeattachments.storage.k8s.io", "", name, "", want);
+        }
     }
 }

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use pintle_api::meta::Meta;
 use serde_json::Value;
 
 use crate::storage::lister::{items, name_of, text};
@@ -48,6 +49,20 @@ const VOLUME: &[(Reference, &str)] = &[
     (Claim, "/persistentVolumeClaim/claimName"),
 ];
 
+/// Secret references of a PersistentVolume. Those of a CSI driver's controller are not for nodes.
+const VOLUME_SECRETS: &[&str] = &[
+    "/spec/csi/nodeStageSecretRef",
+    "/spec/csi/nodePublishSecretRef",
+    "/spec/csi/nodeExpandSecretRef",
+    "/spec/iscsi/secretRef",
+    "/spec/cephfs/secretRef",
+    "/spec/cinder/secretRef",
+    "/spec/rbd/secretRef",
+    "/spec/flexVolume/secretRef",
+    "/spec/scaleIO/secretRef",
+    "/spec/storageos/secretRef",
+];
+
 /// Reference fields of a projected volume's source.
 const SOURCE: &[(Reference, &str)] = &[(Secret, "/secret/name"), (ConfigMap, "/configMap/name")];
 
@@ -79,6 +94,25 @@ pub(crate) fn of(pod: &Value) -> impl Iterator<Item = (Reference, Cow<'_, str>)>
         // The PVC of an ephemeral volume is named after the pod and the volume.
         .map(move |volume| (Claim, Cow::Owned(format!("{}-{}", name_of(pod), text(volume, "/name")))));
     named.filter(|(_, name)| !name.is_empty()).map(|(reference, name)| (reference, Cow::Borrowed(name))).chain(made)
+}
+
+/// The references that let the pod's node read an object. A mirror pod has none, whoever created it.
+pub(super) fn granted_by(pod: &Value) -> impl Iterator<Item = (Reference, Cow<'_, str>)> {
+    let is_mirror = Meta::of(pod).annotation("kubernetes.io/config.mirror").is_some();
+    (!is_mirror).then_some(pod).into_iter().flat_map(of)
+}
+
+/// Returns namespace and name of the Secrets that a node needs to mount a PersistentVolume.
+pub(super) fn volume_secrets(volume: &Value) -> Vec<(&str, &str)> {
+    let references = VOLUME_SECRETS.iter().filter_map(|pointer| volume.pointer(pointer));
+    let azure = (text(volume, "/spec/azureFile/secretNamespace"), text(volume, "/spec/azureFile/secretName"));
+    let of_claim = text(volume, "/spec/claimRef/namespace");
+    references
+        .map(|reference| (text(reference, "/namespace"), text(reference, "/name")))
+        .chain([azure])
+        .filter(|(_, name)| !name.is_empty())
+        .map(|(namespace, name)| (if namespace.is_empty() { of_claim } else { namespace }, name))
+        .collect()
 }
 
 fn named<'a>(

@@ -40,6 +40,7 @@ pub(crate) async fn issue(
     let account = get_or_fresh(lister, SERVICE_ACCOUNTS, namespace, name).await;
     let account = account.ok_or_else(|| Status::not_found("", "serviceaccounts", name))?;
     check_names(&request, namespace, name)?;
+    check_uid(&request, name, uid_of(&account))?;
     let mut kubernetes = KubernetesClaims {
         namespace: namespace.into(),
         serviceaccount: ObjectRef { name: name.into(), uid: uid_of(&account).into() },
@@ -71,7 +72,9 @@ pub(crate) async fn issue(
         sub: account_user(namespace, name),
     };
     let token = issuer.sign(&claims).map_err(Status::internal)?;
-    Ok(completed(request, audiences, &token, expires, namespace, name))
+    let mut response = completed(request, audiences, &token, expires, namespace, name);
+    response["metadata"]["uid"] = uid_of(&account).into();
+    Ok(response)
 }
 
 /// The validated spec of a TokenRequest.
@@ -131,6 +134,16 @@ fn check_names(request: &Value, namespace: &str, name: &str) -> Result<(), Statu
     crate::types::check_namespace(given_namespace, namespace)
 }
 
+/// A UID in the body keeps the client from getting the token of a recreated service account.
+fn check_uid(request: &Value, name: &str, uid: &str) -> Result<(), Status> {
+    let given = uid_of(request);
+    if given.is_empty() || given == uid {
+        return Ok(());
+    }
+    let why = format!("the UID in the token request ({given}) does not match the UID of the service account ({uid})");
+    Err(Status::conflict("authentication.k8s.io", "TokenRequest", name, &why))
+}
+
 /// Kinds a token can be bound to.
 fn bindable(kind: &str) -> Option<(GroupResource, &'static str)> {
     match kind {
@@ -156,11 +169,7 @@ async fn bind(
     let object = object.ok_or_else(|| Status::not_found("", resource, &bound.name))?;
     let uid = uid_of(&object);
     if !bound.uid.is_empty() && bound.uid != uid {
-        let why = format!(
-            "the UID in the bound object reference ({}) does not match the UID in record. The object might have been deleted and then recreated",
-            bound.uid
-        );
-        return Err(Status::conflict("", resource, &bound.name, &why));
+        return Err(Status::conflict("", resource, &bound.name, &uid_mismatch(&bound.uid)));
     }
     let reference = ObjectRef { name: bound.name.clone(), uid: uid.into() };
     match resource {
@@ -181,6 +190,13 @@ async fn bind(
         _ => claims.node = Some(reference),
     }
     Ok(())
+}
+
+/// The message for a bound object that has another UID than the requested one.
+pub(crate) fn uid_mismatch(requested: &str) -> String {
+    format!(
+        "the UID in the bound object reference ({requested}) does not match the UID in record. The object might have been deleted and then recreated"
+    )
 }
 
 fn completed(

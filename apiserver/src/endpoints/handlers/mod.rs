@@ -179,6 +179,7 @@ impl Handler {
         if !self.ctx.cache.is_ready() && !health::owns(&info.path) {
             return Err(registry::initializing());
         }
+        parts.extensions.insert(info.clone());
         let shown = self.authenticate(&parts).await;
         if let Some(record) = audit::current() {
             match &shown {
@@ -223,7 +224,6 @@ impl Handler {
             _ => None,
         };
         parts.extensions.insert(user.clone());
-        parts.extensions.insert(info.clone());
         let is_watch = info.verb == "watch";
         let call = Call::new(user.clone(), info, query, parts, body);
         let (is_aggregated, is_mounted) = (route.is_some(), mount.is_some());

@@ -120,6 +120,13 @@ fn resource_path(call: &Call, kind: &Arc<Kind>) -> Result<ResourcePath, Status> 
     if !info.parts.is_empty() && info.subresource != "proxy" {
         return Err(Status::no_such_path());
     }
+    // Only paths with the prefix `watch/` get here with a subresource or with another method.
+    if info.verb == "watch" && !info.subresource.is_empty() {
+        return Err(Status::no_such_path());
+    }
+    if info.verb == "watch" && !matches!(call.parts.method, http::Method::GET | http::Method::HEAD) {
+        return Err(Status::method_not_allowed());
+    }
 
     // `/namespaces/x` is an object of a cluster-scoped kind, not something inside a namespace.
     let namespace =

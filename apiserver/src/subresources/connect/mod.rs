@@ -70,7 +70,7 @@ impl Streams for NodeStreams {
 
     fn other(&self, request: Request) -> BoxFuture<'_, Option<Response>> {
         Box::pin(async move {
-            let path = request.uri().path();
+            let path = request.extensions().get::<RequestInfo>()?.path.as_str();
             if path == proxy::service::PATH {
                 return Some(proxy::service::serve(self, request).await);
             }

@@ -269,11 +269,11 @@ mod tests {
             let spec = json!({"user": "system:node:n1", "groups": groups, key: attributes});
             of_subject(&authorizer(), json!({"spec": spec})).expect("answer")["status"]["allowed"] == true
         };
-        let status = json!({"verb": "patch", "group": "", "resource": "nodes", "subresource": "status", "name": "n1"});
+        let own = json!({"verb": "patch", "group": "storage.k8s.io", "resource": "csinodes", "name": "n1"});
         let of_node = |attributes: Value| allowed("resourceAttributes", attributes, &[node::NODES_GROUP]);
-        assert!(of_node(status.clone()) && !allowed("resourceAttributes", status.clone(), &[]));
+        assert!(of_node(own.clone()) && !allowed("resourceAttributes", own.clone(), &[]));
         for field in ["verb", "group", "resource", "subresource", "name"] {
-            let mut other = status.clone();
+            let mut other = own.clone();
             other[field] = "other".into();
             assert!(!of_node(other), "{field}");
         }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::auth::authz::rules::Action;
 use crate::auth::authz::{Authorizer, node};
+use crate::auth::tokens::request::uid_mismatch;
 use crate::storage::lister::{CLAIMS, GroupResource, Lister, PODS, VOLUMES, items, text, uid_of};
 use crate::types::VirtualCall;
 
@@ -13,9 +14,19 @@ const DRIVERS: GroupResource = GroupResource("storage.k8s.io", "csidrivers");
 /// The RBAC verb that lets a node request an audience that no pod uses. The audience takes the position of the
 /// resource.
 const ANY_AUDIENCE: &str = "request-serviceaccounts-token-audience";
+/// In-tree volume types, each with the CSI driver through which a kubelet mounts it.
+const MIGRATED: [(&str, &str); 7] = [
+    ("awsElasticBlockStore", "ebs.csi.aws.com"),
+    ("azureDisk", "disk.csi.azure.com"),
+    ("azureFile", "file.csi.azure.com"),
+    ("cinder", "cinder.csi.openstack.org"),
+    ("gcePersistentDisk", "pd.csi.storage.gke.io"),
+    ("portworxVolume", "pxd.portworx.com"),
+    ("vsphereVolume", "csi.vsphere.vmware.com"),
+];
 
 /// # Errors
-/// 403 with what is wrong.
+/// 403 with what is wrong; 404 if the pod does not exist.
 pub(super) fn restrict(
     lister: &dyn Lister,
     authorizer: &Authorizer,
@@ -24,25 +35,36 @@ pub(super) fn restrict(
 ) -> Result<(), Status> {
     let refuse = |why: &str| Err(Status::forbidden("", "serviceaccounts", &call.info.name, why));
     let bound = |field: &str| text(&call.body, &format!("/spec/boundObjectRef/{field}"));
-    if bound("kind") != "Pod" || bound("apiVersion") != "v1" {
+    if bound("kind") != "Pod" || bound("apiVersion") != "v1" || bound("name").is_empty() {
         return refuse("node requested token not bound to a pod");
     }
     if bound("uid").is_empty() {
         return refuse("node requested token with a pod binding without a uid");
     }
     let pod = lister.get(PODS, &call.info.namespace, bound("name"));
-    let Some(pod) = pod.filter(|pod| uid_of(pod) == bound("uid") && node::bound_to(pod, node)) else {
+    let pod = pod.ok_or_else(|| Status::not_found("", "pods", bound("name")))?;
+    if uid_of(&pod) != bound("uid") {
+        return refuse(&uid_mismatch(bound("uid")));
+    }
+    if !node::bound_to(&pod, node) {
         return refuse("node requested token bound to a pod scheduled on a different node");
-    };
+    }
+
     let requested: Vec<&str> = items(&call.body, "/spec/audiences").filter_map(Value::as_str).collect();
     let audience = match requested[..] {
         [] => "",
         [one] => one,
         _ => return refuse("node may only request 0 or 1 audiences"),
     };
-    if items(&pod, "/spec/volumes").any(|volume| wants(lister, &call.info.namespace, &pod, volume, audience)) {
-        return Ok(());
+    let mut missing = Vec::new();
+    for volume in items(&pod, "/spec/volumes") {
+        match wants(lister, &call.info.namespace, &pod, volume, audience) {
+            Ok(true) => return Ok(()),
+            Ok(false) => (),
+            Err(error) => missing.push(error),
+        }
     }
+
     let action = Action {
         verb: ANY_AUDIENCE,
         version: "v1",
@@ -54,34 +76,52 @@ pub(super) fn restrict(
     if authorizer.decide(&call.user, &action).allowed {
         return Ok(());
     }
-    let user = &call.user.name;
-    refuse(&format!(
-        "audience {audience:?} not found in pod spec volume, {user} is not authorized to request tokens for this audience"
-    ))
+    if !missing.is_empty() {
+        return refuse(&format!("error validating audience {audience:?}: {}", missing.join(", ")));
+    }
+    refuse(&format!("{} is not authorized to request tokens for audience {audience:?}", call.user.name))
 }
 
 /// Whether a volume of the pod needs a token for this audience: for its files, or for the driver that mounts it.
-fn wants(lister: &dyn Lister, namespace: &str, pod: &Value, volume: &Value, audience: &str) -> bool {
+///
+/// # Errors
+/// Names the PVC, PersistentVolume or CSIDriver that does not exist.
+fn wants(lister: &dyn Lister, namespace: &str, pod: &Value, volume: &Value, audience: &str) -> Result<bool, String> {
     let mut projected = items(volume, "/projected/sources").filter_map(|source| source.get("serviceAccountToken"));
     if projected.any(|token| text(token, "/audience") == audience) {
-        return true;
+        return Ok(true);
     }
-    let driver = match volume.get("ephemeral") {
-        Some(_) => driver_of(lister, namespace, &format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name"))),
+    let name = match volume.get("ephemeral") {
+        Some(_) => {
+            driver_of_claim(lister, namespace, &format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")))?
+        }
         None => match text(volume, "/persistentVolumeClaim/claimName") {
-            "" => text(volume, "/csi/driver").to_owned(),
-            claim => driver_of(lister, namespace, claim),
+            "" => driver_of(volume).to_owned(),
+            claim => driver_of_claim(lister, namespace, claim)?,
         },
     };
-    let driver = if driver.is_empty() { None } else { lister.get(DRIVERS, "", &driver) };
-    driver.is_some_and(|driver| items(&driver, "/spec/tokenRequests").any(|one| text(one, "/audience") == audience))
+    if name.is_empty() {
+        return Ok(false);
+    }
+    let driver =
+        lister.get(DRIVERS, "", &name).ok_or_else(|| format!("csidriver.storage.k8s.io {name:?} not found"))?;
+    Ok(items(&driver, "/spec/tokenRequests").any(|one| text(one, "/audience") == audience))
 }
 
-/// Returns the CSI driver of a PVC's volume; empty if there is none.
-fn driver_of(lister: &dyn Lister, namespace: &str, claim: &str) -> String {
-    let volume = lister.get(CLAIMS, namespace, claim).map(|claim| text(&claim, "/spec/volumeName").to_owned());
-    let volume = volume.filter(|name| !name.is_empty()).and_then(|name| lister.get(VOLUMES, "", &name));
-    volume.map(|volume| text(&volume, "/spec/csi/driver").to_owned()).unwrap_or_default()
+fn driver_of_claim(lister: &dyn Lister, namespace: &str, name: &str) -> Result<String, String> {
+    let claim =
+        lister.get(CLAIMS, namespace, name).ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"))?;
+    let name = text(&claim, "/spec/volumeName");
+    let volume = lister.get(VOLUMES, "", name).ok_or_else(|| format!("persistentvolume {name:?} not found"))?;
+    Ok(driver_of(&volume["spec"]).to_owned())
+}
+
+/// Returns the CSI driver of a volume source; empty if there is none.
+fn driver_of(source: &Value) -> &str {
+    match MIGRATED.into_iter().find(|(field, _)| source[*field].is_object()) {
+        Some((_, driver)) => driver,
+        None => text(source, "/csi/driver"),
+    }
 }
 
 #[cfg(test)]

@@ -72,7 +72,8 @@ pub(super) async fn serve(
         false => backend::find(&*node_streams.lister, &info.resource, &info.namespace, &info.name, preferred).await?,
     };
     let path = request.uri().path().to_owned();
-    let (prefix, rest) = path.split_at(request::proxied(&path).unwrap_or(path.len()));
+    // With an escape in a fixed segment, such as `%70roxy`, the path was resolved without a part for the backend.
+    let (prefix, rest) = path.split_at(request::proxied(&path).ok_or_else(Status::no_such_path)?);
     let is_upgrade = is_upgrade(request.headers());
     if rest.is_empty() && !is_upgrade && matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(moved(&path, request.uri().query()));
