@@ -102,15 +102,17 @@ impl CronJobs {
         status: &mut CronJobStatus,
         stored: &Api<Job>,
     ) -> Result<(), ReconcileError> {
+        let mut result = Ok(());
         for active in status.active.clone().unwrap_or_default() {
-            let name = active.name.as_deref().unwrap_or_default();
-            let job = stored.get(name).await.map_err(|error| {
-                self.record_event(cron_job, Note::warning("FailedGet", format!("Get job: {}", message(&error))));
-                api("read an active job")(error)
-            })?;
-            self.delete(cron_job, &job, status, stored).await?;
+            // The recorded uid keeps a later Job of the same name safe.
+            let (Some(name), Some(uid)) = (active.name.filter(|name| !name.is_empty()), active.uid) else { continue };
+            let mut job = Job::default();
+            job.metadata.name = Some(name);
+            job.metadata.uid = Some(uid);
+            let deleted = self.delete(cron_job, &job, status, stored).await;
+            result = result.and(deleted);
         }
-        Ok(())
+        result
     }
 
     /// Creates the Job of a run, or finds it if it was created earlier but not recorded. Returns `None` if another
@@ -156,7 +158,9 @@ impl CronJobs {
     ) -> Result<Outcome, ReconcileError> {
         let namespace = cron_job.metadata.namespace.as_deref().unwrap_or_default();
         let stored: Api<Job> = Api::namespaced(lead.client.clone(), namespace);
-        let jobs = self.by_owner.get(cron_job.metadata.uid.as_deref().unwrap_or_default());
+        let mut jobs = self.by_owner.get(cron_job.metadata.uid.as_deref().unwrap_or_default());
+        // A Job of another namespace may name this owner, but must not push its Jobs out of the history.
+        jobs.retain(|job| job.metadata.namespace == cron_job.metadata.namespace);
         for old in plan::surplus(&cron_job.spec, &jobs) {
             if old.metadata.deletion_timestamp.is_none() {
                 // A Job that cannot be deleted now is found again by the next reconcile.

@@ -131,3 +131,17 @@ async fn concurrency_policy_replaces_active_job_or_forbids_new_one() {
     world.server.lock().jobs.clear();
     assert_eq!(world.reconcile().await, "create 1", "the one that was active is gone");
 }
+
+#[tokio::test]
+async fn job_of_another_namespace_does_not_count_for_the_history() {
+    let world = World::new("Allow");
+    for namespace in ["ns", "other"] {
+        let owner = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "c", "uid": "c", "controller": true});
+        let metadata = json!({"namespace": namespace, "name": namespace, "uid": namespace, "ownerReferences": [owner]});
+        let status = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+        world.server.lock().jobs.push(json!({"metadata": metadata, "status": status}));
+    }
+    world.server.lock().cron_job["spec"]["successfulJobsHistoryLimit"] = json!(1);
+
+    assert_eq!(world.reconcile().await, "create 1");
+}

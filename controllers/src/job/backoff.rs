@@ -1,11 +1,14 @@
 //! The backoff before a failed pod is replaced: 10 s, doubled with each failure since the last success.
 
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::facts::ended_at;
+use super::facts::{ended_at, has_succeeded, is_tracked, uid};
 use crate::limits;
 use crate::runtime::pods;
 
@@ -18,6 +21,21 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
+    /// Rebuilds the backoff from the finished pods that the Job's status already accounts for.
+    pub fn recover(job: &Job, all: &[Arc<Pod>]) -> Self {
+        let uncounted = job.status.as_ref().and_then(|status| status.uncounted_terminated_pods.as_ref());
+        let lists = uncounted.into_iter().flat_map(|pods| [&pods.succeeded, &pods.failed]);
+        let listed: HashSet<&str> = lists.flatten().flatten().map(String::as_str).collect();
+        let is_accounted_for = |pod: &Pod| {
+            // A terminating pod without the finalizer may have been surplus, which is no failure.
+            listed.contains(uid(&pod.metadata)) || (!is_tracked(pod) && pod.metadata.deletion_timestamp.is_none())
+        };
+
+        let finished = all.iter().map(|pod| &**pod).filter(|pod| pods::is_finished(pod) && is_accounted_for(pod));
+        let (succeeded, failed): (Vec<&Pod>, Vec<&Pod>) = finished.partition(|pod| has_succeeded(pod));
+        Self::default().after(&succeeded, &failed)
+    }
+
     /// Returns the backoff after these newly finished pods.
     pub fn after(self, succeeded: &[&Pod], failed: &[&Pod]) -> Self {
         let last_success = succeeded.iter().map(|pod| ended_at(pod)).max();

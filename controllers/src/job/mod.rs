@@ -13,6 +13,7 @@ mod facts;
 mod gang;
 mod groups;
 mod indexes;
+mod order;
 mod orphans;
 mod plan;
 mod policy;
@@ -21,7 +22,7 @@ mod template;
 mod work;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
@@ -63,7 +64,14 @@ pub struct Jobs {
     /// Expectations for removed finalizers that the cache still shows.
     releases: Arc<Expectations>,
     written: Written,
-    backoffs: Mutex<HashMap<Key, Backoff>>,
+    memory: Mutex<HashMap<Key, Memory>>,
+    intake: OnceLock<Intake>,
+}
+
+/// The in-memory state of one Job.
+struct Memory {
+    uid: Option<String>,
+    backoff: Backoff,
 }
 
 impl Jobs {
@@ -72,7 +80,14 @@ impl Jobs {
     }
 
     fn over(owned: OwnedPods<Job>, groups: SharedReflector<PodGroup>) -> Self {
-        Self { owned, groups, releases: Arc::default(), written: Written::default(), backoffs: Mutex::default() }
+        Self {
+            owned,
+            groups,
+            releases: Arc::default(),
+            written: Written::default(),
+            memory: Mutex::default(),
+            intake: OnceLock::new(),
+        }
     }
 
     /// True if the caches show everything that was done for `job`.
@@ -85,7 +100,13 @@ impl Jobs {
         self.owned.forget(key);
         self.releases.forget(key);
         self.written.forget(key);
-        self.backoffs.lock().remove(key);
+        self.memory.lock().remove(key);
+    }
+
+    /// The backoff for the pods that the status accounts for.
+    fn backoff(&self, key: &Key, job: &Job, pods: &[Arc<Pod>]) -> Backoff {
+        let recover = || Memory { uid: job.metadata.uid.clone(), backoff: Backoff::recover(job, pods) };
+        self.memory.lock().entry(key.clone()).or_insert_with(recover).backoff
     }
 
     /// Writes `status`, and replaces `job` with the stored result. Returns false if the Job is gone.
@@ -138,6 +159,7 @@ impl Controller for Jobs {
     const RETRY_LONGEST: Duration = limits::RETRY_AWAITED;
 
     fn watch(&self, intake: &Intake) {
+        self.intake.get_or_init(|| intake.clone());
         self.owned.watch(intake);
         intake.mapped(&self.groups, groups::job_of);
         let (jobs, releases, intake) = (self.owned.owners.clone(), Arc::clone(&self.releases), intake.clone());
@@ -152,7 +174,7 @@ impl Controller for Jobs {
         self.owned.begin();
         self.releases.clear();
         self.written.clear();
-        self.backoffs.lock().clear();
+        self.memory.lock().clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
@@ -161,13 +183,21 @@ impl Controller for Jobs {
             self.forget(key);
             return Ok(Outcome::Done);
         };
+        let is_recreated = self.memory.lock().get(key).is_some_and(|memory| memory.uid != job.metadata.uid);
+        if is_recreated {
+            self.forget(key);
+        }
         if !self.is_seen(key, job, lead).await {
             return Ok(Outcome::After(limits::EXPECTATION + Duration::from_secs(1)));
         }
         let pods = self.owned.claim(job, |_| true, lead).await?;
 
-        let (now, before) = (pods::now(), self.backoffs.lock().get(key).copied().unwrap_or_default());
-        let observed = plan::observe(job, spec, &pods, before, now);
+        let now = pods::now();
+        let observed = plan::observe(job, spec, &pods, self.backoff(key, job, &pods), now);
+        // The deadline also holds while writes fail, such as those of pods beyond a quota.
+        if let (Some(left), Some(intake)) = (observed.deadline, self.intake.get()) {
+            intake.add_after(key.clone(), left);
+        }
         let step = plan::step(job, spec, &observed, &pods, now);
         let wait = if let Step::Wait(wait) = &step { Some(*wait) } else { None };
         let done = self.execute(key, job, spec, &observed, step, lead).await;
@@ -178,7 +208,7 @@ impl Controller for Jobs {
             if !self.write(key, &mut stored, &settled.status, lead).await? {
                 return Ok(Outcome::Done);
             }
-            self.backoffs.lock().insert(key.clone(), observed.backoff);
+            self.memory.lock().insert(key.clone(), Memory { uid: job.metadata.uid.clone(), backoff: observed.backoff });
             if let Some(turned) = settled.turned {
                 self.owned.recorder.normal(reference(&stored), turned, format!("Job {}", turned.to_lowercase()));
             }

@@ -11,7 +11,8 @@ use pintle_client::{Index, Key, SharedReflector};
 
 use super::facts::{end_of, is_managed_elsewhere, is_tracked, uid};
 use super::work;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, owner_of};
+use crate::limits;
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, owner_of, path_segment};
 
 pub struct Orphans {
     jobs: SharedReflector<Job>,
@@ -26,6 +27,18 @@ impl Orphans {
 
     pub(super) fn over(jobs: SharedReflector<Job>, pods: SharedReflector<Pod>) -> Self {
         Self { by_job: Index::by_controller(&pods), jobs, pods }
+    }
+
+    /// True if the pod's Job exists, but is not in the cache yet. Another controller may have just created both.
+    async fn has_uncached_job(&self, key: &Key, pod: &Pod, lead: &Lead) -> Result<bool, ReconcileError> {
+        let Some(owner) = controller_of(&pod.metadata) else { return Ok(false) };
+        if owner_of(&self.jobs, pod).is_some_and(|job| end_of(&job).is_some()) {
+            return Ok(false);
+        }
+
+        let stored: Api<Job> = Api::namespaced(lead.client.clone(), &key.namespace);
+        let job = stored.get_metadata_opt(&path_segment(&owner.name)).await.map_err(api("look for a pod's job"))?;
+        Ok(job.is_some_and(|job| uid(&job.metadata) == owner.uid))
     }
 }
 
@@ -65,6 +78,9 @@ impl Controller for Orphans {
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         if let Some(pod) = self.pods.get(key).filter(|pod| is_stuck(&self.jobs, pod)) {
+            if self.has_uncached_job(key, &pod, lead).await? {
+                return Ok(Outcome::After(limits::RETRY_AWAITED));
+            }
             let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
             // Only patch this version: a Job may be adopting the pod, and then needs the finalizer.
             work::release(&stored, &pod, true).await.map_err(api("remove the finalizer of a pod without job"))?;

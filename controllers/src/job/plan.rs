@@ -18,9 +18,10 @@ use super::facts::{
     is_suspended, is_terminating, is_tracked, uid, until, waits_for_end, wanted_index,
 };
 use super::indexes::Indexes;
+use super::order::Rank;
 use super::policy::{self, FailureAction};
 use crate::limits;
-use crate::runtime::pods::{self, Ranked};
+use crate::runtime::pods;
 
 /// The state of a Job, derived from its pods.
 #[derive(Debug)]
@@ -242,7 +243,7 @@ pub(super) fn step(job: &Job, spec: &JobSpec, observed: &Observation, pods: &[Ar
         None => parallelism,
         Some(completions) => completions.saturating_sub(observed.succeeded).min(parallelism).max(0),
     };
-    let mut surplus = surplus(spec, &observed.active, usize::try_from(active - wanted).unwrap_or(0), now);
+    let mut surplus = surplus(spec, &observed.active, usize::try_from(active - wanted).unwrap_or(0));
     if !surplus.is_empty() {
         surplus.truncate(limits::POD_BURST);
         return Step::Remove(surplus);
@@ -293,10 +294,10 @@ fn free_indexes(spec: &JobSpec, observed: &Observation, pods: &[Arc<Pod>], count
 
 /// Chooses at least `count` active pods to delete, the least valuable first. In an indexed Job, pods without a valid
 /// and unique index come first.
-fn surplus(spec: &JobSpec, active: &[Arc<Pod>], count: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+fn surplus(spec: &JobSpec, active: &[Arc<Pod>], count: usize) -> Vec<Arc<Pod>> {
     let mut ranked: Vec<&Arc<Pod>> = active.iter().collect();
     if count > 0 || is_indexed(spec) {
-        ranked.sort_by(|a, b| pods::deletion_order(&alone(a), &alone(b), now));
+        ranked.sort_by_cached_key(|pod| Rank::of(pod));
     }
     let mut surplus = Vec::new();
     if is_indexed(spec) {
@@ -310,9 +311,4 @@ fn surplus(spec: &JobSpec, active: &[Arc<Pod>], count: usize, now: Timestamp) ->
     let more = count.saturating_sub(surplus.len());
     surplus.extend(ranked.into_iter().take(more).cloned());
     surplus
-}
-
-/// Pods of a job are not spread: neighbours do not matter.
-fn alone(pod: &Pod) -> Ranked<'_> {
-    Ranked { pod, neighbours: 0 }
 }

@@ -71,6 +71,7 @@ impl Server {
                 self.made += 1;
                 body
             }
+            ("GET", "j") => json!({"metadata": self.job["metadata"]}),
             ("PUT", "status") => {
                 assert_eq!(body["metadata"]["resourceVersion"], self.job["metadata"]["resourceVersion"], "a conflict");
                 self.job["status"] = body["status"].take();
@@ -372,7 +373,7 @@ async fn job_fails_after_active_deadline() {
 }
 
 #[tokio::test]
-async fn failed_pod_is_replaced_after_backoff() {
+async fn backoff_survives_a_leader_change_but_not_the_job() {
     let world = World::new(json!({"completions": 1}));
     world.settle().await.expect("reconcile");
     world.tell("fail 0");
@@ -385,6 +386,15 @@ async fn failed_pod_is_replaced_after_backoff() {
     let again = world.reconcile().await.expect("reconcile");
     assert!(matches!(again, Outcome::After(wait) if wait > Duration::from_secs(5)), "{again:?}");
     assert_eq!(world.summary(), "[0] failed=1");
+
+    let world = World::lead(world.server);
+    world.settle().await.expect("reconcile");
+    assert_eq!(world.summary(), "[0] failed=1");
+
+    world.server.lock().job["metadata"]["uid"] = json!("recreated");
+    world.server.lock().job["status"] = json!({});
+    world.settle().await.expect("reconcile");
+    assert_eq!(world.summary(), "[0 1] active=1");
 }
 
 /// Whichever write is the last of a leader, done or not: its successor counts every pod once.
@@ -445,4 +455,32 @@ async fn orphaned_pods_lose_tracking_finalizer() {
 async fn job_managed_by_another_controller_is_ignored() {
     check(json!({"managedBy": "example.com/queue"}), &[("", "[]")]).await;
     check(json!({"managedBy": "kubernetes.io/job-controller"}), &[("", "[0] active=1")]).await;
+}
+
+#[tokio::test]
+async fn pod_of_an_uncached_job_keeps_its_finalizer() {
+    let world = World::new(json!({"completions": 1}));
+    world.settle().await.expect("reconcile");
+    let orphans = Orphans::over(SharedReflector::detached(), world.jobs.owned.all.clone());
+    let key = Key::new("ns", "j-0");
+
+    orphans.reconcile(&key, &world.lead).await.expect("reconcile");
+    assert!(is_held(&world.server.lock().pods[&0]));
+
+    world.server.lock().job["metadata"]["uid"] = json!("recreated");
+    orphans.reconcile(&key, &world.lead).await.expect("reconcile");
+    assert!(!is_held(&world.server.lock().pods[&0]));
+}
+
+#[tokio::test]
+async fn scaling_down_deletes_the_youngest_pod() {
+    let world = World::new(json!({"parallelism": 3, "completions": 3}));
+    world.settle().await.expect("reconcile");
+    for (pod, second) in world.server.lock().pods.values_mut().zip([1, 3, 2]) {
+        pod["metadata"]["creationTimestamp"] = json!(format!("2020-01-01T00:00:0{second}Z"));
+    }
+
+    world.tell("size 2");
+    world.settle().await.expect("reconcile");
+    assert_eq!(world.summary(), "[0 2] active=2");
 }

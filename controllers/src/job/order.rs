@@ -1,0 +1,52 @@
+//! The order in which a Job deletes surplus pods: those that have done the least work first, as upstream.
+//!
+//! Unlike a ReplicaSet, a Job compares exact times and ignores the deletion cost.
+
+use std::cmp::Reverse;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::runtime::pods;
+
+/// A pod with a lower rank is deleted earlier. The fields are compared in order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    is_scheduled: bool,
+    phase: u8,
+    is_ready: bool,
+    ready_since: Option<Reverse<Timestamp>>,
+    restarts: Reverse<(i32, i32)>,
+    created: Option<Reverse<Timestamp>>,
+}
+
+impl Rank {
+    pub fn of(pod: &Pod) -> Self {
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+        Self {
+            is_scheduled: node.is_some_and(|name| !name.is_empty()),
+            phase: match pods::phase(pod) {
+                "Running" => 2,
+                "Unknown" => 1,
+                _ => 0,
+            },
+            is_ready: pods::is_ready(pod),
+            ready_since: pods::ready_since(pod).map(Reverse),
+            restarts: Reverse(restarts(pod)),
+            created: pod.metadata.creation_timestamp.as_ref().map(|time| Reverse(time.0)),
+        }
+    }
+}
+
+/// The highest restart count of the regular containers, and that of the sidecars.
+fn restarts(pod: &Pod) -> (i32, i32) {
+    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return (0, 0) };
+    let is_sidecar = |name: &str| {
+        let mut inits = spec.init_containers.iter().flatten();
+        inits.any(|init| init.name == name && init.restart_policy.as_deref() == Some("Always"))
+    };
+
+    let regular = status.container_statuses.iter().flatten().map(|container| container.restart_count);
+    let sidecars = status.init_container_statuses.iter().flatten().filter(|container| is_sidecar(&container.name));
+    (regular.max().unwrap_or(0), sidecars.map(|container| container.restart_count).max().unwrap_or(0))
+}
