@@ -64,7 +64,7 @@ impl Controller for StaleTargets {
             Some(_) => (),
         }
         let condition = json!({"type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
-            "lastTransitionTime": time_now()});
+            "lastTransitionTime": time_now(), "observedGeneration": pod.metadata.generation});
         // The resourceVersion makes the patch fail if somebody sets the condition again.
         let patch = json!({"metadata": {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version},
             "status": {"conditions": [condition]}});

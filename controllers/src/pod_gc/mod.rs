@@ -4,7 +4,8 @@
 //! It scans all pods periodically, as upstream does, because no event marks something that does not happen.
 //!
 //! Invariants: a pod is deleted for a missing node only after the quarantine, and after the API (not the cache) has
-//! confirmed that the node is gone. Every deletion has a uid precondition.
+//! confirmed that the node is gone. Every deletion has a uid precondition. Every server times the quarantine, so a
+//! leader change does not restart it.
 
 pub mod plan;
 
@@ -15,36 +16,47 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
+use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_base::task;
 use pintle_client::failures::Failure;
 use pintle_client::json::Lenient;
 use pintle_client::object::{reference, time_now};
-use pintle_client::{Key, SharedReflector};
+use pintle_client::{Key, Recorder, SharedReflector};
 use serde_json::json;
 
 use crate::limits;
 use crate::runtime::{Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, isolate, pods};
 use plan::Quarantine;
 
-/// The messages of the `DisruptionTarget` condition of a collected pod.
+/// The message of the `DisruptionTarget` condition of a pod whose node is gone.
 const ORPHANED: &str = "PodGC: node no longer exists";
-const OUT_OF_SERVICE: &str = "PodGC: node is out of service";
 
 pub struct PodGc {
     nodes: SharedReflector<Node>,
     pods: SharedReflector<Pod>,
+    /// The quarantine that the next term begins with.
+    standby: Arc<Mutex<Quarantine>>,
+    recorder: Recorder,
 }
 
 impl PodGc {
     pub fn new(context: &Context) -> Self {
-        Self { nodes: context.reflectors.of(), pods: context.reflectors.of() }
+        let gc = Self {
+            nodes: context.reflectors.of(),
+            pods: context.reflectors.of(),
+            standby: Arc::default(),
+            recorder: context.recorder("pod-garbage-collector"),
+        };
+        let timer = time_missing_nodes(gc.nodes.clone(), gc.pods.clone(), Arc::clone(&gc.standby));
+        context.group.spawn_until_stopped("missing-nodes", timer);
+        gc
     }
 
     /// Scans periodically for one term; does not return.
     pub async fn run(self: Arc<Self>, lead: Lead) {
-        let mut quarantine = Quarantine::default();
+        let mut quarantine = self.standby.lock().clone();
         let mut ticker = clock::ticker(limits::POD_GC_PERIOD);
         let mut _failures = Vec::new();
         loop {
@@ -64,7 +76,7 @@ impl PodGc {
 
         let removals = futures::stream::iter(0..work.len()).map(|at| {
             let (pod, why) = work[at].clone();
-            async move { (task::catch_async(remove(&pod, why, lead)).await, pod) }
+            async move { (task::catch_async(remove(&pod, why, &self.recorder, lead)).await, pod) }
         });
         let mut removals = removals.buffer_unordered(limits::WORKERS);
         while let Some((result, pod)) = removals.next().await {
@@ -79,14 +91,13 @@ impl PodGc {
     fn select(&self, all: &[Arc<Pod>], gone: &BTreeSet<String>) -> Vec<(Arc<Pod>, Option<&'static str>)> {
         let mut work = Vec::new();
         for pod in all {
-            let ending = pod.metadata.deletion_timestamp.is_some();
+            let is_out_of_service = |name: &str| self.node(name).is_some_and(|node| plan::is_out_of_service(&node));
             let node = plan::node_of(pod);
+            let is_stranded = pod.metadata.deletion_timestamp.is_some() && node.is_some_and(is_out_of_service);
             if node.is_some_and(|node| gone.contains(node)) {
                 work.push((Arc::clone(pod), Some(ORPHANED)));
-            } else if plan::ends_unscheduled(pod) {
+            } else if is_stranded || plan::ends_unscheduled(pod) {
                 work.push((Arc::clone(pod), None));
-            } else if ending && node.and_then(|node| self.node(node)).is_some_and(|n| plan::is_out_of_service(&n)) {
-                work.push((Arc::clone(pod), Some(OUT_OF_SERVICE)));
             }
         }
         work.extend(plan::surplus(all.to_vec(), limits::ENDED_PODS).into_iter().map(|pod| (pod, None)));
@@ -105,8 +116,7 @@ impl PodGc {
         now: Instant,
         lead: &Lead,
     ) -> BTreeSet<String> {
-        let named: HashSet<&str> = all.iter().filter_map(|pod| plan::node_of(pod)).collect();
-        let missing = named.into_iter().filter(|name| self.node(name).is_none()).map(str::to_owned).collect();
+        let missing = missing_nodes(&self.nodes, all);
         let nodes: Api<Node> = Api::all(lead.client.clone());
         let mut gone = BTreeSet::new();
         for name in quarantine.step(&missing, now) {
@@ -114,7 +124,7 @@ impl PodGc {
                 Ok(None) => drop(gone.insert(name)),
                 Ok(Some(_)) => (),
                 Err(error) => {
-                    tracing::debug!(node = name, error = %Chain(&error), "cannot confirm that a node is gone")
+                    tracing::warn!(node = name, error = %Chain(&error), "cannot confirm that a node is gone")
                 }
             }
         }
@@ -122,11 +132,36 @@ impl PodGc {
     }
 }
 
-async fn remove(pod: &Pod, why: Option<&str>, lead: &Lead) {
+/// Keeps `quarantine` up to date, whether or not this server leads. Does not return.
+async fn time_missing_nodes(
+    nodes: SharedReflector<Node>,
+    pods: SharedReflector<Pod>,
+    quarantine: Arc<Mutex<Quarantine>>,
+) {
+    let mut ticker = clock::ticker(limits::POD_GC_PERIOD);
+    loop {
+        let due = ticker.tick().await;
+        if nodes.is_ready() {
+            let missing = missing_nodes(&nodes, &pods.list());
+            quarantine.lock().step(&missing, due);
+        }
+    }
+}
+
+/// The nodes that pods name and that are not in the cache.
+fn missing_nodes(nodes: &SharedReflector<Node>, pods: &[Arc<Pod>]) -> BTreeSet<String> {
+    let named: HashSet<&str> = pods.iter().filter_map(|pod| plan::node_of(pod)).collect();
+    named.into_iter().filter(|name| nodes.get(&Key::cluster(*name)).is_none()).map(str::to_owned).collect()
+}
+
+async fn remove(pod: &Pod, why: Option<&str>, recorder: &Recorder, lead: &Lead) {
     let key = Key::of(&pod.metadata);
     match settle(pod, &key, why, lead).await {
         Ok(()) => tracing::info!(pod = %key, why, "pod collected"),
-        Err(error) => tracing::warn!(pod = %key, error = %Chain(&error), "pod not collected, will retry"),
+        Err(error) => {
+            tracing::warn!(pod = %key, error = %Chain(&error), "pod not collected, will retry");
+            recorder.warning(reference(pod), "FailedGarbageCollection", Chain(&error).to_string());
+        }
     }
 }
 
@@ -136,10 +171,13 @@ async fn settle(pod: &Pod, key: &Key, why: Option<&str>, lead: &Lead) -> Result<
     let stored: Api<Lenient<Pod>> = Api::namespaced(lead.client.clone(), &key.namespace);
     // A Job holds its pod by a finalizer until the pod has finished, and no agent will finish this one.
     if !pods::is_finished(pod) {
-        let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"phase": "Failed"}});
+        let generation = pod.metadata.generation;
+        let status = json!({"phase": "Failed", "observedGeneration": generation});
+        let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": status});
         if let Some(why) = why {
             patch["status"]["conditions"] = json!([{"type": "DisruptionTarget", "status": "True",
-                "reason": "DeletionByPodGC", "message": why, "lastTransitionTime": time_now()}]);
+                "reason": "DeletionByPodGC", "message": why, "lastTransitionTime": time_now(),
+                "observedGeneration": generation}]);
         }
         match stored.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),

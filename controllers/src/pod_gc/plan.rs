@@ -16,7 +16,7 @@ use crate::runtime::pods;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Since when each missing node has been missed, by this process's own clock.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Quarantine {
     since: BTreeMap<String, Instant>,
 }

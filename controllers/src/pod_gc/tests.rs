@@ -40,7 +40,12 @@ impl World {
                 Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(body.to_string())?)
             }
         });
-        let gc = PodGc { nodes: SharedReflector::detached(), pods: SharedReflector::detached() };
+        let gc = PodGc {
+            nodes: SharedReflector::detached(),
+            pods: SharedReflector::detached(),
+            standby: Arc::default(),
+            recorder: Recorder::discarding(),
+        };
         let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
         Self { gc, lead, log, stored, quarantine: Quarantine::default() }
     }
@@ -121,4 +126,31 @@ async fn panic_is_confined_to_one_pod() {
     pods.replace(Vec::new());
     assert!(clock::timeout(limits::POD_GC_PERIOD, &mut run).await.is_err());
     assert!(!is_reported());
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantine_survives_a_leader_change() {
+    let world = World::new();
+    world.pod("a", Some("gone"), "Succeeded", false);
+    let gc = Arc::new(world.gc);
+    gc.nodes.replace(Vec::new());
+
+    let follower = time_missing_nodes(gc.nodes.clone(), gc.pods.clone(), Arc::clone(&gc.standby));
+    assert!(clock::timeout(limits::NODE_QUARANTINE, follower).await.is_err());
+    assert!(clock::timeout(Duration::from_secs(1), gc.run(world.lead)).await.is_err());
+
+    assert_eq!(*world.log.lock(), ["DELETE a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_on_an_out_of_service_node_gets_no_disruption_condition() {
+    let world = World::new();
+    let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+    let node = json!({"metadata": {"name": "off"}, "spec": {"taints": [taint]}});
+    world.gc.nodes.apply(serde_json::from_value(node).expect("node"));
+    world.pod("ending", Some("off"), "Running", true);
+    world.pod("staying", Some("off"), "Running", false);
+
+    let work = world.gc.select(&world.gc.pods.list(), &BTreeSet::new());
+    assert!(matches!(work[..], [(_, None)]), "{work:?}");
 }

@@ -112,7 +112,7 @@ impl Term {
         if !victim.is_terminating() {
             let message = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler_name());
             let condition = json!({"type": DISRUPTION_TARGET, "status": "True", "reason": PREEMPTED, "message": message,
-                "lastTransitionTime": time_now()});
+                "lastTransitionTime": time_now(), "observedGeneration": victim.pod.metadata.generation});
             let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
             let marked = stored.patch_status(&Patch::Strategic(&patch)).await.map(drop);
             absent_is_fine(marked, &stored, victim).await?;
