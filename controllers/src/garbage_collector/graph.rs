@@ -253,6 +253,22 @@ impl Graph {
         }
     }
 
+    /// The references from and to `uid` whose owner is in another namespace than the dependent, each with the uid of
+    /// the dependent.
+    pub(super) fn cross_namespace_references(&self, uid: &str) -> Vec<(String, OwnerReference)> {
+        let mut found = Vec::new();
+        let itself = self.nodes.get(uid).map(|node| (uid, node));
+        for (dependent, node) in itself.into_iter().chain(self.dependents_of(uid)) {
+            for reference in node.owners.iter().filter(|reference| dependent == uid || reference.uid == uid) {
+                let owner = self.nodes.get(&reference.uid);
+                if owner.is_some_and(|owner| !owner.namespace.is_empty() && owner.namespace != node.namespace) {
+                    found.push((dependent.to_owned(), reference.clone()));
+                }
+            }
+        }
+        found
+    }
+
     /// The dependents of `uid` that are not terminating.
     pub(super) fn live_dependents(&self, uid: &str) -> Vec<String> {
         self.dependents_of(uid).filter(|(_, node)| !node.deleting).map(|(uid, _)| uid.to_owned()).collect()
@@ -395,5 +411,19 @@ mod tests {
 
         graph.remove("pod");
         assert!(graph.deleted.is_empty());
+    }
+
+    #[test]
+    fn cross_namespace_reference_is_found_from_either_end() {
+        let mut graph = graph(&[("global", &[], None)]);
+        graph.set("rs", Node { namespace: "a".into(), ..node("rs", &["global"], None) });
+        graph.set("valid", Node { namespace: "a".into(), ..node("valid", &["rs"], None) });
+        graph.set("foreign", Node { namespace: "b".into(), ..node("foreign", &["rs", "global"], None) });
+
+        let invalid = [("foreign".to_owned(), owner("rs", true))];
+        assert_eq!(graph.cross_namespace_references("foreign"), invalid);
+        assert_eq!(graph.cross_namespace_references("rs"), invalid);
+        assert!(graph.cross_namespace_references("valid").is_empty());
+        assert!(graph.cross_namespace_references("global").is_empty());
     }
 }

@@ -203,6 +203,12 @@ impl Collector {
 
     fn changed(&self, uid: &str, node: Node) {
         let touched = self.graph.lock().set(uid, node);
+        if !touched.is_empty() {
+            let invalid = self.graph.lock().cross_namespace_references(uid);
+            for (dependent, owner) in invalid {
+                self.warn_invalid_namespace(&dependent, &owner);
+            }
+        }
         touched.into_iter().for_each(|uid| self.queue.add(uid));
     }
 
@@ -242,6 +248,9 @@ impl Collector {
             Err(error) => {
                 if !error.is_conflict() {
                     tracing::warn!(error = %Chain(&error), uid, "collecting failed, will retry");
+                    if self.queue.failures(&uid) >= limits::OWNER_QUIET_RETRIES {
+                        self.record_warning(&uid, "FailedGarbageCollection", Chain(&error).to_string());
+                    }
                 }
                 self.queue.add_after_failure(uid);
             }
@@ -280,14 +289,12 @@ impl Collector {
                             Owner::Present => return Ok(Progress::Undecided),
                             Owner::Unresolvable => {
                                 if self.queue.failures(&uid.to_owned()) == limits::OWNER_QUIET_RETRIES {
-                                    let cause = "the owner's kind or version is not served";
-                                    self.warn_kept(uid, &owner, "OwnerRefUnresolvable", cause);
+                                    self.warn_unresolvable(uid, &owner);
                                 }
                                 return Ok(Progress::Undecided);
                             }
                             Owner::InvalidScope => {
-                                let cause = "a cluster-scoped object cannot have a namespaced owner";
-                                self.warn_kept(uid, &owner, "OwnerRefInvalidNamespace", cause);
+                                self.warn_invalid_namespace(uid, &owner);
                                 return Ok(Progress::Done);
                             }
                         }
@@ -306,30 +313,44 @@ impl Collector {
         }
     }
 
-    fn warn_kept(&self, uid: &str, owner: &OwnerReference, reason: &str, cause: &str) {
-        let object = self.reference(uid);
-        if object.name.is_none() {
-            return;
-        }
-
+    fn warn_unresolvable(&self, uid: &str, owner: &OwnerReference) {
+        let cause = "the owner's kind or version is not served";
         let owner = format!("{} {} {}", owner.api_version, owner.kind, owner.name);
-        tracing::warn!(
-            kind = object.kind,
-            namespace = object.namespace,
-            name = object.name,
-            owner,
-            reason = cause,
-            "object is not garbage collected; correct or remove its owner reference"
-        );
         let message = format!("Not garbage collected: {cause}. Correct or remove the owner reference to {owner}");
-        self.recorder.warning(object, reason, message);
+        self.warn_about_reference(uid, "OwnerRefUnresolvable", message);
+    }
+
+    /// Reports a namespaced owner outside the namespace of `dependent`, with upstream's Event.
+    fn warn_invalid_namespace(&self, dependent: &str, owner: &OwnerReference) {
+        let namespace = self.reference(dependent).namespace.unwrap_or_default();
+        let OwnerReference { api_version, kind, name, uid, .. } = owner;
+        let owner = format!("[{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}]");
+        let message = format!("ownerRef {owner} does not exist in namespace {namespace:?}");
+        self.warn_about_reference(dependent, "OwnerRefInvalidNamespace", message);
+    }
+
+    fn warn_about_reference(&self, uid: &str, reason: &str, problem: String) {
+        let ObjectReference { kind, namespace, name, .. } = self.reference(uid);
+        tracing::warn!(kind, namespace, name, problem, "invalid owner reference; correct or remove it");
+        self.record_warning(uid, reason, problem);
+    }
+
+    fn record_warning(&self, uid: &str, reason: &str, message: String) {
+        let object = self.reference(uid);
+        if object.name.is_some() {
+            self.recorder.warning(object, reason, message);
+        }
     }
 
     /// Removes the references to `owner` from all `dependents`, and returns the first error.
     async fn orphan(&self, owner: &str, dependents: &[String]) -> Result<(), ReconcileError> {
+        let gone = [owner.to_owned()];
+        // They run concurrently, so that a dependent whose server hangs does not use up the time of the others.
+        let releases: Vec<_> = dependents.iter().map(|dependent| self.release(dependent, &gone)).collect();
+        let mut releases = futures::stream::iter(releases).buffer_unordered(limits::WORKERS);
+
         let mut result = Ok(());
-        for dependent in dependents {
-            let released = self.release(dependent, &[owner.to_owned()]).await;
+        while let Some(released) = releases.next().await {
             result = result.and(released);
         }
         result
@@ -413,8 +434,19 @@ impl Collector {
             // Dependents that do not block are deleted too. Without the finalizer, the owner would keep them for as
             // long as another one holds it.
             let dependents = self.graph.lock().live_dependents(uid);
+            let began = clock::now();
             for dependent in dependents {
-                if let Err(error) = Box::pin(self.settle(&dependent)).await {
+                // One whose server hangs must leave time to remove the finalizer.
+                let left = (limits::COLLECT_TIME / 2).saturating_sub(began.elapsed());
+                let Ok(settled) = clock::timeout(left, Box::pin(self.settle(&dependent))).await else {
+                    tracing::warn!(
+                        uid,
+                        dependent,
+                        "out of time; the remaining dependents stay until their owner is gone"
+                    );
+                    break;
+                };
+                if let Err(error) = settled {
                     tracing::warn!(error = %Chain(&error), dependent, "a dependent stays until its owner is gone");
                 }
             }
