@@ -52,21 +52,26 @@ pub struct Claim {
 }
 
 /// Returns how long a CSR is retained, and since when: as upstream, an hour once it is issued, denied or failed, and a
-/// day while it is pending. Requesters could otherwise fill the store.
+/// day while it waits for its approval or its signer. Requesters could otherwise fill the store.
+///
+/// A CSR that has only conditions of other controllers has no such time, and stays.
 pub fn lifetime(request: &CertificateSigningRequest) -> (Duration, Option<Timestamp>) {
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    let issued = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
-    // Approval alone is not final: the signer may still be working on it.
-    let matches = request
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten())
-        .filter(|condition| issued || condition.type_ != "Approved");
-    let at = matches.clone().filter_map(|condition| Some(condition.last_update_time.as_ref()?.0)).max();
-    match (issued || matches.count() > 0, at) {
-        (true, Some(at)) => (RETAIN_FINISHED, Some(at)),
-        // No condition has a time. A day from creation is long enough for the requester to fetch the result.
-        (true, None) | (false, _) => (RETAIN_PENDING, created),
+    let status = request.status.as_ref();
+    let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    if conditions.is_empty() {
+        return (RETAIN_PENDING, created);
+    }
+
+    let is_issued = status.and_then(|status| status.certificate.as_ref()).is_some_and(|pem| !pem.0.is_empty());
+    let updated = |kind: &str| {
+        let condition = conditions.iter().find(|condition| condition.type_ == kind)?;
+        condition.last_update_time.as_ref().map(|time| time.0)
+    };
+    match updated("Denied").or_else(|| updated("Failed")) {
+        Some(at) => (RETAIN_FINISHED, Some(at)),
+        None if is_issued => (RETAIN_FINISHED, updated("Approved")),
+        None => (RETAIN_PENDING, updated("Approved")),
     }
 }
 
@@ -417,5 +422,18 @@ mod tests {
             request.status.get_or_insert_default().conditions.get_or_insert_default()[0].status = status.to_owned();
             assert_eq!(next(&request), want, "{status}");
         }
+    }
+
+    #[test]
+    fn unsigned_request_is_kept_for_a_day_after_its_approval() {
+        let mut request = request("admin", "system:masters", &[]);
+        let reviewed = super::super::condition("InReview", "ByHand", "");
+        request.status.get_or_insert_default().conditions = Some(vec![reviewed.clone()]);
+        assert_eq!(lifetime(&request).1, None);
+
+        let approval = super::super::condition("Approved", "ByHand", "");
+        let at = approval.last_update_time.as_ref().map(|time| time.0);
+        request.status.get_or_insert_default().conditions = Some(vec![reviewed, approval]);
+        assert_eq!(lifetime(&request), (RETAIN_PENDING, at));
     }
 }

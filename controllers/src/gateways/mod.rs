@@ -37,7 +37,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::limits;
-use crate::runtime::{Context, Lead, is_already_exists, is_conflict, is_not_found};
+use crate::runtime::{Context, Lead, delete_same, is_already_exists, is_conflict, is_not_found};
 pub(crate) use plan::service_of;
 use plan::{Plan, World};
 use references::Named;
@@ -237,7 +237,7 @@ impl Gateways {
             }
             let key = Key::of(&old.metadata);
             let done = match wanted.remove(&key) {
-                None => stored.delete(&key.name, &DeleteParams::default()).await.map(drop),
+                None => delete_same(&stored, &old.metadata, DeleteParams::default()).await.map(drop),
                 Some(new) => match new.and_then(|new| change(&old, &new)) {
                     Some(change) => {
                         stored.patch(&key.name, &PatchParams::default(), &Patch::Merge(change)).await.map(drop)

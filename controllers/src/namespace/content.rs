@@ -17,9 +17,9 @@ use crate::runtime::{Deleted, Kinds, Lead, ReconcileError, api, delete_same, is_
 
 /// Deletes the objects of all `kinds` in `namespace`, and returns what remains.
 ///
-/// Pods use the other objects (volumes, service accounts), so those wait until the pods are gone. A failure is reported
-/// and blocks nothing else. API groups are emptied concurrently, because an aggregated server may be slow; a group that
-/// does not respond is not asked for its other kinds.
+/// Pods use the other objects (volumes, NetworkPolicies), so those wait until the pods are known to be gone. Any other
+/// failure is reported and blocks nothing else. API groups are emptied concurrently, because an aggregated server may
+/// be slow; a group that does not respond is not asked for its other kinds.
 pub(super) async fn empty(namespace: &str, kinds: &Kinds, lead: &Lead) -> Findings {
     let mut findings = Findings::new(kinds);
     let able = kinds.resources.iter().filter(|(_, able)| {
@@ -28,7 +28,7 @@ pub(super) async fn empty(namespace: &str, kinds: &Kinds, lead: &Lead) -> Findin
     let is_pods = |resource: &ApiResource| resource.group.is_empty() && resource.plural == "pods";
     let (pods, others): (Vec<_>, Vec<_>) = able.map(|(resource, _)| resource).partition(|resource| is_pods(resource));
     empty_group(namespace, &pods, lead).await.into_iter().for_each(|looked| findings.note(looked));
-    if !findings.remaining.is_empty() {
+    if !findings.remaining.is_empty() || !findings.failures.is_empty() {
         return findings;
     }
     let mut groups: BTreeMap<&str, Vec<&ApiResource>> = BTreeMap::new();
@@ -98,6 +98,8 @@ impl Left {
             let list = match objects.list(&page).await {
                 // The kind or this version has gone since it was discovered. The caller discovers again.
                 Err(error) if is_not_found(&error) => return Ok(()),
+                // An aggregated server may announce a verb that it does not implement.
+                Err(kube::Error::Api(status)) if status.code == 405 => return Ok(()),
                 other => other.map_err(api(what()))?,
             };
             found |= !list.items.is_empty();

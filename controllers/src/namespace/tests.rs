@@ -137,3 +137,9 @@ async fn object_with_undecodable_metadata_is_deleted() {
     let (log, _) = end(json!({"pods": [{"metadata": metadata}]})).await;
     assert!(log[0].starts_with("DELETE /api/v1/namespaces/ns/pods/old "), "{log:?}");
 }
+
+#[tokio::test]
+async fn nothing_is_deleted_while_pods_cannot_be_listed() {
+    let (log, _) = end(json!({"pods": "unreadable", "claims": [{"metadata": {"name": "c"}}]})).await;
+    assert!(log.len() == 1 && log[0].contains("empty pods of the namespace"), "{log:?}");
+}
