@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota};
 use pintle_api::quota::Resource;
 use pintle_client::{Key, ObjectEvent, SharedReflector};
 
@@ -11,6 +11,7 @@ use crate::limits;
 use crate::runtime::Intake;
 
 const PODS: Resource<'static> = Resource { group: "", name: "pods" };
+const CLAIMS: Resource<'static> = Resource { group: "", name: "persistentvolumeclaims" };
 const SERVICES: Resource<'static> = Resource { group: "", name: "services" };
 
 pub(super) fn watch(controller: &ResourceQuotas, intake: &Intake) {
@@ -31,9 +32,15 @@ pub(super) fn watch(controller: &ResourceQuotas, intake: &Intake) {
     });
     let of_services = again.clone();
     controller.services.on_event(move |event| {
-        let kind = |service: &Service| service.spec.as_ref().and_then(|spec| spec.type_.clone());
-        if matches!(event, ObjectEvent::Updated { old, new } if kind(old) != kind(new)) {
+        // Its type and its ports decide how many load balancers and node ports it uses.
+        if event.is_deleted() || matches!(event, ObjectEvent::Updated { old, new } if old.spec != new.spec) {
             of_services.count(SERVICES, event.object().metadata.namespace.as_deref());
+        }
+    });
+    let of_claims = again.clone();
+    controller.claims.on_event(move |event| {
+        if claim_matters(event) {
+            of_claims.count(CLAIMS, event.object().metadata.namespace.as_deref());
         }
     });
     controller.departures.on_departure(move |resource, namespace| {
@@ -84,4 +91,10 @@ fn pod_matters(event: &ObjectEvent<Pod>) -> bool {
         || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp
         || deadline(old) != deadline(new)
         || sizes(old) != sizes(new)
+}
+
+/// True if a PVC may have another size or VolumeAttributesClass than it was charged for. Both are in spec and status.
+fn claim_matters(event: &ObjectEvent<PersistentVolumeClaim>) -> bool {
+    let ObjectEvent::Updated { old, new } = event else { return event.is_deleted() };
+    old.spec != new.spec || old.status != new.status
 }

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
 use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
 use kube::core::Request;
+use kube::discovery::{Scope, verbs};
 use kube::{Api, Resource as _};
 use parking_lot::Mutex;
 use pintle_api::quota::{Recount, Resource, ends_at, limited_resources};
@@ -33,6 +34,7 @@ pub struct ResourceQuotas {
     quotas: SharedReflector<ResourceQuota>,
     pods: SharedReflector<Pod>,
     services: SharedReflector<Service>,
+    claims: SharedReflector<PersistentVolumeClaim>,
     departures: Departures,
     /// The cached discovery result, and its time.
     kinds: Mutex<Option<(Instant, Arc<Kinds>)>>,
@@ -42,7 +44,7 @@ impl ResourceQuotas {
     pub fn new(context: &Context, departures: Departures) -> Self {
         let reflectors = &context.reflectors;
         let (quotas, pods, services) = (reflectors.of(), reflectors.of(), reflectors.of());
-        Self { quotas, pods, services, departures, kinds: Mutex::default() }
+        Self { quotas, pods, services, claims: reflectors.of(), departures, kinds: Mutex::default() }
     }
 
     /// How `resource` is reached; `None` if no such resource is served.
@@ -53,8 +55,9 @@ impl ResourceQuotas {
             return Ok(Some(ApiResource { group: String::new(), version, api_version, kind: String::new(), plural }));
         }
         let among = |kinds: &Kinds| {
-            let found = kinds.resources.iter().map(|(found, _)| found);
-            found.into_iter().find(|found| found.group == resource.group && found.plural == resource.name).cloned()
+            let is_named = |found: &ApiResource| found.group == resource.group && found.plural == resource.name;
+            let (found, able) = kinds.resources.iter().find(|(found, _)| is_named(found))?;
+            (able.scope == Scope::Namespaced && able.supports_operation(verbs::LIST)).then(|| found.clone())
         };
         let known = self.kinds.lock().clone();
         if let Some((at, kinds)) = known
@@ -82,13 +85,17 @@ impl ResourceQuotas {
         if resource.is_only_counted() {
             page = page.limit(1);
         }
-        let request = Request::new(DynamicObject::url_path(&found, Some(namespace))).list(&page);
-        let what = || format!("list the {} of a quota", resource.name);
-        let request = request.map_err(|error| ReconcileError::Invalid(format!("{}: {error}", what())))?;
-        let list: Value = match lead.client.request(request).await {
-            Err(error) if is_not_found(&error) => return Ok(None),
-            list => list.map_err(api(what()))?,
-        };
+        let Some(mut list) = self.list(namespace, &found, &page, lead).await? else { return Ok(None) };
+        // An aggregated server need not say how many objects follow the page.
+        if !tree::text(&list, "/metadata/continue").is_empty()
+            && tree::int(&list, "/metadata/remainingItemCount").is_none()
+        {
+            let Some(whole) = self.list(namespace, &found, &ListParams::default(), lead).await? else {
+                return Ok(None);
+            };
+            list = whole;
+        }
+
         let objects = tree::list(&list, "/items");
         if resource.is_only_counted() {
             let rest = tree::int(&list, "/metadata/remainingItemCount").unwrap_or(0);
@@ -98,6 +105,29 @@ impl ResourceQuotas {
         recount.objects(resource, objects);
         let now = time_now().0;
         Ok(objects.iter().filter_map(ends_at).filter(|end| *end >= now).min())
+    }
+
+    /// Lists objects. Returns `None` if the core group has no such resource.
+    async fn list(
+        &self,
+        namespace: &str,
+        resource: &ApiResource,
+        page: &ListParams,
+        lead: &Lead,
+    ) -> Result<Option<Value>, ReconcileError> {
+        let what = format!("list the {} of a quota", resource.plural);
+        let request = Request::new(DynamicObject::url_path(resource, Some(namespace))).list(page);
+        let request = request.map_err(|error| ReconcileError::Invalid(format!("{what}: {error}")))?;
+
+        let list = lead.client.request::<Value>(request).await;
+        if list.as_ref().is_err_and(is_not_found) {
+            if resource.group.is_empty() {
+                return Ok(None);
+            }
+            // The discovered version is no longer served. The retry discovers its successor.
+            *self.kinds.lock() = None;
+        }
+        list.map(Some).map_err(api(what))
     }
 }
 

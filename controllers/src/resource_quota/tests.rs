@@ -5,6 +5,7 @@ use pintle_client::Clients;
 use serde_json::json;
 
 use super::*;
+use crate::runtime::fake_api::{self, FakeApi};
 
 /// Reconciles `quota` while the server has `pods` and three secrets: what was written, and the outcome.
 async fn counted(quota: Value, pods: Value) -> (Vec<Value>, Result<Outcome, ReconcileError>) {
@@ -39,6 +40,7 @@ async fn counted(quota: Value, pods: Value) -> (Vec<Value>, Result<Outcome, Reco
         quotas: SharedReflector::detached(),
         pods: SharedReflector::detached(),
         services: SharedReflector::detached(),
+        claims: SharedReflector::detached(),
         departures: Departures::default(),
         kinds: Mutex::default(),
     };
@@ -76,4 +78,35 @@ async fn quota_is_requeued_for_end_of_pod_grace_period() {
     let Ok(Outcome::After(pause)) = outcome else { panic!("{outcome:?}") };
     let elapsed = crate::runtime::pods::since(time_now().0, start);
     assert!(pause + elapsed > Duration::from_secs(205) && pause < Duration::from_secs(215), "{pause:?}");
+}
+
+/// A server that serves widgets only in `version`.
+fn serving_widgets(version: &'static str) -> FakeApi {
+    FakeApi::new(move |request, _| {
+        let widgets = json!({"resource": "widgets", "scope": "Namespaced", "verbs": ["list"]});
+        let group = json!({"metadata": {"name": "x.io"}, "versions": [{"version": version, "resources": [widgets]}]});
+        match request {
+            "GET /api" => (200, json!({"items": []})),
+            "GET /apis" => (200, json!({"items": [group]})),
+            _ if request.starts_with(&format!("GET /apis/x.io/{version}/")) => (200, json!({"items": [{}]})),
+            _ if request.starts_with("PUT ") => fake_api::ok(),
+            _ => fake_api::not_served(),
+        }
+    })
+}
+
+#[tokio::test]
+async fn custom_resources_are_counted_after_their_version_is_replaced() {
+    let controller = ResourceQuotas::new(&fake_api::context(), Departures::default());
+    let hard = json!({"count/widgets.x.io": "5"});
+    let status = json!({"hard": hard, "used": hard});
+    let quota = json!({"metadata": {"namespace": "a", "name": "q"}, "spec": {"hard": hard}, "status": status});
+    controller.quotas.apply(serde_json::from_value(quota).expect("quota"));
+    let key = Key::new("a", "q");
+    controller.reconcile(&key, &serving_widgets("v1").lead).await.expect("counted");
+
+    let upgraded = serving_widgets("v2");
+    assert!(controller.reconcile(&key, &upgraded.lead).await.is_err());
+    controller.reconcile(&key, &upgraded.lead).await.expect("counted");
+    assert_eq!(upgraded.take_writes(), ["PUT /api/v1/namespaces/a/resourcequotas/q/status"]);
 }
