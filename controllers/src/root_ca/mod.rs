@@ -15,7 +15,9 @@ use crate::runtime::{
 const NAME: &str = "kube-root-ca.crt";
 const FIELD: &str = "ca.crt";
 const DESCRIPTION: &str = "kubernetes.io/description";
-const TEXT: &str = "Contains the certificate of the authority that signs the API servers' certificates.";
+const TEXT: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints \
+    such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of \
+    Kubernetes clusters.";
 
 pub struct RootCa {
     namespaces: SharedReflector<Namespace>,
@@ -54,10 +56,11 @@ impl Controller for RootCa {
         let wanted = BTreeMap::from([(FIELD.to_owned(), self.certificate.get().to_string())]);
         let stored: Api<ConfigMap> = Api::namespaced(lead.client.clone(), &key.name);
         let written = match self.maps.get(&Key::new(key.name.clone(), NAME)) {
-            Some(map) if map.data.as_ref() == Some(&wanted) => return Ok(Outcome::Done),
+            Some(map) if map.data.as_ref() == Some(&wanted) && has_description(&map) => return Ok(Outcome::Done),
             Some(map) => {
                 let mut map = (*map).clone();
                 map.data = Some(wanted);
+                map.metadata.annotations.get_or_insert_default().insert(DESCRIPTION.to_owned(), TEXT.to_owned());
                 stored.replace(NAME, &PostParams::default(), &map).await
             }
             None => {
@@ -73,4 +76,9 @@ impl Controller for RootCa {
             Ok(_) => Ok(Outcome::Done),
         }
     }
+}
+
+fn has_description(map: &ConfigMap) -> bool {
+    let description = map.metadata.annotations.as_ref().and_then(|annotations| annotations.get(DESCRIPTION));
+    description.is_some_and(|text| !text.is_empty())
 }

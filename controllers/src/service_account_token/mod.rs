@@ -8,6 +8,7 @@
 //! leaves this value.
 
 pub mod plan;
+mod references;
 
 use std::sync::Arc;
 
@@ -23,13 +24,16 @@ use pintle_client::{Index, Key, SharedReflector};
 use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
+    path_segment,
 };
+use references::DanglingReferences;
 
 pub struct ServiceAccountTokens {
     secrets: SharedReflector<Secret>,
     accounts: SharedReflector<ServiceAccount>,
     /// By the key of the service account, as text.
     secrets_by_account: Index<Secret>,
+    dangling: DanglingReferences,
     pub(crate) keys: Replaceable<Keys>,
     pub(crate) certificate: Replaceable<String>,
 }
@@ -48,7 +52,14 @@ impl ServiceAccountTokens {
         certificate: String,
     ) -> Self {
         let secrets_by_account = Index::new(&secrets, |secret| account_key(secret).map(|key| key.to_string()));
-        Self { secrets, accounts, secrets_by_account, keys: keys.into(), certificate: certificate.into() }
+        Self {
+            secrets,
+            accounts,
+            secrets_by_account,
+            dangling: DanglingReferences::default(),
+            keys: keys.into(),
+            certificate: certificate.into(),
+        }
     }
 }
 
@@ -60,6 +71,8 @@ impl Controller for ServiceAccountTokens {
     const NAME: &'static str = "service-account-token";
 
     fn watch(&self, intake: &Intake) {
+        // A deletion is recorded before its key is queued.
+        self.dangling.watch(&self.secrets, &self.accounts);
         intake.every(&self.secrets);
         intake.all_when_replaced(&self.secrets, &self.certificate);
         let secrets = self.secrets_by_account.clone();
@@ -70,11 +83,13 @@ impl Controller for ServiceAccountTokens {
     }
 
     fn all(&self) -> Vec<Key> {
-        self.secrets.keys()
+        [self.secrets.keys(), self.dangling.secrets()].concat()
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let Some(secret) = self.secrets.get(key) else { return Ok(Outcome::Done) };
+        let Some(secret) = self.secrets.get(key) else {
+            return self.dangling.remove(key, &self.accounts, lead).await.map(|()| Outcome::Done);
+        };
         let Some(account) = account_key(&secret) else { return Ok(Outcome::Done) };
         let account = self.account(&secret, &account, lead).await?;
         let stored: Api<Secret> = Api::namespaced(lead.client.clone(), &key.namespace);
@@ -113,7 +128,8 @@ impl ServiceAccountTokens {
             return Ok(Some(account));
         }
         let stored: Api<ServiceAccount> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let found = stored.get_opt(&key.name).await.map_err(api("look for the service account of a token"))?;
+        let found =
+            stored.get_opt(&path_segment(&key.name)).await.map_err(api("look for the service account of a token"))?;
         Ok(found.map(Arc::new))
     }
 

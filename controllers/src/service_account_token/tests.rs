@@ -95,3 +95,20 @@ async fn secrets_are_indexed_by_service_account() {
     assert_eq!(named.iter().map(|secret| Key::of(&secret.metadata)).collect::<Vec<_>>(), [Key::new("a", "t")]);
     assert!(world.controller.secrets_by_account.get("a/other").is_empty());
 }
+
+#[tokio::test]
+async fn deleted_secret_is_removed_from_its_service_account() {
+    let World { controller, lead, log, .. } = World::new();
+    controller.watch(&Intake::default());
+    let secrets = serde_json::from_value(json!([{"name": "t"}, {"name": "future"}])).expect("references");
+    controller.accounts.apply(ServiceAccount { secrets, ..account("u1") });
+    controller.secrets.apply(secret(Some("u1"), ""));
+    controller.secrets.remove(secret(Some("u1"), ""));
+    assert_eq!(controller.all(), [Key::new("a", "t")]);
+
+    controller.reconcile(&Key::new("a", "t"), &lead).await.expect("reconciled");
+    assert_eq!(log.lock()[0].1["secrets"], json!([{"name": "future"}]));
+
+    controller.accounts.remove(account("u1"));
+    assert!(controller.all().is_empty());
+}
