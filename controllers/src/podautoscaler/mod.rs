@@ -14,6 +14,7 @@ mod target;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -28,17 +29,21 @@ use pintle_client::{Key, ObjectEvent, Recorder, SharedReflector};
 use serde_json::json;
 
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, message};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, Written, api, is_not_found, message};
 use pace::History;
 use plan::{Course, MetricResults, Report};
 use reading::Reader;
 use replicas::{Tolerance, Workload};
 use target::Target;
 
+/// Requeue delay while the cache does not show the last status write.
+const CACHE_POLL: Duration = Duration::from_millis(200);
+
 pub struct Autoscalers {
     autoscalers: SharedReflector<HorizontalPodAutoscaler>,
     pods: SharedReflector<Pod>,
     memory: Mutex<HashMap<Key, Memory>>,
+    written: Written,
     recorder: Recorder,
 }
 
@@ -56,6 +61,7 @@ impl Autoscalers {
             autoscalers: context.reflectors.of(),
             pods: context.reflectors.of(),
             memory: Mutex::default(),
+            written: Written::default(),
             recorder: context.recorder("horizontal-pod-autoscaler"),
         }
     }
@@ -88,8 +94,8 @@ impl Autoscalers {
         drop(memory);
         if counting.len() > 1 {
             counting.sort_unstable();
-            let all = counting.join(" ");
-            let message = format!("pods by selector {selector} are controlled by multiple HPAs: [{all}]");
+            let all = counting[..2].join(" ");
+            let message = format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{all}])");
             return Err(refuse("AmbiguousSelector", message, None));
         }
         Ok((labels, pods))
@@ -139,6 +145,15 @@ impl Autoscalers {
             plan::plan(spec, replicas, evaluated, &mut own.history, clock::now(), report)
         };
         let Some(resize) = resize else { return };
+        if resize.to == 0 {
+            // Store the condition first. Without it, the next leader would take the workload for paused by a user.
+            let mut intent = report.clone();
+            intent.notes.clear();
+            intent.set_scaled_to_zero(true);
+            if let Err(error) = self.write_status(key, autoscaler, intent, lead).await {
+                return report.not_scaled(&resize, &pintle_base::error::Chain(&error).to_string());
+            }
+        }
         match in_time(target.resize(resize.to)).await {
             Ok(()) => {
                 report.scaled(&resize);
@@ -176,7 +191,7 @@ impl Autoscalers {
             }
         }
         let status = report.status;
-        if autoscaler.status.as_ref() == Some(&status) {
+        if autoscaler.status.as_ref() == Some(&status) && !self.written.is_ahead_of(&autoscaler.metadata) {
             return Ok(());
         }
         // Only this controller writes the status, so a patch loses nothing and needs no retry when the object changes.
@@ -191,7 +206,11 @@ impl Autoscalers {
                 self.recorder.warning(reference(autoscaler), "FailedUpdateStatus", message(&error));
                 Err(api("write the status of an autoscaler")(error))
             }
-            _ => Ok(()),
+            Err(_) => Ok(()),
+            Ok(stored) => {
+                self.written.note(&stored.metadata);
+                Ok(())
+            }
         }
     }
 }
@@ -213,9 +232,11 @@ impl Controller for Autoscalers {
     fn watch(&self, intake: &Intake) {
         let intake = intake.clone();
         self.autoscalers.on_event(move |event| match event {
-            // The periodic sync picks it up. An HPA that is updated often must not scale faster because of that.
-            ObjectEvent::Updated { .. } => (),
-            ObjectEvent::Added(autoscaler) | ObjectEvent::Deleted(autoscaler) => {
+            // Only a new spec counts at once. Each status write would otherwise cause another sync.
+            ObjectEvent::Updated { old, new } if old.spec == new.spec => (),
+            ObjectEvent::Added(autoscaler)
+            | ObjectEvent::Deleted(autoscaler)
+            | ObjectEvent::Updated { new: autoscaler, .. } => {
                 intake.add(Key::of(&autoscaler.metadata));
             }
         });
@@ -227,13 +248,19 @@ impl Controller for Autoscalers {
 
     fn begin(&self) {
         self.memory.lock().clear();
+        self.written.clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let Some(autoscaler) = self.autoscalers.get(key) else {
             self.memory.lock().remove(key);
+            self.written.forget(key);
             return Ok(Outcome::Done);
         };
+        // The next status is derived from the last one.
+        if self.written.is_ahead_of(&autoscaler.metadata) {
+            return Ok(Outcome::After(CACHE_POLL));
+        }
         let mut report = Report::new(&autoscaler, time_now().0);
         self.scale(key, &autoscaler, &mut report, lead).await;
         if let Err(error) = self.write_status(key, &autoscaler, report, lead).await {

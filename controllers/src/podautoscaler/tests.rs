@@ -98,6 +98,7 @@ fn world(replicas: i64) -> World {
         autoscalers: SharedReflector::detached(),
         pods: SharedReflector::detached(),
         memory: Mutex::default(),
+        written: Written::default(),
         recorder: Recorder::discarding(),
     };
     World { controller, lead: Lead { term: 1, client: Clients::in_process(service).fenced(1) }, server }
@@ -158,6 +159,7 @@ async fn custom_resource_is_scaled_by_pod_utilization() {
     assert_eq!((&status["currentReplicas"], &status["desiredReplicas"]), (&json!(2), &json!(3)));
     assert_eq!(status["currentMetrics"][0]["resource"]["current"]["averageUtilization"], 120);
     assert!(status["lastScaleTime"].is_string());
+    assert_eq!(status["conditions"][3]["reason"], "NotScaledToZero");
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,7 +250,7 @@ async fn pods_selected_by_two_autoscalers_are_ambiguous() {
     world.controller.reconcile(&Key::new("ns", "b"), &world.lead).await.expect("reconciled");
     world.server.lock().replicas = 1;
     world.autoscaler("a", "example.com/v1", json!({}));
-    let why = "pods by selector app=w are controlled by multiple HPAs: [ns/a ns/b]";
+    let why = "pods by selector app=w are controlled by more than one HPA (e.g. [ns/a ns/b])";
     assert_eq!(world.look("ScalingActive").await, (1, "AmbiguousSelector".into(), why.into()));
     world.controller.autoscalers.remove((*world.controller.autoscalers.get(&Key::new("ns", "b")).expect("b")).clone());
     world.controller.reconcile(&Key::new("ns", "b"), &world.lead).await.expect("reconciled");

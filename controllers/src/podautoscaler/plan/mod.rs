@@ -38,14 +38,14 @@ pub struct Note {
 pub struct Report {
     pub status: HorizontalPodAutoscalerStatus,
     pub notes: Vec<Note>,
+    generation: Option<i64>,
     now: Timestamp,
 }
 
 impl Report {
     pub fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
-        let mut status = autoscaler.status.clone().unwrap_or_default();
-        status.observed_generation = autoscaler.metadata.generation;
-        Self { status, notes: Vec::new(), now }
+        let status = autoscaler.status.clone().unwrap_or_default();
+        Self { status, notes: Vec::new(), generation: autoscaler.metadata.generation, now }
     }
 
     /// Like [`course`], except that a target which this HPA scaled to zero is scaled up again.
@@ -85,6 +85,7 @@ impl Report {
 
     /// The workload has `current` replicas and should have `desired`; `None` leaves that as it was.
     fn replicas(&mut self, current: i32, desired: Option<i32>, metrics: Vec<MetricStatus>) {
+        self.status.observed_generation = self.generation;
         self.status.current_replicas = Some(current);
         self.status.desired_replicas = desired.unwrap_or(self.status.desired_replicas);
         self.status.current_metrics = Some(metrics).filter(|metrics| !metrics.is_empty());
@@ -109,17 +110,21 @@ impl Report {
         self.condition(ABLE, true, "SucceededRescale", message);
         let message = format!("New size: {to}; reason: {reason}");
         self.notes.push(Note { warning: false, reason: "SuccessfulRescale", message });
-        if *to == 0 {
-            self.condition(SCALED_TO_ZERO, true, "ScaledToZero", "the HPA controller scaled the workload to zero");
-        } else {
-            self.not_at_zero();
-        }
+        self.set_scaled_to_zero(*to == 0);
         self.status.desired_replicas = *to;
         self.status.last_scale_time = Some(Time(self.now));
     }
 
     fn not_at_zero(&mut self) {
         if self.status.conditions.iter().flatten().any(|condition| condition.type_ == SCALED_TO_ZERO) {
+            self.set_scaled_to_zero(false);
+        }
+    }
+
+    pub fn set_scaled_to_zero(&mut self, is_zero: bool) {
+        if is_zero {
+            self.condition(SCALED_TO_ZERO, true, "ScaledToZero", "the HPA controller scaled the workload to zero");
+        } else {
             let message = "the HPA controller did not scale the workload to zero";
             self.condition(SCALED_TO_ZERO, false, "NotScaledToZero", message);
         }
