@@ -65,9 +65,12 @@ async fn follow(ctx: &Ctx, term: u64, is_start: &mut bool) -> Result<(), Status>
     let (services, definitions) = (watch(services), watch(definitions));
     loop {
         let present: Vec<Arc<Value>> = ctx.cache.list(kind, "").iter().map(|object| object.tree()).collect();
+        let mut result = Ok(());
         for step in plan(&ctx.registry.kinds(), &present, *is_start) {
-            carry_out(ctx, step, &options).await?;
+            let done = carry_out(ctx, step, &options).await;
+            result = result.and(done);
         }
+        result?;
         *is_start = false;
         tokio::select! {
             () = services.ready() => (),

@@ -207,7 +207,7 @@ async fn end(ctx: &Ctx, kind: &Arc<Kind>, name: String, options: &WriteOptions, 
     loop {
         let emptied = {
             let _permit = permits.acquire().await;
-            empty(ctx, kind, &name, options).await
+            clean_up(ctx, kind, &name, options).await
         };
         match emptied {
             Ok(true) => return name,
@@ -218,6 +218,16 @@ async fn end(ctx: &Ctx, kind: &Arc<Kind>, name: String, options: &WriteOptions, 
         }
         clock::sleep(backoff.next_delay()).await;
     }
+}
+
+/// One cleanup pass. Returns true if no other is needed.
+pub(crate) async fn clean_up(ctx: &Ctx, kind: &Arc<Kind>, name: &str, options: &WriteOptions) -> Result<bool, Status> {
+    // Since the last pass, an operator may have removed the finalizer and installed the CRD again.
+    ctx.registry.catch_up().await?;
+    if !is_terminating(ctx, kind, name) {
+        return Ok(true);
+    }
+    empty(ctx, kind, name, options).await
 }
 
 /// Deletes a CRD's objects, and removes its finalizer once none are left. Returns false if some remain.

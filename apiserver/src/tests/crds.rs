@@ -431,6 +431,19 @@ fn admission_cannot_block_cleanup_of_deleted_crd() {
 }
 
 #[test]
+fn late_cleanup_pass_keeps_the_objects_of_a_live_crd() {
+    define("again.example.com", "stones", "Stone");
+    let at = "/apis/again.example.com/v1/namespaces/a/stones";
+    check(&format!("POST {at}"), &thing("again.example.com/v1", "Stone", "one", json!({})), &[], "201");
+    let server = server_with(hooks::closed());
+    let options = WriteOptions::fenced(harness().store.leadership().borrow().term);
+
+    let pass = crd::clean_up(server.ctx(), DEFINITION.kind().expect("served"), "stones.again.example.com", &options);
+    assert!(harness().runtime.block_on(pass).expect("finished"));
+    check(&format!("GET {at}/one"), "", &[], "200");
+}
+
+#[test]
 fn shutdown_does_not_wait_for_watch_conversion() {
     let webhook = harness().runtime.block_on(Webhook::start(|_, _| std::future::pending()));
     define("slow.example.com", "snails", "Snail");

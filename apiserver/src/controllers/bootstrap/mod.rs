@@ -36,18 +36,21 @@ pub(crate) async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
     let (mut round_due, mut seen, mut flows_seen) = (clock::now(), None, None);
     loop {
         let full = clock::now() >= round_due;
-        let done = match full {
-            true => reconcile::everything(ctx, &ca_pem.get(), term).await,
-            false => reconcile::endpoints(ctx, &ca_pem.get(), term).await,
+        let pass = async {
+            let round = if full {
+                ctx.registry.catch_up().await?;
+                reconcile::everything(ctx, &ca_pem.get(), term).await
+            } else {
+                Ok(())
+            };
+            // These go on while admission denies one of the built-in objects.
+            let endpoints =
+                if full && round.is_ok() { Ok(()) } else { reconcile::endpoints(ctx, &ca_pem.get(), term).await };
+            let addresses = reconcile::addresses(ctx, term, &mut seen).await;
+            let conditions = flow_control::conditions(ctx, term, &mut flows_seen).await;
+            round.and(endpoints).and(addresses).and(conditions)
         };
-        let done = match done {
-            Ok(()) => reconcile::addresses(ctx, term, &mut seen).await,
-            failed => failed,
-        };
-        let done = match done {
-            Ok(()) => flow_control::conditions(ctx, term, &mut flows_seen).await,
-            failed => failed,
-        };
+        let done: Result<(), Status> = pass.await;
         match done {
             Ok(()) => {
                 if full {

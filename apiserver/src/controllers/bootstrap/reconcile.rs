@@ -76,13 +76,14 @@ pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     let options = WriteOptions::fenced(term);
     let kubeadm_config = ctx.cache.get(kind_of(CONFIG_MAPS)?, "kube-system", "kubeadm-config");
     let endpoint = kubeadm_config.and_then(|stored| objects::control_plane_endpoint(&stored.tree()));
+    let mut result = Ok(());
     for mut config in objects::config_maps(&ctx.config, ca_pem, endpoint) {
         if name_of(&config) == "cluster-info" {
             sign(ctx, &mut config["data"])?;
         }
-        ensure_fields(ctx, CONFIG_MAPS, config, &["data"], &options).await?;
+        result = result.and(ensure_fields(ctx, CONFIG_MAPS, config, &["data"], &options).await);
     }
-    server_endpoints(ctx, &options).await
+    result.and(server_endpoints(ctx, &options).await)
 }
 
 /// Adds a signature of the kubeconfig for each bootstrap token, like upstream's bootstrap signer.
@@ -113,7 +114,9 @@ pub(super) async fn server_endpoints(ctx: &Ctx, options: &WriteOptions) -> Done 
     }
     let kind = kind_of(SLICES)?;
     for slice in ctx.cache.list(kind, "default") {
-        let ours = slice.label("kubernetes.io/service-name") == Some("kubernetes");
+        // Others may add slices to the Service too.
+        let has_our_name = slice.name() == "kubernetes" || slice.name().starts_with("kubernetes-ipv");
+        let ours = has_our_name && slice.label("kubernetes.io/service-name") == Some("kubernetes");
         if ours && !names.contains(slice.name()) {
             let gone = ctx.registry.delete(kind, "default", slice.name(), &DeleteOptions::default(), options).await;
             ignore(gone.map(|_| ()), Reason::NotFound)?;
@@ -173,16 +176,19 @@ pub(super) async fn addresses(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>)
         found.unused.clear();
     }
     let options = WriteOptions::fenced(term);
+    let mut result = Ok(());
     for address in &found.unused {
         let same = DeleteOptions { uid: Some(uid_of(address).to_owned()), ..DeleteOptions::default() };
         match ctx.registry.delete(ips, "", name_of(address), &same, &options).await {
-            Err(status) if !matches!(status.reason, Reason::NotFound | Reason::Conflict) => return Err(status),
+            Err(status) if !matches!(status.reason, Reason::NotFound | Reason::Conflict) => result = Err(status),
             _ => (),
         }
     }
     for address in found.missing {
-        ignore(ctx.registry.create(ips, "", address, &options).await.map(|_| ()), Reason::AlreadyExists)?;
+        let created = ctx.registry.create(ips, "", address, &options).await.map(|_| ());
+        result = result.and(ignore(created, Reason::AlreadyExists));
     }
+    result?;
     if is_complete {
         *seen = now;
     }
