@@ -1,7 +1,6 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use pintle_base::clock::Instant;
 use pintle_client::Recorder;
@@ -29,9 +28,15 @@ impl Memory {
     /// Returns the start of the toleration period of each of `pods` on node `name`, and forgets its other pods.
     #[doc(hidden)]
     pub fn leaving(&mut self, name: &str, pods: &[&str], now: Instant) -> Vec<Instant> {
-        let unlimited: Vec<_> = pods.iter().map(|uid| (*uid, Duration::MAX)).collect();
-        let countdowns = self.count_down(name, &unlimited, now);
-        pods.iter().map(|uid| countdowns[*uid].started).collect()
+        let started = self.leaving.entry(name.to_owned()).or_default();
+        started.retain(|uid, _| pods.contains(&uid.as_str()));
+        pods.iter().map(|uid| *started.entry((*uid).to_owned()).or_insert(now)).collect()
+    }
+
+    /// Resets the toleration periods of a node that has no `NoExecute` taint.
+    #[doc(hidden)]
+    pub fn staying(&mut self, name: &str) {
+        self.leaving.remove(name);
     }
 }
 

@@ -140,6 +140,14 @@ pub const MAX_LEASE_DURATION: Duration = Duration::from_secs(60);
 pub(crate) const NODE_POD_WRITES: usize = 32;
 /// Longest backoff of a failed write to such a node or pod. Services send traffic to the pod meanwhile.
 pub(crate) const NODE_RETRY: Duration = Duration::from_secs(30);
+/// How long a new node may take to post its first status. Upstream's value.
+pub(crate) const NODE_STARTUP_GRACE: Duration = Duration::from_secs(60);
+/// Shortest interval between two checkpoints of a node's eviction or detach timers. Each is a write to the Node.
+pub(crate) const COUNTDOWN_CHECKPOINT: Duration = Duration::from_secs(5);
+/// Checkpoints during a long timer, at least. A change of leader loses the time since the last one.
+pub(crate) const COUNTDOWN_CHECKPOINTS: u32 = 10;
+/// Time that a resumed timer has left at least, so that a node which recovered during an outage can report that.
+pub(crate) const COUNTDOWN_RESUMED: Duration = Duration::from_secs(10);
 
 /// Time between evictions from two unhealthy nodes of a zone (upstream's 0.1 nodes a second). The other nodes must
 /// absorb the pods, and a control plane fault does little harm before somebody notices it.

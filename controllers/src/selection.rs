@@ -59,7 +59,7 @@ static CONTROLLERS: &[Row] = &[
     row("serviceaccount-token-controller", "serviceaccount-token", &["service-account-token"]),
     row("statefulset-controller", "statefulset", &["statefulset-controller"]),
     row("storage-version-migrator-controller", "svm", &["storage-version-migrator"]),
-    row("taint-eviction-controller", "", &["taint-eviction"]),
+    row("taint-eviction-controller", "", &["taint-eviction", "taint-eviction-pods"]),
     row("token-cleaner-controller", "tokencleaner", &["token-cleaner"]),
     row("ttl-after-finished-controller", "ttl-after-finished", &["ttl-after-finished-controller"]),
     row("volumeattributesclass-protection-controller", "", &["volumeattributesclass-protection"]),

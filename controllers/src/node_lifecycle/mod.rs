@@ -1,417 +1,95 @@
-//! The node lifecycle controller and taint-based eviction: nodes without heartbeats become Unknown, conditions become
-//! taints, and pods are evicted by `NoExecute` taints that they do not tolerate.
+//! The response to node failures, in two controllers that can run separately. In `monitor`, nodes without heartbeats
+//! become Unknown, and conditions become taints. `taint_eviction` evicts the pods that do not tolerate a taint.
 //!
-//! Invariants:
-//! - Silence is measured on this process's [`LivenessClock`], from when it saw the last change of a node's Lease or
-//!   status. Clocks are never compared. A consistent read of the Lease confirms it, because the cache may lag.
-//! - A new leader gives every node its full grace period and every pod its full toleration, and evicts nothing before
-//!   it has seen a heartbeat from a healthy node.
-//! - Unhealthy nodes are drained zone by zone, at the rates of [`zones`].
-//! - While no node is ready nothing is evicted, because the fault is then more likely the control plane's. Afterwards
-//!   all timers restart (upstream's full disruption mode).
-//! - A node's reconcile only decides what happens to its pods, and `pod_writer` writes them. So a failed write to a pod
-//!   or to the node blocks no other write.
+//! Invariant: a node's reconcile only decides what happens to its pods, and `pod_writer` writes them. So a failed write
+//! to a pod or to the node blocks no other write.
 
+pub(crate) mod countdowns;
+mod monitor;
 pub mod plan;
 mod pod_writer;
+mod taint_eviction;
+#[cfg(test)]
+mod tests;
 pub mod zones;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint, Toleration};
-use kube::Api;
-use kube::api::{Patch, PatchParams};
-use parking_lot::Mutex;
-use pintle_base::clock::{self, Instant};
+use k8s_openapi::api::core::v1::Pod;
 use pintle_base::liveness::LivenessClock;
-use pintle_client::json::Lenient;
-use pintle_client::object::reference;
-use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
-use serde_json::json;
+use pintle_client::{Index, Key};
 
 use crate::limits;
-use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, Runtime, api, is_not_found, is_refused,
-};
-use plan::{Census, Eviction, Memory, Stay};
-use pod_writer::{Action, PodWriter};
-use zones::{Turn, Zones};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, Runtime};
+use monitor::NodeMonitor;
+use taint_eviction::TaintEviction;
 
-/// Namespace of the nodes' Leases.
-const LEASES: &str = "kube-node-lease";
-/// Requeue delay of a node whose last heartbeat has not reached the cache.
-const CACHE_LAG_RETRY: Duration = Duration::from_secs(1);
-
+/// Both controllers.
 pub struct NodeLifecycle {
-    nodes: SharedReflector<Node>,
-    leases: SharedReflector<Lease>,
-    pods: SharedReflector<Pod>,
-    pods_by_node: Index<Pod>,
-    pod_writer: PodWriter,
-    grace: Duration,
-    liveness: LivenessClock,
-    memory: Arc<Mutex<Memory>>,
-    census: Arc<Mutex<Census>>,
-    zones: Mutex<Zones>,
-    /// Enqueues nodes whose eviction turn may have come because another node changed.
-    intake: OnceLock<Intake>,
-    recorder: Recorder,
+    monitor: NodeMonitor,
+    eviction: TaintEviction,
 }
 
 impl NodeLifecycle {
-    /// Creates the controller. A node counts as lost after `grace` without a heartbeat.
+    /// Creates the controllers. A node counts as lost after `grace` without a heartbeat.
     pub fn new(context: &Context, grace: Duration) -> Self {
-        let pods: SharedReflector<Pod> = context.reflectors.of();
-        let recorder = context.recorder("node-controller");
-        Self {
-            nodes: context.reflectors.of(),
-            leases: context.reflectors.of(),
-            pods_by_node: Index::new(&pods, |pod| pod.spec.as_ref()?.node_name.clone()),
-            pod_writer: PodWriter::new(pods.clone(), recorder.clone()),
-            pods,
-            grace,
-            liveness: LivenessClock::default(),
-            memory: Arc::default(),
-            census: Arc::default(),
-            zones: Mutex::default(),
-            intake: OnceLock::new(),
-            recorder,
-        }
+        let pods_by_node = Index::new(&context.reflectors.of::<Pod>(), |pod| pod.spec.as_ref()?.node_name.clone());
+        let eviction = TaintEviction::new(context, pods_by_node.clone());
+        let monitor = NodeMonitor::new(context, grace, pods_by_node, Arc::clone(&eviction.removals));
+        Self { monitor, eviction }
     }
 
-    /// Measures the silence of nodes with `liveness`.
+    /// Measures the silence of nodes and the tolerations of pods with `liveness`.
     #[must_use]
-    pub fn with_clock(self, liveness: LivenessClock) -> Self {
-        Self { liveness, ..self }
+    pub fn with_clock(mut self, liveness: LivenessClock) -> Self {
+        self.monitor.liveness = liveness.clone();
+        Self { eviction: self.eviction.with_clock(liveness), monitor: self.monitor }
     }
 
-    /// Adds the controller with separate queues for nodes and pods. With [`Runtime::add`], they share one.
+    /// Registers each controller with separate queues for nodes and pods. With [`Runtime::add`], all share one.
     pub(crate) fn add_to(self, runtime: &mut Runtime) {
-        let nodes = self.nodes.clone();
-        runtime.register(self.pod_writer.clone()).keyed_by(self.pods.clone());
-        runtime.register(self).keyed_by(nodes);
+        let nodes = self.monitor.nodes.clone();
+        let pods = self.monitor.pods.clone();
+        runtime.register(self.monitor.pod_writer.clone()).keyed_by(pods.clone());
+        runtime.register(self.monitor).keyed_by(nodes.clone());
+        runtime.register(self.eviction.pod_writer.clone()).keyed_by(pods);
+        runtime.register(self.eviction).keyed_by(nodes);
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp::try_from(clock::wall()).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
 impl Controller for NodeLifecycle {
-    const NAME: &'static str = "node-lifecycle";
+    const NAME: &'static str = NodeMonitor::NAME;
     const RETRY_LONGEST: Duration = limits::NODE_RETRY;
 
     fn watch(&self, intake: &Intake) {
-        self.count(intake);
-        self.intake.get_or_init(|| intake.clone());
-        self.pod_writer.watch(intake);
-        self.listen(intake);
-        // A pod that was just bound to a tainted node must leave it, too. Its status does not matter.
-        let sink = intake.clone();
-        self.pods.on_event(move |event| {
-            let node = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
-            let concerns = match event {
-                ObjectEvent::Added(_) | ObjectEvent::Deleted(_) => true,
-                ObjectEvent::Updated { old, new } => tolerance(old) != tolerance(new),
-            };
-            if let Some(name) = node(event.object()).filter(|_| concerns) {
-                sink.add(Key::cluster(name));
-            }
-        });
+        self.monitor.watch(intake);
+        self.monitor.pod_writer.watch(intake);
+        self.eviction.watch(intake);
+        self.eviction.pod_writer.watch(intake);
     }
 
     fn all(&self) -> Vec<Key> {
-        self.nodes.keys()
+        self.monitor.all()
     }
 
     fn begin(&self) {
-        *self.memory.lock() = Memory::default();
-        *self.zones.lock() = Zones::default();
-        self.pod_writer.clear();
+        self.monitor.begin();
+        self.eviction.begin();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         if !key.namespace.is_empty() {
-            return self.pod_writer.reconcile(key, lead).await;
+            let marked = self.monitor.pod_writer.reconcile(key, lead).await;
+            let evicted = self.eviction.pod_writer.reconcile(key, lead).await;
+            return marked.and(evicted);
         }
 
-        let now = clock::now();
-        let Some(node) = self.nodes.get(key) else {
-            self.pod_writer.set(&key.name, BTreeMap::new());
-            self.memory.lock().forget(&key.name);
-            let woken = self.zones.lock().forget(&key.name, now);
-            self.wake(woken);
-            return Ok(Outcome::Done);
-        };
-        let lease = self.lease_of(&key.name);
-        let lease = lease.as_ref().and_then(|lease| lease.spec.as_ref());
-        let since = self.memory.lock().note(&key.name, mark(&node, lease), self.liveness.now());
-        let silence = self.liveness.now().saturating_duration_since(since);
-        let grace = plan::grace(self.grace, lease);
-        let is_silent = silence >= grace;
-        if is_silent && plan::is_ready(&node) {
-            let renewed = has_renewed(&key.name, lease, lead).await;
-            if !matches!(renewed, Ok(false)) {
-                // The node is not proven lost, but a taint that was removed must still cancel its evictions.
-                self.plan_pods(&node, false, lead);
-                return renewed.map(|_| Outcome::After(CACHE_LAG_RETRY));
-            }
-        }
-        self.record_health(&node, !is_silent, now);
-
-        let is_lost = self.memory.lock().record_silence(&key.name, is_silent);
-        let next_eviction = self.plan_pods(&node, is_lost, lead);
-        let grace_end = (!is_silent).then(|| self.liveness.delay(grace - silence));
-        let deadline = next_eviction.into_iter().chain(grace_end).min();
-
-        match self.update_node(&node, is_silent, lead).await {
-            Ok(turn) => Ok(deadline.into_iter().chain(turn).min().map_or(Outcome::Done, Outcome::After)),
-            Err(error) => {
-                // The backoff must not postpone the deadline.
-                if let (Some(intake), Some(delay)) = (self.intake.get(), deadline) {
-                    intake.add_after(key.clone(), delay);
-                }
-                Err(error)
-            }
-        }
+        let monitored = self.monitor.reconcile(key, lead).await;
+        let counted = self.eviction.reconcile(key, lead).await;
+        Ok(match (monitored?, counted?) {
+            (Outcome::After(first), Outcome::After(second)) => Outcome::After(first.min(second)),
+            (Outcome::Done, outcome) | (outcome, Outcome::Done) => outcome,
+        })
     }
 }
-
-/// Returns true if the stored Lease of `node` has a renewal that `cached` lacks.
-async fn has_renewed(node: &str, cached: Option<&LeaseSpec>, lead: &Lead) -> Result<bool, ReconcileError> {
-    let leases: Api<Lenient<Lease>> = Api::namespaced(lead.client.clone(), LEASES);
-    let stored = leases.get_opt(node).await.map_err(api("read the Lease of a silent node"))?;
-    let renewed = stored.and_then(|Lenient(lease)| lease.spec?.renew_time);
-    Ok(renewed.is_some() && renewed.as_ref() != cached.and_then(|spec| spec.renew_time.as_ref()))
-}
-
-/// The fields that decide when a pod is evicted from a tainted node.
-fn tolerance(pod: &Pod) -> Option<(Option<&String>, Option<&Vec<Toleration>>)> {
-    pod.spec.as_ref().map(|spec| (spec.node_name.as_ref(), spec.tolerations.as_ref()))
-}
-
-/// The fields of a node that this controller acts on.
-fn concerns(node: &Node) -> (Vec<(&str, &str)>, Option<&Vec<Taint>>, bool, String) {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let spec = node.spec.as_ref();
-    (
-        conditions.map(|condition| (condition.type_.as_str(), condition.status.as_str())).collect(),
-        spec.and_then(|spec| spec.taints.as_ref()),
-        spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
-        zones::zone_of(node),
-    )
-}
-
-/// A fingerprint that changes with each heartbeat of the node, and when its Lease is released.
-fn mark(node: &Node, lease: Option<&LeaseSpec>) -> String {
-    let holder = lease.and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default();
-    let renewed = lease.and_then(|spec| spec.renew_time.as_ref());
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let beat = conditions.filter_map(|condition| condition.last_heartbeat_time.as_ref().map(|time| time.0)).max();
-    format!("{holder} {:?} {beat:?}", renewed.map(|time| time.0))
-}
-
-impl NodeLifecycle {
-    /// The latest Lease of a node, also if one of its fields does not decode.
-    fn lease_of(&self, node: &str) -> Option<Arc<Lease>> {
-        let key = Key::new(LEASES, node);
-        if let Some(quarantined) = self.leases.quarantined().iter().find(|lease| lease.key == key)
-            && !quarantined.object["spec"].is_null()
-            && let Ok(Lenient(lease)) = serde_json::from_str::<Lenient<Lease>>(&quarantined.object.to_string())
-        {
-            return Some(Arc::new(lease));
-        }
-        self.leases.get(&key)
-    }
-
-    /// Registers the heartbeat handlers. A healthy node's heartbeat is only recorded; the node is reconciled when its
-    /// grace period would end.
-    fn listen(&self, intake: &Intake) {
-        let (leases, memory, grace, sink) = (self.leases.clone(), Arc::clone(&self.memory), self.grace, intake.clone());
-        let liveness = self.liveness.clone();
-        self.nodes.on_event(move |event| {
-            let key = Key::of(&event.object().metadata);
-            if let ObjectEvent::Updated { old, new } = event
-                && concerns(old) == concerns(new)
-            {
-                let lease = leases.get(&Key::new(LEASES, &key.name));
-                let lease = lease.as_ref().and_then(|lease| lease.spec.as_ref());
-                let (before, now) = (mark(old, lease), mark(new, lease));
-                let grace = plan::grace(grace, lease);
-                if before == now || memory.lock().hear(&key.name, now, liveness.now(), grace) {
-                    return;
-                }
-            }
-            sink.add(key);
-        });
-        let (nodes, memory, grace, sink) = (self.nodes.clone(), Arc::clone(&self.memory), self.grace, intake.clone());
-        let liveness = self.liveness.clone();
-        self.leases.on_event(move |event| {
-            let lease = event.object();
-            let (Some(LEASES), Some(name)) = (lease.metadata.namespace.as_deref(), &lease.metadata.name) else {
-                return;
-            };
-            let key = Key::cluster(name);
-            if let (ObjectEvent::Updated { old, new }, Some(node)) = (event, nodes.get(&key)) {
-                let grace_of = |lease: &Lease| plan::grace(grace, lease.spec.as_ref());
-                let [before, now] = [old, new].map(|lease| mark(&node, lease.spec.as_ref()));
-                let same = grace_of(old) == grace_of(new) && plan::is_ready(&node);
-                if same && (before == now || memory.lock().hear(name, now, liveness.now(), grace_of(new))) {
-                    return;
-                }
-            }
-            sink.add(key);
-        });
-    }
-
-    /// Tracks which nodes are ready. When the first recovers or the last is lost, all nodes are enqueued.
-    fn count(&self, intake: &Intake) {
-        let (nodes, census, memory) = (self.nodes.clone(), Arc::clone(&self.census), Arc::clone(&self.memory));
-        let (sink, liveness) = (intake.clone(), self.liveness.clone());
-        self.nodes.on_event(move |event| {
-            let node = event.object();
-            let ready = (!event.is_deleted()).then(|| plan::is_ready(node));
-            if census.lock().set(node.metadata.name.as_deref().unwrap_or_default(), ready) {
-                memory.lock().restart(liveness.now());
-                nodes.keys().into_iter().for_each(|key| sink.add(key));
-            }
-        });
-    }
-
-    /// Records in the node's zone whether it is healthy, as far as this process has observed itself.
-    fn record_health(&self, node: &Node, heard: bool, now: Instant) {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        let healthy = plan::is_ready(node) && heard && self.memory.lock().has_heard(name);
-        let woken = self.zones.lock().set(name, &zones::zone_of(node), healthy, now);
-        self.wake(woken);
-    }
-
-    fn wake(&self, names: Vec<String>) {
-        let Some(intake) = self.intake.get() else { return };
-        names.into_iter().for_each(|name| intake.add(Key::cluster(name)));
-    }
-
-    /// Writes the node's conditions or taints. Returns the requeue delay if it must wait for its eviction turn.
-    async fn update_node(&self, node: &Node, is_silent: bool, lead: &Lead) -> Result<Option<Duration>, ReconcileError> {
-        if is_silent && let Some(conditions) = plan::silent_conditions(node, now()) {
-            // The event of this write triggers another reconcile, which derives the taints from the new conditions.
-            self.mark_unknown(node, conditions, lead).await?;
-            return Ok(None);
-        }
-
-        let (eviction, turn) = self.turn(node);
-        self.taint(node, eviction, lead).await?;
-        Ok(turn)
-    }
-
-    async fn mark_unknown(
-        &self,
-        node: &Node,
-        conditions: Vec<NodeCondition>,
-        lead: &Lead,
-    ) -> Result<(), ReconcileError> {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        tracing::info!(node = name, silent = ?self.grace, "node missed its heartbeats");
-
-        let patch = json!({"status": {"conditions": conditions}});
-        let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
-        match nodes.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-            Err(error) if is_not_found(&error) => return Ok(()),
-            Err(error) => return Err(api("mark a silent node")(error)),
-            Ok(_) => (),
-        }
-
-        self.recorder.normal(reference(node), "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
-        Ok(())
-    }
-
-    /// Returns whether eviction from `node` may start, and the retry delay if it must wait for its turn.
-    fn turn(&self, node: &Node) -> (Eviction, Option<Duration>) {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        if self.census.lock().is_disrupted() {
-            return (Eviction::Stop, None);
-        }
-        let mut zones = self.zones.lock();
-        if !plan::awaits_eviction(node) {
-            zones.withdraw(name);
-            return (Eviction::Hold, None);
-        }
-        match zones.request_turn(name, clock::now()) {
-            Turn::Now => (Eviction::Start, None),
-            Turn::In(wait) => (Eviction::Hold, Some(wait)),
-            Turn::Never => (Eviction::Hold, None),
-        }
-    }
-
-    /// Updates the node's taints.
-    async fn taint(&self, node: &Node, eviction: Eviction, lead: &Lead) -> Result<(), ReconcileError> {
-        let Some(taints) = plan::taints(node, eviction, now()) else { return Ok(()) };
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        // The version makes it a compare-and-swap: taints that users set meanwhile must not be lost.
-        let patch =
-            json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": taints}});
-        let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
-        match nodes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Ok(_) => Ok(()),
-            Err(error) if is_not_found(&error) => Ok(()),
-            Err(error) => {
-                if eviction == Eviction::Start && is_refused(&error) {
-                    self.zones.lock().give_back(name);
-                }
-                Err(api("taint a node")(error))
-            }
-        }
-    }
-
-    /// The taints that pods must tolerate. Those that this controller is about to remove evict nothing.
-    fn effective_taints(&self, node: &Node) -> Vec<Taint> {
-        let eviction = if self.census.lock().is_disrupted() { Eviction::Stop } else { Eviction::Hold };
-        plan::taints(node, eviction, now()).or_else(|| node.spec.as_ref()?.taints.clone()).unwrap_or_default()
-    }
-
-    /// Decides which pods of `node` are marked as not ready or evicted. Returns the time until the next toleration
-    /// expires.
-    fn plan_pods(&self, node: &Node, is_lost: bool, lead: &Lead) -> Option<Duration> {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        let taints = self.effective_taints(node);
-        if !is_lost && !taints.iter().any(|taint| taint.effect == plan::NO_EXECUTE) {
-            self.memory.lock().staying(name);
-            self.pod_writer.set(name, BTreeMap::new());
-            return None;
-        }
-
-        let pods = self.pods_by_node.get(name);
-        let mut limited = Vec::new();
-        for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
-            if let Stay::For(limit) = plan::stay(pod, &taints) {
-                limited.push((uid_of(pod), limit));
-            }
-        }
-        let now = clock::now();
-        let countdowns = self.memory.lock().count_down(name, &limited, now);
-
-        let mut actions = BTreeMap::new();
-        for pod in &pods {
-            let mark_not_ready = is_lost && crate::endpoints::select::is_ready(pod);
-            let evict = countdowns.get(uid_of(pod)).is_some_and(|countdown| countdown.remaining(now).is_zero());
-            if mark_not_ready || evict {
-                let action = Action { term: lead.term, uid: pod.metadata.uid.clone(), mark_not_ready, evict };
-                actions.insert(Key::of(&pod.metadata), action);
-            }
-        }
-        self.pod_writer.set(name, actions);
-
-        countdowns.values().map(|countdown| countdown.remaining(now)).filter(|left| !left.is_zero()).min()
-    }
-}
-
-fn uid_of(pod: &Pod) -> &str {
-    pod.metadata.uid.as_deref().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests;

@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
 use pintle_base::clock::Instant;
 
 use crate::limits;
@@ -50,6 +51,25 @@ pub fn grace(grace: Duration, lease: Option<&LeaseSpec>) -> Duration {
             grace.max(Duration::from_secs(lasts).min(limits::MAX_LEASE_DURATION))
         }
     }
+}
+
+/// The least grace period of a node that has not posted its status yet; zero for other nodes.
+pub(super) fn startup_grace(node: &Node) -> Duration {
+    if status_of(node, "Ready").is_none() { limits::NODE_STARTUP_GRACE } else { Duration::ZERO }
+}
+
+/// The deprecated labels for OS and architecture that differ from their successors, with the values to set.
+pub(super) fn outdated_beta_labels(node: &Node) -> BTreeMap<String, String> {
+    let mut outdated = BTreeMap::new();
+    for stable in ["kubernetes.io/arch", "kubernetes.io/os"] {
+        let beta = format!("beta.{stable}");
+        if let Some(value) = node.labels().get(stable)
+            && node.labels().get(&beta) != Some(value)
+        {
+            outdated.insert(beta, value.clone());
+        }
+    }
+    outdated
 }
 
 /// The conditions of a node that fell silent; `None` if they say so already.
@@ -114,9 +134,14 @@ fn lost(node: &Node) -> Option<&'static str> {
     }
 }
 
-fn is_evicted(node: &Node) -> bool {
+pub(super) fn is_evicted(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    taints.iter().any(|taint| taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()))
+    taints.iter().any(is_lost_node_taint)
+}
+
+/// True for the `NoExecute` taints of a node that is not ready or unreachable.
+pub(super) fn is_lost_node_taint(taint: &Taint) -> bool {
+    taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }
 
 /// True if the node is lost and has no `NoExecute` taint for that yet.
@@ -147,7 +172,9 @@ pub fn taints(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Tai
     let old: &[Taint] = spec.and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let ours = |taint: &Taint| {
         let key = taint.key.as_str();
-        [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || PRESSURE_TAINTS.iter().any(|(_, ours)| *ours == key)
+        let is_condition = [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)
+            || PRESSURE_TAINTS.iter().any(|(_, ours)| *ours == key);
+        (is_condition && taint.effect == NO_SCHEDULE) || is_lost_node_taint(taint)
     };
     let is = |taint: &Taint, (key, effect): (&str, &str)| taint.key == key && taint.effect == effect;
     let mut taints: Vec<Taint> =
@@ -199,37 +226,6 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// The toleration period of a pod whose [`Stay`] is limited.
-///
-/// When taints or tolerations change the limit, the new one counts from that moment, so a new taint is never charged
-/// with the time of an earlier one. The longest limit bounds the whole period, so changes cannot extend it forever.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Countdown {
-    pub started: Instant,
-    longest_limit: Duration,
-    limit: Duration,
-    limit_since: Instant,
-}
-
-impl Countdown {
-    fn start(limit: Duration, now: Instant) -> Self {
-        Self { started: now, longest_limit: limit, limit, limit_since: now }
-    }
-
-    fn with_limit(self, limit: Duration, now: Instant) -> Self {
-        if limit == self.limit {
-            return self;
-        }
-        Self { longest_limit: self.longest_limit.max(limit), limit, limit_since: now, ..self }
-    }
-
-    pub fn remaining(&self, now: Instant) -> Duration {
-        let current = self.limit.saturating_sub(now.saturating_duration_since(self.limit_since));
-        let overall = self.longest_limit.saturating_sub(now.saturating_duration_since(self.started));
-        current.min(overall)
-    }
-}
-
 /// A node's last heartbeat.
 #[derive(Debug)]
 struct Heartbeat {
@@ -242,12 +238,12 @@ struct Heartbeat {
     expired: bool,
 }
 
-/// The time of each node's last heartbeat, and the start of each pod's toleration period, by this process's own clock.
+/// The time of each node's last heartbeat, by this process's own clock.
 #[derive(Debug, Default)]
 pub struct Memory {
     heard: BTreeMap<String, Heartbeat>,
-    /// For each tainted node: the pods whose stay is limited, by uid.
-    leaving: BTreeMap<String, HashMap<String, Countdown>>,
+    /// Only for the methods of earlier releases, in `compat`.
+    pub(crate) leaving: BTreeMap<String, HashMap<String, Instant>>,
 }
 
 impl Memory {
@@ -282,37 +278,10 @@ impl Memory {
         heard.expired
     }
 
-    /// Every node gets its full grace again, and every pod its full time.
+    /// Every node gets its full grace again.
     pub fn restart(&mut self, now: Instant) {
         self.heard.values_mut().for_each(|heard| heard.since = now);
         self.leaving.clear();
-    }
-
-    /// Starts or updates the countdowns of the pods on node `name`, from the uid and limit of each, and returns them by
-    /// uid. Pods that are not listed are forgotten.
-    pub(crate) fn count_down(
-        &mut self,
-        name: &str,
-        pods: &[(&str, Duration)],
-        now: Instant,
-    ) -> HashMap<String, Countdown> {
-        let before = self.leaving.remove(name).unwrap_or_default();
-        let mut countdowns = HashMap::new();
-        for &(uid, limit) in pods {
-            let countdown = match before.get(uid) {
-                Some(running) => running.with_limit(limit, now),
-                None => Countdown::start(limit, now),
-            };
-            countdowns.insert(uid.to_owned(), countdown);
-        }
-
-        self.leaving.insert(name.to_owned(), countdowns.clone());
-        countdowns
-    }
-
-    /// Resets the toleration periods of a node that has no `NoExecute` taint.
-    pub fn staying(&mut self, name: &str) {
-        self.leaving.remove(name);
     }
 
     pub fn forget(&mut self, name: &str) {
@@ -536,25 +505,21 @@ mod tests {
     }
 
     #[test]
-    fn changed_limit_counts_from_the_change_within_the_longest_limit() {
-        // Each step is a time and the limit from then on. Returns the seconds that remain after the last.
-        let remaining = |steps: &[(u64, u64)]| {
-            let start = pintle_base::clock::now();
-            let mut memory = Memory::default();
-            let mut remaining = Duration::ZERO;
-            for &(second, limit) in steps {
-                let now = start + Duration::from_secs(second);
-                remaining = memory.count_down("n", &[("p", Duration::from_secs(limit))], now)["p"].remaining(now);
-            }
-            remaining.as_secs()
-        };
+    fn condition_taint_with_another_effect_belongs_to_the_user() {
+        let mut node = node("True");
+        let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: NO_EXECUTE.to_owned(), ..Taint::default() };
+        node.spec.get_or_insert_default().taints = Some(vec![taint]);
+        assert_eq!(taints(&node, Eviction::Start, at(0)), None);
+    }
 
-        assert_eq!(remaining(&[(0, 300), (100, 300)]), 200);
-        assert_eq!(remaining(&[(0, 3600), (1000, 300)]), 300);
-        assert_eq!(remaining(&[(0, 3600), (3500, 300)]), 100);
-        assert_eq!(remaining(&[(0, 3600), (1000, 300), (1100, 3600)]), 2500);
-        assert_eq!(remaining(&[(0, 30), (20, 300)]), 280);
-        assert_eq!(remaining(&[(0, 60), (20, 30), (40, 60), (60, 30)]), 0);
-        assert_eq!(remaining(&[(0, u64::MAX), (1, u64::MAX)]), u64::MAX - 1);
+    #[test]
+    fn beta_labels_follow_stable_labels() {
+        let mut node = node("True");
+        node.labels_mut().insert("kubernetes.io/os".to_owned(), "linux".to_owned());
+        let outdated = outdated_beta_labels(&node);
+        assert_eq!(json!(outdated), json!({"beta.kubernetes.io/os": "linux"}));
+
+        node.labels_mut().extend(outdated);
+        assert!(outdated_beta_labels(&node).is_empty());
     }
 }

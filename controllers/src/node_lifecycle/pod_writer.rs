@@ -21,18 +21,31 @@ use serde_json::json;
 use crate::limits;
 use crate::runtime::{Controller, Intake, Lead, Outcome, ReconcileError, api, evict, is_not_found, message};
 
-/// The writes that one pod needs.
+/// What a [`PodWriter`] does to its pods.
+pub(super) trait PodWrite: Send + Sync + 'static {
+    const QUEUE: &'static str;
+    /// The reason of the Event for a failed write.
+    const FAILURE: &'static str;
+
+    fn write(
+        &self,
+        pod: &Pod,
+        recorder: &Recorder,
+        lead: &Lead,
+    ) -> impl Future<Output = Result<(), ReconcileError>> + Send;
+}
+
+/// A pending write to one pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Action {
-    pub term: u64,
-    pub uid: Option<String>,
-    pub mark_not_ready: bool,
-    pub evict: bool,
+struct Action {
+    term: u64,
+    uid: Option<String>,
 }
 
 /// Cheap to clone; clones share the pending actions.
 #[derive(Clone)]
-pub(super) struct PodWriter {
+pub(super) struct PodWriter<W> {
+    operation: W,
     pods: SharedReflector<Pod>,
     /// By node, then by pod.
     pending: Arc<Mutex<BTreeMap<String, BTreeMap<Key, Action>>>>,
@@ -40,13 +53,17 @@ pub(super) struct PodWriter {
     recorder: Recorder,
 }
 
-impl PodWriter {
-    pub fn new(pods: SharedReflector<Pod>, recorder: Recorder) -> Self {
-        Self { pods, pending: Arc::default(), intake: Arc::default(), recorder }
+impl<W: PodWrite> PodWriter<W> {
+    pub fn new(operation: W, pods: SharedReflector<Pod>, recorder: Recorder) -> Self {
+        Self { operation, pods, pending: Arc::default(), intake: Arc::default(), recorder }
     }
 
     /// Replaces the pending actions on the pods of `node`. One that was pending already keeps its backoff.
-    pub fn set(&self, node: &str, actions: BTreeMap<Key, Action>) {
+    pub fn set(&self, node: &str, pods: &[Arc<Pod>], lead: &Lead) {
+        let actions: BTreeMap<Key, Action> = pods
+            .iter()
+            .map(|pod| (Key::of(&pod.metadata), Action { term: lead.term, uid: pod.metadata.uid.clone() }))
+            .collect();
         let mut pending = self.pending.lock();
         let before = pending.remove(node).unwrap_or_default();
 
@@ -79,27 +96,21 @@ impl PodWriter {
         }
     }
 
-    async fn evict(&self, pod: &Pod, key: &Key, lead: &Lead) -> Result<(), ReconcileError> {
-        self.recorder.normal(reference(pod), "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
-        evict(pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", lead).await
-    }
-
-    fn record_failure(&self, pod: &Pod, reason: &str, error: &ReconcileError) {
+    fn record_failure(&self, pod: &Pod, error: &ReconcileError) {
         let text = match error {
             _ if error.is_conflict() => return,
             ReconcileError::Api { what, source } => format!("Cannot {what}, will retry: {}", message(source)),
             other => Chain(other).to_string(),
         };
-        self.recorder.warning(reference(pod), reason, text);
+        self.recorder.warning(reference(pod), W::FAILURE, text);
     }
 }
 
-impl Controller for PodWriter {
-    const NAME: &'static str = "node-lifecycle-pods";
+impl<W: PodWrite> Controller for PodWriter<W> {
+    const NAME: &'static str = W::QUEUE;
     const WORKERS: usize = limits::NODE_POD_WRITES;
     const RETRY_LONGEST: Duration = limits::NODE_RETRY;
 
-    /// The first intake counts.
     fn watch(&self, intake: &Intake) {
         self.intake.get_or_init(|| intake.clone());
     }
@@ -116,17 +127,8 @@ impl Controller for PodWriter {
             return Ok(Outcome::Done);
         }
 
-        let mut result = Ok(());
-        if action.mark_not_ready {
-            let marked = mark_not_ready(&pod, key, lead).await;
-            result = marked.inspect_err(|error| self.record_failure(&pod, "FailedMarkNotReady", error));
-        }
-        // The node may have recovered during a slow first write.
-        if action.evict && self.action(node, key).is_some_and(|latest| latest.evict) {
-            let evicted = self.evict(&pod, key, lead).await;
-            result = result.and(evicted.inspect_err(|error| self.record_failure(&pod, "FailedEviction", error)));
-        }
-        result?;
+        let written = self.operation.write(&pod, &self.recorder, lead).await;
+        written.inspect_err(|error| self.record_failure(&pod, error))?;
 
         self.complete(node, key, &action);
         Ok(Outcome::Done)
@@ -134,16 +136,41 @@ impl Controller for PodWriter {
 }
 
 /// Clears the pod's `Ready` condition, so that Services stop sending to it.
-async fn mark_not_ready(pod: &Pod, key: &Key, lead: &Lead) -> Result<(), ReconcileError> {
-    if !crate::endpoints::select::is_ready(pod) {
-        return Ok(());
-    }
+#[derive(Clone)]
+pub(super) struct MarkNotReady;
 
-    let condition = json!({"type": "Ready", "status": "False", "reason": "NodeLost", "lastTransitionTime": time_now()});
-    let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-    let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
-    match pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-        Err(error) if !is_not_found(&error) => Err(api("mark a pod of a lost node as not ready")(error)),
-        _ => Ok(()),
+impl PodWrite for MarkNotReady {
+    const QUEUE: &'static str = "node-lifecycle-pods";
+    const FAILURE: &'static str = "FailedMarkNotReady";
+
+    async fn write(&self, pod: &Pod, recorder: &Recorder, lead: &Lead) -> Result<(), ReconcileError> {
+        if !crate::endpoints::select::is_ready(pod) {
+            return Ok(());
+        }
+
+        let key = Key::of(&pod.metadata);
+        let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": time_now()});
+        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
+        let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+        match pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+            Ok(_) => recorder.warning(reference(pod), "NodeNotReady", "Node is not ready"),
+            Err(error) if is_not_found(&error) => (),
+            Err(error) => return Err(api("mark a pod of a lost node as not ready")(error)),
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Evict;
+
+impl PodWrite for Evict {
+    const QUEUE: &'static str = "taint-eviction-pods";
+    const FAILURE: &'static str = "FailedEviction";
+
+    async fn write(&self, pod: &Pod, recorder: &Recorder, lead: &Lead) -> Result<(), ReconcileError> {
+        let key = Key::of(&pod.metadata);
+        recorder.normal(reference(pod), "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
+        evict(pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", lead).await
     }
 }

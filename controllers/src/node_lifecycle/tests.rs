@@ -2,10 +2,15 @@
 //! objects named `denied`.
 
 use futures::FutureExt;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
+use parking_lot::Mutex;
+use pintle_base::clock;
 use pintle_client::{Clients, WorkQueue};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::monitor::LEASES;
 use super::*;
 use crate::runtime::fake_api;
 
@@ -44,21 +49,7 @@ impl World {
                 Ok::<_, tower::BoxError>(http::Response::new(response))
             }
         });
-        let pods: SharedReflector<Pod> = SharedReflector::detached();
-        let controller = NodeLifecycle {
-            nodes: SharedReflector::detached(),
-            leases: SharedReflector::detached(),
-            pods_by_node: Index::new(&pods, |pod| pod.spec.as_ref()?.node_name.clone()),
-            pod_writer: PodWriter::new(pods.clone(), Recorder::discarding()),
-            pods,
-            grace: GRACE,
-            liveness: LivenessClock::default(),
-            memory: Arc::default(),
-            census: Arc::default(),
-            zones: Mutex::default(),
-            intake: OnceLock::new(),
-            recorder: Recorder::discarding(),
-        };
+        let controller = NodeLifecycle::new(&fake_api::context(), GRACE);
         controller.watch(&Intake::default());
         let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
         Self { controller, lead, log, stored_lease, version: std::cell::Cell::new(1) }
@@ -69,19 +60,17 @@ impl World {
         let conditions = json!([{"type": "Ready", "status": ready, "lastHeartbeatTime": beat}]);
         let value =
             json!({"metadata": {"name": name, "resourceVersion": self.next()}, "status": {"conditions": conditions}});
-        self.controller.nodes.apply(serde_json::from_value(value).expect("node"));
+        self.controller.monitor.nodes.apply(serde_json::from_value(value).expect("node"));
     }
 
     /// The node as the server has it after the controller's own writes.
     fn settle(&self, name: &str) {
         let key = Key::cluster(name);
-        for (line, patch) in self.log.lock().iter().filter(|(line, _)| line.contains(&format!("/nodes/{name}"))) {
-            let node = self.controller.nodes.get(&key).expect("node");
-            let mut value = serde_json::to_value(&*node).expect("json");
-            let (field, at) = if line.ends_with("/status") { ("status", "conditions") } else { ("spec", "taints") };
-            value[field][at] = patch[field][at].clone();
+        for (_, patch) in self.log.lock().iter().filter(|(line, _)| line.contains(&format!("/nodes/{name}"))) {
+            let node = self.controller.monitor.nodes.get(&key).expect("node");
+            let mut value = pintle_api::patch::merge(json!(*node), patch).expect("merged");
             value["metadata"]["resourceVersion"] = json!(self.next());
-            self.controller.nodes.apply(serde_json::from_value(value).expect("node"));
+            self.controller.monitor.nodes.apply(serde_json::from_value(value).expect("node"));
         }
     }
 
@@ -94,7 +83,7 @@ impl World {
         let tolerations = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]);
         let spec = json!({"nodeName": node, "containers": [], "tolerations": tolerations});
         let value = json!({"metadata": {"namespace": "ns", "name": name, "uid": name}, "spec": spec});
-        self.controller.pods.apply(serde_json::from_value(value).expect("pod"));
+        self.controller.monitor.pods.apply(serde_json::from_value(value).expect("pod"));
     }
 
     fn ready_pod(&self, name: &str, node: &str, tolerations: Value) {
@@ -103,7 +92,7 @@ impl World {
             "spec": {"nodeName": node, "containers": [], "tolerations": tolerations},
             "status": {"conditions": [{"type": "Ready", "status": "True"}]},
         });
-        self.controller.pods.apply(serde_json::from_value(pod).expect("pod"));
+        self.controller.monitor.pods.apply(serde_json::from_value(pod).expect("pod"));
     }
 
     /// Stores a ready node with a new heartbeat and these `NoExecute` taints.
@@ -116,12 +105,16 @@ impl World {
             "spec": {"taints": taints},
             "status": {"conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": heartbeat}]},
         });
-        self.controller.nodes.apply(serde_json::from_value(node).expect("node"));
+        self.controller.monitor.nodes.apply(serde_json::from_value(node).expect("node"));
+    }
+
+    fn pending_pods(&self) -> Vec<Key> {
+        [self.controller.monitor.pod_writer.all(), self.controller.eviction.pod_writer.all()].concat()
     }
 
     /// Reconciles each pod that has a pending action.
     async fn write_pods(&self) {
-        for key in self.controller.pod_writer.all() {
+        for key in self.pending_pods() {
             let result = self.controller.reconcile(&key, &self.lead).await;
             assert_eq!(result.is_err(), key.name == "denied", "{key}: {result:?}");
         }
@@ -131,7 +124,7 @@ impl World {
         self.log.lock().iter().any(|(line, patch)| {
             line.ends_with(&format!("/pods/{pod}/status"))
                 && patch["metadata"]["uid"] == pod
-                && patch["status"]["conditions"][0]["reason"] == "NodeLost"
+                && patch["status"]["conditions"][0]["type"] == "Ready"
         })
     }
 
@@ -163,13 +156,13 @@ impl World {
     }
 
     fn taints(&self, name: &str) -> Vec<String> {
-        let node = self.controller.nodes.get(&Key::cluster(name)).expect("node");
+        let node = self.controller.monitor.nodes.get(&Key::cluster(name)).expect("node");
         let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         taints.map(|taint| taint.effect.clone()).collect()
     }
 
     fn is_ready(&self, name: &str) -> bool {
-        self.controller.nodes.get(&Key::cluster(name)).is_some_and(|node| plan::is_ready(&node))
+        self.controller.monitor.nodes.get(&Key::cluster(name)).is_some_and(|node| plan::is_ready(&node))
     }
 }
 
@@ -200,7 +193,7 @@ async fn heartbeat_age_is_measured_on_local_clock_from_observation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pod_is_evicted_after_toleration_and_new_leader_restarts_timer() {
+async fn new_leader_continues_toleration_without_counting_the_outage() {
     let world = World::new();
     world.node("a", "True", OLD);
     world.node("b", "True", OLD);
@@ -211,12 +204,15 @@ async fn pod_is_evicted_after_toleration_and_new_leader_restarts_timer() {
     pass(8).await;
     world.beat("b", "2001-01-01T00:00:08Z").await;
     assert!(world.look("a").await.is_empty());
-    pass(29).await;
+    pass(15).await;
     assert!(world.look("a").await.is_empty());
+
+    pass(1000).await;
     world.controller.begin();
-    pass(1).await;
-    assert!(world.look("a").await.is_empty(), "another leader's counting is not ours");
-    pass(30).await;
+    for seconds in [14, 1] {
+        assert!(world.look("a").await.is_empty());
+        pass(seconds).await;
+    }
     assert_eq!(world.look("a").await, ["p"]);
     let log = world.log.lock();
     let patch_sent = log.iter().find(|(line, _)| line.ends_with("/pods/p/status")).map(|(_, patch)| patch);
@@ -291,7 +287,7 @@ async fn new_leader_evicts_nothing_before_a_heartbeat_from_a_ready_node() {
     world.node("a", "Unknown", OLD);
     world.node("b", "True", OLD);
     let queue = WorkQueue::new();
-    let intake = world.controller.intake.get().expect("watches").clone();
+    let intake = world.controller.monitor.intake.get().expect("watches").clone();
     let _open = intake.open(queue.clone());
     for name in ["a", "b", "a"] {
         world.look(name).await;
@@ -308,11 +304,11 @@ async fn new_leader_evicts_nothing_before_a_heartbeat_from_a_ready_node() {
 async fn lease_renewal_is_recorded_without_reconcile() {
     let world = World::new();
     let queue = WorkQueue::new();
-    let _open = world.controller.intake.get().expect("watches").open(queue.clone());
+    let _open = world.controller.monitor.intake.get().expect("watches").open(queue.clone());
     let renew = |holder: &str, at: u32| {
         let spec = json!({"holderIdentity": holder, "renewTime": format!("2026-01-01T00:00:{at:02}.000000Z")});
         let value = json!({"metadata": {"namespace": LEASES, "name": "a"}, "spec": spec});
-        world.controller.leases.apply(serde_json::from_value(value).expect("lease"));
+        world.controller.monitor.leases.apply(serde_json::from_value(value).expect("lease"));
         asked(&queue)
     };
     world.node("a", "True", OLD);
@@ -340,7 +336,7 @@ async fn lease_renewal_is_recorded_without_reconcile() {
 async fn overloaded_control_plane_marks_no_node_unreachable() {
     let world = World::new();
     world.beat("a", OLD).await;
-    let overload = world.controller.liveness.monitor(|| async { true });
+    let overload = world.controller.monitor.liveness.monitor(|| async { true });
     tokio::select! {
         () = overload => (),
         () = async { pass(300).await; world.look("a").await; } => (),
@@ -378,7 +374,7 @@ async fn denied_pod_status_blocks_neither_the_node_nor_other_pods() {
     assert!(world.is_marked_not_ready("other"));
 
     world.beat("a", FUTURE).await;
-    assert!(world.controller.pod_writer.all().is_empty(), "the retry ends when the node is back");
+    assert!(world.pending_pods().is_empty(), "the retry ends when the node is back");
 }
 
 #[tokio::test(start_paused = true)]
@@ -403,11 +399,11 @@ async fn denied_eviction_blocks_no_other_and_is_withdrawn_with_the_taint() {
     }
 
     assert_eq!(world.look("a").await, ["before", "later"]);
-    assert_eq!(world.controller.pod_writer.all(), [Key::new("ns", "denied")]);
+    assert_eq!(world.pending_pods(), [Key::new("ns", "denied")]);
 
     world.tainted_node("a", &[]);
     world.look("a").await;
-    assert!(world.controller.pod_writer.all().is_empty());
+    assert!(world.pending_pods().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -416,7 +412,7 @@ async fn pending_eviction_is_enqueued_once_and_ends_with_its_term() {
     world.tainted_node("a", &["drain"]);
     world.ready_pod("p", "a", json!([]));
     let queue = WorkQueue::new();
-    let _open = world.controller.intake.get().expect("watches").open(queue.clone());
+    let _open = world.controller.monitor.intake.get().expect("watches").open(queue.clone());
 
     for enqueued in [vec!["p"], vec![]] {
         world.controller.reconcile(&Key::cluster("a"), &world.lead).await.expect("reconciled");
@@ -467,13 +463,42 @@ async fn undecodable_lease_does_not_keep_silent_node_ready() {
         "spec": {"acquireTime": "never", "renewTime": "2001-01-01T00:00:00.000000Z"}});
     let context = fake_api::context_with::<Lease>(&[json!({"type": "ADDED", "object": lease})]).await;
     let mut world = World::new();
-    world.controller.leases = context.reflectors.of();
+    world.controller.monitor.leases = context.reflectors.of();
     *world.stored_lease.lock() = lease;
     world.node("n", "True", "2001-01-01T00:00:00Z");
 
     for is_ready in [true, false] {
         world.look("n").await;
-        assert_eq!(plan::is_ready(&world.controller.nodes.list()[0]), is_ready);
+        assert_eq!(plan::is_ready(&world.controller.monitor.nodes.list()[0]), is_ready);
         clock::sleep(GRACE).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn taint_eviction_works_alone_but_ignores_a_taint_that_is_being_removed() {
+    let world = World::new();
+    let key = Key::cluster("denied");
+    world.tainted_node("denied", &[plan::UNREACHABLE]);
+    world.ready_pod("p", "denied", json!([]));
+
+    world.controller.eviction.reconcile(&key, &world.lead).await.expect("reconciled");
+    assert_eq!(world.pending_pods(), [Key::new("ns", "p")]);
+
+    assert!(world.controller.reconcile(&key, &world.lead).await.is_err());
+    assert!(world.pending_pods().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_of_another_condition_does_not_keep_node_ready() {
+    let world = World::new();
+    world.beat("a", OLD).await;
+    pass(8).await;
+
+    let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": OLD});
+    let other = json!({"type": "KernelDeadlock", "status": "False", "lastHeartbeatTime": FUTURE});
+    let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [ready, other]}});
+    world.controller.monitor.nodes.apply(serde_json::from_value(node).expect("node"));
+    world.look("a").await;
+
+    assert!(!world.is_ready("a"));
 }

@@ -12,16 +12,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use pintle_base::clock::Instant;
 
 use crate::limits;
 
-const REGION: &str = "topology.kubernetes.io/region";
-const ZONE: &str = "topology.kubernetes.io/zone";
+/// The labels of a node's region and zone. As upstream, the deprecated ones come first.
+const REGION: [&str; 2] = ["failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"];
+const ZONE: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
+
+/// True if the node's health counts neither for the state of its zone, nor for that of the cluster.
+pub(super) fn is_excluded(node: &Node) -> bool {
+    node.labels().contains_key("node.kubernetes.io/exclude-disruption")
+}
 
 /// The name of the zone of `node`. Nodes without labels share one zone.
 pub fn zone_of(node: &Node) -> String {
-    let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key)).map_or("", String::as_str);
+    let label = |keys: [&str; 2]| keys.iter().find_map(|key| node.labels().get(*key)).map_or("", String::as_str);
     // A label value cannot contain a slash, so the name is unambiguous.
     format!("{}/{}", label(REGION), label(ZONE))
 }
@@ -95,6 +102,8 @@ impl Bucket {
 struct Zone {
     nodes: usize,
     healthy: usize,
+    /// Nodes that take turns here, but are not counted in `nodes`.
+    excluded: usize,
     bucket: Bucket,
     /// Lost nodes that have asked and got no turn yet; the oldest first.
     waiting: Vec<String>,
@@ -119,6 +128,7 @@ impl Zone {
 struct Home {
     zone: String,
     healthy: bool,
+    is_excluded: bool,
 }
 
 /// The zones of the cluster, as one leader knows them.
@@ -131,7 +141,15 @@ pub struct Zones {
 impl Zones {
     /// Records the zone and health of `name`. Returns the nodes that should ask again.
     pub fn set(&mut self, name: &str, zone: &str, healthy: bool, now: Instant) -> Vec<String> {
-        let home = Home { zone: zone.to_owned(), healthy };
+        self.set_home(name, Home { zone: zone.to_owned(), healthy, is_excluded: false }, now)
+    }
+
+    /// As [`set`](Self::set), for a node whose health does not count.
+    pub(super) fn set_excluded(&mut self, name: &str, zone: &str, now: Instant) -> Vec<String> {
+        self.set_home(name, Home { zone: zone.to_owned(), healthy: false, is_excluded: true }, now)
+    }
+
+    fn set_home(&mut self, name: &str, home: Home, now: Instant) -> Vec<String> {
         if self.homes.get(name) == Some(&home) {
             return Vec::new();
         }
@@ -183,7 +201,7 @@ impl Zones {
             zone.bucket.fill(before.get(name).copied().flatten(), now);
         }
         change(self);
-        self.zones.retain(|_, zone| zone.nodes > 0);
+        self.zones.retain(|_, zone| zone.nodes + zone.excluded > 0);
         let after = self.periods();
         let changed = self.zones.iter().filter(|(name, _)| before.get(*name) != after.get(*name));
         changed.flat_map(|(_, zone)| zone.waiting.iter().cloned()).collect()
@@ -194,7 +212,8 @@ impl Zones {
     /// A fully disrupted zone has the normal rate, because other zones can take its pods. If all zones are, the fault
     /// is more likely the control plane's, and no node could take them.
     fn periods(&self) -> BTreeMap<String, Option<Duration>> {
-        let all_lost = self.zones.values().all(|zone| zone.state() == State::FullDisruption);
+        let all_lost =
+            self.zones.values().any(|zone| zone.nodes > 0) && self.zones.values().all(|zone| zone.healthy == 0);
         let period = |zone: &Zone| match zone.state() {
             _ if all_lost => None,
             State::Normal | State::FullDisruption => Some(limits::EVICTION_PERIOD),
@@ -205,9 +224,10 @@ impl Zones {
 
     fn enter(&mut self, name: &str, home: Home, now: Instant) {
         let full = Bucket { turns: 1.0, at: now };
-        let fresh = || Zone { nodes: 0, healthy: 0, bucket: full, waiting: Vec::new() };
+        let fresh = || Zone { nodes: 0, healthy: 0, excluded: 0, bucket: full, waiting: Vec::new() };
         let zone = self.zones.entry(home.zone.clone()).or_insert_with(fresh);
-        zone.nodes += 1;
+        zone.nodes += usize::from(!home.is_excluded);
+        zone.excluded += usize::from(home.is_excluded);
         zone.healthy += usize::from(home.healthy);
         self.homes.insert(name.to_owned(), home);
     }
@@ -216,7 +236,8 @@ impl Zones {
         self.withdraw(name);
         let Some(home) = self.homes.remove(name) else { return };
         let Some(zone) = self.zones.get_mut(&home.zone) else { return };
-        zone.nodes -= 1;
+        zone.nodes -= usize::from(!home.is_excluded);
+        zone.excluded -= usize::from(home.is_excluded);
         zone.healthy -= usize::from(home.healthy);
     }
 }
@@ -379,5 +400,16 @@ mod tests {
     fn node_is_evicted_under_the_rate_limit_of_its_current_zone() {
         check("up x a,b; up y c; down x b; ask b; down y b; ask b", "now now");
         check("down x a; up y c; gone c; ask a; up y c; ask a", "never wake:a now");
+    }
+
+    #[test]
+    fn excluded_nodes_do_not_count_as_disrupted() {
+        let now = pintle_base::clock::now();
+        let mut zones = Zones::default();
+        zones.set_excluded("excluded", "a", now);
+        assert_eq!(zones.request_turn("excluded", now), Turn::Now);
+
+        zones.set("lost", "b", false, now);
+        assert_eq!(zones.request_turn("lost", now), Turn::Never);
     }
 }
