@@ -53,7 +53,7 @@ fn mark(object: &mut Value, now: Timestamp, period: i64) {
     let generation = Meta::of(object).generation();
     MetaMut::of(object).set_deletion(now, period);
     if generation > 0 {
-        MetaMut::of(object).set_generation(generation + 1);
+        MetaMut::of(object).set_generation(generation.saturating_add(1));
     }
 }
 

@@ -195,7 +195,8 @@ fn bump_generation(kind: &Kind, new: &mut Value, old: &Value) {
         Some(_) => !same_but_for_metadata(new, old),
         None => fields.iter().any(|field| !tree::same(tree::at(new, field), tree::at(old, field))),
     };
-    set_generation(new, Meta::of(old).generation() + i64::from(changed));
+    // For some kinds, the client chooses the first generation.
+    set_generation(new, Meta::of(old).generation().saturating_add(i64::from(changed)));
 }
 
 /// For a custom resource, everything but metadata counts as desired state. Its status was already copied from `old`.

@@ -321,3 +321,13 @@ fn subresources_do_not_change_user_metadata() {
         assert_eq!(new["metadata"], old["metadata"], "{name}/{subresource}");
     }
 }
+
+#[test]
+fn object_with_the_largest_generation_can_be_updated_and_deleted() {
+    let of = kind("storage.k8s.io", "CSIDriver");
+    let old = json!({"metadata": {"generation": i64::MAX}, "spec": {}});
+    let mut new = json!({"metadata": {}, "spec": {"storageCapacity": true}});
+    prepare_for_update(of, &mut new, &old);
+    assert_eq!(begin_deletion(of, &mut new, None, jiff::Timestamp::UNIX_EPOCH), Deletion::Now);
+    assert_eq!(new["metadata"]["generation"], i64::MAX);
+}
