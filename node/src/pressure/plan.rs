@@ -156,7 +156,7 @@ pub fn excess(candidate: &Candidate<'_>) -> Option<String> {
             return Some(format!("Usage of EmptyDir volume \"{volume}\" exceeds the limit \"{written}\". "));
         }
     }
-    let whole: u64 = members::apps(pod).filter_map(|container| limit(&container)).sum();
+    let whole = members::apps(pod).filter_map(|container| limit(&container)).fold(0, u64::saturating_add);
     if whole > 0 && candidate.taken(Resource::Disk) > whole {
         let whole = bytes(whole);
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {whole}. "));
@@ -186,6 +186,13 @@ mod tests {
     fn taking(pod: &Pod, memory: u64) -> Candidate<'_> {
         let memory = BTreeMap::from([("c".to_owned(), memory)]);
         Candidate { pod, memory, written: BTreeMap::new(), space: Space::default() }
+    }
+
+    #[test]
+    fn sum_of_huge_storage_limits_does_not_overflow() {
+        let container = json!({ "name": "c", "resources": { "limits": { "ephemeral-storage": "7Ei" } } });
+        let pod: Pod = serde_json::from_value(json!({ "spec": { "containers": vec![container; 3] } })).expect("pod");
+        assert_eq!(excess(&taking(&pod, 0)), None);
     }
 
     #[test]
