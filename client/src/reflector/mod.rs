@@ -16,7 +16,6 @@ mod registry;
 mod sink;
 mod source;
 mod trim;
-mod zero_values;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

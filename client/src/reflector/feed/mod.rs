@@ -11,9 +11,10 @@ use pintle_base::error::Chain;
 use pintle_base::task::{self, Outage};
 use serde_json::value::RawValue;
 
+use super::Quarantined;
 use super::sink::{Cache, Change, Sink};
 use super::source::{Error, Event, Page, Selection, Source, Watch};
-use super::{Quarantined, zero_values};
+use crate::json::zero_values;
 use crate::limits;
 
 /// How to recover from an error.

@@ -1,5 +1,5 @@
 //! Spells out the Go zero values that the API leaves out or writes as `null`, but that the structs of `k8s-openapi`
-//! require. Pure, and used only after an object has failed to decode.
+//! require. Pure.
 
 use pintle_api::codec;
 use pintle_api::schema::{Cardinality, Message, Shape};
@@ -12,7 +12,7 @@ const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 const REQUIRED_TIMES: [(&str, &str); 2] = [("Condition", "lastTransitionTime"), ("EventSeries", "lastObservedTime")];
 
 /// Returns `json`, an object of type `message`, with its zero values filled in.
-pub(super) fn fill(message: &Message, json: &str) -> Option<String> {
+pub(crate) fn fill(message: &Message, json: &str) -> Option<String> {
     let mut object = codec::parse_untrusted(json.as_bytes()).ok()?;
     fill_value(message, &mut object);
     Some(object.to_string())
@@ -55,7 +55,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::reflector::Reflected;
 
     /// A value with every struct, list and map of `message`, and `null` for each leaf.
     fn hollow(message: &Message) -> Value {
@@ -74,7 +73,7 @@ mod tests {
         object
     }
 
-    fn check<K: Reflected>() {
+    fn check<K: kube::Resource<DynamicType = ()> + serde::de::DeserializeOwned>() {
         let kind = kinds::by_gvk(&K::group(&()), &K::version(&()), &K::kind(&())).expect("a built-in kind");
         let schema = kind.schema().expect("a schema");
         let accepted = codec::conform(kind, hollow(schema), FieldValidation::Strict).expect("accepted").object;
