@@ -198,7 +198,8 @@ fn check_pod_status(node: &str, review: &Review<'_>) -> Result<(), Status> {
 
 /// A node may write only what it takes to report the expansion of a volume.
 fn check_claim_status(node: &str, review: &Review<'_>) -> Result<(), Status> {
-    const WRITABLE: [(&str, &[&str]); 2] = [
+    const WRITABLE: [(&str, &[&str]); 3] = [
+        ("spec", &[]),
         ("metadata", &["resourceVersion", "managedFields"]),
         ("status", &["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"]),
     ];

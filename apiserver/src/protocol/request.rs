@@ -221,9 +221,11 @@ fn collection_verb(kinds: &Kinds, info: &mut RequestInfo, query: &Query, legacy_
         info.verb = "watch".to_owned();
         return;
     }
+    // Unlike for `Query::flag`, `f` is true: an aggregated API server would serve a watch that was authorized as a list.
+    let is_true = |value: &str| value != "0" && !value.eq_ignore_ascii_case("false");
     if info.name.is_empty() {
         match info.verb.as_str() {
-            "get" if query.flag("watch") => info.verb = "watch".to_owned(),
+            "get" if query.get("watch").is_some_and(is_true) => info.verb = "watch".to_owned(),
             "get" => info.verb = "list".to_owned(),
             "delete" => info.verb = "deletecollection".to_owned(),
             _ => (),

@@ -11,11 +11,10 @@ use pintle_api::status::Status;
 use super::proxied::extras;
 use super::service_account::account_identity;
 use super::{authenticated, bearer_token};
-use crate::auth::audit;
 use crate::auth::authz::node::{NODE_USER_PREFIX, NODES_GROUP};
 use crate::auth::authz::rules::Action;
 use crate::auth::authz::{Authorizer, forbidden};
-use crate::auth::tokens::account_of;
+use crate::auth::{audit, tokens};
 use crate::types::{ANONYMOUS, MASTERS, SERVERS, UNAUTHENTICATED, UserInfo};
 
 const USER: &str = "impersonate-user";
@@ -190,6 +189,12 @@ impl Check<'_> {
 
 fn attribute<'a>(verb: &'a str, resource: &'a str) -> Action<'a> {
     Action { verb, group: AUTHENTICATION, resource, ..Action::default() }
+}
+
+/// Returns namespace and name of a service account. A name that no service account can have is an ordinary user's.
+fn account_of(user: &str) -> Option<(&str, &str)> {
+    tokens::account_of(user)
+        .filter(|(namespace, name)| names::dns_label(namespace).is_empty() && names::dns_subdomain(name).is_empty())
 }
 
 fn node_of(user: &str) -> Option<&str> {

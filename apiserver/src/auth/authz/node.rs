@@ -91,7 +91,6 @@ const TABLE: &[(&str, &str, &[&str], Scope)] = &[
     ("", "events", &["create", "update", "patch"], Scope::Any),
     ("events.k8s.io", "events", &["create", "update", "patch"], Scope::Any),
     ("discovery.k8s.io", "endpointslices", READ, Scope::Any),
-    ("networking.k8s.io", "servicecidrs", READ, Scope::Any),
     ("networking.k8s.io", "networkpolicies", READ, Scope::Any),
     ("networking.k8s.io", "ingresses", READ, Scope::Any),
     ("networking.k8s.io", "ingressclasses", READ, Scope::Any),
