@@ -13,7 +13,7 @@ use kube::client::Body;
 use pintle_base::clock;
 use tower::{BoxError, Service};
 
-use crate::{limits, request_metrics};
+use crate::{limits, progress, request_metrics};
 
 /// Request header with the Raft term a write was decided in.
 pub static FENCE_HEADER: HeaderName = HeaderName::from_static("pintle-fence");
@@ -144,6 +144,7 @@ where
                 Ok(result) => result.map_err(Into::into),
                 Err(_) => Err(DeadlineExceeded { method: method.clone(), path, limit }.into()),
             };
+            progress::note();
             if let Some(component) = component {
                 let code = result.as_ref().ok().map(Response::status);
                 request_metrics::record(component, &method, code, began.elapsed());

@@ -17,8 +17,8 @@ use pintle_base::{rng, task};
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use crate::limits;
 use crate::object::time_now;
+use crate::{limits, progress};
 
 /// The `type` of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -73,6 +73,10 @@ impl Recorder {
 
     /// Records that `reason` happened to `about`.
     pub fn record(&self, about: ObjectReference, kind: EventType, reason: &str, message: impl Into<String>) {
+        if kind == EventType::Warning && reason.contains("Failed") {
+            progress::note_failure_event();
+        }
+
         let message = shorten(message.into());
         let note = Note { about, kind, reason: reason.to_owned(), message, at: time_now() };
         if self.notes.try_send(note).is_err() {

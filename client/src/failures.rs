@@ -1,4 +1,5 @@
-//! Internal. The objects that a component of this process cannot handle, because they cause a panic or do not decode.
+//! Internal. The objects that a component of this process cannot handle, because they cause a panic or a stall, or do
+//! not decode.
 //!
 //! Flow: the component holds a [`Failure`] for as long as the problem lasts → log line, Event, metric and alert.
 
@@ -61,6 +62,17 @@ impl Failure {
         );
         let failure = Self::register(component, "InternalError", about, message);
         tracing::error!(component, kind = failure.0.kind, object = %failure.0.key, %panic, "object caused a panic");
+        failure
+    }
+
+    /// The work of `component` on the object makes no progress.
+    pub fn stuck(component: &'static str, about: ObjectReference) -> Self {
+        let message = format!(
+            "pintle ({component}) got stuck while processing this object. Undo the object's last change or delete it, \
+             and report this bug with the log."
+        );
+        let failure = Self::register(component, "ReconcileStuck", about, message);
+        tracing::error!(component, kind = failure.0.kind, object = %failure.0.key, "reconcile makes no progress");
         failure
     }
 

@@ -23,9 +23,13 @@ pub mod lease;
 pub mod limits;
 pub mod nodes;
 pub mod object;
+#[doc(hidden)]
+pub mod progress;
 pub mod reflector;
 pub mod remote;
 mod request_metrics;
+#[doc(hidden)]
+pub mod watchdog;
 pub mod work_queue;
 
 pub use clients::{Clients, FENCE_HEADER, in_process};

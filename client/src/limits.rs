@@ -72,6 +72,15 @@ pub(crate) const CATCH_UP_ATTEMPT: Duration = Duration::from_secs(30);
 /// A leader whose caches have not caught up after this long is not ready. Those of the largest clusters fill sooner.
 pub(crate) const CATCH_UP_OVERDUE: Duration = Duration::from_secs(120);
 
+/// How often watched work is checked for progress.
+pub(crate) const PROGRESS_CHECK: Duration = Duration::from_secs(5);
+/// A reconcile is cancelled after this many checks without progress. That is longer than any request takes.
+pub(crate) const ATTEMPT_STUCK_CHECKS: u32 = 18;
+/// A controller or the scheduler restarts after this many checks without progress. One stuck reconcile ends sooner.
+pub(crate) const TASK_STALLED_CHECKS: u32 = 24;
+/// A restarted task has recovered if it still makes progress after this many checks. Its first steps prove little.
+pub(crate) const TASK_RECOVERED_CHECKS: u32 = 12;
+
 /// Failing objects that a process names in its metrics and alerts. Each is a series.
 pub(crate) const FAILURES_NAMED: usize = 20;
 

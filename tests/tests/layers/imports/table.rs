@@ -47,9 +47,10 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "client",
         "addresses attachments json leader nodes object request_metrics
          limits
+         progress
          clients events lease work_queue
          failures
-         reflector
+         reflector watchdog
          ingresses remote
          balancers",
     ),
