@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use pintle_base::clock::{self, Instant};
 use pintle_base::task;
-use pintle_client::Key;
+use pintle_client::{Key, progress};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
@@ -158,7 +158,8 @@ impl Attempts {
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(&mut self, slot: Slot, work: impl FnOnce(Term) -> F) {
-        let work = Box::pin(work(self.term.clone()));
+        // The loop may wait for slow bindings, as behind a failing webhook. That is no stall while their requests end.
+        let work = Box::pin(progress::inherit(work(self.term.clone())));
         let term = self.term.clone();
         self.tasks.spawn(async move {
             if let Err(panic) = task::catch_async(work).await {

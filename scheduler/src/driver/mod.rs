@@ -14,10 +14,11 @@ mod report;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{FutureExt, join_all};
 use pintle_base::clock;
-use pintle_base::task::{Outage, supervise};
-use pintle_client::{Clients, LeaderGate, LeaderLease, Recorder, Reflectors};
+use pintle_base::task::Outage;
+use pintle_client::watchdog::Watchdog;
+use pintle_client::{Clients, LeaderGate, LeaderLease, Recorder, Reflectors, progress};
 use tokio_util::sync::CancellationToken;
 
 use self::attempt::Attempts;
@@ -56,12 +57,15 @@ impl Driver {
 
     pub async fn run(self, gate: LeaderGate, stop: CancellationToken) {
         let this = Arc::new(self);
+        let watchdog = Watchdog::new(Outage::SCHEDULER, "scheduling-loop");
         let lead = move |term| {
+            let driver = Arc::clone(&this);
+            let scheduling = watchdog.run(move || Arc::clone(&driver).lead(term).boxed());
             let this = Arc::clone(&this);
             async move {
                 tokio::select! {
                     () = this.lease.hold(this.clients.fenced(term)) => (),
-                    () = supervise(Outage::SCHEDULER, "scheduling-loop", || Arc::clone(&this).lead(term)) => (),
+                    () = scheduling => (),
                 }
             }
         };
@@ -70,7 +74,8 @@ impl Driver {
 
     /// Schedules during one term.
     async fn lead(self: Arc<Self>, term: u64) {
-        self.reflectors.sync_for(Outage::SCHEDULER).await;
+        // That wait reports an outage of its own.
+        progress::idle_while(|| true, self.reflectors.sync_for(Outage::SCHEDULER)).await;
         self.shared.with(|inner| {
             inner.cache.expire_assumed(true);
             inner.queue.restart(clock::now());
@@ -94,6 +99,8 @@ impl Driver {
         let mut attempts = Attempts::new(term, self.percentage);
         let mut flush = clock::ticker(limits::UNSCHEDULABLE_CHECK);
         loop {
+            // An idle scheduler gets here with each flush.
+            progress::note();
             tokio::select! {
                 biased;
                 _ = flush.tick() => {
