@@ -168,6 +168,8 @@ pub(crate) const EVENTS_DEFERRED_ABOVE: i64 = 10_000;
 pub(crate) const EVENTS_DELAY: Duration = Duration::from_secs(60);
 /// Pause after that read has failed, as when its revision is compacted.
 pub(crate) const EVENTS_RETRY: Duration = Duration::from_secs(1);
+/// After this many failures of that read, the server reports an outage. A compaction causes only one.
+pub(crate) const EVENTS_FAILURES: u64 = 10;
 /// Minimum batch of custom resources that are converted together while a page is filled with those that match a
 /// selector.
 pub const PRESENTED_STEP: usize = 500;

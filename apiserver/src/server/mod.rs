@@ -142,12 +142,22 @@ impl ApiServer {
         let directory = Directory::new(store.clone(), config.server_id, config.advertise);
         let has_backlog = self.handler.throttle.nodes.backlog();
         let (began, mut is_logged) = (clock::now(), false);
-        while began.elapsed() < limit && (directory.is_any_overloaded().await || *has_backlog.borrow()) {
+        while directory.is_any_overloaded().await || *has_backlog.borrow() {
+            if began.elapsed() >= limit {
+                tracing::warn!(timeout = ?limit, "nodes are still queued; informers start anyway, which slows their admission");
+                return;
+            }
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(timeout = ?limit, "informers wait until the queued nodes are admitted");
             }
             clock::sleep(node_session::limits::OVERLOAD_CHECK).await;
         }
+    }
+
+    /// Internal. False while the watch cache is being filled, which it is again after a failure.
+    #[doc(hidden)]
+    pub fn is_cache_ready(&self) -> bool {
+        self.handler.ctx.cache.is_ready()
     }
 
     /// The clock that measures the silence of nodes. While this server leads, it pauses for overload on any server.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pintle_base::clock;
 use pintle_base::error::Chain;
+use pintle_base::task::Outage;
 use pintle_proto::etcdserverpb::RangeRequest;
 use pintle_store::Store;
 use tokio_util::task::AbortOnDropHandle;
@@ -42,14 +43,25 @@ pub(super) fn start(cache: Arc<Cache>, store: Store, past: i64) -> AbortOnDropHa
         let mut fill = cache.events.subscribe();
         drop(clock::timeout(limits::EVENTS_DELAY, fill.wait_for(|fill| *fill == EventsFill::Requested)).await);
         tracing::info!("filling the watch cache with Events");
-        loop {
-            match read(&cache, &store, past).await {
-                Ok(state) => return state,
-                Err(error) => tracing::warn!(error = %Chain(&error), "cannot read Events, will retry"),
-            }
-            clock::sleep(limits::EVENTS_RETRY).await;
-        }
+        retry(|| read(&cache, &store, past)).await
     }))
+}
+
+/// Repeats `read` until it succeeds. Requests for Events fail meanwhile, so a lasting failure is an outage.
+async fn retry<F: Future<Output = Result<State, LoadError>>>(read: impl Fn() -> F) -> State {
+    let mut failures = 0;
+    let mut _outage = None;
+    loop {
+        match read().await {
+            Ok(state) => return state,
+            Err(error) => tracing::warn!(error = %Chain(&error), "cannot read Events, will retry"),
+        }
+        failures += 1;
+        if failures == limits::EVENTS_FAILURES {
+            _outage = Some(Outage::begin(Outage::INFORMERS, "the watch cache cannot read Events".to_owned()));
+        }
+        clock::sleep(limits::EVENTS_RETRY).await;
+    }
 }
 
 async fn read(cache: &Cache, store: &Store, past: i64) -> Result<State, LoadError> {
