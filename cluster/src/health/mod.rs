@@ -1,4 +1,4 @@
-//! Why consensus is slow or has no leader, for `pintle status` and the alerts.
+//! Why consensus is slow or has no leader, and which components fail, for `pintle status` and the alerts.
 //!
 //! Each server reports on the store's client port, which witnesses have too, and which admits only administrators and
 //! servers. Invariant: a report needs no leader, no disk and no API server.
@@ -15,7 +15,7 @@ use futures::future::join_all;
 use http::header::CONTENT_TYPE;
 use parking_lot::Mutex;
 use pintle_base::clock;
-use pintle_base::task::Group;
+use pintle_base::task::{Group, Outage};
 use pintle_common::admin_api::ClusterStatus;
 use pintle_common::https::Https;
 use pintle_raft as raft;
@@ -108,6 +108,10 @@ impl Monitor {
             sync_millis: u64::try_from(self.raft.sync_time().as_millis()).unwrap_or(u64::MAX),
             recent_elections: self.recent_elections(),
             files: self.files(),
+            failing_components: Outage::all()
+                .iter()
+                .map(|(component, cause)| format!("{component} ({cause})"))
+                .collect(),
             unreachable: self.raft.peer_problems().into_iter().filter_map(named).collect(),
         }
     }

@@ -22,6 +22,8 @@ pub(crate) struct Report {
     /// Why it cannot reach other servers, by their names.
     pub unreachable: BTreeMap<String, String>,
     pub files: FileHealth,
+    /// Each component that does not work, such as the scheduler, with the cause.
+    pub failing_components: Vec<String>,
 }
 
 /// The state of a server's data directory.
@@ -95,6 +97,10 @@ pub(crate) fn findings(probes: &BTreeMap<String, Probe>) -> Findings {
         let name = &report.name;
         report.files.explain(name, &mut found);
         found.problems.extend(problem(report, has_leader));
+        if !report.failing_components.is_empty() {
+            let failing = report.failing_components.join(", ");
+            found.problems.push(format!("not working on {name}: {failing}; see that server's log"));
+        }
         if (limits::SLOW_SYNC..limits::STALLED_SYNC).contains(&Duration::from_millis(report.sync_millis)) {
             found.warnings.push(format!("the disk of {name} is slow: a log sync takes {} ms", report.sync_millis));
         }
@@ -208,6 +214,12 @@ mod tests {
         assert!(repaired.problems.is_empty(), "{repaired:?}");
         assert!(repaired.warnings[0].starts_with("a has set damaged files aside"));
         assert!(repaired.warnings[1].starts_with("the disk of a is nearly full"));
+    }
+
+    #[test]
+    fn failing_component_is_a_problem() {
+        let a = Report { failing_components: vec!["scheduler (stuck)".to_owned()], ..healthy("a") };
+        assert!(check(a, Probe::Reported(healthy("b"))).problems[0].starts_with("not working on a: scheduler (stuck)"));
     }
 
     #[test]

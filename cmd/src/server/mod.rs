@@ -8,6 +8,7 @@ mod config;
 mod consensus;
 mod dashboard;
 pub(crate) mod export;
+mod handover;
 mod history;
 mod manifests;
 mod observability;
@@ -230,6 +231,7 @@ fn start_services(
     let Parts { identity, store, raft, .. } = parts;
     let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, group)?;
     warm_up::start(api, raft, reflectors.clone(), gate.clone(), group);
+    handover::start(api, raft, reflectors.clone(), gate.clone(), group);
     let myself = observability::Server {
         parts: parts.clone(),
         collector: api.collector(),

@@ -26,7 +26,7 @@ use pintle_client::{LeaderGate, Reflectors};
 use pintle_raft as raft;
 use tower::{Service, ServiceExt};
 
-/// Responds with 200 once this server's caches are filled, and with 503 before.
+/// Responds with 200 while this server's caches are filled, and otherwise with 503.
 const PATH: &str = "/pintle/v1/warm";
 /// The wait before each attempt to hand over. A small cluster's caches fill sooner.
 const HANDOVER_DELAY: Duration = Duration::from_millis(300);
@@ -51,19 +51,27 @@ pub(super) fn delay_until_nodes_admitted(
 
 /// `reflectors` must already have the informers of the controllers and the scheduler.
 pub(super) fn start(api: &ApiServer, raft: &raft::Handle, reflectors: Reflectors, gate: LeaderGate, group: &Group) {
-    let is_warm = Arc::new(AtomicBool::new(false));
-    let shown = Arc::clone(&is_warm);
-    let serve = move |_| -> BoxFuture<'static, Response> { Box::pin(future::ready(response(&shown))) };
+    let has_informers = Arc::new(AtomicBool::new(false));
+    let shown = Arc::clone(&has_informers);
+    let server = api.clone();
+    let serve = move |_| -> BoxFuture<'static, Response> {
+        Box::pin(future::ready(response(shown.load(Ordering::Relaxed) && server.is_cache_ready())))
+    };
     api.mount(Mount { path: PATH, access: Access::Authenticated, serve: Arc::new(serve) });
     let (raft, peers) = (raft.clone(), api.collector());
     group.spawn_until_stopped("warm-up", async move {
         hand_over_until(reflectors.ready(), gate, || hand_over(&raft, &peers)).await;
-        is_warm.store(true, Ordering::Relaxed);
+        has_informers.store(true, Ordering::Relaxed);
     });
 }
 
-fn response(is_warm: &AtomicBool) -> Response {
-    match is_warm.load(Ordering::Relaxed) {
+/// Whether the server `name` reports in time that it is warm.
+pub(super) async fn is_warm(peers: &Collector, name: &str) -> bool {
+    matches!(clock::timeout(PROBE_TIMEOUT, peers.of_server(name, PATH, PROBE_BYTES)).await, Ok(Ok(_)))
+}
+
+fn response(is_warm: bool) -> Response {
+    match is_warm {
         true => negotiate::bytes_response(StatusCode::OK, "text/plain; charset=utf-8", "ok"),
         false => negotiate::status_response(&Status::service_unavailable("this server is filling its caches")),
     }
@@ -92,10 +100,10 @@ async fn hand_over(raft: &raft::Handle, peers: &Collector) {
     let status = raft.status();
     let probe = |voter: &raft::Peer| {
         let voter = voter.clone();
-        async move { peers.of_server(&voter.name, PATH, PROBE_BYTES).await.ok().map(|_| voter) }
+        async move { is_warm(peers, &voter.name).await.then_some(voter) }
     };
     let probes: FuturesUnordered<_> = status.voters().filter(|voter| voter.id != status.id).map(probe).collect();
-    let Ok(Some(warm)) = clock::timeout(PROBE_TIMEOUT, probes.filter_map(future::ready).next()).await else { return };
+    let Some(warm) = probes.filter_map(future::ready).next().await else { return };
     // The request goes to whoever leads, and that may have changed during the probes.
     if raft.status().leader != Some(status.id) {
         return;

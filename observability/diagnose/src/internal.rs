@@ -3,6 +3,7 @@
 pub use crate::finding::{Diagnosis, Finding, Verdict};
 use crate::inquiry::{Depth, Inquiry, Refusal, Source};
 use crate::kind::ObjectRef;
+pub use crate::leader::LEADER_HEALTH_PATH;
 pub use crate::survey::{Survey, survey};
 
 /// Internal. Diagnoses `subject`.
@@ -13,5 +14,6 @@ pub async fn diagnose(source: &dyn Source, subject: &ObjectRef, depth: Depth) ->
     let mut inquiry = Inquiry::new(source, depth);
     let object = inquiry.read(&subject.path()).await?;
     let finding = crate::follow(&mut inquiry, subject.kind, &object).await;
+    let finding = crate::leader::consider(&mut inquiry, finding).await;
     Ok(inquiry.close(subject.clone(), finding))
 }

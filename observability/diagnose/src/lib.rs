@@ -23,6 +23,7 @@ mod inquiry;
 #[doc(hidden)]
 pub mod internal;
 mod kind;
+mod leader;
 mod log;
 mod namespace;
 mod node;

@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::finding::{Diagnosis, Verdict};
 use crate::inquiry::{Depth, Inquiry, Source, condition, is_terminating, items, text};
 use crate::kind::{KINDS, Kind, ObjectRef};
-use crate::pod;
 use crate::workload::Counts;
+use crate::{leader, pod};
 
 /// The objects that are diagnosed, and how many at once. Each takes a few requests.
 const DIAGNOSED: usize = 300;
@@ -51,6 +51,17 @@ pub async fn survey(source: &dyn Source, namespace: &str) -> Survey {
     }
     problems.retain(|diagnosis| diagnosis.finding.verdict.is_problem());
     problems.sort_by_key(|diagnosis| std::cmp::Reverse(diagnosis.finding.verdict));
+
+    let failure = leader::failure(&inquiry).await;
+    match failure {
+        Ok(None) => (),
+        Ok(Some(finding)) => {
+            // The control plane is no object. Its namespace stands for it.
+            let subject = ObjectRef { kind: Kind::Namespace, namespace: String::new(), name: "kube-system".to_owned() };
+            problems.insert(0, inquiry.branch().close(subject, finding));
+        }
+        Err(refusal) => inquiry.skip(format!("the controllers and the scheduler: {refusal}")),
+    }
     Survey { objects, problems, unchecked: inquiry.gaps() }
 }
 

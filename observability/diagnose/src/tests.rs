@@ -50,6 +50,19 @@ fn crashing() -> (&'static str, Value) {
 }
 
 #[test]
+fn failing_leader_is_the_cause_only_of_what_has_no_other() {
+    let leader = || ("/leader-health", json!({"failing": ["controllers (stuck)"]}));
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "x"}}});
+    let deployment = ("deployments/x", json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec}));
+    let waiting = ask("deployment", vec![deployment, leader()]);
+    assert!(waiting.finding.sentence.contains("controllers (stuck)"), "{waiting:?}");
+
+    let crashed = ask("pod", vec![crashing(), node("True"), leader()]);
+    assert_eq!(crashed.finding.cause, Cause::Crash);
+    assert!(crashed.unchecked.concat().contains("controllers (stuck)"));
+}
+
+#[test]
 fn a_lost_node_explains_its_pods() {
     assert_eq!(ask("pod", vec![crashing(), node("Unknown")]).finding.cause, Cause::Node);
     assert_eq!(ask("pod", vec![crashing(), node("True")]).finding.cause, Cause::Crash);

@@ -14,6 +14,7 @@ mod life;
 mod local;
 mod manual;
 mod membership;
+mod progress;
 mod rotation;
 mod s3;
 mod servers;
