@@ -463,6 +463,8 @@ fn end_of(command: &[&str]) -> Option<(i64, i32)> {
         ["true" | "/bin/true"] => Some((0, 0)),
         ["false" | "/bin/false"] => Some((0, 1)),
         ["exit", code] => Some((0, code.parse().ok()?)),
+        // An end before the start would defeat the restart backoff.
+        ["sleep" | "/bin/sleep", seconds] if seconds.starts_with('-') => Some((0, 1)),
         ["sleep" | "/bin/sleep", seconds] => Some((seconds.trim_end_matches('s').parse().ok()?, 0)),
         ["sh" | "/bin/sh" | "bash" | "/bin/bash", "-c", script] => {
             let mut end = (0i64, 0);
@@ -487,6 +489,7 @@ mod tests {
     #[test]
     fn commands_with_a_known_end_come_to_it() {
         let end = |command: &str| end_of(&command.split('|').collect::<Vec<_>>());
+        assert_eq!(end("sleep|-5"), Some((0, 1)));
         assert_eq!([end("true"), end("false")], [Some((0, 0)), Some((0, 1))]);
         assert_eq!([end("sleep|5"), end("sleep|infinity"), end("nginx"), end("")], [Some((5, 0)), None, None, None]);
         assert_eq!(end("sh|-c|sleep 2; exit 3; sleep 9"), Some((2, 3)));
