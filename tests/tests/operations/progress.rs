@@ -65,8 +65,8 @@ fn start() -> Servers {
         let reload = "encryption-provider-config-automatic-reload: true";
         servers.append(name, &format!("security: {{encryption-provider-config: HOME/{name}.keys, {reload}}}"));
         // A busy machine must not elect another leader.
-        servers.edit(name, "election-min-ms: 400", "election-min-ms: 3000");
-        servers.edit(name, "election-max-ms: 800", "election-max-ms: 6000");
+        servers.edit(name, "election-min-ms: 400", "election-min-ms: 1500");
+        servers.edit(name, "election-max-ms: 800", "election-max-ms: 3000");
     }
     servers.start("abc");
     for name in "abc".chars() {
