@@ -7,6 +7,16 @@ use std::time::Duration;
 /// Keys that one controller reconciles concurrently, as upstream: enough to hide write latency, few enough not to crowd
 /// out users' requests.
 pub const WORKERS: usize = 5;
+/// After this long, a reconcile leaves its place to a spare worker. Most take milliseconds, and a webhook that hangs
+/// takes ten seconds by default.
+pub(crate) const SLOW_RECONCILE: Duration = Duration::from_secs(5);
+/// The spare workers of one controller. Few, because an overloaded API server makes every reconcile slow.
+pub(crate) const SPARE_WORKERS: usize = 15;
+
+/// An object gets an Event once its reconciles have failed for this long. Errors from a stale cache pass sooner.
+pub(crate) const ERROR_EVENT_AFTER: Duration = Duration::from_secs(5);
+/// The same for conflicts, which are normal while an object changes often.
+pub(crate) const CONFLICT_EVENT_AFTER: Duration = Duration::from_secs(300);
 
 /// The latest changes that each controller of a follower remembers. After a failover, it reconciles them before all others.
 pub(crate) const RECENT_KEYS: usize = 64;
@@ -15,6 +25,8 @@ pub(crate) const RECENT_KEYS: usize = 64;
 pub(crate) const RESYNC_PAUSE_FACTOR: u32 = 3;
 /// The longest such pause, in case the process was stopped meanwhile.
 pub(crate) const RESYNC_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The longest wait for all earlier controllers, in case one of them is stuck.
+pub(crate) const RESYNC_TURN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longest backoff for a key that keeps failing, as upstream. The shorter one applies where users wait for the result:
 /// namespace deletion and Jobs.

@@ -6,7 +6,8 @@
 //! Invariants: handlers are registered once; queues, workers and clients live for one term. A term begins when the
 //! caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes. Each controller
 //! reconciles recent and new changes at once, and all of its keys when its turn comes ([`resync`]). A panic in a
-//! reconcile fails only that key; any other panic restarts only that controller.
+//! reconcile fails only that key; any other panic restarts only that controller. The same holds for work that makes no
+//! [`progress`].
 
 mod delete;
 pub(crate) mod dependencies;
@@ -22,10 +23,12 @@ mod kinds;
 mod owned_pods;
 pub mod ownership;
 pub mod pods;
+mod reports;
 mod resync;
 mod subjects;
 #[cfg(test)]
 mod tests;
+mod workers;
 mod written;
 
 use std::collections::HashMap;
@@ -39,7 +42,8 @@ use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::{self, Outage};
-use pintle_client::{Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, WorkQueue, failures};
+use pintle_client::watchdog::Watchdog;
+use pintle_client::{Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, WorkQueue, failures, progress};
 use tokio::task::JoinSet;
 
 pub(crate) use delete::path_segment;
@@ -54,6 +58,7 @@ pub(crate) use isolate::isolate;
 pub use kinds::Kinds;
 pub use owned_pods::PodOwner;
 pub(crate) use owned_pods::{Failure, OwnedPods, availability_delay, offer, owner_of, pause};
+use reports::Reports;
 use resync::Turns;
 use subjects::Subjects;
 pub use written::Written;
@@ -117,7 +122,8 @@ pub trait Controller: Send + Sync + 'static {
     /// Clears the state of an earlier term.
     fn begin(&self) {}
 
-    /// Moves the cluster towards the desired state of the object at `key`. May be dropped at any await.
+    /// Moves the cluster towards the desired state of the object at `key`. May be dropped at any await: when the term
+    /// ends, or when it waits for long without finishing a request.
     fn reconcile(&self, key: &Key, lead: &Lead) -> impl Future<Output = Result<Outcome, ReconcileError>> + Send;
 }
 
@@ -131,7 +137,7 @@ trait Led: Send + Sync {
 pub struct Runtime {
     context: Context,
     lease: LeaderLease,
-    led: Vec<Arc<dyn Led>>,
+    led: Vec<(Arc<dyn Led>, Watchdog)>,
     selection: Selection,
 }
 
@@ -157,13 +163,14 @@ impl Runtime {
             return intake.subjects;
         }
         controller.watch(&intake);
-        self.led.push(Arc::new(Keyed {
+        self.push(Arc::new(Keyed {
             name: C::NAME,
             workers: C::WORKERS,
             retry_longest: C::RETRY_LONGEST,
             controller: Box::new(controller),
             intake: intake.clone(),
             reflectors: self.context.reflectors.clone(),
+            recorder: self.context.recorder(C::NAME),
         }));
         intake.subjects
     }
@@ -175,8 +182,13 @@ impl Runtime {
         W: Future<Output = ()> + Send + 'static,
     {
         if self.selection.needs(name) {
-            self.led.push(Arc::new(Looped { name, run }));
+            self.push(Arc::new(Looped { name, run }));
         }
+    }
+
+    fn push(&mut self, led: Arc<dyn Led>) {
+        let watchdog = Watchdog::new(Outage::CONTROLLERS, led.name());
+        self.led.push((led, watchdog));
     }
 
     /// Starts to wait for leadership in the context's group.
@@ -195,14 +207,14 @@ impl Runtime {
         self.context.reflectors.sync_for(Outage::CONTROLLERS).await;
         tracing::info!(term, controllers = self.led.len(), waited = ?started.elapsed(), "controllers lead");
         let mut turns = Turns::default();
-        for led in &self.led {
-            let name = led.name();
+        for (led, watchdog) in &self.led {
             let (led, lead) = (Arc::clone(led), lead.clone());
-            let mut turn = Some(turns.take());
-            // A restart does not wait for other controllers.
-            let start =
-                move || Arc::clone(&led).lead(lead.clone(), turn.take().unwrap_or_else(|| Turns::default().take()));
-            tasks.spawn(task::supervise(Outage::CONTROLLERS, name, start));
+            let first_turn = Mutex::new(Some(turns.take()));
+            tasks.spawn(watchdog.run(move || {
+                // A restart does not wait for other controllers.
+                let turn = first_turn.lock().take().unwrap_or_else(|| Turns::default().take());
+                Arc::clone(&led).lead(lead.clone(), turn)
+            }));
         }
         while let Some(ended) = tasks.join_next().await {
             match ended {
@@ -242,10 +254,16 @@ struct Keyed {
     controller: Box<dyn AnyController>,
     intake: Intake,
     reflectors: Reflectors,
+    recorder: Recorder,
 }
 
-/// The keys whose last reconcile in this term panicked.
-type Panicked = Mutex<HashMap<Key, failures::Failure>>;
+/// The keys whose last reconcile in this term did not succeed.
+#[derive(Default)]
+struct Failed {
+    /// It panicked or was stuck.
+    aborted: Mutex<HashMap<Key, failures::Failure>>,
+    errors: Mutex<Reports>,
+}
 
 impl Led for Keyed {
     fn name(&self) -> &'static str {
@@ -260,8 +278,9 @@ impl Led for Keyed {
             let _open = self.intake.open(queue.clone());
             queue.resync(self.intake.take_recent());
             let resync = self.resync(turn, &queue);
-            let panicked = Panicked::default();
-            tokio::join!(resync, queue.drain(self.workers, |key| self.work(key, &queue, &panicked, &lead)));
+            let failed = Failed::default();
+            let workers = workers::drain(&queue, self.workers, |key| self.work(key, &queue, &failed, &lead));
+            tokio::join!(resync, progress::idle_while(|| queue.is_empty(), workers));
         })
     }
 }
@@ -278,31 +297,47 @@ impl Keyed {
     }
 
     #[tracing::instrument(skip_all, fields(controller = self.name, key = %key))]
-    async fn work(&self, key: Key, queue: &WorkQueue<Key>, panicked: &Panicked, lead: &Lead) {
+    async fn work(&self, key: Key, queue: &WorkQueue<Key>, failed: &Failed, lead: &Lead) {
         let subjects = &self.intake.subjects;
         if let Some(other) = self.reflectors.quarantined().iter().find(|other| subjects.must_wait(&key, other)) {
             tracing::debug!(kind = other.kind, object = %other.key, "reconcile waits for a quarantined object");
             return queue.add_after(key, QUARANTINE_POLL);
         }
 
-        let reconciled = match task::catch_async(async { self.controller.reconcile(&key, lead).await }).await {
+        let about = Arc::new(subjects.reference(&key));
+        let reconcile = task::catch_async(async { self.controller.reconcile(&key, lead).await });
+        let Some(finished) = progress::attempt(&about, reconcile).await else {
+            let failure = failures::Failure::stuck(self.name, Arc::unwrap_or_clone(about));
+            failed.aborted.lock().insert(key.clone(), failure);
+            return queue.add_after(key, limits::RETRY_AWAITED);
+        };
+        let reconciled = match finished.output {
             Ok(reconciled) => reconciled,
             Err(panic) => {
-                let failure = failures::Failure::panicked(self.name, subjects.reference(&key), &panic);
-                panicked.lock().insert(key.clone(), failure);
+                let failure = failures::Failure::panicked(self.name, Arc::unwrap_or_clone(about), &panic);
+                failed.aborted.lock().insert(key.clone(), failure);
                 return queue.add_after(key, limits::RETRY_AWAITED);
             }
         };
-        panicked.lock().remove(&key);
+        failed.aborted.lock().remove(&key);
 
         match reconciled {
             Ok(outcome) => {
+                failed.errors.lock().succeeded(&key);
                 queue.forget(&key);
                 if let Outcome::After(delay) = outcome {
                     queue.add_after(key, delay);
                 }
             }
             Err(error) => {
+                let event = failed.errors.lock().failed(&key, &error, finished.has_failure_event, clock::now());
+                // Without a UID, the object does not exist.
+                if about.uid.is_some()
+                    && let Some(cause) = event
+                {
+                    self.recorder.warning(Arc::unwrap_or_clone(about), "FailedReconcile", cause);
+                }
+
                 let failures = queue.failures(&key);
                 if error.is_conflict() {
                     tracing::debug!(error = %Chain(&error), "reconcile conflicted with a newer object, will retry");
@@ -334,7 +369,8 @@ where
     fn lead(self: Arc<Self>, lead: Lead, turn: resync::Turn) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             turn.run(|| ()).await;
-            (self.run)(lead).await;
+            // A loop has no queue that shows whether work waits, so only a blocked thread counts as a stall.
+            progress::idle_while(|| true, (self.run)(lead)).await;
             tracing::debug!(controller = self.name(), "loop ended before its term");
         })
     }

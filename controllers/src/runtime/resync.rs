@@ -36,7 +36,7 @@ impl Turn {
     pub async fn run(mut self, scan: impl FnOnce()) {
         if let Some(previous) = self.previous.take() {
             // Nothing is ever sent.
-            let _ = previous.await;
+            let _ = clock::timeout(limits::RESYNC_TURN_TIMEOUT, previous).await;
         }
         let began = clock::now();
         scan();

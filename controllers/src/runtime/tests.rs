@@ -60,9 +60,10 @@ async fn new_leader_reconciles_recent_changes_before_full_resync() {
     assert!(["b999", "scan b", "b0", "b900"].map(position).is_sorted());
 }
 
-/// Reconciles PVCs, and panics on the one named `poison`.
+/// Reconciles PVCs, and fails or waits as their names say.
 struct Fragile {
     claims: SharedReflector<PersistentVolumeClaim>,
+    recorder: Recorder,
     reconciled: Arc<Mutex<Vec<String>>>,
 }
 
@@ -77,8 +78,24 @@ impl Controller for Fragile {
         self.claims.keys()
     }
 
-    async fn reconcile(&self, key: &Key, _: &Lead) -> Result<Outcome, ReconcileError> {
-        assert!(key.name != "poison" || self.claims.get(key).is_none(), "planted");
+    async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
+        if let Some(claim) = self.claims.get(key) {
+            match key.name.as_str() {
+                "poison" => panic!("planted"),
+                "invalid" => return Err(ReconcileError::Invalid("the cause".to_owned())),
+                "explained" => {
+                    self.recorder.warning(pintle_client::object::reference(&*claim), "FailedCreate", "denied");
+                    return Err(ReconcileError::Invalid("denied".to_owned()));
+                }
+                "long" => {
+                    for _ in 0..5 {
+                        assert!(lead.client.apiserver_version().await.is_err(), "the request times out");
+                    }
+                }
+                name if name.starts_with("stuck") => std::future::pending::<()>().await,
+                _ => (),
+            }
+        }
         self.reconciled.lock().push(key.name.clone());
         Ok(Outcome::Done)
     }
@@ -129,7 +146,11 @@ impl Leader {
         let reconciled = Arc::default();
         let mut runtime = Runtime::new(context.clone(), LeaderLease::new("lease", "server"));
         more(&mut runtime);
-        let fragile = Fragile { claims: claims.clone(), reconciled: Arc::clone(&reconciled) };
+        let fragile = Fragile {
+            claims: claims.clone(),
+            recorder: context.recorder("fragile"),
+            reconciled: Arc::clone(&reconciled),
+        };
         runtime.register(fragile).waits_for(dependencies::user_of_claim);
 
         let (leadership, state) = watch::channel(Leadership { leading: true, term: 1 });
@@ -161,6 +182,31 @@ async fn panic_in_reconcile_fails_and_reports_one_object() {
 
     assert_eq!(leader.set_claims(&["later", "sound"]).await, ["poison"]);
     assert!(!is_reported());
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_reconcile_gets_an_event_unless_the_controller_records_one() {
+    let leader = Leader::start(Vec::new(), |_| ()).await;
+    assert_eq!(leader.set_claims(&["explained", "invalid", "sound"]).await, ["sound"]);
+
+    let mut events = leader.events.lock().clone();
+    events.retain(|event| event["reason"] == "FailedReconcile");
+    assert_eq!(events.len(), 1, "{events:?}");
+    assert_eq!(events[0]["involvedObject"]["uid"], "invalid");
+    assert_eq!(events[0]["message"], "the cause");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stuck_reconciles_hold_up_no_others_and_a_long_one_finishes() {
+    let leader = Leader::start(Vec::new(), |_| ()).await;
+    let mut names = vec!["long", "stuck1", "stuck2", "stuck3", "stuck4", "stuck5"];
+    assert!(leader.set_claims(&names).await.is_empty());
+    names.push("sound");
+    assert_eq!(leader.set_claims(&names).await, ["sound"]);
+
+    clock::sleep(Duration::from_secs(400)).await;
+    assert_eq!(*leader.reconciled.lock(), ["long"]);
+    assert!(failures::current().contains(&"PersistentVolumeClaim ns/stuck1 (fragile)".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
