@@ -187,7 +187,7 @@ pub fn start_selected(
     runtime
         .register(node_ipam::NodeIpam::new(&context, options.pod_network))
         .waits_for(dependencies::node_with_unknown_cidr(&reflectors));
-    node_lifecycle::NodeLifecycle::new(&context, options.node_grace).with_clock(liveness).add_to(&mut runtime);
+    node_lifecycle::NodeLifecycle::new(&context, options.node_grace).with_clock(liveness.clone()).add_to(&mut runtime);
     runtime.add(serviceaccount::ServiceAccounts::new(&context));
     runtime.register(clusterroleaggregation::AggregatedRoles::new(&context)).keyed_by(reflectors.of::<ClusterRole>());
     runtime.register(servicecidrs::ServiceRanges::new(&context)).keyed_by(reflectors.of::<ServiceCIDR>());
@@ -223,9 +223,8 @@ pub fn start_selected(
     runtime.add(device_taints::Evictions::new(&context, Arc::clone(&devices)));
     runtime.add(device_taints::RuleStatus::new(devices));
     runtime
-        .register(volume_attachments::Attachments::new(&context))
-        .waits_for(dependencies::user_of_volume(&reflectors));
-    runtime.register(volume_attachments::AttachedVolumes::new(&context)).keyed_by(reflectors.of::<Node>());
+        .register(volume_attachments::Attachments::new(&context).with_clock(liveness))
+        .keyed_by(reflectors.of::<Node>());
     runtime.register(volume_protection::Claims::new(&context)).waits_for(dependencies::user_of_claim);
     runtime.add(volume_protection::UnusedClaims::new(&context));
     runtime.add(volume_protection::Volumes::new(&context));

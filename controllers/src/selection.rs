@@ -42,7 +42,7 @@ static CONTROLLERS: &[Row] = &[
     row("namespace-controller", "namespace", &["namespace"]),
     row("node-ipam-controller", "nodeipam", &["node-ipam"]),
     row("node-lifecycle-controller", "nodelifecycle", &["node-lifecycle", "node-lifecycle-pods"]),
-    row("persistentvolume-attach-detach-controller", "attachdetach", &["attachdetach-controller", "attached-volumes"]),
+    row("persistentvolume-attach-detach-controller", "attachdetach", &["attachdetach-controller"]),
     row("persistentvolume-binder-controller", "persistentvolume-binder", &["persistentvolume-binder", "persistentvolume-phases"]),
     row("persistentvolume-protection-controller", "pv-protection", &["persistentvolume-protection"]),
     row("persistentvolumeclaim-protection-controller", "pvc-protection", &["persistentvolumeclaim-protection", "persistentvolumeclaim-usage"]),

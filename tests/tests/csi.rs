@@ -191,7 +191,7 @@ impl World {
         self.pod("three", "w2", &volume, "cat /data/two && exec sleep 100000");
         self.cluster.until("the pod is told why it waits", 60, || {
             let events = self.cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=three"]).stdout;
-            events.contains("Multi-Attach error").then_some(())
+            events.contains("Volume is already used by pod(s) two").then_some(())
         });
         self.cluster.kubectl(&["delete", "pod", "two", "--timeout=60s"]).ok();
         assert_eq!(self.drivers[0].calls(), ["unpublish disk", "unstage disk"]);

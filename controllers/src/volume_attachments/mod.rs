@@ -1,323 +1,351 @@
-//! The attach/detach controller: attaches CSI volumes to the nodes of their pods, and detaches them when the pods are
-//! gone. It writes VolumeAttachments, on which each driver's external attacher acts.
+//! The attach/detach controller: attaches volumes to the nodes of their pods, and detaches them when the pods are gone.
 //!
-//! [`plan`] makes the decisions.
+//! One reconcile owns both a node's VolumeAttachments, on which CSI attachers act, and its `status.volumesAttached`,
+//! which permits the kubelet to mount. [`plan`] makes the decisions.
 //!
-//! Invariants: a volume that a node has mounted is not detached unless the node is lost. A single-node volume is never
-//! attached to a second node.
+//! Invariants:
+//! - A volume leaves `volumesAttached` before it is detached, in the version of the Node that was evaluated.
+//! - A mounted volume is detached only from a node that is out of service, or not Ready after six minutes' wait.
+//! - A single-node disk is never attached to a second node, whichever PVs name it.
 
+mod caches;
+mod disk;
 pub mod plan;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, NodeStatus};
+use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
-use pintle_base::clock;
-use pintle_client::attachments::unique_name;
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+use pintle_base::liveness::LivenessClock;
+use pintle_client::attachments::parse_unique_name;
+use pintle_client::json::Lenient;
 use pintle_client::object::reference;
-use pintle_client::{Key, Recorder, SharedReflector};
-use pintle_rules::claims::{self, claims_of};
+use pintle_client::{Key, ObjectEvent, Recorder};
 use serde_json::json;
 
-use self::plan::{Step, Users};
+use self::caches::Caches;
+use self::plan::{Need, NodeVolumes};
+pub use crate::compat::volume_attachments::AttachedVolumes;
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists};
+use crate::node_lifecycle::countdowns::{Countdowns, Progress};
+use crate::runtime::{
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, message,
+};
 
-/// Manages VolumeAttachments, with one key per PV.
+const CHECKPOINT: &str = "pintle.io/detach-timers";
+
+/// Attaches and detaches volumes, with one key per node.
 pub struct Attachments {
-    volumes: SharedReflector<PersistentVolume>,
-    claims: SharedReflector<PersistentVolumeClaim>,
-    pods: SharedReflector<Pod>,
-    nodes: SharedReflector<Node>,
-    drivers: SharedReflector<CSIDriver>,
-    attachments: SharedReflector<VolumeAttachment>,
+    caches: Arc<Caches>,
+    state: Arc<Mutex<State>>,
+    /// How long each unneeded volume has stayed mounted.
+    countdowns: Countdowns,
     recorder: Recorder,
 }
 
-fn volume_of(attachment: &VolumeAttachment) -> Option<Key> {
-    attachment.spec.source.persistent_volume_name.as_deref().map(Key::cluster)
-}
-
-/// The node of a pod that may have its volumes mounted.
-fn node_of(pod: &Pod) -> Option<&str> {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let node = pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())?;
-    (!matches!(phase, Some("Succeeded" | "Failed"))).then_some(node)
-}
-
-impl Attachments {
-    pub fn new(context: &Context) -> Self {
-        let reflectors = &context.reflectors;
-        Self {
-            volumes: reflectors.of(),
-            claims: reflectors.of(),
-            pods: reflectors.of(),
-            nodes: reflectors.of(),
-            drivers: reflectors.of(),
-            attachments: reflectors.of(),
-            recorder: context.recorder("attachdetach-controller"),
-        }
-    }
-
-    /// The pods that use a volume.
-    fn pods(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
-        let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return Vec::new() };
-        let claim = Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default());
-        let is_bound =
-            self.claims.get(&claim).is_some_and(|claim| claims::volume_name(&claim) == volume.metadata.name.as_deref());
-        if !is_bound {
-            return Vec::new();
-        }
-        let mut pods = self.pods.in_namespace(&claim.namespace);
-        pods.retain(|pod| node_of(pod).is_some() && claims_of(pod).contains_key(&claim));
-        pods
-    }
-
-    fn is_attached(&self, driver: &str) -> bool {
-        self.drivers.get(&Key::cluster(driver)).is_none_or(|driver| driver.spec.attach_required != Some(false))
-    }
-
-    fn record_event(&self, pods: &[Arc<Pod>], node: &str, message: &str) {
-        for pod in pods.iter().filter(|pod| node_of(pod) == Some(node)) {
-            self.recorder.warning(reference(&**pod), "FailedAttachVolume", message.to_owned());
-        }
-    }
+#[derive(Default)]
+struct State {
+    /// The node that was granted each single-node disk, until the caches show that.
+    reserved: BTreeMap<String, String>,
+    /// The nodes that wait for another node's disk.
+    waiting: BTreeSet<String>,
+    /// The last `volumesInUse` of each node with attachments. Deleting a Node unmounts nothing.
+    in_use: BTreeMap<String, Vec<String>>,
 }
 
 impl Controller for Attachments {
     const NAME: &'static str = "attachdetach-controller";
-    /// A write that keeps failing for one node must not postpone the recheck of the others.
+    /// A write that keeps failing for one volume must not postpone the recheck of the others.
     const RETRY_LONGEST: Duration = limits::ATTACHMENT_RECHECK;
 
     fn watch(&self, intake: &Intake) {
-        intake.every(&self.volumes);
-        intake.mapped(&self.attachments, volume_of);
-        let claims = self.claims.clone();
-        intake.mapped(&self.pods, move |pod| {
-            let claims = claims_of(pod).into_keys().filter_map(|claim| claims.get(&claim));
-            claims.filter_map(|claim| claims::volume_name(&claim).map(Key::cluster)).collect::<Vec<_>>()
+        self.caches.watch(intake);
+
+        let state = Arc::clone(&self.state);
+        let sink = intake.clone();
+        let wake_waiting = move || {
+            let waiting = std::mem::take(&mut state.lock().waiting);
+            waiting.into_iter().for_each(|node| sink.add(Key::cluster(node)));
+        };
+        let wake = wake_waiting.clone();
+        self.caches.attachments.on_event(move |event| {
+            if event.is_deleted() {
+                wake();
+            }
         });
-        intake.mapped(&self.claims, |claim| claims::volume_name(claim).map(Key::cluster));
-        let volumes = self.volumes.clone();
-        intake.mapped(&self.drivers, move |driver| {
-            let of = |volume: &PersistentVolume| Some(volume.spec.as_ref()?.csi.as_ref()?.driver.clone());
-            let own = volumes.list().into_iter().filter(|volume| of(volume) == driver.metadata.name);
-            own.map(|volume| Key::of(&volume.metadata)).collect::<Vec<_>>()
-        });
-        let attachments = self.attachments.clone();
-        intake.mapped(&self.nodes, move |node| {
-            let name = node.metadata.name.as_deref().unwrap_or_default();
-            let here = attachments.list().into_iter().filter(|one| one.spec.node_name == name);
-            here.filter_map(|one| volume_of(&one)).collect::<Vec<_>>()
+        self.caches.nodes.on_event(move |event| match event {
+            ObjectEvent::Updated { old, new } if plan::listed(old) == plan::listed(new) => (),
+            _ => wake_waiting(),
         });
     }
 
     fn all(&self) -> Vec<Key> {
-        let attached = self.attachments.list();
-        let all: BTreeSet<Key> = attached.iter().filter_map(|one| volume_of(one)).chain(self.volumes.keys()).collect();
-        all.into_iter().collect()
+        self.caches.nodes_with_volumes()
+    }
+
+    fn begin(&self) {
+        *self.state.lock() = State::default();
+        self.countdowns.clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let volume = self.volumes.get(key);
-        let source = volume.as_ref().and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
-        if volume.is_some() && source.is_none() {
-            return Ok(Outcome::Done); // not a CSI volume
+        let mut stored = self.caches.nodes.get(key);
+        let mut volumes = stored.as_deref().map(|node| self.caches.volumes_of(node));
+        // Only the API can prove that a volume is unmounted, or that its node is gone.
+        if volumes.as_ref().is_none_or(|volumes| !volumes.unneeded.is_empty()) {
+            stored = read_node(&key.name, lead).await?.map(Arc::new);
+            volumes = None;
         }
-        if volume.is_none() {
-            let volumes: Api<PersistentVolume> = Api::all(lead.client.clone());
-            if volumes.get_opt(&key.name).await.map_err(api(format!("read volume {key}")))?.is_some() {
-                // Only the cache lacks the PV, so its pods are unknown.
-                return Ok(Outcome::After(limits::ATTACHMENT_RECHECK));
-            }
+        let exists = stored.is_some();
+        let node = stored.unwrap_or_else(|| Arc::new(self.deleted_node(&key.name)));
+        let volumes = volumes.unwrap_or_else(|| self.caches.volumes_of(&node));
+        self.remember_mounts(&node, &volumes);
+
+        let mut result = self.release_reservations(&key.name, &volumes, lead).await;
+        let (detaching, progress) = self.plan_detaches(&node, &volumes);
+        if exists {
+            let mut granted = BTreeSet::new();
+            result = result.and(self.attach(&node, &volumes, &mut granted, lead).await);
+            self.write_report(&node, &volumes, volumes.report(&node, &granted, &detaching), lead).await?;
+            result = result.and(self.countdowns.save(&node, &progress, lead).await);
         }
 
-        let pods = match (&volume, source) {
-            (Some(volume), Some(source)) if self.is_attached(&source.driver) => self.pods(volume),
-            _ => Vec::new(),
-        };
-        let mut users = Users::new();
-        for pod in &pods {
-            let name = pod.metadata.name.clone().unwrap_or_default();
-            users.entry(node_of(pod).unwrap_or_default().to_owned()).or_default().push(name);
-        }
-        let mut attachments = self.attachments.list();
-        attachments.retain(|one| volume_of(one).as_ref() == Some(key));
-        let names = attachments.iter().map(|one| one.spec.node_name.as_str());
-        let nodes: Vec<Arc<Node>> = names.filter_map(|name| self.nodes.get(&Key::cluster(name))).collect();
-        let node = |name: &str| nodes.iter().find(|node| node.metadata.name.as_deref() == Some(name)).map(Arc::as_ref);
-        let present: Vec<&VolumeAttachment> = attachments.iter().map(Arc::as_ref).collect();
-        let steps = match &volume {
-            Some(volume) => plan::plan(volume, &users, &present, node, clock::unix_seconds()),
-            None => plan::plan_gone(&present, node, clock::unix_seconds()),
-        };
-        for failed in &attachments {
-            let error = failed.status.as_ref().and_then(|status| status.attach_error.as_ref()?.message.as_ref());
-            if let Some(error) = error.filter(|_| users.contains_key(&failed.spec.node_name)) {
-                let message = format!("AttachVolume.Attach failed for volume \"{}\" : {error}", key.name);
-                self.record_event(&pods, &failed.spec.node_name, &message);
-            }
-        }
-        let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
-        let mut waits = attachments.iter().any(|one| !users.contains_key(&one.spec.node_name));
-        let mut result = Ok(());
-        for step in steps {
-            match step {
-                Step::Attach { node, name } => {
-                    let driver = source.map(|source| source.driver.as_str()).unwrap_or_default();
-                    let attachment = attachment(name, node, driver, &key.name);
-                    match stored.create(&PostParams::default(), &attachment).await {
-                        Err(error) if !is_already_exists(&error) => {
-                            result = result.and(Err(api(format!("have volume {key} attached"))(error)));
-                        }
-                        _ => (),
-                    }
-                }
-                Step::Detach { name } => {
-                    if let Some(attachment) = attachments.iter().find(|one| one.metadata.name.as_ref() == Some(&name)) {
-                        let detached = detach(attachment, key, lead).await;
-                        result = result.and(detached);
-                    }
-                }
-                Step::Refuse { node, message } => {
-                    self.record_event(&pods, &node, &message);
-                    waits = true;
-                }
+        let attachments: Api<VolumeAttachment> = Api::all(lead.client.clone());
+        for id in &detaching {
+            if let Some(attachment) = volumes.attachments.get(id) {
+                let deleted = delete_same(&attachments, &attachment.metadata, DeleteParams::default()).await;
+                result = result.and(deleted.map(drop).map_err(api(format!("delete VolumeAttachment {id}"))));
             }
         }
         result?;
 
-        // Requeue, because a node becomes lost by timeout and without an event.
-        Ok(if waits { Outcome::After(limits::ATTACHMENT_RECHECK) } else { Outcome::Done })
+        // The end of a quarantine or of a reservation has no event.
+        let waits = !volumes.uncertain.is_empty() || self.state.lock().waiting.contains(&key.name);
+        let recheck = waits.then_some(limits::ATTACHMENT_RECHECK);
+        Ok(progress.next.into_iter().chain(recheck).min().map_or(Outcome::Done, Outcome::After))
     }
 }
 
-/// Deletes the attachment, unless the API shows a mount on its node that the cache did not.
-async fn detach(attachment: &VolumeAttachment, volume: &Key, lead: &Lead) -> Result<(), ReconcileError> {
-    let name = &attachment.spec.node_name;
-    let nodes: Api<Node> = Api::all(lead.client.clone());
-    let node = nodes.get_opt(name).await.map_err(api(format!("read node {name}")))?;
-    if plan::keeps(node.as_ref(), attachment, clock::unix_seconds()) {
-        return Ok(());
+impl Attachments {
+    pub fn new(context: &Context) -> Self {
+        Self {
+            caches: Arc::new(Caches::new(&context.reflectors)),
+            state: Arc::default(),
+            countdowns: Countdowns::new(CHECKPOINT, LivenessClock::default()),
+            recorder: context.recorder(Self::NAME),
+        }
     }
 
+    /// Measures the wait for an unmount with `liveness`.
+    pub(crate) fn with_clock(self, liveness: LivenessClock) -> Self {
+        Self { countdowns: Countdowns::new(CHECKPOINT, liveness), ..self }
+    }
+
+    /// Updates the node's `volumesAttached` without attaching or detaching anything.
+    pub(crate) async fn report_only(&self, key: &Key, lead: &Lead) -> Result<(), ReconcileError> {
+        let Some(node) = self.caches.nodes.get(key) else { return Ok(()) };
+        let volumes = self.caches.volumes_of(&node);
+        let entries = volumes.report(&node, &BTreeSet::new(), &BTreeSet::new());
+        self.write_report(&node, &volumes, entries, lead).await
+    }
+
+    /// Stands in for a deleted Node: it is not Ready, and has the mounts that it last reported.
+    fn deleted_node(&self, name: &str) -> Node {
+        let volumes_in_use = self.state.lock().in_use.get(name).cloned();
+        Node {
+            metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
+            spec: None,
+            status: Some(NodeStatus { volumes_in_use, ..NodeStatus::default() }),
+        }
+    }
+
+    fn remember_mounts(&self, node: &Node, volumes: &NodeVolumes) {
+        let mut state = self.state.lock();
+        match node.status.as_ref().and_then(|status| status.volumes_in_use.clone()) {
+            Some(in_use) if !volumes.attachments.is_empty() => state.in_use.insert(node.name_any(), in_use),
+            _ => state.in_use.remove(&node.name_any()),
+        };
+    }
+
+    /// Returns the attachments to end now, and runs a timer for each unneeded one that is still mounted.
+    fn plan_detaches(&self, node: &Node, volumes: &NodeVolumes) -> (BTreeSet<String>, Progress) {
+        let name = node.name_any();
+        let (mounted, mut detaching): (BTreeSet<String>, BTreeSet<String>) =
+            volumes.unneeded.iter().cloned().partition(|id| plan::is_mounted(node, &name, id));
+        let timers = mounted.iter().map(|id| (id.clone(), plan::FORCE_DETACH_AFTER)).collect();
+        let progress = self.countdowns.update(node, "unneeded", timers);
+
+        for id in mounted {
+            if plan::forces_detach(node, progress.expired.contains(&id)) {
+                tracing::warn!(attachment = %id, "detaching a volume that a lost node has not unmounted");
+                detaching.insert(id);
+            }
+        }
+        (detaching, progress)
+    }
+
+    /// Creates the missing VolumeAttachments, and adds the in-tree disks that the node may have to `granted`.
+    async fn attach(
+        &self,
+        node: &Node,
+        volumes: &NodeVolumes,
+        granted: &mut BTreeSet<String>,
+        lead: &Lead,
+    ) -> Result<(), ReconcileError> {
+        let name = node.name_any();
+        let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
+        let mut result = Ok(());
+        for (id, need) in &volumes.needs {
+            if let Some(attachment) = volumes.attachments.get(id) {
+                let error =
+                    attachment.status.as_ref().and_then(|status| status.attach_error.as_ref()?.message.as_ref());
+                if let Some(error) = error {
+                    self.record_failure(need, error);
+                }
+                continue;
+            }
+            // A CSI disk that has lost its VolumeAttachment leaves the list first.
+            if volumes.uncertain.contains(id) || plan::is_listed(node, &need.disk) {
+                continue;
+            }
+            if need.is_exclusive
+                && let Err(holders) = self.reserve(&need.disk, &name)
+            {
+                self.record_waiting(need, &holders);
+                continue;
+            }
+
+            let Some((driver, _)) = parse_unique_name(&need.disk) else {
+                granted.insert(id.clone());
+                continue;
+            };
+            match stored.create(&PostParams::default(), &attachment(id, &name, driver, &need.volume)).await {
+                Err(error) if !is_already_exists(&error) => {
+                    self.record_failure(need, &message(&error));
+                    result = result.and(Err(api(format!("attach volume {}", need.volume))(error)));
+                }
+                _ => (),
+            }
+        }
+        result
+    }
+
+    /// Reserves a single-node disk for `node`, or returns the other nodes that have it.
+    fn reserve(&self, disk: &str, node: &str) -> Result<(), BTreeSet<String>> {
+        let mut state = self.state.lock();
+        let mut holders = self.caches.holders(disk);
+        holders.extend(state.reserved.get(disk).cloned());
+        holders.remove(node);
+
+        if !holders.is_empty() {
+            state.waiting.insert(node.to_owned());
+            return Err(holders);
+        }
+        state.reserved.insert(disk.to_owned(), node.to_owned());
+        Ok(())
+    }
+
+    /// Ends the node's reservations that the caches show as attachments, or that were never used and are not needed.
+    async fn release_reservations(&self, node: &str, volumes: &NodeVolumes, lead: &Lead) -> Result<(), ReconcileError> {
+        let reserved: Vec<String> = {
+            let mut state = self.state.lock();
+            state.waiting.remove(node);
+            state.reserved.iter().filter(|(_, holder)| *holder == node).map(|(disk, _)| disk.clone()).collect()
+        };
+
+        for disk in reserved {
+            let is_cached = self.caches.holders(&disk).contains(node);
+            let is_needed = volumes.needs.contains_key(&disk::attachment_id(&disk, node));
+            if is_cached || (!is_needed && !is_stored(&disk, node, lead).await?) {
+                self.state.lock().reserved.remove(&disk);
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_report(
+        &self,
+        node: &Node,
+        volumes: &NodeVolumes,
+        entries: Vec<AttachedVolume>,
+        lead: &Lead,
+    ) -> Result<(), ReconcileError> {
+        if entries == plan::listed(node) {
+            return Ok(());
+        }
+
+        // The version fails the write if the kubelet has reported a mount meanwhile.
+        let metadata = json!({"resourceVersion": node.metadata.resource_version});
+        let patch = Patch::Merge(json!({"metadata": metadata, "status": {"volumesAttached": entries}}));
+        let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
+        let written = nodes.patch_status(&node.name_any(), &PatchParams::default(), &patch).await;
+        written.map_err(api("update the attached volumes of a node"))?;
+
+        for need in volumes.needs.values() {
+            if !plan::is_listed(node, &need.disk) && entries.iter().any(|entry| entry.name == need.disk) {
+                for pod in &need.pods {
+                    let text = format!("AttachVolume.Attach succeeded for volume {:?} ", need.volume);
+                    self.recorder.normal(reference(&**pod), "SuccessfulAttachVolume", text);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn record_failure(&self, need: &Need, error: &str) {
+        for pod in &need.pods {
+            let text = format!("AttachVolume.Attach failed for volume {:?} : {error}", need.volume);
+            self.recorder.warning(reference(&**pod), "FailedAttachVolume", text);
+        }
+    }
+
+    fn record_waiting(&self, need: &Need, holders: &BTreeSet<String>) {
+        let others = holders.iter().flat_map(|holder| self.caches.needs_of(holder).0.into_values());
+        let users: Vec<_> = others.filter(|other| other.disk == need.disk).flat_map(|other| other.pods).collect();
+        for pod in &need.pods {
+            let text = plan::waiting_message(&need.volume, pod, &users);
+            self.recorder.warning(reference(&**pod), "FailedAttachVolume", text);
+        }
+    }
+}
+
+async fn read_node(name: &str, lead: &Lead) -> Result<Option<Node>, ReconcileError> {
+    let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
+    let found = nodes.get_opt(name).await.map_err(api(format!("read node {name}")))?;
+    Ok(found.map(|Lenient(node)| node))
+}
+
+/// Whether the API has an attachment of `disk` to `node`.
+async fn is_stored(disk: &str, node: &str, lead: &Lead) -> Result<bool, ReconcileError> {
+    if disk::is_in_tree(disk) {
+        return Ok(read_node(node, lead).await?.is_some_and(|node| plan::is_listed(&node, disk)));
+    }
+
+    let id = disk::attachment_id(disk, node);
     let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
-    let deleted = delete_same(&stored, &attachment.metadata, DeleteParams::default()).await;
-    deleted.map(drop).map_err(api(format!("have volume {volume} detached")))
+    let found = stored.get_opt(&id).await.map_err(api(format!("read VolumeAttachment {id}")))?;
+    Ok(found.is_some())
 }
 
-fn attachment(name: String, node: String, driver: &str, volume: &str) -> VolumeAttachment {
+fn attachment(name: &str, node: &str, driver: &str, volume: &str) -> VolumeAttachment {
     VolumeAttachment {
-        metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() },
+        metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
         spec: VolumeAttachmentSpec {
             attacher: driver.to_owned(),
-            node_name: node,
+            node_name: node.to_owned(),
             source: VolumeAttachmentSource {
                 persistent_volume_name: Some(volume.to_owned()),
                 ..VolumeAttachmentSource::default()
             },
         },
         status: None,
-    }
-}
-
-/// Maintains each Node's `status.volumesAttached`, which kubelets wait for.
-pub struct AttachedVolumes {
-    volumes: SharedReflector<PersistentVolume>,
-    nodes: SharedReflector<Node>,
-    attachments: SharedReflector<VolumeAttachment>,
-}
-
-impl AttachedVolumes {
-    pub fn new(context: &Context) -> Self {
-        let reflectors = &context.reflectors;
-        Self { volumes: reflectors.of(), nodes: reflectors.of(), attachments: reflectors.of() }
-    }
-}
-
-impl Controller for AttachedVolumes {
-    const NAME: &'static str = "attached-volumes";
-
-    fn watch(&self, intake: &Intake) {
-        intake.mapped(&self.attachments, |attachment| [Key::cluster(attachment.spec.node_name.clone())]);
-    }
-
-    fn all(&self) -> Vec<Key> {
-        let nodes = self.nodes.list().into_iter();
-        let named = nodes.filter(|node| node.status.as_ref().is_some_and(|status| status.volumes_attached.is_some()));
-        let attached = self.attachments.list().into_iter().map(|one| Key::cluster(one.spec.node_name.clone()));
-        let all: BTreeSet<Key> = named.map(|node| Key::of(&node.metadata)).chain(attached).collect();
-        all.into_iter().collect()
-    }
-
-    async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let Some(node) = self.nodes.get(key) else { return Ok(Outcome::Done) };
-        let attached =
-            self.attachments.list().into_iter().filter(|one| {
-                one.spec.node_name == key.name && one.status.as_ref().is_some_and(|status| status.attached)
-            });
-        let volumes = attached.filter_map(|one| self.volumes.get(&volume_of(&one)?));
-        let names = volumes.filter_map(|volume| {
-            let source = volume.spec.as_ref()?.csi.as_ref()?;
-            Some(unique_name(&source.driver, &source.volume_handle))
-        });
-        let names: BTreeSet<String> = names.collect();
-        let known = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
-        if known.map(|volume: &AttachedVolume| &volume.name).eq(names.iter()) {
-            return Ok(Outcome::Done);
-        }
-        let volumes: Vec<_> = names.iter().map(|name| json!({"name": name, "devicePath": ""})).collect();
-        let change = json!({"metadata": {"uid": node.metadata.uid}, "status": {"volumesAttached": volumes}});
-        let stored: Api<Node> = Api::all(lead.client.clone());
-        let patched = stored.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(change)).await;
-        patched.map(|_| Outcome::Done).map_err(api(format!("update the attached volumes of node {key}")))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use pintle_client::attachments::attachment_name;
-
-    use super::*;
-    use crate::runtime::fake_api::{self, FakeApi, Response, failure, not_found, ok};
-
-    /// Counts the attempts to detach a PV from two nodes, which all fail. The caches lack the PV and the nodes.
-    async fn detach_attempts(volume: Response, node: Response) -> usize {
-        let controller = Attachments::new(&fake_api::context());
-        for node in ["a", "b"] {
-            controller.attachments.apply(attachment(
-                attachment_name("csi", "disk", node),
-                node.to_owned(),
-                "csi",
-                "pv",
-            ));
-        }
-        let api = FakeApi::new(move |request, _| match request {
-            "GET /api/v1/persistentvolumes/pv" => volume.clone(),
-            "GET /api/v1/nodes/a" | "GET /api/v1/nodes/b" => node.clone(),
-            _ => failure(403, "Forbidden"),
-        });
-
-        let result = controller.reconcile(&Key::cluster("pv"), &api.lead).await;
-        let attempts = api.take_writes().len();
-        assert_eq!(result.is_err(), attempts > 0);
-        attempts
-    }
-
-    #[tokio::test]
-    async fn cache_miss_detaches_nothing() {
-        let mounted = (200, json!({"status": {"volumesInUse": [unique_name("csi", "disk")]}}));
-        assert_eq!(detach_attempts(not_found("pv"), mounted).await, 0);
-        assert_eq!(detach_attempts(ok(), ok()).await, 0);
-    }
-
-    #[tokio::test]
-    async fn failed_detach_does_not_block_other_nodes() {
-        assert_eq!(detach_attempts(not_found("pv"), ok()).await, 2);
     }
 }

@@ -1,206 +1,125 @@
-//! Decides where a volume is attached and where it is detached. Pure.
+//! Decides when a volume may be detached, and what a Node reports as attached. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{AttachedVolume, ContainerStatus, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
-use pintle_client::attachments::{attachment_name, parse_unique_name};
+use kube::ResourceExt;
+use pintle_client::attachments::parse_unique_name;
 
-/// After a node has not been Ready for this long, its volumes are detached even if mounted. Upstream's value.
-const FORCE_DETACH_AFTER: Duration = Duration::from_secs(360);
+use super::disk;
+#[doc(hidden)]
+pub use crate::compat::volume_attachments_plan::*;
+use crate::runtime::pods::is_finished;
+
+/// How long a node that is not Ready may keep an unneeded volume mounted. Upstream's value.
+pub(crate) const FORCE_DETACH_AFTER: Duration = Duration::from_secs(360);
 /// The taint by which an administrator declares that a node is shut down and no longer writes to its volumes.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// Pods, by the node that they are on.
-pub type Users = BTreeMap<String, Vec<String>>;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    Attach {
-        node: String,
-        name: String,
-    },
-    Detach {
-        name: String,
-    },
-    /// The pods on `node` must wait until the volume is free (Multi-Attach error).
-    Refuse {
-        node: String,
-        message: String,
-    },
+/// A disk that pods on a node need.
+pub(super) struct Need {
+    pub disk: String,
+    /// The name of the PV, or of the pod's inline volume.
+    pub volume: String,
+    pub is_exclusive: bool,
+    pub pods: Vec<Arc<Pod>>,
 }
 
-fn node_of(attachment: &VolumeAttachment) -> &str {
-    &attachment.spec.node_name
+/// The volumes of one node, by [attachment id](disk::attachment_id).
+#[derive(Default)]
+pub(super) struct NodeVolumes {
+    pub needs: BTreeMap<String, Need>,
+    pub attachments: BTreeMap<String, Arc<VolumeAttachment>>,
+    /// Neither attached nor detached, because an object that decides about them is missing or unreadable.
+    pub uncertain: BTreeSet<String>,
+    /// The attachments of this controller that no pod needs.
+    pub unneeded: BTreeSet<String>,
+}
+
+impl NodeVolumes {
+    /// The node's `volumesAttached`, with the in-tree disks that were `granted`, and without those that are `detaching`.
+    pub fn report(&self, node: &Node, granted: &BTreeSet<String>, detaching: &BTreeSet<String>) -> Vec<AttachedVolume> {
+        let mut entries = listed(node).to_vec();
+        entries.retain(|entry| {
+            let id = disk::attachment_id(&entry.name, &node.name_any());
+            let is_csi = parse_unique_name(&entry.name).is_some();
+            let is_unknown = self.uncertain.contains(&id) && !self.attachments.contains_key(&id);
+            !detaching.contains(&id) && (!is_csi || is_unknown || self.is_attached(&id))
+        });
+
+        for (id, need) in &self.needs {
+            if (self.is_attached(id) || granted.contains(id)) && !is_listed(node, &need.disk) {
+                entries.push(AttachedVolume { name: need.disk.clone(), device_path: String::new() });
+            }
+        }
+        entries
+    }
+
+    fn is_attached(&self, id: &str) -> bool {
+        self.attachments.get(id).is_some_and(|attachment| {
+            attachment.metadata.deletion_timestamp.is_none()
+                && attachment.status.as_ref().is_some_and(|status| status.attached)
+        })
+    }
+}
+
+pub(super) fn listed(node: &Node) -> &[AttachedVolume] {
+    node.status.as_ref().and_then(|status| status.volumes_attached.as_deref()).unwrap_or_default()
+}
+
+pub(super) fn is_listed(node: &Node, disk: &str) -> bool {
+    listed(node).iter().any(|entry| entry.name == disk)
+}
+
+/// True if `volumesInUse` of the node called `name` has the disk of the attachment `id`.
+pub(crate) fn is_mounted(node: &Node, name: &str, id: &str) -> bool {
+    let mut in_use = node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten());
+    in_use.any(|used| disk::attachment_id(used, name) == id)
+}
+
+/// Whether an unneeded volume is detached although it is mounted.
+pub(crate) fn forces_detach(node: &Node, has_timed_out: bool) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == OUT_OF_SERVICE) || (has_timed_out && !crate::node_lifecycle::plan::is_ready(node))
 }
 
 /// True if only one node at a time may have the volume.
-fn is_exclusive(volume: &PersistentVolume) -> bool {
+pub(crate) fn is_exclusive(volume: &PersistentVolume) -> bool {
     let mut modes = volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten()).peekable();
     modes.peek().is_some() && modes.all(|mode| mode.starts_with("ReadWriteOnce"))
 }
 
-/// True if the node still has the volume mounted and is not lost. The volume is identified by the attachment's name,
-/// which works even if the PV is gone.
-pub(super) fn keeps(node: Option<&Node>, attachment: &VolumeAttachment, now: i64) -> bool {
-    let Some(node) = node else { return false };
-    let status = node.status.as_ref();
-    let is_it = |used: &String| {
-        let used = parse_unique_name(used).map(|(driver, handle)| attachment_name(driver, handle, node_of(attachment)));
-        used.is_some() && used == attachment.metadata.name
+/// True if the name has the form that this controller gives. Other VolumeAttachments are somebody else's.
+pub(crate) fn is_generated_name(name: &str) -> bool {
+    let digest = name.strip_prefix("csi-").unwrap_or_default();
+    digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// True if no container of the pod runs or will run.
+pub(super) fn is_terminated(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    let is_stopped = |container: &ContainerStatus| {
+        container.state.as_ref().is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
     };
-    let uses = status.is_some_and(|status| status.volumes_in_use.iter().flatten().any(is_it));
-    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
-    let silent = conditions.find(|condition| condition.type_ == "Ready" && condition.status != "True");
-    let silent = silent.and_then(|condition| condition.last_transition_time.as_ref());
-    let is_lost = silent.is_some_and(|since| now - since.0.as_second() > FORCE_DETACH_AFTER.as_secs().cast_signed())
-        || taints.into_iter().any(|taint| taint.key == OUT_OF_SERVICE);
-    uses && !is_lost
+    is_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && lists.flatten().flatten().all(is_stopped))
 }
 
-/// Detaches volumes from nodes where no pod needs them any more.
-fn detach<'n>(
-    unneeded: impl Iterator<Item = &'n VolumeAttachment>,
-    node: impl Fn(&str) -> Option<&'n Node>,
-    now: i64,
-) -> Vec<Step> {
-    let unneeded =
-        unneeded.filter(|one| one.metadata.deletion_timestamp.is_none() && !keeps(node(node_of(one)), one, now));
-    unneeded.filter_map(|one| Some(Step::Detach { name: one.metadata.name.clone()? })).collect()
-}
-
-/// Plans the steps for the attachments of a PV that is gone.
-pub fn plan_gone<'n>(
-    attachments: &[&'n VolumeAttachment],
-    node: impl Fn(&str) -> Option<&'n Node>,
-    now: i64,
-) -> Vec<Step> {
-    // Attachments under other names are somebody else's.
-    let is_own = |one: &&&VolumeAttachment| {
-        let digest = one.metadata.name.as_deref().and_then(|name| name.strip_prefix("csi-"));
-        digest.is_some_and(|digest| digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+/// Tells `pod` that another node has its volume. Only the `users` in its own namespace are named.
+pub(super) fn waiting_message(volume: &str, pod: &Pod, users: &[Arc<Pod>]) -> String {
+    let visible = users.iter().filter(|user| user.metadata.namespace == pod.metadata.namespace);
+    let names: Vec<&str> = visible.filter_map(|user| user.metadata.name.as_deref()).collect();
+    let reason = match (names.join(", ").as_str(), users.len() - names.len()) {
+        ("", 0) => {
+            "exclusively attached to one node, waiting on detach before it can be attached to another node".to_owned()
+        }
+        ("", others) => format!("used by {others} pod(s) in different namespaces"),
+        (names, 0) => format!("used by pod(s) {names}"),
+        (names, others) => format!("used by pod(s) {names} and {others} pod(s) in different namespaces"),
     };
-    detach(attachments.iter().filter(is_own).copied(), node, now)
-}
-
-/// Plans the steps for a volume and its current attachments. `node` finds nodes by name; `now` is in seconds.
-pub fn plan<'n>(
-    volume: &PersistentVolume,
-    users: &Users,
-    attachments: &[&'n VolumeAttachment],
-    node: impl Fn(&str) -> Option<&'n Node>,
-    now: i64,
-) -> Vec<Step> {
-    let Some(source) = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { return Vec::new() };
-    let name_of = |node: &str| attachment_name(&source.driver, &source.volume_handle, node);
-    // Attachments under other names are somebody else's.
-    let own = attachments.iter().copied().filter(|one| one.metadata.name.as_deref() == Some(&name_of(node_of(one))));
-    let mut steps = detach(own.filter(|one| !users.contains_key(node_of(one))), node, now);
-    let exclusive = is_exclusive(volume);
-    let mut elsewhere = attachments.iter().map(|one| node_of(one)).next();
-    for wanted in users.keys() {
-        if attachments.iter().any(|one| node_of(one) == wanted) {
-            continue;
-        }
-        match elsewhere.filter(|_| exclusive) {
-            Some(other) => {
-                let name = volume.metadata.name.as_deref().unwrap_or_default();
-                let why = match users.get(other) {
-                    Some(pods) => format!("Volume is already used by pod(s) {}", pods.join(", ")),
-                    None => {
-                        "Volume is already exclusively attached to one node and can't be attached to another".into()
-                    }
-                };
-                let message = format!("Multi-Attach error for volume \"{name}\" {why}");
-                steps.push(Step::Refuse { node: wanted.clone(), message });
-            }
-            None => {
-                steps.push(Step::Attach { node: wanted.clone(), name: name_of(wanted) });
-                elsewhere = Some(wanted);
-            }
-        }
-    }
-    steps
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    const NOW: i64 = 1_800_000_000;
-
-    fn volume(mode: &str) -> PersistentVolume {
-        let spec = json!({"accessModes": [mode], "csi": {"driver": "d", "volumeHandle": "h"}});
-        serde_json::from_value(json!({"metadata": {"name": "pv"}, "spec": spec})).expect("a volume")
-    }
-
-    fn node(more: Value) -> Node {
-        let node = json!({"metadata": {"name": "n1"}, "status": {"volumesInUse": ["kubernetes.io/csi/d^h"]}});
-        serde_json::from_value(pintle_api::patch::merge(node, &more).expect("merged")).expect("a node")
-    }
-
-    /// The steps for a volume that is attached to `has` and used on `users`.
-    fn steps(mode: &str, users: &[&str], has: &[&str], node: Option<&Node>) -> Vec<String> {
-        let attachment = |node: &&str| -> VolumeAttachment {
-            let spec = json!({"attacher": "d", "nodeName": node, "source": {"persistentVolumeName": "pv"}});
-            let name = attachment_name("d", "h", node);
-            serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).expect("an attachment")
-        };
-        let has: Vec<VolumeAttachment> = has.iter().map(attachment).collect();
-        let users = users.iter().map(|node| ((*node).to_owned(), vec![format!("pod-{node}")])).collect();
-        let steps = plan(&volume(mode), &users, &has.iter().collect::<Vec<_>>(), |_| node, NOW);
-        let summary = steps.into_iter().map(|step| match step {
-            Step::Attach { node, .. } => format!("attach {node}"),
-            Step::Detach { .. } => "detach".to_owned(),
-            Step::Refuse { message, .. } => message,
-        });
-        summary.collect()
-    }
-
-    #[test]
-    fn volume_is_attached_and_detached_with_its_pods() {
-        assert_eq!(steps("ReadWriteOnce", &["n1"], &[], None), ["attach n1"]);
-        assert_eq!(steps("ReadWriteOnce", &["n1"], &["n1"], None), [""; 0]);
-        assert_eq!(steps("ReadWriteMany", &["n1", "n2"], &["n1"], None), ["attach n2"]);
-        assert_eq!(steps("ReadWriteOnce", &[], &["n1"], None), ["detach"]);
-    }
-
-    #[test]
-    fn single_node_volume_is_attached_to_one_node_at_a_time() {
-        let busy = "Multi-Attach error for volume \"pv\" Volume is already used by pod(s) pod-n1";
-        assert_eq!(steps("ReadWriteOnce", &["n1", "n2"], &[], None), ["attach n1", busy]);
-        assert_eq!(steps("ReadWriteOncePod", &["n1", "n2"], &["n1"], None), [busy]);
-        let left = steps("ReadWriteOnce", &["n2"], &["n1"], Some(&node(json!({}))));
-        assert!(left.len() == 1 && left[0].ends_with("can't be attached to another"), "{left:?}");
-    }
-
-    #[test]
-    fn deleted_volume_is_detached_once_unmounted() {
-        let spec = json!({"attacher": "d", "nodeName": "n1", "source": {"persistentVolumeName": "pv"}});
-        let steps = |name: &str, node: &Node| {
-            let one = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).expect("an attachment");
-            plan_gone(&[&one], |_| Some(node), NOW).len()
-        };
-        let (own, unused) = (attachment_name("d", "h", "n1"), node(json!({"status": {"volumesInUse": []}})));
-        assert_eq!([steps(&own, &node(json!({}))), steps(&own, &unused), steps("csi-others", &unused)], [0, 1, 0]);
-    }
-
-    #[test]
-    fn volume_in_use_is_force_detached_only_from_a_lost_node() {
-        let silent = |seconds: i64| {
-            let since = jiff::Timestamp::from_second(NOW - seconds).expect("a time").to_string();
-            node(
-                json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown", "lastTransitionTime": since}]}}),
-            )
-        };
-        let off = node(json!({"spec": {"taints": [{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]}}));
-        let unused = node(json!({"status": {"volumesInUse": []}}));
-        for (node, want) in [(node(json!({})), 0), (silent(60), 0), (silent(400), 1), (off, 1), (unused, 1)] {
-            assert_eq!(steps("ReadWriteOnce", &[], &["n1"], Some(&node)).len(), want, "{node:?}");
-        }
-    }
+    format!("Waiting for detach for volume {volume:?} Volume is already {reason}")
 }
