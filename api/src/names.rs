@@ -286,6 +286,9 @@ impl Rule {
         let masked;
         let name = match name.strip_suffix('-') {
             Some(base) if prefix && !base.is_empty() => {
+                // As upstream, the mask is one character shorter, so the longest name plus a dash is a valid prefix.
+                let base =
+                    base.strip_suffix(|last: char| last.is_ascii_lowercase() || last.is_ascii_digit()).unwrap_or(base);
                 masked = format!("{base}a");
                 masked.as_str()
             }
@@ -367,5 +370,11 @@ mod tests {
         assert!(generate("web-").starts_with("web-"));
         check(Rule::Subdomain.check("web-", true), &[]);
         check(Rule::Subdomain.check("web-", false), &["a lowercase RFC 1123 subdomain"]);
+    }
+
+    #[test]
+    fn longest_name_with_a_dash_is_a_valid_prefix() {
+        let is_valid = |length: usize| Rule::Subdomain.check(&format!("{}-", "a".repeat(length)), true).is_empty();
+        assert_eq!([1, 253, 254].map(is_valid), [true, true, false]);
     }
 }

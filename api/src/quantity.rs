@@ -303,6 +303,37 @@ fn write_decimal(f: &mut fmt::Formatter<'_>, mut amount: i128, format: Format) -
     }
 }
 
+/// Internal. Rewrites the quantities of a pod spec, or of a value that contains one, in one notation. The result is for
+/// comparisons in which `1Gi` equals `1073741824`, as in upstream's semantic equality.
+#[doc(hidden)]
+pub fn normalized(mut value: Value) -> Value {
+    normalize_within("", &mut value);
+    value
+}
+
+/// `field` names `value` in its parent. Maps with user-defined keys hold only strings, so no such key names an object.
+fn normalize_within(field: &str, value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| normalize_within("", item)),
+        Value::Object(members) => {
+            for (key, member) in members {
+                let is_quantity = matches!(
+                    (field, key.as_str()),
+                    ("limits" | "requests" | "overhead", _)
+                        | ("emptyDir", "sizeLimit")
+                        | ("resourceFieldRef", "divisor")
+                );
+                if !is_quantity {
+                    normalize_within(key, member);
+                } else if let Ok(quantity) = Quantity::from_value(member) {
+                    *member = Value::String(quantity.written_as(Format::DecimalSi).to_string());
+                }
+            }
+        }
+        _ => (),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -381,5 +412,18 @@ mod tests {
         assert!("1Gi".parse::<Quantity>().expect("quantity") > "1G".parse().expect("quantity"));
         assert_eq!("0.0001".parse::<Quantity>().expect("quantity").rounded_to_milli().to_string(), "1m");
         assert_eq!(Quantity::from_value(&serde_json::json!(0.5)).expect("number").to_string(), "500m");
+    }
+
+    #[test]
+    fn only_the_quantities_of_a_pod_spec_are_normalized() {
+        let spec = |size: &str| {
+            let env = serde_json::json!([{"value": "1Ki"}, {"valueFrom": {"resourceFieldRef": {"divisor": size}}}]);
+            serde_json::json!({
+                "containers": [{"resources": {"requests": {"memory": size}, "limits": {"memory": size}}, "env": env}],
+                "volumes": [{"emptyDir": {"sizeLimit": size}}],
+                "nodeSelector": {"limits": "1Ki", "divisor": "1Ki"},
+            })
+        };
+        assert_eq!(normalized(spec("1Ki")), spec("1024"));
     }
 }

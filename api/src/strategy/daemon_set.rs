@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::meta::{Meta, MetaMut};
-use crate::tree;
+use crate::{quantity, tree};
 
 const GENERATION: &str = "deprecated.daemonset.template.generation";
 
@@ -11,10 +11,10 @@ const GENERATION: &str = "deprecated.daemonset.template.generation";
 /// own value.
 pub(super) fn count_template(set: &mut Value, old: Option<&Value>) {
     let count = |set: &Value| Meta::of(set).annotation(GENERATION).and_then(|text| text.parse().ok()).unwrap_or(0_i64);
-    let template = |set| tree::at(set, "/spec/template");
+    let template = |set: &Value| tree::at(set, "/spec/template").cloned().map(quantity::normalized);
     let now = match old {
         None => count(set).max(1),
-        Some(old) => count(old).saturating_add(i64::from(!tree::same(template(set), template(old)))),
+        Some(old) => count(old).saturating_add(i64::from(!tree::same(template(set).as_ref(), template(old).as_ref()))),
     };
     MetaMut::of(set).set_annotation(GENERATION, &now.to_string());
 }
@@ -36,5 +36,13 @@ mod tests {
         check(set("a", "7"), Some(set("a", "2")), "2");
         check(set("b", "7"), Some(set("a", "2")), "3");
         check(set("b", "x"), Some(set("a", "x")), "1");
+    }
+
+    #[test]
+    fn other_notation_of_a_quantity_is_the_same_template() {
+        let set = |size: &str| json!({"metadata": {}, "spec": {"template": {"spec": {"overhead": {"memory": size}}}}});
+        let mut new = set("1024");
+        count_template(&mut new, Some(&set("1Ki")));
+        assert_eq!(Meta::of(&new).annotation(GENERATION), Some("0"));
     }
 }

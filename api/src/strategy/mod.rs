@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::kinds::Kind;
 use crate::meta::{Meta, MetaMut};
-use crate::{codec, limits, tree};
+use crate::{codec, limits, quantity, tree};
 
 pub use api_service::local_condition;
 pub use deletion::{Deletion, begin_deletion};
@@ -193,10 +193,16 @@ fn bump_generation(kind: &Kind, new: &mut Value, old: &Value) {
     let fields = rows::of(kind).counted;
     let changed = match kind.rules() {
         Some(_) => !same_but_for_metadata(new, old),
-        None => fields.iter().any(|field| !tree::same(tree::at(new, field), tree::at(old, field))),
+        None => fields.iter().any(|field| !is_same_state(kind, tree::at(new, field), tree::at(old, field))),
     };
     // For some kinds, the client chooses the first generation.
     set_generation(new, Meta::of(old).generation().saturating_add(i64::from(changed)));
+}
+
+/// In a workload, another notation of a quantity is no change.
+fn is_same_state(kind: &Kind, new: Option<&Value>, old: Option<&Value>) -> bool {
+    let normalized = |field: Option<&Value>| field.cloned().map(quantity::normalized);
+    tree::same(new, old) || (kind.group() == "apps" && tree::same(normalized(new).as_ref(), normalized(old).as_ref()))
 }
 
 /// For a custom resource, everything but metadata counts as desired state. Its status was already copied from `old`.
