@@ -9,6 +9,7 @@
 mod fenceposts;
 mod plan;
 mod revision;
+mod rollback;
 mod rolling;
 mod status;
 mod work;
@@ -128,6 +129,11 @@ impl Controller for Deployments {
         let candidates = self.sets_by_owner.owned_and_orphaned(uid, &key.namespace);
         let claimed = claim(&deployment.metadata, &selector, candidates);
         let sets = settle_recording(&*deployment, claimed, &[], &self.recorder, lead).await?;
+        if let Some(rollback) = rollback::plan(&deployment, &sets) {
+            self.roll_back(rollback, lead).await?;
+            return Ok(Outcome::Done);
+        }
+
         // Only the Recreate strategy needs this, and it scans all pods of the sets.
         let busy = if is_recreated(&deployment) { self.busy(&sets) } else { HashSet::new() };
         let plan = plan::plan(&plan::Input { deployment: &deployment, sets, busy, now: now_in_seconds() });

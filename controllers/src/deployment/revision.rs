@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use pintle_api::quantity;
 use pintle_client::object::controller_reference;
 
 use crate::limits;
@@ -16,21 +17,37 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
+pub(super) const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
-const NOT_COPIED: [&str; 6] = [
-    "kubectl.kubernetes.io/last-applied-configuration",
-    REVISION,
-    REVISION_HISTORY,
-    DESIRED,
-    MAX,
-    "deprecated.deployment.rollback.to",
-];
+pub(super) const NOT_COPIED: [&str; 6] =
+    ["kubectl.kubernetes.io/last-applied-configuration", REVISION, REVISION_HISTORY, DESIRED, MAX, ROLLBACK_TO];
 
 /// True if `set` was made from the deployment's present template.
 pub(super) fn runs_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let own = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
-    own.is_some_and(|own| own.spec == template.spec && metadata(own) == metadata(template))
+    own.is_some_and(|own| {
+        metadata(own) == metadata(template) && is_same_spec(own.spec.as_ref(), template.spec.as_ref())
+    })
+}
+
+/// True if the specs differ at most in the notation of quantities.
+fn is_same_spec(a: Option<&PodSpec>, b: Option<&PodSpec>) -> bool {
+    a == b || quantity::normalized(serde_json::json!(a)) == quantity::normalized(serde_json::json!(b))
+}
+
+/// Finds the set that runs `template` among `sets`, which are ordered by age.
+///
+/// Of identical sets, the oldest counts. Earlier releases created a set for each notation of a quantity; of those, the
+/// one that was rolled out last counts, so that no pods are replaced.
+pub(super) fn find_newest(sets: &[&ReplicaSet], template: &PodTemplateSpec) -> Option<usize> {
+    let matching: Vec<usize> = (0..sets.len()).filter(|at| runs_template(sets[*at], template)).collect();
+    let latest = matching.iter().copied().max_by_key(|at| revision(&sets[*at].metadata))?;
+    matching.into_iter().find(|at| pod_spec(sets[*at]) == pod_spec(sets[latest]))
+}
+
+fn pod_spec(set: &ReplicaSet) -> Option<&PodSpec> {
+    set.spec.as_ref()?.template.as_ref()?.spec.as_ref()
 }
 
 /// Labels and annotations of a template without the hash.
@@ -68,7 +85,7 @@ pub(super) fn new_replica_set(deployment: &Deployment) -> ReplicaSet {
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
     ReplicaSet {
         metadata: ObjectMeta {
-            name: Some(format!("{name}-{hash}")),
+            name: Some(replica_set_name(name, &hash)),
             namespace: deployment.metadata.namespace.clone(),
             labels: Some(labels),
             owner_references: Some(vec![controller_reference(deployment)]),
@@ -84,6 +101,14 @@ pub(super) fn new_replica_set(deployment: &Deployment) -> ReplicaSet {
     }
 }
 
+/// Appends `hash` to as much of a Deployment's name as leaves a valid DNS subdomain.
+fn replica_set_name(deployment: &str, hash: &str) -> String {
+    const DNS_SUBDOMAIN_LENGTH: usize = 253;
+
+    let prefix = deployment.get(..DNS_SUBDOMAIN_LENGTH - 1 - hash.len()).unwrap_or(deployment);
+    format!("{}-{hash}", prefix.trim_end_matches('.'))
+}
+
 fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
@@ -95,7 +120,7 @@ pub(super) fn revision(meta: &ObjectMeta) -> i64 {
 
 /// Reads the number in one of the replica annotations.
 pub(super) fn noted(set: &ReplicaSet, key: &str) -> Option<i32> {
-    annotation(&set.metadata, key).and_then(|text| text.parse().ok())
+    annotation(&set.metadata, key).and_then(|text| text.parse::<i32>().ok()).filter(|number| *number >= 0)
 }
 
 /// Annotates `set` with its Deployment's desired and maximum replicas.
@@ -174,5 +199,26 @@ mod tests {
         assert_eq!(annotations.get("note").map(String::as_str), Some("x"));
         assert_eq!(with_revision("1,2", "3"), "1,2,3");
         assert!(with_revision(&"1000,".repeat(500), "7").len() <= limits::REVISION_HISTORY);
+    }
+
+    #[test]
+    fn long_deployment_name_is_truncated_to_a_valid_replicaset_name() {
+        assert_eq!(replica_set_name(&"a".repeat(253), "xy"), format!("{}-xy", "a".repeat(250)));
+        assert!(replica_set_name(&format!("{}a", "a.".repeat(126)), "xy").ends_with(".a-xy"));
+    }
+
+    #[test]
+    fn latest_of_replicasets_that_differ_only_in_notation_stays_current() {
+        let sized = |size: &str| json!({"spec": {"containers": [], "overhead": {"memory": size}}});
+        let set = |size: &str, number: &str| -> ReplicaSet {
+            let spec = json!({"selector": {}, "template": sized(size)});
+            let set = json!({"metadata": {"annotations": {REVISION: number}}, "spec": spec});
+            serde_json::from_value(set).expect("a ReplicaSet")
+        };
+        let wanted: PodTemplateSpec = serde_json::from_value(sized("1024")).expect("a template");
+
+        assert_eq!(find_newest(&[&set("1Ki", "1")], &wanted), Some(0));
+        assert_eq!(find_newest(&[&set("1Ki", "1"), &set("1024", "2")], &wanted), Some(1));
+        assert_eq!(find_newest(&[&set("1024", "1"), &set("1024", "2")], &wanted), Some(0));
     }
 }

@@ -43,7 +43,7 @@ impl Draft<'_> {
     fn shrink_old(&mut self, newest: usize) {
         let min_available = self.wanted() - self.fence.max_unavailable;
         let new_unavailable = self.sets[newest].replicas() - self.sets[newest].available();
-        let budget = self.total() - min_available - new_unavailable;
+        let budget = (self.total() - min_available).saturating_sub(new_unavailable);
         if budget <= 0 {
             return;
         }
@@ -86,14 +86,21 @@ impl Draft<'_> {
                 shrunk |= self.scale(at, 0);
             }
         }
-        let old_pods = self.old().any(|at| input.busy.contains(self.sets[at].uid()));
-        if shrunk || old_pods {
+        if shrunk || self.has_old_pods(input) {
             return;
         }
         self.ensure_newest();
         if let Some(newest) = self.newest {
             self.scale(newest, self.wanted());
         }
+    }
+
+    /// True if an old set has pods by its status or by the cache of pods. Either may be behind the other.
+    pub(super) fn has_old_pods(&self, input: &Input<'_>) -> bool {
+        self.old().any(|at| {
+            let old = &self.sets[at];
+            input.busy.contains(old.uid()) || old.set.status.as_ref().is_some_and(|status| status.replicas > 0)
+        })
     }
 
     /// True if the wanted size changed since the sets were last sized.
@@ -107,6 +114,10 @@ impl Draft<'_> {
     pub(super) fn resize(&mut self) {
         if let Some(only) = self.active_or_latest() {
             self.scale(only, self.wanted());
+            // A set that had the right size already would otherwise keep the rollout from resuming.
+            if self.is_resized() {
+                self.note_replicas(only);
+            }
             return;
         }
         if self.newest.is_some_and(|newest| self.is_saturated(newest)) {
@@ -147,18 +158,19 @@ impl Draft<'_> {
         } else {
             active.sort_by_key(|at| (Reverse(self.sets[*at].replicas()), *at));
         }
-        let mut added = 0;
+        let mut added: i32 = 0;
         let mut sizes = Vec::with_capacity(active.len());
         for at in &active {
             let share = self.share(*at, to_add, added);
-            sizes.push(self.sets[*at].replicas() + share);
-            added += share;
+            sizes.push(self.sets[*at].replicas().saturating_add(share));
+            added = added.saturating_add(share);
         }
         if let Some(first) = sizes.first_mut() {
-            *first = (*first + to_add - added).max(0);
+            *first = first.saturating_add(to_add.saturating_sub(added)).max(0);
         }
         for (at, size) in active.into_iter().zip(sizes) {
             self.scale(at, size);
+            self.note_replicas(at);
         }
     }
 
@@ -168,7 +180,7 @@ impl Draft<'_> {
         if size == 0 || to_add == 0 || to_add == added {
             return 0;
         }
-        let (fraction, left) = (self.fraction(at, size), to_add - added);
+        let (fraction, left) = (self.fraction(at, size), to_add.saturating_sub(added));
         if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
     }
 
@@ -178,7 +190,8 @@ impl Draft<'_> {
             return -size;
         }
         let noted = revision::noted(&self.sets[at].set, MAX).filter(|max| *max > 0);
-        let before = noted.unwrap_or_else(|| self.total().max(1));
+        let counted = self.deployment.status.as_ref().and_then(|status| status.replicas);
+        let Some(before) = noted.or(counted).filter(|before| *before > 0) else { return 0 };
         let scaled = f64::from(size) * f64::from(self.fence.max_total()) / f64::from(before);
         // The quotient of two i32 products stays within i32 for any stored size, and the cast saturates.
         scaled.round() as i32 - size

@@ -69,6 +69,8 @@ pub(super) fn remove_condition(conditions: &mut Vec<DeploymentCondition>, kind: 
 /// Replica counts summed over a Deployment's ReplicaSets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
+    /// The sum of `spec.replicas`, which includes pods that could not be created.
+    pub desired: i32,
     pub replicas: i32,
     pub updated: i32,
     pub ready: i32,
@@ -98,7 +100,7 @@ pub(super) fn calculate(
         updated_replicas: Some(totals.updated),
         ready_replicas: Some(totals.ready),
         available_replicas: Some(totals.available),
-        unavailable_replicas: Some((totals.replicas - totals.available).max(0)),
+        unavailable_replicas: Some(totals.desired.saturating_sub(totals.available).max(0)),
         terminating_replicas: Some(totals.terminating),
         collision_count: collisions,
         conditions: Some(conditions),
@@ -106,12 +108,8 @@ pub(super) fn calculate(
 }
 
 /// True if all replicas are updated and available, and no old ones are left.
-pub(super) fn is_complete(deployment: &Deployment, wanted: i32, totals: Totals) -> bool {
-    let observed = deployment.status.as_ref().and_then(|status| status.observed_generation);
-    totals.updated == wanted
-        && totals.replicas == wanted
-        && totals.available == wanted
-        && observed >= deployment.metadata.generation
+pub(super) fn is_complete(wanted: i32, totals: Totals) -> bool {
+    totals.updated == wanted && totals.replicas == wanted && totals.available == wanted
 }
 
 /// True if the rollout has progressed since the last written status.

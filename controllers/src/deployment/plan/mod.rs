@@ -12,8 +12,8 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStat
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::fenceposts::Fenceposts;
-use super::revision;
 use super::status::{self, PROGRESSING, Totals};
+use super::{revision, rollback};
 
 /// The input of one step.
 pub(super) struct Input<'a> {
@@ -55,7 +55,8 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
     draft.note_newest();
     if paused || draft.is_resized() {
         draft.resize();
-        if paused {
+        // A pending rollback may need any revision.
+        if paused && rollback::requested(input.deployment).is_none() {
             draft.clean_up();
         }
         return draft.finish_with_status();
@@ -64,7 +65,9 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
         true => draft.recreate(input),
         false => draft.roll(),
     }
-    if draft.is_complete() {
+    // A Recreate rollout finds the pods that it waits for through their ReplicaSets.
+    let is_waiting = draft.fence.recreate && draft.has_old_pods(input);
+    if draft.is_observed() && draft.is_complete() && draft.scaled.is_empty() && !is_waiting {
         draft.clean_up();
     }
     draft.finish_with_progress()
@@ -82,8 +85,9 @@ impl Set {
         self.set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
     }
 
+    /// The available pods that will stay. After a scale-down, the status still counts those about to be deleted.
     pub fn available(&self) -> i32 {
-        self.set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
+        self.set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0).min(self.replicas())
     }
 
     pub fn uid(&self) -> &str {
@@ -97,7 +101,7 @@ impl Set {
 
 /// A plan under construction.
 pub(super) struct Draft<'a> {
-    deployment: &'a Deployment,
+    pub deployment: &'a Deployment,
     now: Timestamp,
     pub fence: Fenceposts,
     /// Oldest first.
@@ -169,7 +173,8 @@ impl<'a> Draft<'a> {
     /// Finds the set of the present template and numbers it as the newest revision.
     fn note_newest(&mut self) {
         let Some(spec) = &self.deployment.spec else { return };
-        self.newest = self.sets.iter().position(|set| revision::runs_template(&set.set, &spec.template));
+        let sets: Vec<&ReplicaSet> = self.sets.iter().map(|set| &set.set).collect();
+        self.newest = revision::find_newest(&sets, &spec.template);
         let Some(at) = self.newest else { return };
         let number = self.next_revision();
         let set = &mut self.sets[at].set;
@@ -216,16 +221,19 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Sets the size of a set and notes the deployment's on it. True if the size changed.
+    /// Annotates a set with the Deployment's desired and maximum replicas.
+    pub fn note_replicas(&mut self, at: usize) {
+        revision::note_replicas(&mut self.sets[at].set, self.fence.wanted, self.fence.max_total());
+    }
+
+    /// Changes the size of a set and notes the deployment's on it. False if it has that size already.
     pub fn scale(&mut self, at: usize, to: i32) -> bool {
-        let (desired, max) = (self.wanted(), self.fence.max_total());
         let (from, name) = (self.sets[at].replicas(), self.sets[at].name().to_owned());
-        let set = &mut self.sets[at].set;
-        revision::note_replicas(set, desired, max);
         if from == to {
             return false;
         }
-        set.spec.get_or_insert_default().replicas = Some(to);
+        self.note_replicas(at);
+        self.sets[at].set.spec.get_or_insert_default().replicas = Some(to);
         let direction = if to > from { "up" } else { "down" };
         self.scaled.push(format!("Scaled {direction} replica set {name} from {from} to {to}"));
         true
@@ -254,11 +262,12 @@ impl<'a> Draft<'a> {
     fn totals(&self) -> Totals {
         let mut totals = Totals::default();
         for (at, set) in self.sets.iter().enumerate() {
+            totals.desired = totals.desired.saturating_add(set.replicas());
             let Some(status) = &set.set.status else { continue };
-            totals.replicas += status.replicas;
-            totals.ready += status.ready_replicas.unwrap_or(0);
-            totals.available += status.available_replicas.unwrap_or(0);
-            totals.terminating += status.terminating_replicas.unwrap_or(0);
+            totals.replicas = totals.replicas.saturating_add(status.replicas);
+            totals.ready = totals.ready.saturating_add(status.ready_replicas.unwrap_or(0));
+            totals.available = totals.available.saturating_add(status.available_replicas.unwrap_or(0));
+            totals.terminating = totals.terminating.saturating_add(status.terminating_replicas.unwrap_or(0));
             if Some(at) == self.newest {
                 totals.updated = status.replicas;
             }
@@ -267,7 +276,12 @@ impl<'a> Draft<'a> {
     }
 
     fn is_complete(&self) -> bool {
-        status::is_complete(self.deployment, self.wanted(), self.totals())
+        status::is_complete(self.wanted(), self.totals())
+    }
+
+    fn is_observed(&self) -> bool {
+        let observed = self.deployment.status.as_ref().and_then(|status| status.observed_generation);
+        observed >= self.deployment.metadata.generation
     }
 
     fn finish_with_status(self) -> Plan {
@@ -282,8 +296,10 @@ impl<'a> Draft<'a> {
             None => status::remove_condition(&mut conditions, PROGRESSING),
             Some(deadline) => self.update_progress(&mut conditions, deadline),
         }
-        status::remove_condition(&mut conditions, status::REPLICA_FAILURE);
-        conditions.extend(self.replica_failure());
+        match self.replica_failure() {
+            Some(failure) => status::set_condition(&mut conditions, failure),
+            None => status::remove_condition(&mut conditions, status::REPLICA_FAILURE),
+        }
         self.finish(conditions)
     }
 

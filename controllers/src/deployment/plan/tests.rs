@@ -303,3 +303,58 @@ fn min_ready_seconds_propagates_to_newest_replicaset() {
     world.settle();
     assert_eq!(seconds(&world), Some(9));
 }
+
+#[test]
+fn pods_that_could_not_be_created_count_as_unavailable() {
+    let mut world = settled(json!({}));
+    world.set_spec(|spec| spec.replicas = Some(6));
+    world.reconcile();
+    assert_eq!(world.deployment.status.expect("status").unavailable_replicas, Some(2));
+}
+
+#[test]
+fn stale_replicaset_status_does_not_exceed_max_unavailable() {
+    let mut world = settled(json!({}));
+    world.image("v2");
+    world.reconcile();
+    world.reconcile();
+    world.reconcile();
+    assert_eq!(world.take(), "v2 0>1, v1 4>3, v2 1>2");
+
+    // The status of v1 still reports four available pods, and v2 has none.
+    world.image("v3");
+    world.reconcile();
+    world.reconcile();
+    assert_eq!(world.take(), "v2 2>0");
+}
+
+#[test]
+fn recreate_waits_for_pods_that_only_the_replicaset_status_reports() {
+    let mut world = settled(json!({"strategy": {"type": "Recreate"}}));
+    world.image("v2");
+    world.reconcile();
+
+    let sets = world.sets.iter().cloned().map(Arc::new).collect();
+    let input = Input { deployment: &world.deployment, sets, busy: HashSet::new(), now: world.now() };
+    assert!(plan(&input).writes.is_empty());
+}
+
+#[test]
+fn rollback_annotation_restores_the_template_of_a_revision() {
+    let mut world = settled(json!({}));
+    world.image("v2");
+    world.settle();
+    let sets: Vec<_> = world.sets.iter().cloned().map(Arc::new).collect();
+
+    for (number, image) in [("0", "v1"), ("1", "v1"), ("2", "v2"), ("9", "v2")] {
+        let annotations = world.deployment.metadata.annotations.get_or_insert_default();
+        annotations.insert(revision::ROLLBACK_TO.to_owned(), number.to_owned());
+        let planned = rollback::plan(&world.deployment, &sets).expect("a rollback");
+        assert_eq!(rollback::requested(&planned.deployment), None);
+        assert_eq!(planned.reason == rollback::DONE, image == "v1");
+        assert_eq!(json!(planned.deployment)["spec"]["template"], template(image));
+    }
+
+    world.set_spec(|spec| spec.paused = Some(true));
+    assert!(rollback::plan(&world.deployment, &sets).is_none());
+}
