@@ -20,9 +20,8 @@ use pintle_client::{Index, Key};
 
 pub use kind::{Counts, Kind, ReplicaSets, Replicated, ReplicationControllers};
 
-use crate::runtime::{
-    Context, Controller, Failure, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, availability_delay, pods,
-};
+use crate::limits;
+use crate::runtime::{Context, Controller, Failure, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, pods};
 
 /// The controller of replica sets.
 pub fn controller(context: &Context) -> Replicas<ReplicaSets> {
@@ -47,10 +46,11 @@ impl<T: Kind> Replicas<T> {
     }
 
     /// The pods of `owner` and of its siblings under one Deployment. Scale-down prefers nodes that have many of them.
-    fn related(&self, owner: &T::Object, own: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+    /// As upstream, an owner without a controller has none.
+    fn related(&self, owner: &T::Object) -> Vec<Arc<Pod>> {
         let siblings = self.siblings.as_ref().zip(controller_of(owner.meta()));
         match siblings {
-            None => own.to_vec(),
+            None => Vec::new(),
             Some((siblings, parent)) => {
                 let sets = siblings.get(&parent.uid).into_iter();
                 sets.flat_map(|set| self.pods.by_owner.get(set.metadata.uid.as_deref().unwrap_or_default())).collect()
@@ -80,20 +80,22 @@ impl<T: Kind> Controller for Replicas<T> {
             return Ok(Outcome::Done);
         };
         let may_act = self.pods.trust_cache(key, lead).await;
-        let own = self.pods.claim(&owner, |_| true, lead).await?;
+        let own = self.pods.claim_active(&owner, lead).await?;
         let now = pods::now();
         let mut result = Ok(());
         if may_act && owner.meta().deletion_timestamp.is_none() {
-            let related = self.related(&owner, &own);
+            let related = self.related(&owner);
             let step = plan::scale(owner.wanted(), &own, &related, now);
             result = self.execute(key, &owner, step, lead).await;
         }
         let counts = plan::count(&*owner, &own, now);
         self.publish(key, &owner, &counts, result.as_ref().err(), lead).await?;
         result.map_err(Failure::into_error)?;
-        let unavailable = counts.ready > counts.available;
-        let later = availability_delay(owner.min_ready_seconds()).filter(|_| unavailable);
-        Ok(later.map_or(Outcome::Done, Outcome::After))
+
+        let available = pods::next_available(&own, owner.min_ready_seconds(), now);
+        // An expected event never comes if the watch was interrupted for the pod's whole life.
+        let expired = (!may_act).then_some(limits::EXPECTATION);
+        Ok(available.into_iter().chain(expired).min().map_or(Outcome::Done, Outcome::After))
     }
 }
 

@@ -177,3 +177,15 @@ async fn replicaset_is_enqueued_immediately_when_expectations_are_met() {
     world.show(2);
     assert_eq!(queue.len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn finished_pods_are_neither_adopted_nor_released() {
+    let world = World::new(0);
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "set", "controller": true});
+    for (app, owners) in [("web", json!([])), ("db", json!([owner]))] {
+        let metadata = json!({"namespace": "ns", "name": app, "labels": {"app": app}, "ownerReferences": owners});
+        let pod = json!({"metadata": metadata, "status": {"phase": "Succeeded"}});
+        world.replicas.pods.all.apply(serde_json::from_value(pod).expect("pod"));
+        assert_eq!(world.reconcile().await, "", "the server fails every patch");
+    }
+}

@@ -21,7 +21,7 @@ use pintle_client::{Index, Key, LabelQuery, ObjectEvent, Recorder, SharedReflect
 use pintle_rules::selector::InvalidOperator;
 
 use super::error::{ReconcileError, api, is_not_found, is_refused, is_terminating, message};
-use super::ownership::{claim, settle_recording};
+use super::ownership::{Claim, claim, settle_recording};
 use super::{Context, Expectations, Intake, Lead, pods};
 use crate::limits;
 
@@ -125,18 +125,30 @@ impl<O: PodOwner> OwnedPods<O> {
         member: impl Fn(&Pod) -> bool + Send,
         lead: &Lead,
     ) -> Result<Vec<Arc<Pod>>, ReconcileError> {
+        let mut claim = self.classify(owner)?;
+        claim.adopt.retain(|pod| member(pod));
+        let (owned, strangers): (Vec<_>, Vec<_>) = claim.owned.into_iter().partition(|pod| member(pod));
+        claim.owned = owned;
+        if owner.meta().deletion_timestamp.is_none() {
+            claim.release.extend(strangers);
+        }
+        settle_recording(owner, claim, O::FINALIZERS, &self.recorder, lead).await
+    }
+
+    /// As [`claim`](Self::claim), but finished and terminating pods keep the owner that they have, or stay without one.
+    pub async fn claim_active(&self, owner: &O, lead: &Lead) -> Result<Vec<Arc<Pod>>, ReconcileError> {
+        let mut claim = self.classify(owner)?;
+        claim.adopt.retain(|pod| pods::is_active(pod));
+        claim.release.retain(|pod| pods::is_active(pod));
+        settle_recording(owner, claim, O::FINALIZERS, &self.recorder, lead).await
+    }
+
+    fn classify(&self, owner: &O) -> Result<Claim<Pod>, ReconcileError> {
         let selector = owner.selector().map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         let meta = owner.meta();
         let uid = meta.uid.as_deref().unwrap_or_default();
         let candidates = self.by_owner.owned_and_orphaned(uid, meta.namespace.as_deref().unwrap_or_default());
-        let mut claim = claim(meta, &selector, candidates);
-        claim.adopt.retain(|pod| member(pod));
-        let (owned, strangers): (Vec<_>, Vec<_>) = claim.owned.into_iter().partition(|pod| member(pod));
-        claim.owned = owned;
-        if meta.deletion_timestamp.is_none() {
-            claim.release.extend(strangers);
-        }
-        settle_recording(owner, claim, O::FINALIZERS, &self.recorder, lead).await
+        Ok(claim(meta, &selector, candidates))
     }
 
     /// Creates pods in slow-start batches, which double as long as none fails: an exhausted quota costs one rejection,
@@ -241,7 +253,8 @@ fn pods_of(key: &Key, lead: &Lead) -> Api<Pod> {
 /// The owner named by the pod's controller reference, if it is one of ours and still the same object.
 pub(crate) fn owner_of<O: PodOwner>(owners: &SharedReflector<O>, pod: &Pod) -> Option<Arc<O>> {
     let reference = controller_of(&pod.metadata)?;
-    if reference.kind != O::kind(&()) || reference.api_version != O::api_version(&()) {
+    // The uid decides. An old pod may name its owner in an API version that is no longer served.
+    if reference.kind != O::kind(&()) {
         return None;
     }
     let key = Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), &reference.name);

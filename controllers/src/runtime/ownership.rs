@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams};
-use kube::core::NamespaceResourceScope;
+use kube::core::{NamespaceResourceScope, Status};
 use kube::{Api, Resource};
 use pintle_client::object::{controller_of, controller_reference, reference};
 use pintle_client::{LabelQuery, Recorder};
@@ -35,6 +35,10 @@ pub fn claim<K: Resource>(owner: &ObjectMeta, selector: &LabelQuery, candidates:
     let going = owner.deletion_timestamp.is_some();
     for object in candidates {
         let meta = object.meta();
+        // An owner reference cannot cross namespaces, whatever uid it names.
+        if meta.namespace != owner.namespace {
+            continue;
+        }
         let matches = selector.matches(meta.labels.as_ref());
         match controller_of(meta) {
             Some(reference) if Some(&reference.uid) != owner.uid.as_ref() => (),
@@ -50,7 +54,8 @@ pub fn claim<K: Resource>(owner: &ObjectMeta, selector: &LabelQuery, candidates:
 /// Does the adoptions and releases of `claim` and returns what `owner` controls then.
 ///
 /// # Errors
-/// [`ReconcileError`] if a patch fails for another reason than that the object is gone.
+/// [`ReconcileError`] if a patch fails for another reason than that the object is gone, or a conflict if there is
+/// something to adopt and `owner` has been deleted.
 pub async fn settle<O, K>(owner: &O, claim: Claim<K>, lead: &Lead) -> Result<Vec<Arc<K>>, ReconcileError>
 where
     O: Owner,
@@ -92,7 +97,9 @@ where
     let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
     let objects: Api<K> = Api::namespaced(lead.client.clone(), namespace);
     if !adopt.is_empty() && !is_still_there(owner, lead).await? {
-        return Ok(owned);
+        // The cached owner is stale. Going on would replace the objects that its deletion has just orphaned.
+        let conflict = Status::failure("the owner has been deleted", "Conflict").with_code(409);
+        return Err(api("adopt")(kube::Error::Api(conflict.boxed())));
     }
 
     let mut first_error = None;
@@ -233,5 +240,20 @@ mod tests {
         pintle_base::clock::sleep(std::time::Duration::from_secs(5)).await;
         let writes = api.take_writes();
         assert!(writes.iter().any(|write| write.ends_with("/namespaces/ns/events")), "{writes:?}");
+    }
+
+    #[tokio::test]
+    async fn adoption_for_deleted_owner_ends_the_reconcile() {
+        let (owner, _) = denying_server();
+        let api = FakeApi::new(|_, _| failure(404, "NotFound"));
+        let orphan = Claim { owned: Vec::new(), adopt: vec![pod("orphan", "web", None)], release: Vec::new() };
+        assert!(settle(&owner, orphan, &api.lead).await.is_err_and(|error| error.is_conflict()));
+    }
+
+    #[test]
+    fn pod_in_another_namespace_is_not_owned() {
+        let mut foreign = pod("foreign", "web", Some("me"));
+        Arc::make_mut(&mut foreign).metadata.namespace = Some("other".to_owned());
+        assert_eq!(run(false, vec![foreign]), "||");
     }
 }

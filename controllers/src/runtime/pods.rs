@@ -122,6 +122,7 @@ pub fn deletion_order(a: &Ranked<'_>, b: &Ranked<'_>, now: Timestamp) -> Orderin
         .then_with(|| b.neighbours.cmp(&a.neighbours))
         .then_with(|| age_bucket(ready_since(a.pod), now).cmp(&age_bucket(ready_since(b.pod), now)))
         .then_with(|| restarts(b.pod).cmp(&restarts(a.pod)))
+        .then_with(|| sidecar_restarts(b.pod).cmp(&sidecar_restarts(a.pod)))
         .then_with(|| age_bucket(created(a.pod), now).cmp(&age_bucket(created(b.pod), now)))
         .then_with(|| a.pod.metadata.uid.cmp(&b.pod.metadata.uid))
 }
@@ -154,6 +155,15 @@ fn age_bucket(at: Option<Timestamp>, now: Timestamp) -> u32 {
 fn restarts(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
+}
+
+fn sidecar_restarts(pod: &Pod) -> i32 {
+    let containers = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
+    let is_sidecar =
+        |name: &str| containers.iter().any(|one| one.name == name && one.restart_policy.as_deref() == Some("Always"));
+    let statuses = pod.status.as_ref().and_then(|status| status.init_container_statuses.as_ref());
+    let sidecars = statuses.into_iter().flatten().filter(|status| is_sidecar(&status.name));
+    sidecars.map(|status| status.restart_count).max().unwrap_or(0)
 }
 
 #[cfg(test)]
