@@ -70,6 +70,16 @@ impl DaemonSets {
         Ok(revisions)
     }
 
+    /// Leaves out the pods of Nodes that are missing from the cache only because they do not decode.
+    fn without_unreadable_nodes(&self, own: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+        let mut unreadable = self.nodes.quarantined();
+        unreadable.retain(|node| self.nodes.get(&node.key).is_none());
+
+        let mut own = own.to_vec();
+        own.retain(|pod| !unreadable.iter().any(|node| fit::node_of(pod) == Some(node.key.name.as_str())));
+        own
+    }
+
     async fn sync(
         &self,
         key: &Key,
@@ -88,7 +98,8 @@ impl DaemonSets {
 
         let (hash, nodes, now) = (hash_of(&present), self.nodes.list(), pods::now());
         let (step, status) = {
-            let input = Input { set, spec, nodes: &nodes, pods: &own, hash: &hash, now };
+            let placed = self.without_unreadable_nodes(&own);
+            let input = Input { set, spec, nodes: &nodes, pods: &placed, hash: &hash, now };
             let view = View::new(&input);
             (may_act.then(|| view.step(|node| self.failures.wait(spot(set, node)))), view.status(may_act))
         };
@@ -96,7 +107,8 @@ impl DaemonSets {
             Some(step) => (self.execute(key, set, &step, &hash, lead).await, step.later),
             None => (Ok(()), Some(limits::EXPECTATION)),
         };
-        self.publish(key, set, DaemonSetStatus { collision_count: Some(collisions), ..status }, lead).await?;
+        let collision_count = (collisions != 0).then_some(collisions).or(status.collision_count);
+        self.publish(key, set, DaemonSetStatus { collision_count, ..status }, lead).await?;
         result.map_err(Failure::into_error)?;
         if may_act {
             history::delete_all(&expired(spec, &revisions, &own), lead).await?;
@@ -134,12 +146,11 @@ fn pod_hash(pod: &Pod) -> Option<&String> {
     pod.metadata.labels.as_ref()?.get(plan::HASH)
 }
 
-/// Enqueues the DaemonSets that a ControllerRevision event concerns. The creation of an owned revision is ignored,
-/// because its owner created it.
+/// Enqueues the DaemonSets that a ControllerRevision event concerns.
 fn on_revision(sets: &SharedReflector<DaemonSet>, intake: &Intake, event: &ObjectEvent<ControllerRevision>) {
     let revision = event.object();
     match controller_of(&revision.metadata) {
-        Some(owner) if owner.kind == "DaemonSet" && !matches!(event, ObjectEvent::Added(_)) => {
+        Some(owner) if owner.kind == "DaemonSet" => {
             let key = Key::new(revision.metadata.namespace.as_deref().unwrap_or_default(), &owner.name);
             if sets.get(&key).is_some_and(|set| set.metadata.uid.as_deref() == Some(&owner.uid)) {
                 intake.add(key);

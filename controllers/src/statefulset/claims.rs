@@ -96,7 +96,9 @@ impl Holder<'_> {
         let mut claim = PersistentVolumeClaim { status: None, ..template.clone() };
         claim.metadata.name = Some(name);
         claim.metadata.namespace.clone_from(&self.set.metadata.namespace);
-        claim.metadata.owner_references = Some(self.owners(&[], false)).filter(|owners| !owners.is_empty());
+        let refs = template.metadata.owner_references.as_deref().unwrap_or_default();
+        let others = self.is_controlled_by_others(refs);
+        claim.metadata.owner_references = Some(self.owners(refs, others)).filter(|owners| !owners.is_empty());
         claim
     }
 
@@ -260,5 +262,20 @@ mod tests {
         let want = json!({"name": "data-web-4", "namespace": "ns", "labels": {"app": "web", "disk": "fast"}});
         assert_eq!(serde_json::to_value(&claim.metadata).expect("json"), want);
         assert_eq!(claim.status, None);
+    }
+
+    #[test]
+    fn new_pvc_keeps_the_owner_references_of_its_template() {
+        let set = set("Retain", "Delete");
+        let spec = set.spec.as_ref().expect("spec");
+        let holder = Holder { set: &set, spec, pod: &Pod::default(), ordinal: 0, condemned: false };
+
+        for (controller, want) in [(false, "x set"), (true, "x")] {
+            let owner = OwnerReference { uid: "x".to_owned(), controller: Some(controller), ..Default::default() };
+            let mut template = PersistentVolumeClaim::default();
+            template.metadata.owner_references = Some(vec![owner]);
+            let owners = holder.new_claim(&template, String::new()).metadata.owner_references.expect("owners");
+            assert_eq!(owners.into_iter().map(|owner| owner.uid).collect::<Vec<_>>().join(" "), want);
+        }
     }
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use pintle_client::object::controller_of;
 use pintle_client::{Index, Key, LabelQuery, SharedReflector};
 use pintle_rules::selector::InvalidOperator;
 
@@ -92,10 +93,15 @@ impl StatefulSets {
             now: pods::now(),
         });
         let done = self.execute(key, set, &plan, lead).await;
-        let status = StatefulSetStatus { collision_count: Some(collisions), ..plan.status };
-        self.publish(key, set, status, lead).await?;
-        done?;
-        history::delete_all(&expired(spec, &revisions, [current.as_str(), update.as_str()], own), lead).await
+        let mut status = StatefulSetStatus { collision_count: Some(collisions), ..plan.status };
+        if done.is_err() {
+            status.current_replicas = status.current_replicas.map(|count| count + plan.replaced);
+        }
+        let published = self.publish(key, set, status, lead).await;
+
+        let expired = expired(spec, &revisions, [current.as_str(), update.as_str()], own);
+        let pruned = history::delete_all(&expired, lead).await;
+        done.and(published).and(pruned)
     }
 }
 
@@ -120,10 +126,12 @@ impl Controller for StatefulSets {
 
     fn watch(&self, intake: &Intake) {
         self.pods.watch(intake);
-        // A pod may be waiting for the deletion of its old PVC.
+        // A pod may be waiting for the deletion of its old PVC. And a scale-down may have been undone before the cache
+        // showed that the pod owns its PVC, which would then be deleted with the pod.
         let (sets, intake) = (self.pods.owners.clone(), intake.clone());
         self.claims.on_event(move |event| {
-            if event.is_deleted() {
+            let owner = controller_of(&event.object().metadata);
+            if event.is_deleted() || owner.is_some_and(|owner| owner.kind == "Pod") {
                 offer(&sets, &intake, &event.object().metadata);
             }
         });
@@ -153,7 +161,8 @@ impl Controller for StatefulSets {
             let before = set.status.clone().unwrap_or_default();
             let name = |name: &Option<String>| name.clone().unwrap_or_default();
             let revisions = (name(&before.current_revision), name(&before.update_revision));
-            let status = status::count(&set, &own, (&revisions.0, &revisions.1), pods::now());
+            let mut status = status::count(&set, &own, (&revisions.0, &revisions.1), pods::now());
+            status::complete(&mut status, spec);
             self.publish(key, &set, status, lead).await?;
         }
         let later = pods::next_available(&own, set.min_ready_seconds(), pods::now());

@@ -34,10 +34,9 @@ pub(super) fn count(set: &StatefulSet, own: &[Arc<Pod>], revisions: (&str, &str)
 
 /// Ends the rollout if every pod runs the new revision and is ready: it is the current one from then on.
 pub(super) fn complete(status: &mut StatefulSetStatus, spec: &StatefulSetSpec) {
-    let strategy = spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
     let wanted = spec.replicas.unwrap_or(1);
     let all = [Some(status.replicas), status.ready_replicas, status.updated_replicas];
-    if strategy == Some("RollingUpdate") && all == [Some(wanted); 3] {
+    if all == [Some(wanted); 3] {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }

@@ -25,7 +25,7 @@ impl StatefulSets {
     ) -> Result<(), ReconcileError> {
         let (mut steps, mut batch) = (plan.steps.as_slice(), limits::SLOW_START);
         while !steps.is_empty() {
-            let (now, rest) = steps.split_at(batch.min(steps.len()));
+            let (now, rest) = steps.split_at(batch_length(steps, batch));
             let deleted = now.iter().filter(|step| step.act == Act::Delete);
             deleted.for_each(|step| self.pods.expect_deletion(key, &step.pod));
             let results = join_all(now.iter().map(|step| self.take(key, set, step, lead))).await;
@@ -164,6 +164,13 @@ impl StatefulSets {
     }
 }
 
+/// How many of the first `steps` to take at once. Deletions wait for the other steps before them, so that no pod is
+/// deleted while another cannot be created.
+fn batch_length(steps: &[Step], most: usize) -> usize {
+    let mut runs = steps.chunk_by(|a, b| a.act == Act::Delete || b.act != Act::Delete);
+    runs.next().map_or(0, |run| run.len().min(most))
+}
+
 /// Repairs the pod from a fresh read, because the cache holds only part of it.
 async fn repair(key: &Key, set: &StatefulSet, name: &str, lead: &Lead) -> Result<(), kube::Error> {
     let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
@@ -219,5 +226,12 @@ mod tests {
             json!({"statefulset.kubernetes.io/pod-name": "web-3", "apps.kubernetes.io/pod-index": "3"});
         want["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data-web-3"}}]);
         assert_eq!(*written.lock(), [want]);
+    }
+
+    #[test]
+    fn deletions_do_not_share_a_batch_with_earlier_creations() {
+        let acts = [Act::Create, Act::Create, Act::Delete, Act::Delete];
+        let steps = acts.map(|act| Step { claims: Vec::new(), pod: Arc::default(), act });
+        assert_eq!([batch_length(&steps, 1), batch_length(&steps, 4), batch_length(&steps[2..], 4)], [1, 2, 2]);
     }
 }

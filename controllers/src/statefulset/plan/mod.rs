@@ -59,6 +59,8 @@ pub(super) struct Plan {
     /// The steps do not depend on each other.
     pub together: bool,
     pub status: StatefulSetStatus,
+    /// The pods that `status.currentReplicas` no longer counts, because the steps delete them.
+    pub replaced: i32,
 }
 
 pub(super) fn plan(input: &Input<'_>) -> Plan {
@@ -69,7 +71,7 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
     let mut status = status::count(input.set, input.pods, (input.current.name, input.update.name), input.now);
     status.current_replicas = status.current_replicas.map(|count| count - draft.replaced);
     status::complete(&mut status, input.spec);
-    Plan { steps: draft.steps, together: !draft.ordered, status }
+    Plan { steps: draft.steps, together: !draft.ordered, status, replaced: draft.replaced }
 }
 
 struct Draft<'a> {
@@ -195,6 +197,10 @@ impl<'a> Draft<'a> {
             self.push(claims, pod, act);
             blocked = self.ordered;
         }
+        if self.ordered {
+            // The PVCs of all these pods get their owners even if the deletion is denied.
+            self.steps.sort_by_key(|step| step.act == Act::Delete);
+        }
         !blocked
     }
 
@@ -207,31 +213,14 @@ impl<'a> Draft<'a> {
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or(0);
         let lowest = self.ordinals.start + i64::from(partition.max(0));
-        let outdated = match rolling.and_then(|rolling| rolling.max_unavailable.as_ref()) {
-            None => self.next_outdated(lowest).into_iter().collect(),
-            Some(most) => self.some_outdated(lowest, pods::share(most, wanted(self.input.spec), false).max(1)),
-        };
-        for pod in outdated {
+        let max_unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
+        let most = max_unavailable.map_or(1, |most| pods::share(most, wanted(self.input.spec), false).max(1));
+        for pod in self.some_outdated(lowest, most) {
             self.push(Vec::new(), pod, Act::Delete);
             if identity::revision(pod) == self.input.current.name {
                 self.replaced += 1;
             }
         }
-    }
-
-    /// The highest outdated pod, if all above it are available.
-    fn next_outdated(&self, lowest: i64) -> Option<&'a Arc<Pod>> {
-        for ordinal in (lowest..self.ordinals.end).rev() {
-            // One that is missing or has ended is being replaced already.
-            let pod = self.replicas.get(&ordinal).copied().filter(|pod| !pods::is_finished(pod))?;
-            if self.is_outdated(pod) {
-                return Some(pod);
-            }
-            if !self.is_up(pod) {
-                return None;
-            }
-        }
-        None
     }
 
     /// The outdated pods that are not ready, and as many of the highest ready ones as leave no more than `most`

@@ -228,6 +228,11 @@ fn on_delete_strategy_replaces_only_deleted_pods() {
     assert_eq!(world.settle(), "");
     world.pods.remove(1);
     assert_eq!(world.settle(), "+web-1:v2");
+    assert_eq!(world.status().current_revision.as_deref(), Some("v1"));
+
+    world.pods.clear();
+    world.settle();
+    assert_eq!(world.status().current_revision.as_deref(), Some("v2"));
 }
 
 #[test]
@@ -346,4 +351,13 @@ fn ready_pods_within_min_ready_seconds_are_not_replaced_at_once() {
 
     world.spec().min_ready_seconds = None;
     assert_eq!(world.reconcile(), "-web-2");
+}
+
+#[test]
+fn absent_max_unavailable_means_one() {
+    let mut world = World::new(json!({"podManagementPolicy": "Parallel"}));
+    world.settle();
+    set_phase(&mut world.pods[0], "Running", false);
+    world.image("v2");
+    assert_eq!(world.reconcile(), "-web-0");
 }
