@@ -48,11 +48,6 @@ static ROWS: &[Row] = &[
         text: "parameters have no effect with the provisioner pintle.io/local",
     },
     Row {
-        about: About::Some("", "Service"),
-        concerns: |service| service["metadata"]["annotations"]["service.kubernetes.io/topology-mode"] == "Auto",
-        text: "the annotation service.kubernetes.io/topology-mode has no effect; use spec.trafficDistribution",
-    },
-    Row {
         about: About::Some(SCHEDULING, "PodGroup"),
         concerns: |group| has_idle_field(&group["spec"]),
         text: GROUP_FIELDS,

@@ -72,9 +72,8 @@ fn mismatched_tls_key_and_certificate_are_reported() {
 #[test]
 fn responses_carry_warnings() {
     let at = "/api/v1/namespaces/writes/services";
-    let want =
-        r#"299 - "the annotation service.kubernetes.io/topology-mode has no effect; use spec.trafficDistribution""#;
-    let service = r#"{"metadata":{"name":"q","annotations":{"service.kubernetes.io/topology-mode":"Auto"}},"spec":{"clusterIP":"None"}}"#;
+    let want = r#"299 - "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead""#;
+    let service = r#"{"metadata":{"name":"q","annotations":{"service.kubernetes.io/topology-aware-hints":"Auto"}},"spec":{"clusterIP":"None"}}"#;
     assert_eq!(warnings(&format!("POST {at}"), service), [want]);
     assert_eq!(warnings(&format!("PATCH {at}/q {MERGE}"), r#"{"metadata":{"labels":{"a":"b"}}}"#), [want]);
     let pod = r#"{"metadata":{"name":"w"},"spec":{"nodeSelector":{"beta.kubernetes.io/os":"linux"},"containers":[{"name":"c","image":"i"}]}}"#;

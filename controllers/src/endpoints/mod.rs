@@ -1,32 +1,75 @@
 //! The Endpoints controller: lists the pods behind each Service that has a selector. Users manage the Endpoints of
-//! other Services.
+//! other Services. Both kinds are deleted with their Service.
 
 mod members;
 pub mod plan;
 pub mod select;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
-use pintle_client::{Key, SharedReflector};
+use parking_lot::Mutex;
+use pintle_client::object::reference;
+use pintle_client::{Key, Recorder, SharedReflector};
 
 pub use members::Members;
 
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_terminating,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_conflict,
+    is_terminating, message,
 };
 
 pub struct EndpointsOf {
     services: SharedReflector<Service>,
     members: Members,
     endpoints: SharedReflector<Endpoints>,
+    /// The cached Endpoints whose Service this server saw being deleted. Followers track them too, for a leader change.
+    abandoned: Arc<Mutex<HashSet<Key>>>,
+    recorder: Recorder,
 }
 
 impl EndpointsOf {
     pub fn new(context: &Context, members: Members) -> Self {
-        Self { services: context.reflectors.of(), members, endpoints: context.reflectors.of() }
+        Self {
+            services: context.reflectors.of(),
+            members,
+            endpoints: context.reflectors.of(),
+            abandoned: Arc::default(),
+            recorder: context.recorder(MANAGER),
+        }
+    }
+
+    fn track_abandoned(&self) {
+        let (abandoned, endpoints) = (Arc::clone(&self.abandoned), self.endpoints.clone());
+        self.services.on_event(move |event| {
+            let key = Key::of(&event.object().metadata);
+            let mut abandoned = abandoned.lock();
+            if event.is_deleted() && endpoints.get(&key).is_some() {
+                abandoned.insert(key);
+            } else {
+                abandoned.remove(&key);
+            }
+        });
+
+        let abandoned = Arc::clone(&self.abandoned);
+        self.endpoints.on_event(move |event| {
+            if event.is_deleted() {
+                abandoned.lock().remove(&Key::of(&event.object().metadata));
+            }
+        });
+    }
+
+    /// Records upstream's Event for a write of `wanted` that failed.
+    fn record_failure(&self, wanted: &Endpoints, error: &kube::Error) {
+        let (reason, action) = match wanted.metadata.uid {
+            Some(_) => ("FailedToUpdateEndpoint", "update endpoint"),
+            None => ("FailedToCreateEndpoint", "create endpoint for service"),
+        };
+        let text = format!("Failed to {action} {}: {}", Key::of(&wanted.metadata), message(error));
+        self.recorder.warning(reference(wanted), reason, text);
     }
 }
 
@@ -34,22 +77,25 @@ impl Controller for EndpointsOf {
     const NAME: &'static str = "endpoints";
 
     fn watch(&self, intake: &Intake) {
+        self.track_abandoned();
         intake.every(&self.services);
         self.members.watch(intake, &self.services);
         intake.every(&self.endpoints);
     }
 
     fn all(&self) -> Vec<Key> {
-        self.services.keys()
+        let mut keys = self.services.keys();
+        keys.extend(self.endpoints.keys().into_iter().filter(|key| self.services.get(key).is_none()));
+        keys
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let stored: Api<Endpoints> = Api::namespaced(lead.client.clone(), &key.namespace);
         let old = self.endpoints.get(key);
         let Some(service) = self.services.get(key) else {
-            // User-created Endpoints may have no Service either, so delete only those with this controller's
-            // `managed-by` label.
-            if let Some(old) = old.filter(|old| is_ours(old)) {
+            // Users may create Endpoints before their Service, so its absence alone is no reason to delete them.
+            let is_abandoned = self.abandoned.lock().contains(key);
+            if let Some(old) = old.filter(|old| is_abandoned || is_ours(old)) {
                 let services: Api<Service> = Api::namespaced(lead.client.clone(), &key.namespace);
                 if services.get_opt(&key.name).await.map_err(api("read the Service"))?.is_none() {
                     delete_same(&stored, &old.metadata, DeleteParams::default())
@@ -75,7 +121,12 @@ impl Controller for EndpointsOf {
             // The cache is behind. Its next event triggers another reconcile.
             Err(error) if is_already_exists(&error) => Ok(Outcome::After(std::time::Duration::from_millis(100))),
             Err(error) if is_terminating(&error) => Ok(Outcome::Done), // everything in the namespace is being deleted
-            Err(error) => Err(api("write endpoints")(error)),
+            Err(error) => {
+                if !is_conflict(&error) {
+                    self.record_failure(&wanted, &error);
+                }
+                Err(api("write endpoints")(error))
+            }
             Ok(_) => Ok(Outcome::Done),
         }
     }
@@ -108,5 +159,31 @@ mod tests {
             controller.reconcile(&Key::new("ns", "web"), &api.lead).await.expect("reconciled");
             assert_eq!(api.take_writes().len(), deletions);
         }
+    }
+
+    #[tokio::test]
+    async fn user_created_endpoints_are_deleted_with_their_service() {
+        let context = fake_api::context();
+        let controller = EndpointsOf::new(&context, Members::new(&context));
+        controller.watch(&Intake::default());
+        let api = FakeApi::new(|_, _| not_found("web"));
+        let deletions = async || {
+            for key in controller.all() {
+                controller.reconcile(&key, &api.lead).await.expect("reconciled");
+            }
+            api.take_writes().len()
+        };
+        let object = |uid: &str| json!({"metadata": {"namespace": "ns", "name": "web", "uid": uid}});
+
+        controller.endpoints.apply(serde_json::from_value(object("first")).expect("Endpoints"));
+        assert_eq!(deletions().await, 0);
+
+        let service: Service = serde_json::from_value(object("service")).expect("a Service");
+        controller.services.apply(service.clone());
+        controller.services.remove(service);
+        assert_eq!(deletions().await, 1);
+
+        controller.endpoints.apply(serde_json::from_value(object("second")).expect("Endpoints"));
+        assert_eq!(deletions().await, 0);
     }
 }

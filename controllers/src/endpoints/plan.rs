@@ -18,13 +18,13 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 ///
 /// Returns `None` if `old` is up to date.
 pub fn plan(service: &Service, backends: &[Backend], old: Option<&Endpoints>) -> Option<Endpoints> {
-    // A pod that has none of the Service's ports serves nothing of it.
-    let portless = service.spec.as_ref().is_none_or(|spec| spec.ports.iter().flatten().next().is_none());
-    // Endpoints know of one family only.
+    // Endpoints know of one family only, and have no state for a terminating pod.
     let first = families(service)[0];
     let backends = backends.iter().filter(|backend| Family::of(backend.address) == first);
-    let serving: Vec<&Backend> = backends.filter(|backend| portless || !backend.ports.is_empty()).collect();
-    let cut = &serving[..serving.len().min(limits::ENDPOINTS_ADDRESSES)];
+    let listed: Vec<&Backend> = backends.filter(|backend| backend.ready || !backend.terminating).collect();
+    let mut groups = group(service, &listed);
+    let is_truncated = truncate(&mut groups);
+
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
     // This label is reserved: a value that a user set on the Service is not copied.
@@ -34,10 +34,10 @@ pub fn plan(service: &Service, backends: &[Backend], old: Option<&Endpoints>) ->
     }
     let mut annotations = old.and_then(|old| old.metadata.annotations.clone()).unwrap_or_default();
     annotations.remove(OVER_CAPACITY);
-    if cut.len() < serving.len() {
+    if is_truncated {
         annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
     }
-    let subsets = subsets(cut);
+    let subsets: Vec<EndpointSubset> = groups.into_iter().map(subset).collect();
     let metadata = ObjectMeta {
         name: service.metadata.name.clone(),
         namespace: service.metadata.namespace.clone(),
@@ -54,34 +54,78 @@ pub fn plan(service: &Service, backends: &[Backend], old: Option<&Endpoints>) ->
     (!same).then_some(wanted)
 }
 
-/// One subset for each distinct list of ports, in order.
-fn subsets(backends: &[&Backend]) -> Vec<EndpointSubset> {
-    let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
-    for backend in backends {
-        let mut ports = backend.ports.clone();
-        ports.sort();
-        let (ready, waiting) = groups.entry(ports).or_default();
-        let address = EndpointAddress {
-            ip: backend.address.to_string(),
-            node_name: backend.node.clone(),
-            hostname: backend.hostname.clone(),
-            target_ref: Some(backend.target.clone()),
-        };
-        if backend.ready {
-            ready.push(address);
-        } else if !backend.terminating {
-            waiting.push(address);
+/// The contents of one subset.
+struct Group<'a> {
+    ports: Vec<Port>,
+    ready: Vec<&'a Backend>,
+    not_ready: Vec<&'a Backend>,
+}
+
+/// Groups the ports that have the same backends, as upstream's `RepackSubsets`. A pod that has none of the Service's
+/// ports is in no group.
+fn group<'a>(service: &Service, backends: &[&'a Backend]) -> Vec<Group<'a>> {
+    let mut by_port: BTreeMap<&Port, Vec<usize>> = BTreeMap::new();
+    for (at, backend) in backends.iter().enumerate() {
+        for port in &backend.ports {
+            by_port.entry(port).or_default().push(at);
         }
     }
+
+    let mut by_members: BTreeMap<Vec<usize>, Vec<Port>> = BTreeMap::new();
+    for (port, members) in by_port {
+        by_members.entry(members).or_default().push(port.clone());
+    }
+    if service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).is_none_or(Vec::is_empty) {
+        by_members.insert((0..backends.len()).collect(), Vec::new());
+    }
+
+    let mut groups = Vec::new();
+    for (members, ports) in by_members {
+        let (ready, not_ready) = members.into_iter().map(|at| backends[at]).partition(|backend| backend.ready);
+        groups.push(Group { ports, ready, not_ready });
+    }
     groups
-        .into_iter()
-        .filter(|(_, (ready, waiting))| !ready.is_empty() || !waiting.is_empty())
-        .map(|(ports, (ready, waiting))| EndpointSubset {
-            addresses: Some(ready).filter(|list| !list.is_empty()),
-            not_ready_addresses: Some(waiting).filter(|list| !list.is_empty()),
-            ports: Some(ports.into_iter().map(port).collect::<Vec<_>>()).filter(|list| !list.is_empty()),
-        })
-        .collect()
+}
+
+/// Removes the addresses beyond the limit, unready ones first, and the groups without any. True if there were too many.
+fn truncate(groups: &mut Vec<Group<'_>>) -> bool {
+    let most = limits::ENDPOINTS_ADDRESSES;
+    let ready = shorten(groups.iter_mut().map(|group| &mut group.ready).collect(), most);
+    let not_ready = shorten(groups.iter_mut().map(|group| &mut group.not_ready).collect(), most.saturating_sub(ready));
+    groups.retain(|group| !group.ready.is_empty() || !group.not_ready.is_empty());
+    ready + not_ready > most
+}
+
+/// Shortens `lists` in proportion, to `most` entries in all. Returns how many they had.
+fn shorten(lists: Vec<&mut Vec<&Backend>>, most: usize) -> usize {
+    let total: usize = lists.iter().map(|list| list.len()).sum();
+    if total > most {
+        let mut left = most;
+        for list in lists {
+            let kept = (list.len() * most).div_ceil(total).min(left);
+            list.truncate(kept);
+            left -= kept;
+        }
+    }
+    total
+}
+
+fn subset(group: Group<'_>) -> EndpointSubset {
+    EndpointSubset {
+        addresses: addresses(&group.ready),
+        not_ready_addresses: addresses(&group.not_ready),
+        ports: Some(group.ports.into_iter().map(port).collect::<Vec<_>>()).filter(|list| !list.is_empty()),
+    }
+}
+
+fn addresses(backends: &[&Backend]) -> Option<Vec<EndpointAddress>> {
+    let addresses = backends.iter().map(|backend| EndpointAddress {
+        ip: backend.address.to_string(),
+        node_name: backend.node.clone(),
+        hostname: backend.hostname.clone(),
+        target_ref: Some(backend.target.clone()),
+    });
+    (!backends.is_empty()).then(|| addresses.collect())
 }
 
 fn port(port: Port) -> EndpointPort {
@@ -145,5 +189,28 @@ mod tests {
         let made = plan(&service, &backends(&service, &pods), None).expect("made");
         assert_eq!(made.subsets.expect("subsets")[0].addresses.as_ref().map(Vec::len), Some(1000));
         assert_eq!(made.metadata.annotations.expect("marked")[OVER_CAPACITY], "truncated");
+    }
+
+    #[test]
+    fn unready_and_terminating_pods_do_not_displace_ready_ones() {
+        let service = service(json!([{"port": 80}]));
+        let pods: Vec<_> = (0..1100).map(|i| pod("p", &format!("10.1.{}.{}", i / 250, i % 250), i >= 500)).collect();
+        let mut found = backends(&service, &pods);
+        let subset = plan(&service, &found, None).and_then(|made| made.subsets?.pop()).expect("a subset");
+        assert_eq!(subset.addresses.as_ref().map(Vec::len), Some(600));
+        assert_eq!(subset.not_ready_addresses.as_ref().map(Vec::len), Some(400));
+
+        found.iter_mut().for_each(|backend| backend.terminating = !backend.ready);
+        assert_eq!(plan(&service, &found, None).expect("made").metadata.annotations, None);
+    }
+
+    #[test]
+    fn each_port_is_in_one_subset() {
+        let service = service(json!([{"name": "a", "port": 80}, {"name": "b", "port": 81}]));
+        let mut found = backends(&service, &[pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", true)]);
+        found[1].ports.pop();
+        let groups = group(&service, &[&found[0], &found[1]]);
+        let sizes: Vec<_> = groups.iter().map(|group| (group.ports.len(), group.ready.len())).collect();
+        assert_eq!(sizes, [(1, 1), (1, 2)]);
     }
 }

@@ -160,6 +160,13 @@ pub fn plan(parent: &Parent, groups: Groups, old: &[EndpointSlice]) -> Plan {
     plan
 }
 
+/// As [`plan`], for a parent that a finalizer holds. Its slices still carry traffic, so they are kept up to date. The
+/// garbage collector may be deleting or orphaning them, so none is created, and orphans are left alone.
+pub(crate) fn plan_terminating(parent: &Parent, groups: Groups, mut old: Vec<EndpointSlice>) -> Plan {
+    old.retain(|slice| parent.owns(slice));
+    Plan { create: Vec::new(), ..plan(parent, groups, &old) }
+}
+
 /// Turns creations into updates of unused slices, so that a Service is never left without slices.
 fn reuse(parent: &Parent, plan: &mut Plan, unused: &mut Vec<&EndpointSlice>) {
     for wanted in std::mem::take(&mut plan.create) {
@@ -378,5 +385,16 @@ mod tests {
             labels.get(HEADLESS).cloned()
         };
         assert_eq!(["10.96.0.9", "None"].map(headless), [None, Some(String::new())]);
+    }
+
+    #[test]
+    fn slices_of_terminating_service_are_updated_but_not_replaced() {
+        let service = service(json!([{"port": 80}]));
+        let parent = Parent::service(&service);
+        let mut old = named(slices_for(&service, &[pod("a", "10.0.0.1", true)], &[]));
+        assert_eq!(plan_terminating(&parent, Groups::new(), old.clone()).update.len(), 1);
+
+        old[0].metadata.owner_references = None;
+        assert_eq!(plan_terminating(&parent, Groups::new(), old), Plan::default());
     }
 }

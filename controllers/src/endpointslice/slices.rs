@@ -91,17 +91,21 @@ impl Slices {
                 }
             }
         }
+        let mut is_stale = false;
         for slice in plan.update {
             let name = slice.metadata.name.clone().unwrap_or_default();
             match stored.replace(&name, &PostParams::default(), &slice).await {
                 // The cache is behind. Its next event triggers another reconcile.
-                Err(error) if is_conflict(&error) || is_not_found(&error) => (),
+                Err(error) if is_conflict(&error) || is_not_found(&error) => is_stale = true,
                 Err(error) => result = result.and(Err(api("update endpoint slice")(error))),
                 Ok(_) => (),
             }
         }
         // The endpoints of a slice that is deleted may have moved to one that was not written.
         result?;
+        if is_stale {
+            return Ok(Outcome::Done);
+        }
 
         let mut result = Ok(Outcome::Done);
         for name in plan.delete {
@@ -142,5 +146,17 @@ mod tests {
         let all = Plan { create: vec![slice.clone()], update: vec![slice; 2], delete: delete.clone() };
         assert_eq!(methods(all).await, "POST PUT PUT");
         assert_eq!(methods(Plan { delete, ..Plan::default() }).await, "DELETE DELETE");
+    }
+
+    #[tokio::test]
+    async fn plan_from_stale_cache_deletes_nothing() {
+        let api = FakeApi::new(|_, _| failure(409, "Conflict"));
+        let slices = Slices::new(&fake_api::context(), "test");
+        let mut slice = EndpointSlice::default();
+        slice.metadata.name = Some("a".to_owned());
+
+        let plan = Plan { create: Vec::new(), update: vec![slice], delete: vec!["b".to_owned()] };
+        slices.execute(&Key::new("ns", "web"), plan, &api.lead).await.expect("the next event retries");
+        assert_eq!(api.take_writes().len(), 1);
     }
 }

@@ -73,7 +73,11 @@ impl Controller for Mirrors {
         let mut copy = plan::copy(&endpoints);
         let removed = plan::truncate(&mut copy.groups, &parent);
 
-        let plan = endpointslice::plan::plan(&parent, copy.groups, &old);
+        let plan = if endpoints.metadata.deletion_timestamp.is_some() {
+            endpointslice::plan::plan_terminating(&parent, copy.groups, old)
+        } else {
+            endpointslice::plan::plan(&parent, copy.groups, &old)
+        };
         if plan != Plan::default() {
             if removed > 0 {
                 let message = format!(

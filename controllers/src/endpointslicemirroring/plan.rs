@@ -25,7 +25,7 @@ pub fn is_wanted(endpoints: &Endpoints) -> bool {
     let meta = &endpoints.metadata;
     let skipped = meta.labels.as_ref().and_then(|labels| labels.get(SKIP)).is_some_and(|value| value == "true");
     let election = meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(ELECTION));
-    !skipped && !election && meta.deletion_timestamp.is_none()
+    !skipped && !election
 }
 
 pub fn parent(endpoints: &Endpoints) -> Parent {
