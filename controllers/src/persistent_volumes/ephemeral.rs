@@ -1,10 +1,13 @@
 //! Creates the PVCs of generic ephemeral volumes, which have a template instead of a claim name. They are deleted with
 //! their pod.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
+use pintle_base::error::Chain;
 use pintle_client::object::controller_reference;
 use pintle_client::{Key, Recorder, SharedReflector};
 use pintle_rules::claims::{claim_of, is_made_for};
@@ -45,7 +48,7 @@ impl EphemeralClaims {
         if known.is_some_and(|known| !is_made_for(&known, pod)) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
             let text = format!("PVC {key} was not created for pod {}/{name} (pod is not owner)", key.namespace);
-            record(&self.recorder, pod, PendingEvent::warning("EphemeralClaimConflict", text));
+            return Err(ReconcileError::Invalid(text));
         }
         Ok(())
     }
@@ -73,6 +76,8 @@ fn templates(pod: &Pod) -> impl Iterator<Item = &Volume> {
 
 impl Controller for EphemeralClaims {
     const NAME: &'static str = "ephemeral-volume-controller";
+    /// No event signals that a quota has capacity again, or that another PVC has freed the name.
+    const RETRY_LONGEST: Duration = crate::limits::RETRY_AWAITED;
 
     fn watch(&self, intake: &Intake) {
         let keys = |pod: &Pod| templates(pod).next().map(|_| Key::of(&pod.metadata));
@@ -90,10 +95,13 @@ impl Controller for EphemeralClaims {
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let pod = self.pods.get(key).filter(|pod| crate::runtime::pods::is_active(pod));
+        let pod = self.pods.get(key).filter(|pod| pod.metadata.deletion_timestamp.is_none());
         let Some(pod) = pod else { return Ok(Outcome::Done) };
         for volume in templates(&pod) {
-            self.make(&pod, volume, lead).await?;
+            self.make(&pod, volume, lead).await.inspect_err(|error| {
+                let text = format!("ephemeral volume {}: {}", volume.name, Chain(error));
+                record(&self.recorder, &*pod, PendingEvent::warning("FailedBinding", text));
+            })?;
         }
         Ok(Outcome::Done)
     }

@@ -17,9 +17,10 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
+use pintle_api::quantity::Quantity;
 use pintle_client::object::reference;
 use pintle_client::reflector::Reflected;
-use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_client::{Index, Key, Recorder, SharedReflector};
 use pintle_rules::claims::{
     self, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, claims_of, class_of_claim, class_of_volume,
 };
@@ -30,6 +31,8 @@ use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, pods};
 
 const COMPONENT: &str = "persistentvolume-controller";
+/// Annotation of an expanded PV whose file system has not grown yet.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
@@ -128,14 +131,22 @@ fn phase_of(claim: &PersistentVolumeClaim) -> &str {
 async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), ReconcileError> {
     let spec = volume.spec.clone().unwrap_or_default();
     let bound_uid = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_ref());
+    let mut written = None;
     if bound_uid.is_none() || bound_uid != claim.metadata.uid.as_ref() {
         let mut metadata = preconditions(&volume.metadata);
         if !claims::is_reserved_for(volume, claim) {
             metadata["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
         }
         let change = json!({"metadata": metadata, "spec": {"claimRef": reference(claim)}});
-        patch(&Api::<PersistentVolume>::all(lead.client.clone()), &volume.metadata, "bind volume", change).await?;
+        let volumes: Api<PersistentVolume> = Api::all(lead.client.clone());
+        written = Some(patch(&volumes, &volume.metadata, "bind volume", change).await?);
     }
+    let volume = written.as_ref().unwrap_or(volume);
+    // The phase protects the PV from deletion, so it is set before a pod can use the PVC.
+    if !claims::is_bound(claim) && !crate::volume_protection::plan::is_bound(volume) {
+        write_phase(volume, "Bound", None, lead).await?;
+    }
+
     let stored = claims_in(lead, claim);
     if !claims::is_bound(claim) {
         let mut metadata = preconditions(&claim.metadata);
@@ -146,12 +157,39 @@ async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVol
         let change = json!({"metadata": metadata, "spec": {"volumeName": volume.metadata.name}});
         patch(&stored, &claim.metadata, "bind claim", change).await?;
     }
+
     if phase_of(claim) != "Bound" {
-        let status = json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": spec.capacity,
-            "currentVolumeAttributesClassName": spec.volume_attributes_class_name});
+        let mut status = json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": spec.capacity});
+        if let Some(size) = claims::annotation(&volume.metadata, PRE_RESIZE_CAPACITY)
+            && size.parse::<Quantity>().is_ok()
+        {
+            status["capacity"]["storage"] = json!(size);
+        }
+        if phase_of(claim) == "Pending" {
+            status["currentVolumeAttributesClassName"] = json!(spec.volume_attributes_class_name);
+        }
         patch_status(&stored, &claim.metadata, status).await?;
+    } else if claim.status.as_ref().is_some_and(|status| status.access_modes != spec.access_modes) {
+        patch_status(&stored, &claim.metadata, json!({"accessModes": spec.access_modes})).await?;
     }
     Ok(())
+}
+
+async fn write_phase(
+    volume: &PersistentVolume,
+    phase: &str,
+    message: Option<&str>,
+    lead: &Lead,
+) -> Result<(), ReconcileError> {
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    let at = pods::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let status = json!({"phase": phase, "message": message, "lastPhaseTransitionTime": at});
+    // Provisioners delete a released PV, so the phase must not land on one that was bound again.
+    let change = Patch::Merge(json!({"metadata": preconditions(&volume.metadata), "status": status}));
+
+    let stored: Api<PersistentVolume> = Api::all(lead.client.clone());
+    let written = stored.patch_status(name, &PatchParams::default(), &change).await;
+    written.map(drop).map_err(api(format!("write the status of {name}")))
 }
 
 impl Controller for Claims {
@@ -161,6 +199,12 @@ impl Controller for Claims {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.claims);
+        // A PVC can name a PV that does not name it, such as one that was restored after the PVC became Lost.
+        let by_volume = Index::new(&self.claims, |claim| claims::volume_name(claim).map(str::to_owned));
+        intake.mapped(&self.volumes, move |volume| {
+            let naming = by_volume.get(volume.metadata.name.as_deref().unwrap_or_default());
+            naming.into_iter().map(|claim| Key::of(&claim.metadata))
+        });
         let claims = self.claims.clone();
         intake.mapped(&self.volumes, move |volume| {
             match volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) {
@@ -185,7 +229,10 @@ impl Controller for Claims {
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let Some(claim) = self.claims.get(key) else { return Ok(Outcome::Done) };
         let stored = claims_in(lead, &claim);
-        let none = |phase| json!({"phase": phase, "accessModes": null, "capacity": null});
+        let none = |phase| {
+            json!({"phase": phase, "accessModes": null, "capacity": null,
+            "currentVolumeAttributesClassName": null})
+        };
         match self.step(&claim) {
             ClaimStep::Bind(volume) => bind(lead, &claim, &volume).await?,
             ClaimStep::Wait(event) => {
@@ -315,12 +362,7 @@ impl Controller for Volumes {
             VolumeStep::Phase("Released", _) if before == "Failed" => (),
             VolumeStep::Phase(phase, event) if before != phase => {
                 let message = event.as_ref().map(|event| event.message.as_str());
-                let at = pods::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-                let status = json!({"phase": phase, "message": message, "lastPhaseTransitionTime": at});
-                // Provisioners delete a released PV, so the phase must not land on one that was bound again.
-                let change = Patch::Merge(json!({"metadata": preconditions(&volume.metadata), "status": status}));
-                let written = stored.patch_status(&key.name, &PatchParams::default(), &change).await;
-                written.map_err(api(format!("write the status of {}", key.name)))?;
+                write_phase(&volume, phase, message, lead).await?;
                 event.into_iter().for_each(|event| record(&self.recorder, &*volume, event));
             }
             VolumeStep::Phase(..) | VolumeStep::Nothing => (),

@@ -2,7 +2,7 @@
 //!
 //! The messages are upstream's, because users search for them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -10,6 +10,9 @@ pub use crate::compat::persistent_volumes_plan::*;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use pintle_rules::claims::{self, Search};
+
+/// Annotation of an in-tree PV that a CSI driver has taken over.
+const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 
 /// An event to record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +105,7 @@ fn bound(claim: &PersistentVolumeClaim, named: Option<&str>, volume: Option<Arc<
 fn unbound(scene: &Scene<'_>) -> ClaimStep {
     let waits = scene.class.is_some_and(claims::waits_for_consumer);
     let search = if waits { Search::Promised } else { Search::Anywhere };
-    if let Some(volume) = claims::best(scene.claim, scene.volumes, search, &BTreeSet::new()) {
+    if let Some(volume) = best_volume(scene, search) {
         return ClaimStep::Bind(Arc::clone(volume));
     }
     if let Some(class) = scene.default_class
@@ -143,6 +146,26 @@ fn unbound(scene: &Scene<'_>) -> ClaimStep {
         }
         (_, Some(class)) => ClaimStep::Provision(class.provisioner.clone()),
     }
+}
+
+/// The PV that is reserved for the PVC, or else the smallest match among those with the fewest access modes. That
+/// saves versatile PVs for the PVCs that need them.
+fn best_volume<'a>(scene: &Scene<'a>, search: Search<'_>) -> Option<&'a Arc<PersistentVolume>> {
+    let wanted = scene.claim.spec.as_ref()?;
+    let mut groups: BTreeMap<usize, Vec<&'a Arc<PersistentVolume>>> = BTreeMap::new();
+    for volume in scene.volumes {
+        let is_reserved = claims::is_reserved_for(volume, scene.claim);
+        let Some(spec) = volume.spec.as_ref().filter(|spec| is_reserved || spec.claim_ref.is_none()) else { continue };
+
+        let modes = spec.access_modes.as_deref().unwrap_or_default();
+        let has_modes = wanted.access_modes.iter().flatten().all(|mode| modes.contains(mode));
+        let attributes = spec.volume_attributes_class_name.as_deref().unwrap_or_default();
+        let has_attributes = attributes == wanted.volume_attributes_class_name.as_deref().unwrap_or_default();
+        if has_modes && has_attributes {
+            groups.entry(if is_reserved { 0 } else { modes.len() }).or_default().push(volume);
+        }
+    }
+    groups.into_values().find_map(|group| claims::best(scene.claim, group, search, &BTreeSet::new()))
 }
 
 /// The Event for a PVC whose data source pintle cannot copy; `None` if it has no data source.
@@ -194,6 +217,7 @@ fn policy(volume: &PersistentVolume) -> &str {
 fn released(volume: &PersistentVolume) -> VolumeStep {
     let failed = |reason, text: &str| VolumeStep::Phase("Failed", Some(PendingEvent::warning(reason, text)));
     match policy(volume) {
+        _ if claims::annotation(&volume.metadata, MIGRATED_TO).is_some() => VolumeStep::Phase("Released", None),
         "Delete" if !is_provisioned(volume) && volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
             let name = volume.metadata.name.as_deref().unwrap_or_default();
             let text =

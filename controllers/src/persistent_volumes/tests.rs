@@ -1,4 +1,4 @@
-//! Tests of reclaiming a PV while the cache or its phase is outdated.
+//! Tests of binding, and of reclaiming a PV while the cache or its phase is outdated.
 
 use super::*;
 use crate::runtime::fake_api::{self, FakeApi, not_found, ok};
@@ -78,4 +78,26 @@ async fn claim_reference_without_a_namespace_releases_nothing() {
 
     assert!(Volumes::new(&cached(volume)).reconcile(&Key::cluster("pv"), &api.lead).await.is_err());
     assert!(api.take_writes().is_empty());
+}
+
+#[tokio::test]
+async fn pv_with_fewest_sufficient_access_modes_is_bound_before_its_pvc() {
+    let controller = Claims::new(&fake_api::context());
+    let metadata = json!({"namespace": "ns", "name": "data", "uid": "c"});
+    for (name, size, modes, claim_ref) in [
+        ("reserved", "1Gi", json!(["ReadOnlyMany"]), Some(&metadata)),
+        ("versatile", "1Gi", json!(["ReadWriteOnce", "ReadWriteMany"]), None),
+        ("plain", "9Gi", json!(["ReadWriteOnce"]), None),
+    ] {
+        let spec = json!({"capacity": {"storage": size}, "accessModes": modes, "claimRef": claim_ref});
+        let volume = json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}});
+        controller.volumes.apply(serde_json::from_value(volume).expect("a PV"));
+    }
+    let claim = json!({"metadata": metadata, "spec": {"accessModes": ["ReadWriteOnce"]}});
+    controller.claims.apply(serde_json::from_value(claim).expect("a PVC"));
+    let api = FakeApi::new(|_, _| (200, json!({"metadata": {"name": "plain"}})));
+
+    controller.reconcile(&Key::new("ns", "data"), &api.lead).await.expect("reconciled");
+    let first = ["PATCH /api/v1/persistentvolumes/plain", "PATCH /api/v1/persistentvolumes/plain/status"];
+    assert_eq!(api.take_writes()[..2], first);
 }

@@ -56,16 +56,25 @@ impl Controller for Claims {
             }
             Need::Release => (),
         }
-        if self.pods.in_namespace(&key.namespace).iter().any(|pod| plan::uses(pod, key)) {
+        if self.pods.in_namespace(&key.namespace).iter().any(|pod| protects(pod, &claim, key)) {
             return Ok(Outcome::Done);
         }
         let pods: Api<Lenient<Pod>> = namespaced(lead, key);
         let pods = pods.list(&ListParams::default()).await.map_err(api("list the pods of a claim"))?;
-        if pods.items.iter().any(|Lenient(pod)| plan::uses(pod, key)) {
+        if pods.items.iter().any(|Lenient(pod)| protects(pod, &claim, key)) {
             return Ok(Outcome::After(plan::AGAIN));
         }
         remove_finalizer(namespaced(lead, key), &*claim, plan::CLAIM).await.map(|()| Outcome::Done)
     }
+}
+
+/// A pod never mounts another's PVC that merely has the name of its ephemeral volume.
+fn protects(pod: &Pod, claim: &PersistentVolumeClaim, key: &Key) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let is_named = volumes
+        .filter_map(|volume| volume.persistent_volume_claim.as_ref())
+        .any(|source| source.claim_name == key.name);
+    plan::uses(pod, key) && (is_named || pintle_rules::claims::is_made_for(claim, pod))
 }
 
 fn namespaced<K: Reflected + kube::Resource<Scope = NamespaceResourceScope>>(lead: &Lead, key: &Key) -> Api<K> {
