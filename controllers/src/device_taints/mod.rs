@@ -33,7 +33,6 @@ pub(crate) struct Caches {
     rules: SharedReflector<DeviceTaintRule>,
     pods: SharedReflector<Pod>,
     claims_by_pool: Index<ResourceClaim>,
-    /// Only the slices that have a `NoExecute` taint.
     slices_by_pool: Index<ResourceSlice>,
 }
 
@@ -76,7 +75,9 @@ impl Caches {
         let pools = |claim: &ResourceClaim| {
             plan::devices(claim).iter().map(|one| pool(&one.driver, &one.pool)).collect::<BTreeSet<_>>()
         };
-        let (claims_by_pool, slices_by_pool) = (Index::new(&claims, pools), Index::new(&slices, tainted_pool));
+        let claims_by_pool = Index::new(&claims, pools);
+        let slices_by_pool =
+            Index::new(&slices, |slice: &ResourceSlice| [pool(&slice.spec.driver, &slice.spec.pool.name)]);
         Self { claims, slices, rules: reflectors.of(), pods: reflectors.of(), claims_by_pool, slices_by_pool }
     }
 
@@ -96,7 +97,10 @@ impl Caches {
         let mut times: Vec<Timestamp> =
             self.rules.list().iter().filter_map(|rule| by_rule(claim, rule, &rule.spec.taint)).collect();
         for allocated in plan::devices(claim) {
-            for slice in self.slices_by_pool.get(&pool(&allocated.driver, &allocated.pool)) {
+            let slices = self.slices_by_pool.get(&pool(&allocated.driver, &allocated.pool));
+            // A newer generation of the pool replaces the taints of older slices.
+            let newest = slices.iter().map(|slice| slice.spec.pool.generation).max();
+            for slice in slices.iter().filter(|slice| Some(slice.spec.pool.generation) == newest) {
                 let devices = slice.spec.devices.iter().flatten().filter(|device| device.name == allocated.device);
                 let taints = devices.flat_map(|device| device.taints.iter().flatten());
                 times
@@ -242,7 +246,14 @@ mod tests {
         caches.slices.apply(from_value(slice).expect("a slice"));
         let api = FakeApi::new(|request, _| if request.contains("/denied") { failure(403, "Forbidden") } else { ok() });
 
-        assert!(Evictions::new(&context, caches).reconcile(&Key::new("ns", "c"), &api.lead).await.is_err());
+        assert!(
+            Evictions::new(&context, Arc::clone(&caches)).reconcile(&Key::new("ns", "c"), &api.lead).await.is_err()
+        );
         assert!(api.take_writes().contains(&"DELETE /api/v1/namespaces/ns/pods/other".to_owned()));
+
+        let newer =
+            json!({"metadata": {"name": "t"}, "spec": {"driver": "gpu", "pool": {"name": "p", "generation": 2}}});
+        caches.slices.apply(from_value(newer).expect("a slice"));
+        assert_eq!(caches.eviction_time(&caches.claims.list()[0]), None, "the tainted slice is outdated");
     }
 }

@@ -6,7 +6,7 @@
 
 pub mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
@@ -14,7 +14,8 @@ use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use pintle_api::family::{self, Family};
 use pintle_client::json::Lenient;
-use pintle_client::{Key, SharedReflector, addresses};
+use pintle_client::object::reference;
+use pintle_client::{Key, Recorder, SharedReflector, addresses};
 use serde_json::json;
 
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, is_refused};
@@ -24,42 +25,55 @@ pub struct NodeIpam {
     nodes: SharedReflector<Node>,
     range: Range,
     given: Mutex<BTreeMap<String, Assignment>>,
+    recorder: Recorder,
 }
 
 /// A block that the cache does not show yet.
 struct Assignment {
+    uid: Option<String>,
     block: String,
     is_stored: bool,
 }
 
 impl NodeIpam {
     pub fn new(context: &Context, range: Range) -> Self {
-        Self { nodes: context.reflectors.of(), range, given: Mutex::default() }
+        Self {
+            nodes: context.reflectors.of(),
+            range,
+            given: Mutex::default(),
+            recorder: context.recorder("cidrAllocator"),
+        }
     }
 
     /// Reserves a block for each node that has none, and returns the nodes and blocks that must be written.
     fn reserve(&self) -> Vec<(String, String)> {
         let nodes = self.nodes.list();
-        let waiting: BTreeSet<&str> = nodes
-            .iter()
-            .filter(|node| block(node).is_none())
-            .filter_map(|node| node.metadata.name.as_deref())
-            .collect();
-        let (used, waiting): (Vec<String>, Vec<&str>) = {
-            let mut given = self.given.lock();
-            given.retain(|name, _| waiting.contains(name.as_str()));
-            let used = nodes.iter().flat_map(|node| blocks_of(node));
-            let used = used.map(str::to_owned).chain(given.values().map(|given| given.block.clone())).collect();
-            (used, waiting.into_iter().filter(|name| !given.contains_key(*name)).collect())
-        };
-        let blocks = self.range.assign(used.iter().map(String::as_str), waiting.len());
+        let unassigned = nodes.iter().filter(|node| block(node).is_none());
+        let mut waiting: BTreeMap<&str, &Node> =
+            unassigned.filter_map(|node| Some((node.metadata.name.as_deref()?, &**node))).collect();
+
+        let mut given = self.given.lock();
+        given.retain(|name, assignment| {
+            waiting.get(name.as_str()).is_some_and(|node| node.metadata.uid == assignment.uid)
+        });
+        waiting.retain(|name, _| !given.contains_key(*name));
+
+        let used =
+            nodes.iter().flat_map(|node| blocks_of(node)).chain(given.values().map(|given| given.block.as_str()));
+        let blocks = self.range.assign(used, waiting.len());
         if blocks.len() < waiting.len() {
             tracing::error!(nodes = waiting.len() - blocks.len(), "the pod network has no block left for some nodes");
         }
+        for (name, node) in waiting.iter().skip(blocks.len()) {
+            self.recorder.normal(
+                reference(*node),
+                "CIDRNotAvailable",
+                format!("Node {name} status is now: CIDRNotAvailable"),
+            );
+        }
 
-        let mut given = self.given.lock();
-        for (name, block) in waiting.into_iter().zip(blocks) {
-            given.insert(name.to_owned(), Assignment { block, is_stored: false });
+        for ((name, node), block) in waiting.into_iter().zip(blocks) {
+            given.insert(name.to_owned(), Assignment { uid: node.metadata.uid.clone(), block, is_stored: false });
         }
         let unwritten = given.iter().filter(|(_, assignment)| !assignment.is_stored);
         unwritten.map(|(name, assignment)| (name.clone(), assignment.block.clone())).collect()
@@ -108,7 +122,7 @@ impl Controller for NodeIpam {
             let cidrs: Vec<&str> = family::parts(&block).collect();
             let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
             let Err(error) = stored.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await else {
-                self.given.lock().insert(name, Assignment { block, is_stored: true });
+                self.given.lock().entry(name).and_modify(|assignment| assignment.is_stored = true);
                 continue;
             };
 
@@ -174,5 +188,18 @@ mod tests {
 
         let controller = NodeIpam::new(&context, Range::new("10.0.0.0/16", 24).expect("a range"));
         assert_eq!(controller.reserve(), [("new".to_owned(), "10.0.1.0/24".to_owned())]);
+    }
+
+    #[tokio::test]
+    async fn recreated_node_gets_a_block_again() {
+        let api = FakeApi::new(|_, _| ok());
+        let controller = NodeIpam::new(&fake_api::context(), Range::new("10.0.0.0/16", 24).expect("a range"));
+
+        for uid in ["first", "second"] {
+            let node = json!({"metadata": {"name": "n", "uid": uid}});
+            controller.nodes.apply(serde_json::from_value(node).expect("a node"));
+            controller.reconcile(&all_nodes(), &api.lead).await.expect("reconciled");
+            assert_eq!(api.take_writes(), ["PATCH /api/v1/nodes/n"]);
+        }
     }
 }

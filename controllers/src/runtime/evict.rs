@@ -13,7 +13,7 @@ use super::{Lead, ReconcileError, api, delete_same, is_conflict, is_not_found};
 pub(crate) async fn evict(pod: &Pod, reason: &str, message: &str, lead: &Lead) -> Result<(), ReconcileError> {
     let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &pod.namespace().unwrap_or_default());
     let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
-        "lastTransitionTime": time_now()});
+        "lastTransitionTime": time_now(), "observedGeneration": pod.metadata.generation});
     let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
     match pods.patch_status(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await {
         // Gone, or another pod of the name.
