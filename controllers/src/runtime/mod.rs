@@ -57,7 +57,7 @@ pub use intake::Intake;
 pub(crate) use isolate::isolate;
 pub use kinds::Kinds;
 pub use owned_pods::PodOwner;
-pub(crate) use owned_pods::{Failure, OwnedPods, availability_delay, offer, owner_of, pause};
+pub(crate) use owned_pods::{Failure, OwnedPods, offer, owner_of, pause};
 use reports::Reports;
 use resync::Turns;
 use subjects::Subjects;
