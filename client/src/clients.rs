@@ -13,6 +13,7 @@ use kube::client::Body;
 use pintle_base::clock;
 use tower::{BoxError, Service};
 
+use crate::json::WithZeroValues;
 use crate::{limits, progress, request_metrics};
 
 /// Request header with the Raft term a write was decided in.
@@ -65,7 +66,10 @@ impl Clients {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        Self::new(move |fence| kube::Client::new(Fenced::new(service.clone(), fence).measured(component), "default"))
+        Self::new(move |fence| {
+            let fenced = Fenced::new(service.clone(), fence).measured(component);
+            kube::Client::new(WithZeroValues(fenced), "default")
+        })
     }
 
     /// Clients that `make` builds from a fence.
