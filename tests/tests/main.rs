@@ -17,6 +17,7 @@ mod docs;
 mod drill;
 mod dual_stack;
 mod etcdctl;
+mod extreme_objects;
 mod fail_closed;
 mod failover;
 mod hostile;
