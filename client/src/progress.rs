@@ -71,6 +71,11 @@ pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
     Progress::current().scope(work)
 }
 
+/// Runs `work` without counting its steps. Periodic requests would otherwise hide that the rest of their task is stuck.
+pub fn uncounted<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    Arc::new(Progress::default()).scope(work)
+}
+
 /// Runs `work`, which needs no steps while `is_idle` returns true. It still must not block its thread.
 pub async fn idle_while<F: Future>(is_idle: impl Fn() -> bool, work: F) -> F::Output {
     let mut work = pin!(work);

@@ -34,6 +34,8 @@ use index::IndexMaps;
 use quarantine::Quarantine;
 #[doc(hidden)]
 pub use quarantine::Quarantined;
+#[doc(hidden)]
+pub use registry::CacheSync;
 pub use registry::Reflectors;
 pub use source::Selection;
 use source::Source;

@@ -2,23 +2,27 @@
 //! use.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, FutureExt, Shared, join_all};
 use parking_lot::Mutex;
 use pintle_base::{clock, task};
 
 use super::{Quarantined, Reflected, Selection, SharedReflector, Source, feed, trim};
 use crate::limits;
 
+type Id = (TypeId, Selection);
+
 /// Cheap to clone; clones share the reflectors.
 #[derive(Clone)]
 pub struct Reflectors {
     client: kube::Client,
     group: task::Group,
-    kinds: Arc<Mutex<HashMap<(TypeId, Selection), Arc<dyn Entry>>>>,
+    kinds: Arc<Mutex<HashMap<Id, Arc<dyn Entry>>>>,
+    /// The reflectors that this handle waits for. `None` stands for all.
+    scope: Option<Arc<Mutex<HashSet<Id>>>>,
     /// The number of quarantined objects of all kinds. Each reconcile asks for them.
     quarantined: Arc<AtomicUsize>,
     for_controllers: bool,
@@ -31,6 +35,7 @@ impl Reflectors {
             client,
             group: group.essential_child("reflectors"),
             kinds: Arc::default(),
+            scope: None,
             quarantined: Arc::default(),
             for_controllers: false,
         }
@@ -42,6 +47,15 @@ impl Reflectors {
         Self { for_controllers: true, ..Self::new(client, group) }
     }
 
+    /// Internal. A handle to the same reflectors that waits only for those requested through it, so that a kind which
+    /// cannot be read holds up only its own readers. If `self` is scoped too, its requests so far are inherited.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scoped(&self) -> Self {
+        let inherited = self.scope.as_ref().map(|scope| scope.lock().clone()).unwrap_or_default();
+        Self { scope: Some(Arc::new(Mutex::new(inherited))), ..self.clone() }
+    }
+
     /// The reflector of all objects of kind `K`.
     pub fn of<K: Reflected>(&self) -> SharedReflector<K> {
         self.selected(Selection::all())
@@ -51,8 +65,13 @@ impl Reflectors {
     /// concern of the reader.
     #[inline(never)] // so that other crates reuse the copies in `pintle-kinds`
     pub fn selected<K: Reflected>(&self, selection: Selection) -> SharedReflector<K> {
+        let id = (TypeId::of::<K>(), selection.clone());
+        if let Some(scope) = &self.scope {
+            scope.lock().insert(id.clone());
+        }
+
         let mut kinds = self.kinds.lock();
-        let entry = kinds.entry((TypeId::of::<K>(), selection.clone())).or_insert_with(|| {
+        let entry = kinds.entry(id).or_insert_with(|| {
             let reflector = SharedReflector::<K>::counting_in(&self.quarantined);
             let trim = if self.for_controllers { trim::for_controllers } else { trim::managers };
             reflector.follow_trimmed(self.client.clone(), selection.clone(), trim, &self.group);
@@ -64,28 +83,20 @@ impl Reflectors {
 
     /// Resolves once every reflector started so far has its first complete list.
     pub async fn ready(&self) {
-        join_all(self.entries().iter().map(|entry| entry.ready())).await;
+        join_all(self.entries().values().map(|entry| entry.ready())).await;
     }
 
     /// Resolves once every reflector started so far is at least as new as a consistent list that starts now.
     ///
     /// A new leader waits for this, so that it never acts on a state older than its predecessor's last write.
     pub async fn catch_up(&self) {
-        join_all(self.entries().iter().map(|entry| entry.catch_up(self.client.clone()))).await;
+        join_all(self.entries().values().map(|entry| entry.catch_up(self.client.clone()))).await;
     }
 
     /// Internal. Waits until the caches are ready and have caught up. While that is overdue, `component` has an outage.
     #[doc(hidden)]
     pub async fn sync_for(&self, component: &'static str) {
-        let mut synced = std::pin::pin!(async {
-            self.ready().await;
-            self.catch_up().await;
-        });
-        if clock::timeout(limits::CATCH_UP_OVERDUE, &mut synced).await.is_err() {
-            tracing::error!(component, "this server leads, but cannot act until its caches have caught up");
-            let _outage = task::Outage::begin(component, "the caches have not caught up".to_owned());
-            synced.await;
-        }
+        CacheSync::default().wait_as(component, self).await;
     }
 
     /// Internal. The [quarantined](SharedReflector::quarantined) objects of all kinds.
@@ -97,14 +108,78 @@ impl Reflectors {
         self.kinds.lock().values().flat_map(|entry| entry.quarantined()).collect()
     }
 
-    fn entries(&self) -> Vec<Arc<dyn Entry>> {
-        self.kinds.lock().values().cloned().collect()
+    fn entries(&self) -> HashMap<Id, Arc<dyn Entry>> {
+        let mut entries = self.kinds.lock().clone();
+        if let Some(scope) = &self.scope {
+            let scope = scope.lock();
+            entries.retain(|id, _| scope.contains(id));
+        }
+        entries
+    }
+}
+
+/// Internal. The waits of a new leader for its caches. Each cache is compared with the server once, however many
+/// readers wait for it.
+#[derive(Default)]
+pub struct CacheSync {
+    caches: Mutex<HashMap<Id, Wait>>,
+}
+
+#[derive(Clone)]
+struct Wait {
+    kind: String,
+    synced: Shared<BoxFuture<'static, ()>>,
+}
+
+impl CacheSync {
+    /// Resolves once the caches of `reflectors` are ready, and have every write from before `self` was created.
+    pub async fn wait(&self, reflectors: &Reflectors) {
+        let mut synced = Vec::new();
+        for wait in self.waits(reflectors) {
+            synced.push(wait.synced);
+        }
+        join_all(synced).await;
+    }
+
+    /// As [`wait`](Self::wait). While that is overdue, `component` has an outage.
+    pub async fn wait_as(&self, component: &'static str, reflectors: &Reflectors) {
+        if clock::timeout(limits::CATCH_UP_OVERDUE, self.wait(reflectors)).await.is_err() {
+            let kinds = self.pending_kinds(reflectors);
+            tracing::error!(component, ?kinds, "this server leads, but its caches of these kinds have not caught up");
+            let _outage = task::Outage::begin(component, "the caches have not caught up".to_owned());
+            self.wait(reflectors).await;
+        }
+    }
+
+    fn pending_kinds(&self, reflectors: &Reflectors) -> Vec<String> {
+        self.waits(reflectors).into_iter().filter(|wait| wait.synced.peek().is_none()).map(|wait| wait.kind).collect()
+    }
+
+    fn waits(&self, reflectors: &Reflectors) -> Vec<Wait> {
+        let mut waits = Vec::new();
+        for (id, entry) in reflectors.entries() {
+            let start = || Wait::new(entry, reflectors.client.clone());
+            waits.push(self.caches.lock().entry(id).or_insert_with(start).clone());
+        }
+        waits
+    }
+}
+
+impl Wait {
+    fn new(entry: Arc<dyn Entry>, client: kube::Client) -> Self {
+        let kind = entry.kind();
+        let synced = async move {
+            entry.ready().await;
+            entry.catch_up(client).await;
+        };
+        Self { kind, synced: synced.boxed().shared() }
     }
 }
 
 /// A reflector of any kind.
 trait Entry: Send + Sync {
     fn as_any(&self) -> &dyn Any;
+    fn kind(&self) -> String;
     fn quarantined(&self) -> Vec<Arc<Quarantined>>;
     fn ready(&self) -> BoxFuture<'_, ()>;
     fn catch_up(&self, client: kube::Client) -> BoxFuture<'_, ()>;
@@ -118,6 +193,10 @@ struct Selected<K> {
 impl<K: Reflected> Entry for Selected<K> {
     fn as_any(&self) -> &dyn Any {
         self
+    }
+
+    fn kind(&self) -> String {
+        K::kind(&()).into_owned()
     }
 
     fn quarantined(&self) -> Vec<Arc<Quarantined>> {
