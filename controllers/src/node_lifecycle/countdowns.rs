@@ -37,7 +37,7 @@ pub(crate) struct Progress {
     /// The time until the next update is due.
     pub next: Option<Duration>,
     /// The annotation's new value, if a write is due. Null removes it.
-    checkpoint: Option<Value>,
+    pub checkpoint: Option<Value>,
 }
 
 impl Countdowns {

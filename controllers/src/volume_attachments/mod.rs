@@ -6,6 +6,7 @@
 //! Invariants:
 //! - A volume leaves `volumesAttached` before it is detached, in the version of the Node that was evaluated.
 //! - A mounted volume is detached only from a node that is out of service, or not Ready after six minutes' wait.
+//! - An attached volume counts as mounted if its Node was deleted before this leader saw it.
 //! - A single-node disk is never attached to a second node, whichever PVs name it.
 
 mod caches;
@@ -29,7 +30,7 @@ use pintle_client::attachments::parse_unique_name;
 use pintle_client::json::Lenient;
 use pintle_client::object::reference;
 use pintle_client::{Key, ObjectEvent, Recorder};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::caches::Caches;
 use self::plan::{Need, NodeVolumes};
@@ -37,7 +38,8 @@ pub use crate::compat::volume_attachments::AttachedVolumes;
 use crate::limits;
 use crate::node_lifecycle::countdowns::{Countdowns, Progress};
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, message,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_not_found,
+    message,
 };
 
 const CHECKPOINT: &str = "pintle.io/detach-timers";
@@ -105,9 +107,16 @@ impl Controller for Attachments {
             volumes = None;
         }
         let exists = stored.is_some();
-        let node = stored.unwrap_or_else(|| Arc::new(self.deleted_node(&key.name)));
+        let mut node = stored.unwrap_or_else(|| Arc::new(self.deleted_node(&key.name)));
         let volumes = volumes.unwrap_or_else(|| self.caches.volumes_of(&node));
-        self.remember_mounts(&node, &volumes);
+        if exists || volumes.attachments.is_empty() {
+            self.remember_mounts(&node, &volumes);
+        }
+        let holder = checkpoint_holder(&volumes);
+        let held = holder.and_then(|holder| holder.annotations().get(CHECKPOINT));
+        if !exists && let Some(checkpoint) = held {
+            Arc::make_mut(&mut node).annotations_mut().insert(CHECKPOINT.to_owned(), checkpoint.clone());
+        }
 
         let mut result = self.release_reservations(&key.name, &volumes, lead).await;
         let (detaching, progress) = self.plan_detaches(&node, &volumes);
@@ -116,6 +125,12 @@ impl Controller for Attachments {
             result = result.and(self.attach(&node, &volumes, &mut granted, lead).await);
             self.write_report(&node, &volumes, volumes.report(&node, &granted, &detaching), lead).await?;
             result = result.and(self.countdowns.save(&node, &progress, lead).await);
+        }
+
+        // A Node that has registered again holds its own checkpoint.
+        let checkpoint = if exists { held.map(|_| Value::Null) } else { progress.checkpoint.clone() };
+        if let (Some(holder), Some(checkpoint)) = (holder, checkpoint) {
+            result = result.and(write_checkpoint(holder, checkpoint, lead).await);
         }
 
         let attachments: Api<VolumeAttachment> = Api::all(lead.client.clone());
@@ -169,17 +184,22 @@ impl Attachments {
 
     fn remember_mounts(&self, node: &Node, volumes: &NodeVolumes) {
         let mut state = self.state.lock();
-        match node.status.as_ref().and_then(|status| status.volumes_in_use.clone()) {
-            Some(in_use) if !volumes.attachments.is_empty() => state.in_use.insert(node.name_any(), in_use),
-            _ => state.in_use.remove(&node.name_any()),
-        };
+        if volumes.attachments.is_empty() {
+            state.in_use.remove(&node.name_any());
+        } else {
+            let in_use = node.status.as_ref().and_then(|status| status.volumes_in_use.clone());
+            state.in_use.insert(node.name_any(), in_use.unwrap_or_default());
+        }
     }
 
     /// Returns the attachments to end now, and runs a timer for each unneeded one that is still mounted.
     fn plan_detaches(&self, node: &Node, volumes: &NodeVolumes) -> (BTreeSet<String>, Progress) {
         let name = node.name_any();
+        let are_mounts_known = self.state.lock().in_use.contains_key(&name);
+        let may_be_mounted =
+            |id: &String| plan::is_mounted(node, &name, id) || (!are_mounts_known && volumes.is_attached(id));
         let (mounted, mut detaching): (BTreeSet<String>, BTreeSet<String>) =
-            volumes.unneeded.iter().cloned().partition(|id| plan::is_mounted(node, &name, id));
+            volumes.unneeded.iter().cloned().partition(may_be_mounted);
         let timers = mounted.iter().map(|id| (id.clone(), plan::FORCE_DETACH_AFTER)).collect();
         let progress = self.countdowns.update(node, "unneeded", timers);
 
@@ -314,6 +334,21 @@ impl Attachments {
             let text = plan::waiting_message(&need.volume, pod, &users);
             self.recorder.warning(reference(&**pod), "FailedAttachVolume", text);
         }
+    }
+}
+
+/// The VolumeAttachment that holds the checkpoint of the node's timers while the Node is deleted.
+fn checkpoint_holder(volumes: &NodeVolumes) -> Option<&VolumeAttachment> {
+    let annotated = volumes.attachments.values().find(|attachment| attachment.annotations().contains_key(CHECKPOINT));
+    annotated.or_else(|| volumes.unneeded.iter().find_map(|id| volumes.attachments.get(id))).map(Arc::as_ref)
+}
+
+async fn write_checkpoint(holder: &VolumeAttachment, checkpoint: Value, lead: &Lead) -> Result<(), ReconcileError> {
+    let patch = json!({"metadata": {"uid": holder.metadata.uid, "annotations": {CHECKPOINT: checkpoint}}});
+    let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
+    match stored.patch(&holder.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await {
+        Err(error) if !is_not_found(&error) => Err(api(format!("write the annotation {CHECKPOINT}"))(error)),
+        _ => Ok(()),
     }
 }
 

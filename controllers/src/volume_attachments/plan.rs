@@ -58,7 +58,7 @@ impl NodeVolumes {
         entries
     }
 
-    fn is_attached(&self, id: &str) -> bool {
+    pub fn is_attached(&self, id: &str) -> bool {
         self.attachments.get(id).is_some_and(|attachment| {
             attachment.metadata.deletion_timestamp.is_none()
                 && attachment.status.as_ref().is_some_and(|status| status.attached)

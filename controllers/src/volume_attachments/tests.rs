@@ -153,6 +153,29 @@ async fn deleting_the_node_does_not_shorten_the_wait_for_an_unmount() {
     assert!(world.detaches_after(1, "a").await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn new_leader_continues_the_wait_for_a_deleted_node() {
+    let mut world = World::new();
+    world.attached_node("a", "True", &[DISK]);
+    let cache = world.controller.caches.attachments.clone();
+    world.api = FakeApi::new(move |request, patch| {
+        if request.contains("/nodes/") {
+            return not_found("a");
+        }
+        if request.starts_with("PATCH") {
+            let patched = pintle_api::patch::merge(json!(*cache.list()[0]), patch).expect("merged");
+            cache.apply(from_value(patched).expect("a VolumeAttachment"));
+        }
+        ok()
+    });
+    assert!(!world.detaches_after(0, "a").await);
+    assert!(!world.detaches_after(300, "a").await);
+
+    world.controller.begin();
+    assert!(!world.detaches_after(1000, "a").await);
+    assert!(world.detaches_after(60, "a").await);
+}
+
 #[tokio::test]
 async fn volume_of_a_pod_stays_attached_without_its_pv() {
     let world = World::new();
