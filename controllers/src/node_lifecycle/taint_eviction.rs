@@ -14,7 +14,7 @@ use pintle_client::object::reference;
 use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 use serde_json::json;
 
-use super::countdowns::Countdowns;
+use super::countdowns::{Countdowns, Progress};
 use super::plan::{self, Stay};
 use super::pod_writer::{Evict, PodWriter};
 use crate::limits;
@@ -29,6 +29,9 @@ pub(super) struct TaintEviction {
     pub pod_writer: PodWriter<Evict>,
     /// By the pod's uid.
     countdowns: Countdowns,
+    /// The taints that remained on each node after a removal that no leader has handled. Followers track them too,
+    /// because a taint without `timeAdded` looks unchanged once it is added again.
+    gaps: Arc<Mutex<BTreeMap<String, Vec<Taint>>>>,
     pub removals: Arc<PendingRemovals>,
     recorder: Recorder,
 }
@@ -64,6 +67,7 @@ impl TaintEviction {
             pods_by_node,
             pod_writer: PodWriter::new(Evict, context.reflectors.of(), recorder.clone()),
             countdowns: Countdowns::new(CHECKPOINT, LivenessClock::default()),
+            gaps: Arc::default(),
             removals: Arc::default(),
             recorder,
         }
@@ -71,6 +75,39 @@ impl TaintEviction {
 
     pub fn with_clock(self, liveness: LivenessClock) -> Self {
         Self { countdowns: Countdowns::new(CHECKPOINT, liveness), ..self }
+    }
+
+    fn track_gaps(&self) {
+        let gaps = Arc::clone(&self.gaps);
+        self.nodes.on_event(move |event| {
+            let mut gaps = gaps.lock();
+            let name = event.object().name_any();
+            let ObjectEvent::Updated { old, new } = event else {
+                gaps.remove(&name);
+                return;
+            };
+
+            // A new checkpoint shows that a leader is at work.
+            if old.annotations().get(CHECKPOINT) != new.annotations().get(CHECKPOINT) {
+                gaps.remove(&name);
+            }
+            let remaining: Vec<Taint> = evicting_taints(new).cloned().collect();
+            let is_removal = evicting_taints(old).any(|taint| !remaining.contains(taint));
+            if is_removal && gaps.get(&name).is_none_or(|earlier| remaining.len() < earlier.len()) {
+                gaps.insert(name, remaining);
+            }
+        });
+    }
+
+    /// Runs a timer for each pod that does not tolerate `taints` forever.
+    fn update_timers(&self, node: &Node, pods: &[Arc<Pod>], taints: &[Taint]) -> Progress {
+        let mut limited = BTreeMap::new();
+        for pod in pods {
+            if let Stay::For(limit) = plan::stay(pod, taints) {
+                limited.insert(uid_of(pod).to_owned(), limit);
+            }
+        }
+        self.countdowns.update(node, &json!(taints).to_string(), limited)
     }
 }
 
@@ -80,6 +117,7 @@ impl Controller for TaintEviction {
 
     fn watch(&self, intake: &Intake) {
         self.removals.intake.get_or_init(|| intake.clone());
+        self.track_gaps();
         intake.mapped(&self.nodes, key_if_affected);
 
         let nodes = self.nodes.clone();
@@ -108,6 +146,7 @@ impl Controller for TaintEviction {
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         // Read before the node: the entry is dropped only when the cache shows the removal.
         let is_removal_pending = self.removals.nodes.lock().contains(&key.name);
+        let gap = self.gaps.lock().remove(&key.name);
         let Some(node) = self.nodes.get(key) else {
             self.countdowns.forget(&key.name);
             self.pod_writer.set(&key.name, &[], lead);
@@ -120,13 +159,12 @@ impl Controller for TaintEviction {
 
         let mut pods = self.pods_by_node.get(&key.name);
         pods.retain(|pod| !is_evicted(pod));
-        let mut limited = BTreeMap::new();
-        for pod in &pods {
-            if let Stay::For(limit) = plan::stay(pod, &taints) {
-                limited.insert(uid_of(pod).to_owned(), limit);
-            }
+        let missed = gap.filter(|gap| *gap != taints).map(|gap| self.update_timers(&node, &pods, &gap));
+        let mut progress = self.update_timers(&node, &pods, &taints);
+        if let Some(missed) = missed {
+            progress.cancelled.extend(missed.cancelled);
+            progress.checkpoint = progress.checkpoint.or(missed.checkpoint);
         }
-        let progress = self.countdowns.update(&node, &json!(taints).to_string(), limited);
 
         for pod in pods.iter().filter(|pod| progress.cancelled.contains(uid_of(pod))) {
             let message = format!("Cancelling deletion of Pod {}", Key::of(&pod.metadata));
@@ -165,4 +203,39 @@ fn is_evicted(pod: &Pod) -> bool {
 
 fn uid_of(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, ok};
+
+    #[tokio::test(start_paused = true)]
+    async fn taint_added_again_without_a_leader_discards_the_checkpoint() {
+        let taint = Taint { key: "k".to_owned(), effect: plan::NO_EXECUTE.to_owned(), ..Taint::default() };
+        let tainted = json!([taint]);
+        let checkpoint = json!({"cause": tainted.to_string(), "seconds": {"p": [200, 300, 200, 300]}}).to_string();
+        let spec = json!({"nodeName": "n", "tolerations": [{"operator": "Exists", "tolerationSeconds": 300}]});
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p", "uid": "p"}, "spec": spec});
+
+        for (between, writes) in [(tainted.clone(), 0), (json!([]), 1)] {
+            let context = fake_api::context();
+            let by_node = Index::new(&context.reflectors.of::<Pod>(), |_: &Pod| Some("n".to_owned()));
+            let controller = TaintEviction::new(&context, by_node);
+            controller.track_gaps();
+            controller.pods.apply(from_value(pod.clone()).expect("a pod"));
+            for taints in [&tainted, &between, &tainted] {
+                let metadata = json!({"name": "n", "annotations": {CHECKPOINT: checkpoint}});
+                let node = json!({"metadata": metadata, "spec": {"taints": taints}});
+                controller.nodes.apply(from_value(node).expect("a node"));
+            }
+
+            let api = FakeApi::new(|_, _| ok());
+            controller.begin();
+            controller.reconcile(&Key::cluster("n"), &api.lead).await.expect("reconciled");
+            assert_eq!(api.take_writes().len(), writes);
+        }
+    }
 }
