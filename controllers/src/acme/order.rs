@@ -22,7 +22,7 @@ use super::Authority;
 use super::https::{Https, RateLimited};
 use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
-use crate::runtime::{ReconcileError, api, is_not_found};
+use crate::runtime::{ReconcileError, api, delete_same, is_not_found};
 
 /// The key of the credentials in the account's Secret.
 const ACCOUNT: &str = "account.json";
@@ -81,11 +81,15 @@ impl<'a> Orderer<'a> {
     /// Returns the chain of certificates and the key.
     async fn order(&self, wanted: &WantedCertificate) -> Result<(String, String), OrderError> {
         let hosts: Vec<Identifier> = wanted.hosts.iter().cloned().map(Identifier::Dns).collect();
-        let mut order = match self.account(wanted).await?.new_order(&NewOrder::new(&hosts)).await {
+        let (account, secret) = self.account(wanted).await?;
+        let mut order = match account.new_order(&NewOrder::new(&hosts)).await {
             Err(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(NO_ACCOUNT) => {
-                let (secrets, name) = self.account_secret(wanted);
-                secrets.delete(&name, &DeleteParams::default()).await.map_err(api("forget an account that is gone"))?;
-                self.account(wanted).await?.new_order(&NewOrder::new(&hosts)).await?
+                // A concurrent order may have stored a new account already.
+                let (secrets, _) = self.account_secret(wanted);
+                let deleted = delete_same(&secrets, &secret, DeleteParams::default()).await;
+                deleted.map_err(api("forget an account that is gone"))?;
+                let (account, _) = self.account(wanted).await?;
+                account.new_order(&NewOrder::new(&hosts)).await?
             }
             made => made?,
         };
@@ -121,8 +125,8 @@ impl<'a> Orderer<'a> {
         )
     }
 
-    /// The account that orders `wanted`, which is made with its first order.
-    async fn account(&self, wanted: &WantedCertificate) -> Result<Account, OrderError> {
+    /// The account that orders `wanted`, which is made with its first order, and the metadata of its Secret.
+    async fn account(&self, wanted: &WantedCertificate) -> Result<(Account, ObjectMeta), OrderError> {
         let _alone = self.opening.lock().await;
         let (secrets, name) = self.account_secret(wanted);
         let builder = Account::builder_with_http(Box::new(Https(self.authority.tls.clone().into())));
@@ -133,7 +137,7 @@ impl<'a> Orderer<'a> {
                     "Secret kube-system/{name} holds no account; delete it to have a new one made"
                 ))
             };
-            return Ok(builder.from_credentials(read.ok_or_else(broken)?).await?);
+            return Ok((builder.from_credentials(read.ok_or_else(broken)?).await?, stored.metadata));
         }
         let contact = self.authority.email.as_ref().map(|email| format!("mailto:{email}"));
         let contact = contact.as_deref();
@@ -145,8 +149,8 @@ impl<'a> Orderer<'a> {
             string_data: Some([(ACCOUNT.to_owned(), json!(credentials).to_string())].into()),
             ..Secret::default()
         };
-        secrets.create(&PostParams::default(), &secret).await.map_err(api("store the account"))?;
-        Ok(account)
+        let stored = secrets.create(&PostParams::default(), &secret).await.map_err(api("store the account"))?;
+        Ok((account, stored.metadata))
     }
 
     /// Publishes the challenge responses for the agents to serve, each where its host may be proven. Withdraws all others.

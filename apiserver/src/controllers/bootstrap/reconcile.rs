@@ -118,8 +118,9 @@ pub(super) async fn server_endpoints(ctx: &Ctx, options: &WriteOptions) -> Done 
         let has_our_name = slice.name() == "kubernetes" || slice.name().starts_with("kubernetes-ipv");
         let ours = has_our_name && slice.label("kubernetes.io/service-name") == Some("kubernetes");
         if ours && !names.contains(slice.name()) {
-            let gone = ctx.registry.delete(kind, "default", slice.name(), &DeleteOptions::default(), options).await;
-            ignore(gone.map(|_| ()), Reason::NotFound)?;
+            let same = DeleteOptions { uid: Some(uid_of(&slice.tree()).to_owned()), ..DeleteOptions::default() };
+            let gone = ctx.registry.delete(kind, "default", slice.name(), &same, options).await;
+            ignore(ignore(gone.map(|_| ()), Reason::NotFound), Reason::Conflict)?;
         }
     }
     Ok(())
