@@ -27,7 +27,7 @@
 //!
 //! # Invariants
 //! - Caches are shared by all controllers and the scheduler, and filled on every server; only the leader acts.
-//! - A term begins with caches that know the predecessor's last write; every write of the term carries its fence (I9).
+//! - A controller starts once its own caches know the predecessor's last write; each write carries the term's fence (I9).
 //! - One key is reconciled by one worker at a time; a failure is retried with backoff; no error is lost silently.
 //! - A panic fails one key. A key waits while an object that it depends on is quarantined by its reflector.
 
@@ -148,105 +148,127 @@ pub fn start_selected(
     selection: &Selection,
     group: &task::Group,
 ) -> KeyUpdates {
-    let context = Context::new(clients, reflectors.clone(), group.essential_child("controllers"));
+    let unscoped = Context::new(clients, reflectors.clone(), group.essential_child("controllers"));
+    let recorder = unscoped.recorder("garbage-collector-controller");
     let lease = LeaderLease::new("kube-controller-manager", &options.server);
-    let mut runtime = Runtime::new(context.clone(), lease).only(selection.clone());
-    runtime.add(replicaset::controller(&context));
-    runtime.add(replicationcontroller::controller(&context));
-    runtime.add(deployment::Deployments::new(&context));
-    runtime.add(job::Jobs::new(&context));
-    runtime.register(job::Orphans::new(&context)).keyed_by(reflectors.of::<Pod>()).waits_for(dependencies::any("Job"));
-    runtime.register(cronjob::CronJobs::new(&context)).keyed_by(reflectors.of::<CronJob>());
-    runtime.register(ttl_after_finished::EndedJobs::new(&context)).keyed_by(reflectors.of::<Job>());
-    runtime.add(statefulset::StatefulSets::new(&context));
-    runtime.add(daemonset::DaemonSets::new(&context));
-    let members = endpoints::Members::new(&context);
-    runtime.add(endpoints::EndpointsOf::new(&context, members.clone()));
-    runtime.add(disruption::Disruptions::new(&context, members.clone()));
-    runtime.register(disruption::StaleTargets::new(&context)).keyed_by(reflectors.of::<Pod>());
-    runtime.register(podautoscaler::Autoscalers::new(&context)).keyed_by(reflectors.of::<HorizontalPodAutoscaler>());
-    runtime.add(endpointslice::EndpointSlices::new(&context, members));
-    runtime.add(endpointslicemirroring::Mirrors::new(&context));
+    let mut runtime = Runtime::new(unscoped, lease).only(selection.clone());
+    runtime.build(replicaset::controller);
+    runtime.build(replicationcontroller::controller);
+    runtime.build(deployment::Deployments::new);
+    runtime.build(job::Jobs::new);
+    runtime.build(job::Orphans::new).keyed_by(reflectors.of::<Pod>()).waits_for(dependencies::any("Job"));
+    runtime.build(cronjob::CronJobs::new).keyed_by(reflectors.of::<CronJob>());
+    runtime.build(ttl_after_finished::EndedJobs::new).keyed_by(reflectors.of::<Job>());
+    runtime.build(statefulset::StatefulSets::new);
+    runtime.build(daemonset::DaemonSets::new);
+    runtime.scope(|runtime, context| {
+        let members = endpoints::Members::new(context);
+        runtime.build(|context| endpoints::EndpointsOf::new(context, members.clone()));
+        runtime.build(|context| disruption::Disruptions::new(context, members.clone()));
+        runtime.build(|context| endpointslice::EndpointSlices::new(context, members));
+    });
+    runtime.build(disruption::StaleTargets::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build(podautoscaler::Autoscalers::new).keyed_by(reflectors.of::<HorizontalPodAutoscaler>());
+    runtime.build(endpointslicemirroring::Mirrors::new);
     runtime
-        .register(network_policies::NetworkPolicies::new(&context))
+        .build(network_policies::NetworkPolicies::new)
         .keyed_by(reflectors.of::<Namespace>())
         .waits_for(dependencies::policy_of_namespace);
-    runtime.register(ingresses::IngressService::new(&context)).keyed_by(reflectors.of::<Service>());
-    runtime.add(ingresses::Addresses::new(&context));
-    runtime.register(ingresses::IngressEndpoints::new(&context)).keyed_by(reflectors.of::<Service>());
-    let gateways = Arc::new(gateways::Gateways::new(&context));
-    let orders = Arc::new(acme::Orders::new(&context, options.acme, gateways.served()));
-    runtime.add_loop("acme", move |lead| Arc::clone(&orders).run(lead));
-    runtime.add_loop("gateways", move |lead| Arc::clone(&gateways).run(lead));
+    runtime.build(ingresses::IngressService::new).keyed_by(reflectors.of::<Service>());
+    runtime.build(ingresses::Addresses::new);
+    runtime.build(ingresses::IngressEndpoints::new).keyed_by(reflectors.of::<Service>());
+    runtime.scope(|runtime, context| {
+        let gateways = Arc::new(gateways::Gateways::new(context));
+        runtime.scope(|runtime, context| {
+            let orders = Arc::new(acme::Orders::new(context, options.acme, gateways.served()));
+            runtime.add_watched_loop("acme", move |lead| Arc::clone(&orders).run(lead));
+        });
+        runtime.add_watched_loop("gateways", move |lead| Arc::clone(&gateways).run(lead));
+    });
     if let Some(source) = options.balancers {
         runtime
-            .register(load_balancer::LoadBalancers::new(&context, source))
+            .build(|context| load_balancer::LoadBalancers::new(context, source))
             .keyed_by(reflectors.of::<Service>())
             .waits_for(dependencies::holder_of_address(&reflectors));
     }
     runtime
-        .register(node_ipam::NodeIpam::new(&context, options.pod_network))
+        .build(|context| node_ipam::NodeIpam::new(context, options.pod_network))
         .waits_for(dependencies::node_with_unknown_cidr(&reflectors));
-    node_lifecycle::NodeLifecycle::new(&context, options.node_grace).with_clock(liveness.clone()).add_to(&mut runtime);
-    runtime.add(serviceaccount::ServiceAccounts::new(&context));
-    runtime.register(clusterroleaggregation::AggregatedRoles::new(&context)).keyed_by(reflectors.of::<ClusterRole>());
-    runtime.register(servicecidrs::ServiceRanges::new(&context)).keyed_by(reflectors.of::<ServiceCIDR>());
-    let certificate = &options.authority.certificate;
-    let root_ca = root_ca::RootCa::new(&context, certificate.clone());
-    let bundle = trust_bundle::ServingBundle::new(&context, root_ca.certificate.clone());
-    let tokens = service_account_token::ServiceAccountTokens::new(&context, options.token_keys, certificate.clone());
-    let requests = csr::CertificateRequests::new(&context, options.authority).only(selection.clone());
-    let keys = KeyUpdates {
-        signer: requests.authority.clone(),
-        token_keys: tokens.keys.clone(),
-        published: [root_ca.certificate.clone(), tokens.certificate.clone()],
-    };
-    runtime.add(root_ca);
-    runtime.add(bundle);
-    runtime.add(pod_certificate_cleaner::PodCertificateCleaner::new(&context));
-    runtime.add(storage_migration::Migrations::new(&context));
-    runtime.register(tokens).waits_for(dependencies::any("ServiceAccount"));
-    runtime.add(token_cleaner::TokenCleaner::new(&context));
-    runtime.add(requests);
+    runtime.scope(|runtime, context| {
+        node_lifecycle::NodeLifecycle::new(context, options.node_grace).with_clock(liveness.clone()).add_to(runtime);
+    });
+    runtime.build(serviceaccount::ServiceAccounts::new);
+    runtime.build(clusterroleaggregation::AggregatedRoles::new).keyed_by(reflectors.of::<ClusterRole>());
+    runtime.build(servicecidrs::ServiceRanges::new).keyed_by(reflectors.of::<ServiceCIDR>());
+    let certificate = options.authority.certificate.clone();
+    let root_certificate = runtime.scope(|runtime, context| {
+        let root_ca = root_ca::RootCa::new(context, certificate.clone());
+        let published = root_ca.certificate.clone();
+        runtime.add(root_ca);
+        published
+    });
+    runtime.build(|context| trust_bundle::ServingBundle::new(context, root_certificate.clone()));
+    runtime.build(pod_certificate_cleaner::PodCertificateCleaner::new);
+    runtime.build(storage_migration::Migrations::new);
+    let (token_keys, token_certificate) = runtime.scope(|runtime, context| {
+        let tokens = service_account_token::ServiceAccountTokens::new(context, options.token_keys, certificate);
+        let replaceable = (tokens.keys.clone(), tokens.certificate.clone());
+        runtime.register(tokens).waits_for(dependencies::any("ServiceAccount"));
+        replaceable
+    });
+    runtime.build(token_cleaner::TokenCleaner::new);
+    let signer = runtime.scope(|runtime, context| {
+        let requests = csr::CertificateRequests::new(context, options.authority).only(selection.clone());
+        let signer = requests.authority.clone();
+        runtime.add(requests);
+        signer
+    });
     runtime
-        .register(cluster_dns::ClusterDns::new(&context, options.cluster_dns.to_string()))
+        .build(|context| cluster_dns::ClusterDns::new(context, options.cluster_dns.to_string()))
         .keyed_by(reflectors.of::<Service>());
-    runtime.register(namespace::Namespaces::new(&context)).keyed_by(reflectors.of::<Namespace>());
-    runtime.register(persistent_volumes::Claims::new(&context)).waits_for(dependencies::volume_of_claim(&reflectors));
-    runtime.add(persistent_volumes::Volumes::new(&context));
-    runtime.add(persistent_volumes::local::Provisioner::new(&context));
-    runtime.add(persistent_volumes::local::Remover::new(&context));
-    runtime.register(persistent_volumes::ephemeral::EphemeralClaims::new(&context)).keyed_by(reflectors.of::<Pod>());
-    runtime.register(resource_claim::Templates::new(&context)).keyed_by(reflectors.of::<Pod>());
-    runtime.register(resource_claim::Reservations::new(&context)).waits_for(dependencies::user_of_claim);
-    let devices = Arc::new(device_taints::Caches::new(&context));
-    runtime.add(device_taints::Evictions::new(&context, Arc::clone(&devices)));
-    runtime.add(device_taints::RuleStatus::new(devices));
+    runtime.build(namespace::Namespaces::new).keyed_by(reflectors.of::<Namespace>());
+    runtime.build(persistent_volumes::Claims::new).waits_for(dependencies::volume_of_claim(&reflectors));
+    runtime.build(persistent_volumes::Volumes::new);
+    runtime.build(persistent_volumes::local::Provisioner::new);
+    runtime.build(persistent_volumes::local::Remover::new);
+    runtime.build(persistent_volumes::ephemeral::EphemeralClaims::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build(resource_claim::Templates::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build(resource_claim::Reservations::new).waits_for(dependencies::user_of_claim);
+    runtime.scope(|runtime, context| {
+        let devices = Arc::new(device_taints::Caches::new(context));
+        runtime.build(|context| device_taints::Evictions::new(context, Arc::clone(&devices)));
+        runtime.add(device_taints::RuleStatus::new(devices));
+    });
     runtime
-        .register(volume_attachments::Attachments::new(&context).with_clock(liveness))
+        .build(|context| volume_attachments::Attachments::new(context).with_clock(liveness))
         .keyed_by(reflectors.of::<Node>());
-    runtime.register(volume_protection::Claims::new(&context)).waits_for(dependencies::user_of_claim);
-    runtime.add(volume_protection::UnusedClaims::new(&context));
-    runtime.add(volume_protection::Volumes::new(&context));
-    runtime.add(volume_protection::Classes::new(&context));
+    runtime.build(volume_protection::Claims::new).waits_for(dependencies::user_of_claim);
+    runtime.build(volume_protection::UnusedClaims::new);
+    runtime.build(volume_protection::Volumes::new);
+    runtime.build(volume_protection::Classes::new);
     let departures = garbage_collector::Departures::default();
     runtime
-        .register(resource_quota::ResourceQuotas::new(&context, departures.clone()))
+        .build(|context| resource_quota::ResourceQuotas::new(context, departures.clone()))
         .keyed_by(reflectors.of::<ResourceQuota>());
-    let recorder = context.recorder("garbage-collector-controller");
-    if !selection.is_enabled(selection::GARBAGE_COLLECTOR) {
-        // Quotas learn of deletions from the collector's watches.
-        let departures = departures.clone();
-        let recorder = recorder.clone();
-        runtime.add_loop("deletion-watches", move |lead| {
-            garbage_collector::observe(lead, departures.clone(), recorder.clone())
+    runtime.scope(|runtime, context| {
+        // The collector has its own watches. Waiting for the largest cache keeps its lists out of a server's start.
+        context.reflectors.of::<Pod>();
+        if !selection.is_enabled(selection::GARBAGE_COLLECTOR) {
+            // Quotas learn of deletions from the collector's watches.
+            let departures = departures.clone();
+            let recorder = recorder.clone();
+            runtime.add_loop("deletion-watches", move |lead| {
+                garbage_collector::observe(lead, departures.clone(), recorder.clone())
+            });
+        }
+        runtime.add_watched_loop("garbage-collector", move |lead| {
+            garbage_collector::collect(lead, departures.clone(), recorder.clone())
         });
-    }
-    runtime.add_loop("garbage-collector", move |lead| {
-        garbage_collector::collect(lead, departures.clone(), recorder.clone())
     });
-    let pods = Arc::new(pod_gc::PodGc::new(&context));
-    runtime.add_loop("pod-garbage-collector", move |lead| Arc::clone(&pods).run(lead));
+    runtime.scope(|runtime, context| {
+        let pods = Arc::new(pod_gc::PodGc::new(context));
+        runtime.add_watched_loop("pod-garbage-collector", move |lead| Arc::clone(&pods).run(lead));
+    });
     runtime.start(gate);
-    keys
+    KeyUpdates { signer, token_keys, published: [root_certificate, token_certificate] }
 }

@@ -45,6 +45,7 @@ pub fn run(
     options: &Options,
     group: &task::Group,
 ) -> Result<(), String> {
+    let reflectors = reflectors.scoped();
     let (group, sources) = (group.essential_child("scheduler"), Sources::new(&reflectors));
     let configuration = options.configuration.clone();
     let configuration = configuration.unwrap_or_else(|| Configuration::default().named(&options.scheduler_name));

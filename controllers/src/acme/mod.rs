@@ -24,7 +24,7 @@ use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_base::task::{self, Panic};
 use pintle_client::failures::Failure;
-use pintle_client::{Key, Recorder, SharedReflector, ingresses};
+use pintle_client::{Key, Recorder, SharedReflector, ingresses, progress};
 use pintle_rules::gateways::api::Gateway;
 use tokio::sync::watch;
 
@@ -84,7 +84,9 @@ impl Orders {
     /// Runs for one term; does not return.
     pub async fn run(self: Arc<Self>, lead: Lead) {
         // Without an authority the annotation is cert-manager's.
-        let Some(authority) = &self.authority else { return std::future::pending().await };
+        let Some(authority) = &self.authority else {
+            return progress::idle_while(|| true, std::future::pending()).await;
+        };
         let orderer = &Orderer::new(authority, lead.client);
         let mut changes =
             (self.ingresses.changes(), self.classes.changes(), self.services.changes(), self.secrets.changes());
@@ -92,6 +94,8 @@ impl Orders {
         let (mut attempts, mut budget, mut orders) = (BTreeMap::new(), Budget::default(), FuturesUnordered::new());
         let mut _failures = Vec::new();
         loop {
+            // An idle loop gets here with each recheck.
+            progress::note();
             let (due, failed) = self.due(authority, &mut attempts, &mut budget, limits::ACME_ORDERS - orders.len());
             _failures = failed;
             for wanted in due {

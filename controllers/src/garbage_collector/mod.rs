@@ -10,7 +10,8 @@
 //!   reported its deletion. A stopped watch, a missing discovery entry and the 404 of an unserved URL prove nothing.
 //! - It is deleted only if its owners and finalizers are still those that were evaluated: an object that gets a new
 //!   owner meanwhile stays.
-//! - An unreadable kind keeps its own objects and delays the others once, by [`limits::GC_SYNC_TIMEOUT`].
+//! - An unreadable kind keeps its own objects and delays the others once, by [`limits::GC_SYNC_TIMEOUT`]. If it is built
+//!   in, orphan deletions wait for it.
 //!
 //! The collector sees every deletion of every kind, so other controllers can subscribe to them: [`Departures`].
 
@@ -35,7 +36,7 @@ use parking_lot::Mutex;
 use pintle_base::error::Chain;
 use pintle_base::{clock, task};
 use pintle_client::failures::Failure;
-use pintle_client::{Recorder, WorkQueue};
+use pintle_client::{Recorder, WorkQueue, progress};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -54,6 +55,8 @@ struct Collector {
     queue: WorkQueue<String>,
     /// True once every kind known at the beginning has been listed completely.
     listed: watch::Sender<bool>,
+    /// The built-in kinds whose list has failed, by index.
+    unlistable: Mutex<BTreeMap<usize, String>>,
     /// Notified when a CustomResourceDefinition or an APIService changes.
     redefined: Notify,
     lead: Lead,
@@ -66,22 +69,26 @@ struct Collector {
 /// Collects garbage for one term and reports deletions to `departures`. Does not return.
 pub(crate) async fn collect(lead: Lead, departures: Departures, recorder: Recorder) {
     let collector = Arc::new(Collector::new(lead, departures, recorder));
-    let mut progress = collector.listed.subscribe();
+    let mut listed = collector.listed.subscribe();
     let (work, worker) = (collector.queue.clone(), Arc::clone(&collector));
     let attend = async {
         // Wait until every kind is listed. Otherwise an owner whose dependents are not listed yet would seem to have
         // none, and would be deleted without them.
-        if clock::timeout(limits::GC_SYNC_TIMEOUT, progress.wait_for(|all| *all)).await.is_err() {
+        if clock::timeout(limits::GC_SYNC_TIMEOUT, listed.wait_for(|all| *all)).await.is_err() {
             tracing::warn!("garbage collector continues without kinds that cannot be listed");
         }
-        work.drain(limits::WORKERS, |uid: String| {
+        let workers = work.drain(limits::WORKERS, |uid: String| {
             let collector = Arc::clone(&worker);
-            async move { collector.attend(uid).await }
-        })
-        .await;
+            async move {
+                collector.attend(uid).await;
+                progress::note();
+            }
+        });
+        progress::idle_while(|| work.is_empty(), workers).await;
     };
     let (found, kinds) = mpsc::channel(1);
-    tokio::join!(kinds::discover(&collector.lead, &collector.redefined, found), collector.feed(kinds), attend);
+    let discovery = kinds::discover(&collector.lead, &collector.redefined, found);
+    tokio::join!(progress::uncounted(discovery), progress::uncounted(collector.feed(kinds)), attend);
 }
 
 /// As [`collect`], but changes no object.
@@ -99,6 +106,7 @@ impl Collector {
             graph: Mutex::default(),
             queue: WorkQueue::new(),
             listed: watch::Sender::new(false),
+            unlistable: Mutex::default(),
             redefined: Notify::new(),
             lead,
             departures,
@@ -154,6 +162,7 @@ impl Collector {
     }
 
     fn stop_awaiting(&self, index: usize, state: &mut Listing) {
+        self.unlistable.lock().remove(&index);
         if let Some(awaited) = &mut state.awaited
             && awaited.remove(&index)
             && awaited.is_empty()
@@ -197,7 +206,19 @@ impl Collector {
             Err(error) => {
                 let kind = self.resources.get(index).map(|resource| resource.api.kind.clone());
                 tracing::debug!(error = %Chain(&error), kind, "watch failed, will retry");
+                self.note_failed_list(index, state);
             }
+        }
+    }
+
+    /// Ignores custom kinds: one broken conversion webhook must not hold up every orphan deletion.
+    fn note_failed_list(&self, index: usize, state: &Listing) {
+        let Some(resource) = self.resources.get(index) else { return };
+        let is_awaited = state.awaited.as_ref().is_some_and(|awaited| awaited.contains(&index));
+        let is_built_in =
+            pintle_api::kinds::by_gvk(&resource.api.group, &resource.api.version, &resource.api.kind).is_some();
+        if is_built_in && (is_awaited || state.seen.contains_key(&index)) {
+            self.unlistable.lock().insert(index, resource.api.kind.clone());
         }
     }
 
@@ -429,6 +450,11 @@ impl Collector {
 
     async fn finish(&self, uid: &str, finalizer: &str) -> Result<(), ReconcileError> {
         if finalizer == graph::ORPHAN {
+            // A dependent of that kind would keep its reference, and a later leader would delete it.
+            let unlistable = self.unlistable.lock().values().next().cloned();
+            if let Some(kind) = unlistable {
+                return Err(ReconcileError::Invalid(format!("cannot list dependents of kind {kind}")));
+            }
             self.graph.lock().record_orphaning(uid);
         } else {
             // Dependents that do not block are deleted too. Without the finalizer, the owner would keep them for as

@@ -180,6 +180,20 @@ async fn orphaning_waits_for_an_unserved_dependent_and_releases_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn orphaning_waits_for_a_built_in_kind_that_cannot_be_listed() {
+    let mut world = World::new(|_| not_served());
+    for resource in [VOLUMES, WIDGETS] {
+        let error = kube::runtime::watcher::Error::NoResourceVersion;
+        world.collector.on_watch_event(resource, Err(error), &mut world.listing);
+    }
+    world.apply(SECRETS, "owner", terminating(graph::ORPHAN));
+    assert!(world.collect("owner").await.is_empty());
+
+    world.collector.on_watch_event(VOLUMES, Ok(Event::InitDone), &mut world.listing);
+    assert_eq!(world.collect("owner").await, ["PATCH /api/v1/namespaces/ns/secrets/owner"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn owner_name_is_escaped() {
     let owner = (200, json!({"metadata": {"uid": "w?x"}}));
     let mut world = World::new(move |request| if request.ends_with("/w%3Fx") { owner.clone() } else { ok() });

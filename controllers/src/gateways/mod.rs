@@ -19,17 +19,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
+use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Secret, Service};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource};
+use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::failures::Failure;
-use pintle_client::object::time_now;
+use pintle_client::object::{reference, time_now};
 use pintle_client::reflector::{Reflected, Selection};
-use pintle_client::{Key, SharedReflector};
+use pintle_client::{Key, Recorder, SharedReflector, progress};
 use pintle_rules::gateways::api::{GROUP, Gateway, GatewayClass, HttpRoute, ReferenceGrant};
 use pintle_rules::gateways::{CONTROLLER, OF};
 use serde::Serialize;
@@ -37,7 +38,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::limits;
-use crate::runtime::{Context, Lead, delete_same, is_already_exists, is_conflict, is_not_found};
+use crate::runtime::{Context, Lead, Reports, api, delete_same, is_already_exists, is_conflict, is_not_found};
 pub(crate) use plan::service_of;
 use plan::{Plan, World};
 use references::Named;
@@ -53,6 +54,9 @@ pub struct Gateways {
     namespaces: SharedReflector<Namespace>,
     secrets: SharedReflector<Secret>,
     served: watch::Sender<Option<Vec<Arc<Gateway>>>>,
+    recorder: Recorder,
+    /// The writes that keep failing.
+    reports: Mutex<Reports>,
 }
 
 /// The reflectors of the Gateway API's kinds, while their CRDs exist.
@@ -80,6 +84,8 @@ impl Gateways {
             namespaces: reflectors.of(),
             secrets: reflectors.of(),
             served: watch::Sender::default(),
+            recorder: context.recorder("gateways"),
+            reports: Mutex::default(),
         }
     }
 
@@ -98,7 +104,7 @@ impl Gateways {
                     let following = async { self.follow(&self.start_views(&group).await, &lead).await };
                     tokio::select! {
                         () = following => (),
-                        () = self.until_crds_removed() => (),
+                        () = progress::uncounted(self.until_crds_removed()) => (),
                     }
                 }
                 Some(false) => {
@@ -154,7 +160,11 @@ impl Gateways {
             Some(false) => views.grants.replace(Vec::new()),
             _ => views.grants.follow(self.reader.clone(), Selection::all(), group),
         }
-        tokio::join!(views.classes.ready(), views.gateways.ready(), views.routes.ready(), views.grants.ready());
+        let listed = async {
+            tokio::join!(views.classes.ready(), views.gateways.ready(), views.routes.ready(), views.grants.ready());
+        };
+        // A list also fails for a broken conversion webhook, which neither a restart nor another leader would repair.
+        progress::idle_while(|| true, listed).await;
         views
     }
 
@@ -165,17 +175,26 @@ impl Gateways {
         let mut failures = Vec::new();
         loop {
             let is_done = self.reconcile(views, &mut failures, lead).await;
-            let wait = if is_done { limits::GATEWAYS_RESYNC } else { limits::GATEWAYS_RETRY };
-            tokio::select! {
-                () = kinds.0.changed() => (),
-                () = kinds.1.changed() => (),
-                () = kinds.2.changed() => (),
-                () = kinds.3.changed() => (),
-                () = others.0.changed() => (),
-                () = others.1.changed() => (),
-                () = others.2.changed() => (),
-                () = clock::sleep(wait) => (),
+            progress::note();
+            if is_done {
+                // This also forgets the objects that were deleted while they failed.
+                *self.reports.lock() = Reports::default();
             }
+
+            let wait = if is_done { limits::GATEWAYS_RESYNC } else { limits::GATEWAYS_RETRY };
+            let changed = async {
+                tokio::select! {
+                    () = kinds.0.changed() => (),
+                    () = kinds.1.changed() => (),
+                    () = kinds.2.changed() => (),
+                    () = kinds.3.changed() => (),
+                    () = others.0.changed() => (),
+                    () = others.1.changed() => (),
+                    () = others.2.changed() => (),
+                    () = clock::sleep(wait) => (),
+                }
+            };
+            progress::idle_while(|| true, changed).await;
             // Several changes come together.
             clock::sleep(limits::GATEWAYS_SETTLE).await;
         }
@@ -187,7 +206,7 @@ impl Gateways {
         if !classes.iter().any(|class| class.spec.controller_name == CONTROLLER) {
             self.served.send_replace(Some(Vec::new()));
             failures.clear();
-            return make_class(lead).await;
+            return self.is_settled(make_class(lead).await, "create GatewayClass", &Key::cluster(CLASS), || None);
         }
         let unknown = unknown_gateways(views);
         let (gateways, routes, grants) = (views.gateways.list(), views.routes.list(), views.grants.list());
@@ -215,13 +234,13 @@ impl Gateways {
 
         let mut is_done = self.reconcile_services(services, lead).await;
         for (class, status) in classes {
-            is_done &= write_status(Api::all(lead.client.clone()), &*class, &class.status, &status).await;
+            is_done &= self.write_status(Api::all(lead.client.clone()), &*class, &class.status, &status).await;
         }
         for (gateway, status) in gateways {
-            is_done &= write_status(namespaced(lead, &*gateway), &*gateway, &gateway.status, &status).await;
+            is_done &= self.write_status(namespaced(lead, &*gateway), &*gateway, &gateway.status, &status).await;
         }
         for (route, status) in routes {
-            is_done &= write_status(namespaced(lead, &*route), &*route, &route.status, &status).await;
+            is_done &= self.write_status(namespaced(lead, &*route), &*route, &route.status, &status).await;
         }
         is_done
     }
@@ -245,12 +264,70 @@ impl Gateways {
                     None => Ok(()),
                 },
             };
-            is_done &= is_settled(done, &key);
+            is_done &= self.is_settled(done, "write Service", &key, || self.gateway_of(&key));
         }
         for (key, new) in wanted.into_iter().filter_map(|(key, new)| Some((key, new?))) {
-            is_done &= is_settled(stored.create(&PostParams::default(), &new).await.map(drop), &key);
+            let done = stored.create(&PostParams::default(), &new).await.map(drop);
+            is_done &= self.is_settled(done, "write Service", &key, || self.gateway_of(&key));
         }
         is_done
+    }
+
+    /// The Gateway that `service` belongs to, or the Service itself if it is left over.
+    fn gateway_of(&self, service: &Key) -> Option<ObjectReference> {
+        let served = self.served.borrow();
+        match served.iter().flatten().find(|gateway| service_of(&Key::of(&gateway.metadata)) == *service) {
+            Some(gateway) => Some(reference(&**gateway)),
+            None => self.services.get(service).map(|service| reference(&*service)),
+        }
+    }
+
+    /// Writes a status if it changed, with the resourceVersion that it was planned from: other controllers write to the
+    /// same list.
+    async fn write_status<K: Reflected, S: Serialize + PartialEq>(
+        &self,
+        stored: Api<K>,
+        object: &K,
+        old: &S,
+        new: &S,
+    ) -> bool {
+        if old == new {
+            return true;
+        }
+        let meta = object.meta();
+        let name = meta.name.as_deref().unwrap_or_default();
+        let change = json!({ "metadata": { "resourceVersion": meta.resource_version }, "status": new });
+        let done = stored.patch_status(name, &PatchParams::default(), &Patch::Merge(change)).await.map(drop);
+        self.is_settled(done, &format!("write {} status", K::kind(&())), &Key::of(meta), || Some(reference(object)))
+    }
+
+    /// Returns false if the write `what` to `key` must be retried soon. If it keeps failing, `about` gets an Event.
+    fn is_settled(
+        &self,
+        done: Result<(), kube::Error>,
+        what: &str,
+        key: &Key,
+        about: impl FnOnce() -> Option<ObjectReference>,
+    ) -> bool {
+        // Objects of different kinds may have the same name.
+        let write = Key::cluster(format!("{what} {key}"));
+        let Err(error) = done else {
+            self.reports.lock().succeeded(&write);
+            return true;
+        };
+        // The next event triggers the retry.
+        if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) {
+            return true;
+        }
+
+        tracing::warn!(object = %key, error = %Chain(&error), "cannot write a Gateway API object or its Service, will retry");
+        let event = self.reports.lock().failed(&write, &api(what)(error), false, clock::now());
+        if let Some(cause) = event
+            && let Some(about) = about()
+        {
+            self.recorder.warning(about, "FailedReconcile", cause);
+        }
+        false
     }
 }
 
@@ -272,14 +349,14 @@ fn namespaced<K: Reflected + Resource<Scope = NamespaceResourceScope>>(lead: &Le
     Api::namespaced(lead.client.clone(), object.meta().namespace.as_deref().unwrap_or_default())
 }
 
-async fn make_class(lead: &Lead) -> bool {
+async fn make_class(lead: &Lead) -> Result<(), kube::Error> {
     let stored: Api<DynamicObject> = Api::all_with(lead.client.clone(), &ApiResource::erase::<GatewayClass>(&()));
     let class = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "GatewayClass",
         "metadata": { "name": CLASS }, "spec": { "controllerName": CONTROLLER },
     });
-    let Ok(class) = serde_json::from_value(class) else { return true };
-    is_settled(stored.create(&PostParams::default(), &class).await.map(drop), &Key::cluster(CLASS))
+    let Ok(class) = serde_json::from_value(class) else { return Ok(()) };
+    stored.create(&PostParams::default(), &class).await.map(drop)
 }
 
 /// The patch for the fields of a Service that this controller manages. The rest belongs to users.
@@ -303,29 +380,4 @@ fn change(old: &Service, new: &Service) -> Option<Value> {
         change["spec"]["loadBalancerIP"] = json!(address(new));
     }
     change.as_object().is_some_and(|parts| !parts.is_empty()).then_some(change)
-}
-
-/// Writes a status if it changed, with the resourceVersion that it was planned from: other controllers write to the
-/// same list.
-async fn write_status<K: Reflected, S: Serialize + PartialEq>(stored: Api<K>, object: &K, old: &S, new: &S) -> bool {
-    if old == new {
-        return true;
-    }
-    let meta = object.meta();
-    let name = meta.name.as_deref().unwrap_or_default();
-    let change = json!({ "metadata": { "resourceVersion": meta.resource_version }, "status": new });
-    let done = stored.patch_status(name, &PatchParams::default(), &Patch::Merge(change)).await.map(drop);
-    is_settled(done, &Key::of(meta))
-}
-
-/// Returns false if a write must be retried soon. After a conflict, the next event triggers the retry.
-fn is_settled(done: Result<(), kube::Error>, key: &Key) -> bool {
-    match done {
-        Err(error) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => true,
-        Err(error) => {
-            tracing::warn!(object = %key, error = %Chain(&error), "cannot write a Gateway API object or its Service, will retry");
-            false
-        }
-        Ok(()) => true,
-    }
 }

@@ -382,3 +382,20 @@ fn panic_is_confined_to_one_gateway_or_route() {
     let strict = isolated(Some("Strict"));
     assert_eq!(strict.plan.services[&service_of(&Key::new("a", "g"))], None, "b.org would lose its owner");
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_that_keeps_failing_gets_an_event() {
+    let events = FakeApi::new(|_, _| fake_api::ok());
+    let context = fake_api::context();
+    let mut controller = super::Gateways::new(&context);
+    controller.recorder = pintle_client::Recorder::start(events.lead.client.clone(), "gateways", "", &context.group);
+    let metadata = json!({"namespace": "kube-system", "name": "s", "uid": "s", "annotations": {super::OF: "ns/g"}});
+    controller.services.apply(serde_json::from_value(json!({"metadata": metadata})).expect("a Service"));
+
+    let denying = FakeApi::new(|_, _| fake_api::failure(403, "Forbidden"));
+    for has_event in [false, true] {
+        assert!(!controller.reconcile_services([].into(), &denying.lead).await);
+        pintle_base::clock::sleep(crate::limits::ERROR_EVENT_AFTER * 4).await;
+        assert_eq!(events.take_writes().iter().any(|write| write.contains("/events")), has_event);
+    }
+}

@@ -23,7 +23,7 @@ use pintle_base::task;
 use pintle_client::failures::Failure;
 use pintle_client::json::Lenient;
 use pintle_client::object::{reference, time_now};
-use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_client::{Key, Recorder, SharedReflector, progress};
 use serde_json::json;
 
 use crate::limits;
@@ -64,6 +64,7 @@ impl PodGc {
             // that woke slightly later than the last would extend it by one.
             let due = ticker.tick().await;
             _failures = self.scan(&mut quarantine, due, &lead).await;
+            progress::note();
         }
     }
 

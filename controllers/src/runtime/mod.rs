@@ -3,8 +3,8 @@
 //! Flow: reflector (informer) event → [`Intake`] → the term's work queue → worker → [`Controller::reconcile`] → fenced
 //! write.
 //!
-//! Invariants: handlers are registered once; queues, workers and clients live for one term. A term begins when the
-//! caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes. Each controller
+//! Invariants: handlers are registered once; queues, workers and clients live for one term. A controller starts when
+//! the caches that it reads have caught up with a consistent read, so it never repeats its predecessor's writes. It
 //! reconciles recent and new changes at once, and all of its keys when its turn comes ([`resync`]). A panic in a
 //! reconcile fails only that key; any other panic restarts only that controller. The same holds for work that makes no
 //! [`progress`].
@@ -42,6 +42,7 @@ use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::{self, Outage};
+use pintle_client::reflector::CacheSync;
 use pintle_client::watchdog::Watchdog;
 use pintle_client::{Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, WorkQueue, failures, progress};
 use tokio::task::JoinSet;
@@ -58,7 +59,7 @@ pub(crate) use isolate::isolate;
 pub use kinds::Kinds;
 pub use owned_pods::PodOwner;
 pub(crate) use owned_pods::{Failure, OwnedPods, offer, owner_of, pause};
-use reports::Reports;
+pub(crate) use reports::Reports;
 use resync::Turns;
 use subjects::Subjects;
 pub use written::Written;
@@ -133,11 +134,34 @@ trait Led: Send + Sync {
     fn lead(self: Arc<Self>, lead: Lead, turn: resync::Turn) -> BoxFuture<'static, ()>;
 }
 
+#[derive(Clone)]
+struct Registered {
+    led: Arc<dyn Led>,
+    watchdog: Watchdog,
+    /// The caches that it reads.
+    reflectors: Reflectors,
+}
+
+impl Registered {
+    async fn lead(self, lead: Lead, caches: Arc<CacheSync>, turns: Arc<Mutex<Turns>>) {
+        let Self { led, watchdog, reflectors } = self;
+        caches.wait(&reflectors).await;
+
+        let first_turn = Mutex::new(Some(turns.lock().take()));
+        let running = watchdog.run(move || {
+            // A restart does not wait for other controllers.
+            let turn = first_turn.lock().take().unwrap_or_else(|| Turns::default().take());
+            Arc::clone(&led).lead(lead.clone(), turn)
+        });
+        running.await;
+    }
+}
+
 /// The controllers of this process.
 pub struct Runtime {
     context: Context,
     lease: LeaderLease,
-    led: Vec<(Arc<dyn Led>, Watchdog)>,
+    led: Vec<Registered>,
     selection: Selection,
 }
 
@@ -150,6 +174,21 @@ impl Runtime {
     /// Ignores later registrations that `selection` does not need.
     pub(crate) fn only(self, selection: Selection) -> Self {
         Self { selection, ..self }
+    }
+
+    /// Adds the controller that `new` returns, in a [scope](Self::scope) of its own.
+    pub(crate) fn build<C: Controller>(&mut self, new: impl FnOnce(&Context) -> C) -> Arc<Subjects> {
+        self.scope(|runtime, context| runtime.register(new(context)))
+    }
+
+    /// The controllers that `add` registers wait only for the caches requested from its context, or earlier from that
+    /// of an enclosing scope. They must read no others.
+    pub(crate) fn scope<T>(&mut self, add: impl FnOnce(&mut Self, &Context) -> T) -> T {
+        let context = Context { reflectors: self.context.reflectors.scoped(), ..self.context.clone() };
+        let outer = std::mem::replace(&mut self.context, context.clone());
+        let added = add(self, &context);
+        self.context = outer;
+        added
     }
 
     pub fn add<C: Controller>(&mut self, controller: C) {
@@ -181,6 +220,16 @@ impl Runtime {
         F: Fn(Lead) -> W + Send + Sync + 'static,
         W: Future<Output = ()> + Send + 'static,
     {
+        // Nothing shows whether it has work, so only a blocked thread counts as a stall.
+        self.add_watched_loop(name, move |lead| progress::idle_while(|| true, run(lead)));
+    }
+
+    /// As [`add_loop`](Self::add_loop), for a loop that reports its [`progress`], and is restarted if it makes none.
+    pub(crate) fn add_watched_loop<F, W>(&mut self, name: &'static str, run: F)
+    where
+        F: Fn(Lead) -> W + Send + Sync + 'static,
+        W: Future<Output = ()> + Send + 'static,
+    {
         if self.selection.needs(name) {
             self.push(Arc::new(Looped { name, run }));
         }
@@ -188,7 +237,7 @@ impl Runtime {
 
     fn push(&mut self, led: Arc<dyn Led>) {
         let watchdog = Watchdog::new(Outage::CONTROLLERS, led.name());
-        self.led.push((led, watchdog));
+        self.led.push(Registered { led, watchdog, reflectors: self.context.reflectors.clone() });
     }
 
     /// Starts to wait for leadership in the context's group.
@@ -204,21 +253,20 @@ impl Runtime {
         let mut tasks = JoinSet::new();
         let (lease, client) = (self.lease.clone(), lead.client.clone());
         tasks.spawn(async move { lease.hold(client).await });
-        self.context.reflectors.sync_for(Outage::CONTROLLERS).await;
-        tracing::info!(term, controllers = self.led.len(), waited = ?started.elapsed(), "controllers lead");
-        let mut turns = Turns::default();
-        for (led, watchdog) in &self.led {
-            let (led, lead) = (Arc::clone(led), lead.clone());
-            let first_turn = Mutex::new(Some(turns.take()));
-            tasks.spawn(watchdog.run(move || {
-                // A restart does not wait for other controllers.
-                let turn = first_turn.lock().take().unwrap_or_else(|| Turns::default().take());
-                Arc::clone(&led).lead(lead.clone(), turn)
-            }));
+
+        let caches = Arc::new(CacheSync::default());
+        let turns = Arc::new(Mutex::new(Turns::default()));
+        for registered in &self.led {
+            tasks.spawn(registered.clone().lead(lead.clone(), Arc::clone(&caches), Arc::clone(&turns)));
         }
+        tasks.spawn(async move {
+            caches.wait_as(Outage::CONTROLLERS, &self.context.reflectors).await;
+            tracing::info!(term, controllers = self.led.len(), waited = ?started.elapsed(), "controllers lead");
+        });
+
         while let Some(ended) = tasks.join_next().await {
             match ended {
-                // Only the Lease's task is not supervised. Its panic stops the process.
+                // The Lease and the waits for caches are not supervised. A panic there stops the process.
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
                 Ok(()) | Err(_) => (),
             }
@@ -369,8 +417,8 @@ where
     fn lead(self: Arc<Self>, lead: Lead, turn: resync::Turn) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             turn.run(|| ()).await;
-            // A loop has no queue that shows whether work waits, so only a blocked thread counts as a stall.
-            progress::idle_while(|| true, (self.run)(lead)).await;
+            progress::note();
+            (self.run)(lead).await;
             tracing::debug!(controller = self.name(), "loop ended before its term");
         })
     }

@@ -11,7 +11,7 @@ use crate::limits;
 
 /// The keys whose last reconcile returned an error.
 #[derive(Default)]
-pub(super) struct Reports(HashMap<Key, Streak>);
+pub(crate) struct Reports(HashMap<Key, Streak>);
 
 struct Streak {
     since: Instant,

@@ -111,7 +111,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// The server has `pods`. `more` adds other controllers.
+    /// The server has `pods`, and cannot list Services. `more` adds other controllers.
     async fn start(pods: Vec<Value>, more: impl FnOnce(&mut Runtime)) -> Self {
         let end = json!({"metadata": {"resourceVersion": "9", "annotations": {"k8s.io/initial-events-end": "true"}}});
         let mut stream: Vec<_> = pods.iter().map(|pod| json!({"type": "ADDED", "object": pod}).to_string()).collect();
@@ -128,6 +128,8 @@ impl Leader {
                     let event = request.into_body().collect_bytes().await?;
                     recorded.lock().push(serde_json::from_slice(&event)?);
                     "{}".to_owned()
+                } else if uri.contains("/services") {
+                    "unreadable".to_owned()
                 } else if uri.contains("sendInitialEvents") {
                     stream
                 } else if uri.contains("limit=") {
@@ -213,7 +215,44 @@ async fn stuck_reconciles_hold_up_no_others_and_a_long_one_finishes() {
 async fn panicking_loop_is_an_outage_and_other_controllers_continue() {
     let leader = Leader::start(Vec::new(), |runtime| runtime.add_loop("broken", |_| async { panic!("planted") })).await;
     assert_eq!(leader.set_claims(&["a"]).await, ["a"]);
-    assert_eq!(Outage::of(Outage::CONTROLLERS), ["the task broken panicked"]);
+    assert!(Outage::of(Outage::CONTROLLERS).contains(&"the task broken panicked".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_kind_holds_up_only_the_controllers_that_read_it() {
+    let (log, mut lines) = mpsc::unbounded_channel();
+    let recording = |name| Recording { name, scan_time: Duration::ZERO, log: log.clone() };
+    let add = |runtime: &mut Runtime| {
+        runtime.scope(|runtime, context| {
+            context.reflectors.of::<Service>();
+            runtime.add(recording("services"));
+            runtime.build(|_| recording("nested"));
+        });
+        runtime.add(recording("unscoped"));
+        runtime.build(|context| {
+            context.reflectors.of::<Pod>();
+            recording("pods")
+        });
+    };
+    let _leader = Leader::start(Vec::new(), add).await;
+    clock::sleep(Duration::from_secs(20)).await;
+
+    let scans: Vec<String> =
+        std::iter::from_fn(|| lines.try_recv().ok()).filter(|line| line.starts_with("scan")).collect();
+    assert_eq!(scans, ["scan pods"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loop_is_restarted_if_only_its_polling_goes_on() {
+    let (log, mut starts) = mpsc::unbounded_channel();
+    let run = move |_: Lead| {
+        log.send(()).expect("the test listens");
+        progress::uncounted(progress::idle_while(|| true, std::future::pending::<()>()))
+    };
+    let _leader = Leader::start(Vec::new(), |runtime| runtime.add_watched_loop("hanging", run)).await;
+    for _ in 0..2 {
+        clock::timeout(Duration::from_secs(200), starts.recv()).await.expect("in time").expect("a start");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::operations::credentials::store;
 use crate::operations::servers::{ENCRYPTION, Servers};
 
+const KEY: &str = "/registry/controllerrevisions/default/alien";
 const HANDS_OVER: &str = "keeps failing; transferring leadership";
 /// A leader needs six minutes to notice the stall and to look for a successor.
 const DEADLINE: Duration = Duration::from_secs(900);
@@ -29,13 +30,15 @@ fn stalled_leader_hands_over_to_a_server_that_works() {
     wait_for_log(&servers, HANDS_OVER, 1);
     servers.until("another server leads", || servers.names(others[0], "leader").contains(others.as_slice()));
     assert_controllers_act(&servers, others[0]);
+    // Only a leader that can read ServiceAccounts sees this deletion.
+    servers.kubectl(others[0], "delete serviceaccount default --wait=false").ok();
+    servers.until("it is created again", || servers.kubectl(others[0], "get serviceaccount default").code == 0);
     assert_eq!(logged(&servers, HANDS_OVER), 1);
 }
 
 #[test]
 #[ignore = "takes seven minutes; `make operations` runs it"]
 fn stall_on_every_server_is_reported_and_keeps_the_leader() {
-    const KEY: &str = "/registry/controllerrevisions/default/alien";
     let servers = start();
     store(&servers, 'a', "a/admin.kubeconfig", &format!("put {KEY} k8s:enc:aesgcm:v1:lost:xyz")).ok();
 
@@ -54,6 +57,20 @@ fn stall_on_every_server_is_reported_and_keeps_the_leader() {
     store(&servers, 'a', "a/admin.kubeconfig", &format!("del {KEY}")).ok();
     servers.until("the cluster is healthy", || servers.at('a', "status").code == 0);
     assert_controllers_act(&servers, 'a');
+}
+
+#[test]
+fn new_leader_runs_the_controllers_that_do_not_read_an_undecryptable_kind() {
+    let servers = start();
+    let leader = servers.names('a', "leader");
+    let other = "abc".chars().find(|name| !leader.contains(*name)).expect("a follower");
+    store(&servers, 'a', "a/admin.kubeconfig", &format!("put {KEY} k8s:enc:aesgcm:v1:lost:xyz")).ok();
+
+    servers.kill(&leader);
+    servers.until("a write succeeds", || servers.kubectl(other, "label namespace default a=b --overwrite").code == 0);
+    assert_controllers_act(&servers, other);
+    let is_attempted = "wait pod -l app=web --for=condition=PodScheduled=false --timeout=240s";
+    servers.kubectl(other, is_attempted).ok();
 }
 
 /// Starts three servers that encrypt ServiceAccounts, each with the keys in its own `NAME.keys`.

@@ -73,8 +73,7 @@ pub(super) fn start(api: &ApiServer, raft: &raft::Handle, reflectors: Reflectors
 impl Server {
     /// Controllers whose informers have stopped look idle, so their watchdogs cannot notice that.
     ///
-    /// A follower checks too: with one such informer it would start no controller at all, which is worse than a leader
-    /// that lacks one kind.
+    /// A follower checks too: with one such informer it would do no better than the leader.
     async fn check_informers(self: Arc<Self>, reflectors: Reflectors, mut gate: LeaderGate) {
         reflectors.ready().await;
         loop {
