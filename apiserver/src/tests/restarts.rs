@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::instrument::WithSubscriber;
 
 use super::watches::open_on;
 use super::{Answer, DEADLINE, admin, config, eventually, free_address, harness, request, send_to, start};
@@ -187,6 +188,24 @@ fn session_lost_during_leader_cache_fill_releases_node_lease() {
 }
 
 #[test]
+fn server_is_cold_while_its_watch_cache_is_refilled() {
+    let cluster = Cluster::with_events(0);
+    let feed = Group::new("feed");
+    let server = harness().runtime.block_on(async {
+        let server = ApiServer::with_hooks(config(free_address()), cluster.store.clone(), hooks::closed());
+        server.start_cache(&feed);
+        server
+    });
+    eventually("the fill", || server.is_cache_ready());
+
+    // A feed that stops invalidates the cache, like one that fails.
+    feed.token().cancel();
+    eventually("the invalidation", || !server.is_cache_ready());
+    harness().runtime.block_on(async { server.start_cache(&cluster.group) });
+    eventually("the refill", || server.is_cache_ready());
+}
+
+#[test]
 fn informers_wait_for_queued_nodes_until_timeout() {
     let cluster = Cluster::with_events(0);
     harness().runtime.block_on(async {
@@ -200,7 +219,11 @@ fn informers_wait_for_queued_nodes_until_timeout() {
         server.node_queue().backlog().wait_for(|has_backlog| *has_backlog).await.expect("a backlog");
         server.start_cache(&cluster.group);
         let mut admitted = pin!(server.nodes_admitted(DEADLINE * 2));
-        server.nodes_admitted(Duration::from_millis(50)).await;
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        let warnings =
+            tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.reopen().expect("opened"));
+        server.nodes_admitted(Duration::from_millis(50)).with_subscriber(warnings.finish()).await;
+        assert!(std::fs::read_to_string(log.path()).expect("read").contains("nodes are still queued"));
         assert!(admitted.as_mut().now_or_never().is_none());
 
         let (other, is_overloaded) =

@@ -43,12 +43,12 @@ pub(super) fn start(cache: Arc<Cache>, store: Store, past: i64) -> AbortOnDropHa
         let mut fill = cache.events.subscribe();
         drop(clock::timeout(limits::EVENTS_DELAY, fill.wait_for(|fill| *fill == EventsFill::Requested)).await);
         tracing::info!("filling the watch cache with Events");
-        retry(|| read(&cache, &store, past)).await
+        retry(Outage::INFORMERS, || read(&cache, &store, past)).await
     }))
 }
 
 /// Repeats `read` until it succeeds. Requests for Events fail meanwhile, so a lasting failure is an outage.
-async fn retry<F: Future<Output = Result<State, LoadError>>>(read: impl Fn() -> F) -> State {
+async fn retry<T, F: Future<Output = Result<T, LoadError>>>(component: &'static str, read: impl Fn() -> F) -> T {
     let mut failures = 0;
     let mut _outage = None;
     loop {
@@ -58,7 +58,7 @@ async fn retry<F: Future<Output = Result<State, LoadError>>>(read: impl Fn() -> 
         }
         failures += 1;
         if failures == limits::EVENTS_FAILURES {
-            _outage = Some(Outage::begin(Outage::INFORMERS, "the watch cache cannot read Events".to_owned()));
+            _outage = Some(Outage::begin(component, "the watch cache cannot read Events".to_owned()));
         }
         clock::sleep(limits::EVENTS_RETRY).await;
     }
@@ -99,4 +99,33 @@ async fn advance(cache: &Cache, store: &Store, state: &mut State) -> Result<(), 
         state.apply(batch.revision.min(target), inputs);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
+    use pintle_store::WatchError;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn lasting_failure_to_read_events_is_an_outage_until_a_read_succeeds() {
+        // The real component would make the servers of other tests unready.
+        const COMPONENT: &str = "deferred-events";
+        let reads = Cell::new(0);
+        let read = || {
+            let failures = reads.replace(reads.get() + 1);
+            assert_eq!(Outage::of(COMPONENT).is_empty(), failures < limits::EVENTS_FAILURES);
+            ready(if failures < 2 * limits::EVENTS_FAILURES {
+                Err(LoadError::Watch(WatchError::TooMany))
+            } else {
+                Ok(())
+            })
+        };
+
+        retry(COMPONENT, read).await;
+        assert!(Outage::of(COMPONENT).is_empty());
+    }
 }
