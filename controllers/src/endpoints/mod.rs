@@ -4,6 +4,7 @@
 mod members;
 pub mod plan;
 pub mod select;
+mod trigger_time;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use pintle_client::object::reference;
 use pintle_client::{Key, Recorder, SharedReflector};
 
 pub use members::Members;
+pub(crate) use trigger_time::TriggerTimes;
 
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_conflict,
@@ -28,6 +30,7 @@ pub struct EndpointsOf {
     endpoints: SharedReflector<Endpoints>,
     /// The cached Endpoints whose Service this server saw being deleted. Followers track them too, for a leader change.
     abandoned: Arc<Mutex<HashSet<Key>>>,
+    trigger_times: TriggerTimes,
     recorder: Recorder,
 }
 
@@ -38,6 +41,7 @@ impl EndpointsOf {
             members,
             endpoints: context.reflectors.of(),
             abandoned: Arc::default(),
+            trigger_times: TriggerTimes::default(),
             recorder: context.recorder(MANAGER),
         }
     }
@@ -89,10 +93,15 @@ impl Controller for EndpointsOf {
         keys
     }
 
+    fn begin(&self) {
+        self.trigger_times.clear();
+    }
+
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let stored: Api<Endpoints> = Api::namespaced(lead.client.clone(), &key.namespace);
         let old = self.endpoints.get(key);
         let Some(service) = self.services.get(key) else {
+            self.trigger_times.forget(key);
             // Users may create Endpoints before their Service, so its absence alone is no reason to delete them.
             let is_abandoned = self.abandoned.lock().contains(key);
             if let Some(old) = old.filter(|old| is_abandoned || is_ours(old)) {
@@ -112,7 +121,9 @@ impl Controller for EndpointsOf {
         }
         let pods = self.members.pods_of(&service);
         let backends = select::backends(&service, pods.iter().map(Arc::as_ref));
-        let Some(wanted) = plan::plan(&service, &backends, old.as_deref()) else { return Ok(Outcome::Done) };
+        let trigger_time = self.trigger_times.observe(&service, &pods, old.is_none());
+        let Some(mut wanted) = plan::plan(&service, &backends, old.as_deref()) else { return Ok(Outcome::Done) };
+        trigger_time.annotate(&mut wanted.metadata);
         let written = match old {
             Some(_) => stored.replace(&key.name, &PostParams::default(), &wanted).await,
             None => stored.create(&PostParams::default(), &wanted).await,

@@ -15,7 +15,7 @@ use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 
 pub use slices::{Slices, UNCERTAIN};
 
-use crate::endpoints::{Members, select};
+use crate::endpoints::{Members, TriggerTimes, select};
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, message};
 
@@ -27,6 +27,7 @@ pub struct EndpointSlices {
     /// The Services with topology aware routing, all under the empty string.
     topology_aware: Index<Service>,
     slices: Slices,
+    trigger_times: TriggerTimes,
     recorder: Recorder,
 }
 
@@ -42,14 +43,14 @@ impl EndpointSlices {
             topology_aware,
             pods_by_node: Index::new(&reflectors.of::<Pod>(), |pod: &Pod| pod.spec.as_ref()?.node_name.clone()),
             slices: Slices::new(context, plan::MANAGER),
+            trigger_times: TriggerTimes::default(),
             recorder: context.recorder("endpoint-slice-controller"),
         }
     }
 
     /// The backends of `service`. Nothing updates the readiness of a pod whose Node is gone, so it is left out unless
     /// the Service ignores readiness. A Node that does not decode still exists.
-    fn backends(&self, service: &Service) -> Vec<select::Backend> {
-        let pods = self.members.pods_of(service);
+    fn backends(&self, service: &Service, pods: &[Arc<Pod>]) -> Vec<select::Backend> {
         let mut backends = select::backends(service, pods.iter().map(Arc::as_ref));
         if service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) != Some(true) {
             let unreadable = self.nodes.quarantined();
@@ -120,11 +121,15 @@ impl Controller for EndpointSlices {
 
     fn begin(&self) {
         self.slices.begin();
+        self.trigger_times.clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         // The garbage collector deletes the slices of a deleted Service, which is their owner.
-        let Some(service) = self.services.get(key) else { return Ok(Outcome::Done) };
+        let Some(service) = self.services.get(key) else {
+            self.trigger_times.forget(key);
+            return Ok(Outcome::Done);
+        };
         let spec = service.spec.as_ref();
         let selects = spec.and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty());
         let external = spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
@@ -132,18 +137,23 @@ impl Controller for EndpointSlices {
             return Ok(Outcome::Done);
         }
         let Some(old) = self.slices.of(key).await else { return Ok(Outcome::After(UNCERTAIN)) };
-        let mut groups = plan::groups(&self.backends(&service));
+        let pods = self.members.pods_of(&service);
+        let trigger_time = self.trigger_times.observe(&service, &pods, old.is_empty());
+        let mut groups = plan::groups(&self.backends(&service, &pods));
         plan::locate(&mut groups, &service, |node| zone(&*self.nodes.get(&Key::cluster(node))?).cloned());
         let parent = plan::Parent::service(&service);
         if topology::is_enabled(&service) {
             self.set_topology_hints(&service, &parent.always, &mut groups);
         }
 
-        let plan = if service.metadata.deletion_timestamp.is_some() {
+        let mut plan = if service.metadata.deletion_timestamp.is_some() {
             plan::plan_terminating(&parent, groups, old)
         } else {
             plan::plan(&parent, groups, &old)
         };
+        for slice in plan.create.iter_mut().chain(&mut plan.update) {
+            trigger_time.annotate(&mut slice.metadata);
+        }
 
         let result = self.slices.execute(key, plan, lead).await;
         if let Err(ReconcileError::Api { source, .. }) = &result {
@@ -171,7 +181,8 @@ mod tests {
 
             let mut service = service(json!([{"port": 80}]));
             service.spec.as_mut().expect("spec").publish_not_ready_addresses = Some(publish_not_ready);
-            assert_eq!(controller.backends(&service).len(), want, "{node} {publish_not_ready}");
+            let pods = controller.members.pods_of(&service);
+            assert_eq!(controller.backends(&service, &pods).len(), want, "{node} {publish_not_ready}");
         }
     }
 }
