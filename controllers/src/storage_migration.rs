@@ -26,6 +26,8 @@ use crate::runtime::{
 const DISCOVERY_WAIT: Duration = Duration::from_mins(1);
 const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
 const PAGE: u32 = 500;
+/// The condition of a CRD whose objects are being migrated.
+const MIGRATING: &str = "StorageMigrating";
 
 pub(crate) struct Migrations {
     migrations: SharedReflector<StorageVersionMigration>,
@@ -72,26 +74,58 @@ impl Controller for Migrations {
         };
         if !is(&migration, "Running") {
             // The event of this write starts the migration.
-            return report(&migration, "Running", "", lead).await;
+            return report(&migration, "Running", "The migration is running", lead).await;
         }
         let definitions = definitions(lead);
         let name = format!("{}.{}", resource.plural, resource.group);
-        let definition = definitions.get_opt(&name).await.map_err(api("read the CRD"))?;
-        if let Some(why) = rewrite_all(&resource, lead).await? {
-            return report(&migration, "Failed", &why, lead).await;
+        let mut definition = definitions.get_opt(&name).await.map_err(api("read the CRD"))?;
+        // Marking it again would make a concurrent migration's last write conflict.
+        if let Some(crd) = &mut definition
+            && !conditions_of(crd).any(|one| one["type"] == MIGRATING && one["status"] == "True")
+        {
+            let patch = crd_patch(crd, "Running", &format!("Migration {} is running", key.name));
+            let marked = definitions.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
+            *crd = marked.map_err(api("mark the CRD as migrating"))?;
         }
-        if let Some(definition) = definition {
-            let versions = definition.data["spec"]["versions"].as_array().into_iter().flatten();
-            let stored: Vec<&Value> = versions.filter(|one| one["storage"] == true).map(|one| &one["name"]).collect();
-            let metadata = json!({"resourceVersion": definition.metadata.resource_version});
-            let patch = Patch::Merge(json!({"metadata": metadata, "status": {"storedVersions": stored}}));
-            definitions
-                .patch_status(&name, &PatchParams::default(), &patch)
-                .await
-                .map_err(api("trim storedVersions"))?;
+
+        let refusal = rewrite_all(&resource, lead).await?;
+        let (state, summary) = if refusal.is_some() {
+            ("Failed", "The migration has failed")
+        } else {
+            ("Succeeded", "The migration has succeeded and the stored versions have been updated")
+        };
+        if let Some(crd) = definition {
+            let patch = Patch::Merge(crd_patch(&crd, state, summary));
+            let written = definitions.patch_status(&name, &PatchParams::default(), &patch).await;
+            written.map_err(api("record the migration in the CRD"))?;
         }
-        report(&migration, "Succeeded", "", lead).await
+        report(&migration, state, refusal.as_deref().unwrap_or("Migration completed"), lead).await
     }
+}
+
+fn conditions_of(crd: &DynamicObject) -> impl Iterator<Item = &Value> {
+    crd.data["status"]["conditions"].as_array().into_iter().flatten()
+}
+
+/// Records a migration's `state` in an unchanged CRD. Success also trims `storedVersions`.
+fn crd_patch(crd: &DynamicObject, state: &str, message: &str) -> Value {
+    let mut conditions: Vec<Value> = conditions_of(crd).filter(|one| one["type"] != MIGRATING).cloned().collect();
+    conditions.push(json!({
+        "type": MIGRATING,
+        "status": if state == "Running" { "True" } else { "False" },
+        "reason": format!("Migration{state}"),
+        "message": message,
+        "lastTransitionTime": time_now(),
+        "observedGeneration": crd.metadata.generation,
+    }));
+
+    let mut status = json!({"conditions": conditions});
+    if state == "Succeeded" {
+        let versions = crd.data["spec"]["versions"].as_array().into_iter().flatten();
+        let stored: Vec<&Value> = versions.filter(|one| one["storage"] == true).map(|one| &one["name"]).collect();
+        status["storedVersions"] = json!(stored);
+    }
+    json!({"metadata": {"resourceVersion": crd.metadata.resource_version}, "status": status})
 }
 
 fn is(migration: &StorageVersionMigration, state: &str) -> bool {
@@ -142,8 +176,12 @@ async fn report(
     message: &str,
     lead: &Lead,
 ) -> Result<Outcome, ReconcileError> {
-    let reason = format!("StorageVersionMigration{}", if state == "Running" { "InProgress" } else { state });
     let condition = |kind: &str| {
+        let (reason, message) = match (kind, state) {
+            ("Running", "Running") => ("MigrationRunning".to_owned(), message),
+            ("Running", _) => ("MigrationCompleted".to_owned(), "Migration completed"),
+            _ => (format!("StorageVersionMigration{state}"), message),
+        };
         json!({"type": kind, "status": if kind == state { "True" } else { "False" }, "reason": reason, "message": message,
             "lastTransitionTime": time_now(), "observedGeneration": migration.metadata.generation})
     };
@@ -165,6 +203,23 @@ async fn report(
 mod tests {
     use super::*;
     use crate::runtime::fake_api::FakeApi;
+
+    #[test]
+    fn crd_shows_the_migration_and_only_success_trims_stored_versions() {
+        let spec = json!({"versions": [{"name": "v1"}, {"name": "v2", "storage": true}]});
+        let status = json!({"conditions": [{"type": MIGRATING}, {"type": "Established"}]});
+        let crd: DynamicObject =
+            serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).expect("a CRD");
+
+        for (state, migrating, stored) in
+            [("Running", "True", Value::Null), ("Failed", "False", Value::Null), ("Succeeded", "False", json!(["v2"]))]
+        {
+            let patch = crd_patch(&crd, state, "");
+            assert_eq!(patch["status"]["conditions"][0]["type"], "Established");
+            assert_eq!(patch["status"]["conditions"][1]["status"], migrating);
+            assert_eq!(patch["status"]["storedVersions"], stored);
+        }
+    }
 
     #[tokio::test]
     async fn object_with_undecodable_metadata_is_migrated() {

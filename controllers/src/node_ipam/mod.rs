@@ -56,7 +56,7 @@ impl NodeIpam {
         given.retain(|name, assignment| {
             waiting.get(name.as_str()).is_some_and(|node| node.metadata.uid == assignment.uid)
         });
-        waiting.retain(|name, _| !given.contains_key(*name));
+        waiting.retain(|name, node| !given.contains_key(*name) && node.metadata.deletion_timestamp.is_none());
 
         let used =
             nodes.iter().flat_map(|node| blocks_of(node)).chain(given.values().map(|given| given.block.as_str()));
@@ -130,6 +130,10 @@ impl Controller for NodeIpam {
                 self.given.lock().remove(&name);
             }
             if !is_not_found(&error) {
+                if let Some(node) = self.nodes.get(&Key::cluster(name.as_str())) {
+                    let text = format!("Node {name} status is now: CIDRAssignmentFailed");
+                    self.recorder.normal(reference(&*node), "CIDRAssignmentFailed", text);
+                }
                 result = result.and(Err(api(format!("give node {name} its pod network"))(error)));
             }
         }
@@ -188,6 +192,15 @@ mod tests {
 
         let controller = NodeIpam::new(&context, Range::new("10.0.0.0/16", 24).expect("a range"));
         assert_eq!(controller.reserve(), [("new".to_owned(), "10.0.1.0/24".to_owned())]);
+    }
+
+    #[tokio::test]
+    async fn terminating_node_gets_no_block() {
+        let controller = NodeIpam::new(&fake_api::context(), Range::new("10.0.0.0/16", 24).expect("a range"));
+        let node = json!({"metadata": {"name": "n", "deletionTimestamp": "2001-01-01T00:00:00Z"}});
+        controller.nodes.apply(serde_json::from_value(node).expect("a node"));
+
+        assert!(controller.reserve().is_empty());
     }
 
     #[tokio::test]

@@ -360,6 +360,10 @@ impl Controller for Volumes {
         match plan::volume(&volume, claim.as_ref()) {
             // Keep the phase Failed visible while others retry.
             VolumeStep::Phase("Released", _) if before == "Failed" => (),
+            // Watchers see the release before the failure to reclaim, as upstream.
+            VolumeStep::Phase("Failed", _) if !matches!(before, "Released" | "Failed") => {
+                write_phase(&volume, "Released", None, lead).await?;
+            }
             VolumeStep::Phase(phase, event) if before != phase => {
                 let message = event.as_ref().map(|event| event.message.as_str());
                 write_phase(&volume, phase, message, lead).await?;

@@ -101,3 +101,15 @@ async fn pv_with_fewest_sufficient_access_modes_is_bound_before_its_pvc() {
     let first = ["PATCH /api/v1/persistentvolumes/plain", "PATCH /api/v1/persistentvolumes/plain/status"];
     assert_eq!(api.take_writes()[..2], first);
 }
+
+#[tokio::test]
+async fn volume_that_cannot_be_reclaimed_is_released_before_it_fails() {
+    for (before, after) in [("Bound", "Released"), ("Released", "Failed")] {
+        let mut volume = local_volume(before);
+        volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Recycle");
+        let api = FakeApi::new(move |_, body| if body["status"]["phase"] == after { ok() } else { not_found("data") });
+
+        Volumes::new(&cached(volume)).reconcile(&Key::cluster("pv"), &api.lead).await.expect("reconciled");
+        assert_eq!(api.take_writes().len(), 1);
+    }
+}

@@ -38,6 +38,8 @@ pub struct Templates {
     /// The pods by the keys of their templates.
     waiting: Index<Pod>,
     claims: SharedReflector<ResourceClaim>,
+    /// The claims by the uid of their pod.
+    owned: Index<ResourceClaim>,
     templates: SharedReflector<ResourceClaimTemplate>,
     recorder: Recorder,
 }
@@ -58,7 +60,8 @@ impl Templates {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             plan::templated(pod).map(|(_, template)| Key::new(namespace, template).to_string()).collect::<Vec<_>>()
         });
-        Self { pods, waiting, claims, templates, recorder }
+        let owned = Index::new(&claims, |claim: &ResourceClaim| plan::owner_of(claim).map(|pod| pod.uid.clone()));
+        Self { pods, waiting, claims, owned, templates, recorder }
     }
 
     /// Returns the name of the claim for an entry of `pod`, creating the claim if needed. Returns `None` if no claim is
@@ -82,6 +85,12 @@ impl Templates {
             let Some(name) = &made.resource_claim_name else { return Ok(None) };
             if read(name).await?.is_some_and(|claim| plan::is_made_for(&claim, pod)) {
                 return Ok(Some(name.clone()));
+            }
+        }
+        // kube-controller-manager may have created the claim, under a random name, without recording it.
+        for claim in self.owned.get(pod.metadata.uid.as_deref().unwrap_or_default()) {
+            if claim.metadata.namespace == pod.metadata.namespace && plan::serves(&claim, pod, entry) {
+                return Ok(claim.metadata.name.clone());
             }
         }
         for name in (0..NAMES).map(|attempt| plan::name_for(pod, entry, attempt)) {
@@ -142,6 +151,7 @@ impl Controller for Templates {
         if made == plan::recorded(&pod) {
             return Ok(Outcome::Done);
         }
+        made.sort_by(|a, b| a.name.cmp(&b.name));
         // No version is named: nobody else writes this list, and the scheduler writes the pod's conditions meanwhile.
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": made}});
         let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);

@@ -258,3 +258,15 @@ async fn unreserved_resource_claim_keeps_finalizer_until_deleted() {
     world.put("resourceclaims/c", json!({"metadata": {"deletionTimestamp": DELETED}}));
     assert_eq!(world.keep().await, ["PATCH resourceclaims/c/status", "PATCH resourceclaims/c"]);
 }
+
+#[tokio::test]
+async fn unrecorded_claim_of_the_pod_is_used_whatever_its_name() {
+    let world = World::new();
+    world.templated();
+    world.add_template();
+    let claim = plan::from_template(&ResourceClaimTemplate::default(), &from(world.get("pods/p")), "g", "random");
+    world.templates.claims.apply(claim);
+
+    assert_eq!(world.run(&world.templates, "p").await, ["PATCH pods/p/status"]);
+    assert_eq!(world.get("pods/p")["status"]["resourceClaimStatuses"][0]["resourceClaimName"], "random");
+}
