@@ -1,5 +1,6 @@
 //! The manual is complete and current: generated pages match the code, links resolve, and the index lists every page.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,16 +10,20 @@ use pintle_tests::{pintle, ran, root};
 const ROOT_PAGES: [&str; 4] = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"];
 
 fn pages_in(directory: &Path) -> Vec<PathBuf> {
-    let mut pages = Vec::new();
-    for entry in fs::read_dir(directory).expect("list the manual") {
+    files_in(directory, "md")
+}
+
+fn files_in(directory: &Path, wanted: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory).expect("list a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
-            pages.extend(pages_in(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            pages.push(path.canonicalize().expect("resolve a page"));
+            files.extend(files_in(&path, wanted));
+        } else if path.extension().is_some_and(|extension| extension == wanted) {
+            files.push(path.canonicalize().expect("resolve a file"));
         }
     }
-    pages
+    files
 }
 
 /// The lines of a page outside its code blocks.
@@ -76,4 +81,52 @@ fn an_index_lists_every_page() {
     unlisted
         .retain(|page| !listed.contains(page) && !page.parent().is_some_and(|folder| folder.ends_with("benchmarks")));
     assert!(unlisted.is_empty(), "{unlisted:#?}");
+}
+
+/// Whether a source file deletes or evicts outside its tests and comments.
+fn deletes(file: &Path) -> bool {
+    const CALLS: [&str; 9] = [
+        "DeleteParams",
+        "DeleteOptions",
+        "EvictParams",
+        "Method::DELETE",
+        "delete(",
+        "delete_all(",
+        "delete_collection(",
+        "delete_same(",
+        "evict(",
+    ];
+
+    let text = fs::read_to_string(file).expect("read a source file");
+    let code = text.lines().take_while(|line| *line != "mod tests {");
+    code.filter(|line| !line.trim_start().starts_with("//")).any(|line| CALLS.iter().any(|call| line.contains(call)))
+}
+
+#[test]
+fn every_controller_that_deletes_or_evicts_is_documented() {
+    // Each file or directory in these is one controller, plugin or shared helper. Inner directories come first.
+    const PARENTS: [&str; 6] = [
+        "controllers/src/runtime",
+        "controllers/src",
+        "scheduler/src/driver",
+        "scheduler/src/plugins",
+        "scheduler/src",
+        "apiserver/src/controllers",
+    ];
+
+    let parents = PARENTS.map(|parent| root().join(parent).canonicalize().expect("resolve a directory"));
+    let listed = links(&root().join("docs/internals/deletions.md"));
+
+    let mut files: BTreeSet<PathBuf> = parents.iter().flat_map(|parent| files_in(parent, "rs")).collect();
+    files.retain(|file| deletes(file));
+    assert!(!files.is_empty(), "no source file deletes anything");
+
+    files.retain(|file| {
+        let parent = parents.iter().find(|parent| file.starts_with(parent)).expect("a parent");
+        let inner = file.strip_prefix(parent).expect("a prefix");
+        let is_test = inner.iter().any(|part| part == "tests" || part == "tests.rs");
+        let controller = parent.join(inner.iter().next().expect("a name"));
+        !is_test && !listed.iter().any(|(source, _)| source.starts_with(&controller))
+    });
+    assert!(files.is_empty(), "add their controllers to docs/internals/deletions.md: {files:#?}");
 }
