@@ -245,8 +245,11 @@ fn from_tree(
             map.insert(key.to_owned(), Value::String(value));
         }
     }
-    // An empty `managedFields` clears the managers and an absent one does not, so this one empty list must be kept.
+    // An empty `managedFields` clears the managers and an absent one does not, so this empty list must be kept.
     let forgets = map.get("metadata").and_then(|metadata| metadata.get("managedFields")) == Some(&Value::Array(vec![]));
+    // The same holds for the claims in a pod's status.
+    let clears_claims = kind.is("", "Pod")
+        && map.get("status").and_then(|status| status["resourceClaimStatuses"].as_array()).is_some_and(Vec::is_empty);
     let refused = |error: ConformError| cannot_be_handled(kind, kind.version(), kind.kind(), &error.to_string());
     let mut done = match kind.rules() {
         Some(rules) => custom(&**rules, map, duplicates).map_err(refused)?,
@@ -262,6 +265,9 @@ fn from_tree(
             return Err(cannot_be_handled(kind, kind.version(), kind.kind(), &text));
         }
     };
+    if let Some(Value::Object(status)) = done.object.get_mut("status").filter(|_| clears_claims) {
+        status.insert("resourceClaimStatuses".to_owned(), Value::Array(vec![]));
+    }
     if let Some(Value::Object(metadata)) = done.object.get_mut("metadata").filter(|_| forgets) {
         metadata.insert("managedFields".to_owned(), Value::Array(vec![]));
     }

@@ -79,6 +79,11 @@ pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
         ("", "Namespace") => {
             tree::set(object, "status", json!({"phase": "Active"}));
             namespace_finalizer(object);
+            // A generated name was not known when the defaults were applied.
+            let name = Meta::of(object).name().to_owned();
+            if !name.is_empty() {
+                MetaMut::of(object).set_label("kubernetes.io/metadata.name", &name);
+            }
         }
         ("", "Service") => {
             service::normalize(object, None);

@@ -155,6 +155,9 @@ pub(super) fn keep_status(new: &mut Value, old: &Value) {
             tree::set_default(status, key, value.clone());
         }
     }
+    if tree::list(status, "/resourceClaimStatuses").is_empty() {
+        tree::remove(status, "resourceClaimStatuses");
+    }
     keep_observed(status, before);
     let mut known: HashMap<&str, VecDeque<&Value>> = HashMap::new();
     for condition in tree::list(before, "/conditions") {

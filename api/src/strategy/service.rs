@@ -38,6 +38,12 @@ fn needs_node_ports(service: &Value) -> bool {
     matches!(kind(service), "NodePort" | "LoadBalancer")
 }
 
+/// Without automatic allocation, an update that omits a node port releases it.
+fn allocates_node_ports(service: &Value) -> bool {
+    let is_disabled = service["spec"]["allocateLoadBalancerNodePorts"] == false;
+    kind(service) == "NodePort" || (kind(service) == "LoadBalancer" && !is_disabled)
+}
+
 fn needs_health_port(service: &Value) -> bool {
     kind(service) == "LoadBalancer" && tree::text(service, "/spec/externalTrafficPolicy") == "Local"
 }
@@ -50,7 +56,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
         take_if_unset(new, old, &["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]);
     }
-    if needs_node_ports(new) && needs_node_ports(old) {
+    if allocates_node_ports(new) && allocates_node_ports(old) {
         keep_node_ports(new, old);
     }
     if needs_health_port(new) && needs_health_port(old) {

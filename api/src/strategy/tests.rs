@@ -331,3 +331,33 @@ fn object_with_the_largest_generation_can_be_updated_and_deleted() {
     assert_eq!(begin_deletion(of, &mut new, None, jiff::Timestamp::UNIX_EPOCH), Deletion::Now);
     assert_eq!(new["metadata"]["generation"], i64::MAX);
 }
+
+#[test]
+fn namespace_with_generated_name_gets_name_label() {
+    let mut namespace =
+        json!({"metadata": {"generateName": "a-", "name": "a-x", "labels": {"kubernetes.io/metadata.name": "b"}}});
+    prepare_for_create(kind("", "Namespace"), &mut namespace);
+    assert_eq!(namespace["metadata"]["labels"]["kubernetes.io/metadata.name"], "a-x");
+}
+
+#[test]
+fn omitted_node_port_is_released_without_automatic_allocation() {
+    let old = json!({"metadata": {}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "nodePort": 30080}]}});
+    for allocates in [true, false] {
+        let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": allocates, "ports": [{"port": 80}]});
+        let mut new = json!({"metadata": {}, "spec": spec});
+        prepare_for_update(kind("", "Service"), &mut new, &old);
+        assert_eq!(new["spec"]["ports"][0].get("nodePort").is_some(), allocates);
+    }
+}
+
+#[test]
+fn only_an_empty_list_clears_claim_statuses() {
+    let old = json!({"status": {"resourceClaimStatuses": [{"name": "gpu"}]}});
+    for (claims, is_kept) in [(Value::Null, true), (json!([]), false)] {
+        let sent = json!({"status": {"phase": "Running", "resourceClaimStatuses": claims}});
+        let mut new = codec::conform(kind("", "Pod"), sent, codec::FieldValidation::Strict).unwrap().object;
+        pod::keep_status(&mut new, &old);
+        assert_eq!(new["status"].get("resourceClaimStatuses").is_some(), is_kept);
+    }
+}
