@@ -255,17 +255,27 @@ fn exhausted(budget: &Value) -> Status {
 /// it.
 fn decrement(budget: &Value, pod: &str, now: i64) -> Result<Value, Status> {
     let name = name_of(budget);
-    let forbidden = |why: &str| Err(Status::forbidden(BUDGET.0, BUDGET.1, name, why));
+    let forbidden = |why: &str, cause: &str| {
+        let mut status = Status::forbidden(BUDGET.0, BUDGET.1, name, why);
+        let message = format!("The disruption budget {name} does not allow evicting pods currently: {cause}");
+        let cause = Cause { reason: "DisruptionBudget".into(), message, field: String::new() };
+        status.details.get_or_insert_default().causes.push(cause);
+        Err(status)
+    };
     if count(budget, "observedGeneration") < Meta::of(budget).generation() {
         return Err(still_processed(name));
     }
     let allowed = count(budget, "disruptionsAllowed");
     if allowed < 0 {
-        return forbidden("pdb disruptions allowed is negative");
+        let why = "pdb disruptions allowed is negative";
+        return forbidden(why, why);
     }
     let noted = budget.pointer("/status/disruptedPods").and_then(Value::as_object).map_or(0, serde_json::Map::len);
     if noted > DISRUPTED_MAX {
-        return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
+        return forbidden(
+            "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
+            "too many pending evictions not confirmed by PDB controller",
+        );
     }
     if allowed == 0 {
         return Err(exhausted(budget));
@@ -329,6 +339,14 @@ mod tests {
     fn budget(allowed: i64, observed: i64) -> Value {
         json!({"metadata": {"name": "b", "generation": 2}, "spec": {"selector": {"matchLabels": {"app": "web"}}},
             "status": {"disruptionsAllowed": allowed, "observedGeneration": observed, "desiredHealthy": 2, "currentHealthy": 2}})
+    }
+
+    #[test]
+    fn forbidden_eviction_names_the_budget_as_its_cause() {
+        let budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": -1}});
+        let status = decrement(&budget, "p", 0).unwrap_err().to_value();
+        assert_eq!(status["code"], 403);
+        assert_eq!(status["details"]["causes"][0]["reason"], "DisruptionBudget");
     }
 
     #[test]
