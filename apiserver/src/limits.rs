@@ -298,3 +298,6 @@ pub(crate) const HISTORY_KEYS: usize = 100;
 pub(crate) const UNREADABLE_CHECK: Duration = Duration::from_secs(5);
 /// Undecodable objects that one such check reports, and that one list warns of. A damaged store may have thousands.
 pub(crate) const UNREADABLE_REPORTS: usize = 10;
+
+/// How long a response waits for the daily write of a legacy token's last use. Cached reads must work without a quorum.
+pub(crate) const TOKEN_TRACKING_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,6 +13,12 @@ pub const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// The label of a Secret that still exists but whose token is invalidated.
 pub const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
+/// Internal. The label with the date on which the token was last presented.
+#[doc(hidden)]
+pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
+/// Internal. The ConfigMap in kube-system whose entry `since` is the date from which uses are recorded.
+#[doc(hidden)]
+pub const TRACKING_CONFIG_MAP: &str = "kube-apiserver-legacy-service-account-token-tracking";
 /// Entries of the Secret's data.
 pub const TOKEN: &str = "token";
 pub const CERTIFICATE: &str = "ca.crt";
@@ -20,6 +26,19 @@ pub const NAMESPACE: &str = "namespace";
 
 /// The `iss` claim that tells these tokens from others.
 pub const ISSUER: &str = "kubernetes/serviceaccount";
+
+/// Internal. The date of `time` in UTC, as the labels and the ConfigMap have it.
+#[doc(hidden)]
+pub fn format_date(time: jiff::Timestamp) -> String {
+    time.strftime("%Y-%m-%d").to_string()
+}
+
+/// Internal. The whole days from such a date to `now`; negative for a future date, and `None` for other text.
+#[doc(hidden)]
+pub fn days_since(date: &str, now: jiff::Timestamp) -> Option<i64> {
+    let midnight: jiff::Timestamp = format!("{date}T00:00:00Z").parse().ok()?;
+    Some((now.as_second() - midnight.as_second()).div_euclid(24 * 3600))
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {

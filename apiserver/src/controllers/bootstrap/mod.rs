@@ -35,7 +35,7 @@ pub(crate) async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let (mut round_due, mut seen, mut flows_seen) = (clock::now(), None, None);
     loop {
-        let full = clock::now() >= round_due;
+        let full = clock::now() >= round_due || reconcile::lacks_kubernetes_service(ctx);
         let pass = async {
             let round = if full {
                 ctx.registry.catch_up().await?;

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use pintle_api::kinds::{Kind, by_resource};
 use pintle_api::meta::Meta;
 use pintle_api::status::{Reason, Status};
+use pintle_api::tokens::legacy;
 use pintle_proto::etcdserverpb::RangeRequest;
 use serde_json::{Value, json};
 
@@ -70,6 +71,11 @@ pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     repair::run(&ctx.store, &ctx.cache, term).await.map_err(|error| status_of(&error))
 }
 
+/// Pods cannot reach the API without this Service, so it must not wait for the next periodic round.
+pub(super) fn lacks_kubernetes_service(ctx: &Ctx) -> bool {
+    kind_of(SERVICES).is_ok_and(|kind| ctx.cache.get(kind, "default", "kubernetes").is_none())
+}
+
 /// Reconciles the endpoints of `default/kubernetes` with the live servers, and the published ConfigMaps with the member
 /// list.
 pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
@@ -83,7 +89,27 @@ pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
         }
         result = result.and(ensure_fields(ctx, CONFIG_MAPS, config, &["data"], &options).await);
     }
+    result = result.and(token_tracking(ctx, &options).await);
     result.and(server_endpoints(ctx, &options).await)
+}
+
+/// Publishes the date from which the uses of legacy service account tokens are recorded. A valid date is kept.
+async fn token_tracking(ctx: &Ctx, options: &WriteOptions) -> Done {
+    let today = legacy::format_date(now());
+    let config_map = json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": { "name": legacy::TRACKING_CONFIG_MAP, "namespace": "kube-system" },
+        "data": { "since": today },
+    });
+    let repair = |stored: &Value| {
+        if stored["data"]["since"].as_str().and_then(|date| legacy::days_since(date, now())).is_some() {
+            return None;
+        }
+        let mut changed = stored.clone();
+        changed["data"]["since"] = today.as_str().into();
+        Some(changed)
+    };
+    ensure_with(ctx, CONFIG_MAPS, config_map, repair, options).await
 }
 
 /// Adds a signature of the kubeconfig for each bootstrap token, like upstream's bootstrap signer.

@@ -195,6 +195,7 @@ const CONTROLLERS: &[(&str, &[Grant])] = &[
     ("kube-apiserver-serving-clustertrustbundle-publisher", &[
         ("create,delete,list,update,watch", CERTIFICATES, "clustertrustbundles"), ("attest", CERTIFICATES, "signers"), EVENTS,
     ]),
+    ("legacy-service-account-token-cleaner", &[("delete,patch", "", "secrets")]),
     ("namespace-controller", &[
         ("delete,get,list,patch,update,watch", "", "namespaces"), ("patch,update", "", "namespaces/finalize,namespaces/status"),
         ("delete,deletecollection,get,list", "*", "*"),

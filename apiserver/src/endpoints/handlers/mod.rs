@@ -11,6 +11,7 @@ mod body;
 mod connection;
 mod csrf;
 mod delete;
+mod legacy_tokens;
 mod list;
 mod omitted;
 mod resource;
@@ -29,6 +30,7 @@ use pintle_base::clock;
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::registrations::Route;
+use crate::auth::authn::legacy_token;
 use crate::auth::authn::x509::Expiring;
 use crate::auth::{audit, authz};
 use crate::context::Ctx;
@@ -152,12 +154,17 @@ impl Handler {
     async fn respond(self: Arc<Self>, request: Request, info: RequestInfo, query: Query, class: Class) -> Response {
         let headers = request.headers().clone();
         let mut marks = MatchedUids::default();
-        let result = self.admit_and_dispatch(request, info, query, class, &mut marks).await;
+        let ctx = Arc::clone(&self.ctx);
+        let (result, token_uses) =
+            legacy_token::collect_uses(self.admit_and_dispatch(request, info, query, class, &mut marks)).await;
         let mut response = result.unwrap_or_else(|status| {
             audit::refused(&status);
             negotiate::status_for(&headers, &status)
         });
         marks.write(response.headers_mut());
+        for token_use in token_uses {
+            Box::pin(legacy_tokens::track(&ctx.registry, token_use, &mut response)).await;
+        }
         response
     }
 

@@ -33,6 +33,9 @@ fn new_cluster_has_bootstrap_objects() {
         ] {
             assert_eq!(cluster.admin("GET", path, Value::Null).await.0, 200, "{path}");
         }
+        cluster
+            .appears("/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking")
+            .await;
         cluster.appears("/apis/apiregistration.k8s.io/v1/apiservices/v1.apps").await;
         let (_, service) = cluster.admin("GET", "/api/v1/namespaces/default/services/kubernetes", Value::Null).await;
         assert_eq!(service["spec"]["clusterIP"], "10.96.0.1");
