@@ -50,12 +50,14 @@ mod history;
 pub mod ingresses;
 pub mod job;
 mod keys;
+mod legacy_token_cleaner;
 pub mod limits;
 pub mod load_balancer;
 pub mod namespace;
 pub mod network_policies;
 pub mod node_ipam;
 pub mod node_lifecycle;
+mod node_ttl;
 pub mod persistent_volumes;
 mod pod_certificate_cleaner;
 pub mod pod_gc;
@@ -197,6 +199,7 @@ pub fn start_selected(
     runtime.scope(|runtime, context| {
         node_lifecycle::NodeLifecycle::new(context, options.node_grace).with_clock(liveness.clone()).add_to(runtime);
     });
+    runtime.build(node_ttl::NodeTtl::new).keyed_by(reflectors.of::<Node>());
     runtime.build(serviceaccount::ServiceAccounts::new);
     runtime.build(clusterroleaggregation::AggregatedRoles::new).keyed_by(reflectors.of::<ClusterRole>());
     runtime.build(servicecidrs::ServiceRanges::new).keyed_by(reflectors.of::<ServiceCIDR>());
@@ -215,6 +218,13 @@ pub fn start_selected(
         let replaceable = (tokens.keys.clone(), tokens.certificate.clone());
         runtime.register(tokens).waits_for(dependencies::any("ServiceAccount"));
         replaceable
+    });
+    runtime.scope(|runtime, context| {
+        let cleaner = legacy_token_cleaner::LegacyTokenCleaner::new(context);
+        let secrets = cleaner.secrets.clone();
+        // A list omits unreadable pods. Only the cache knows of them.
+        let _pods = context.reflectors.of::<Pod>();
+        runtime.register(cleaner).keyed_by(secrets).waits_for(dependencies::any("Pod"));
     });
     runtime.build(token_cleaner::TokenCleaner::new);
     let signer = runtime.scope(|runtime, context| {

@@ -271,3 +271,13 @@ pub(crate) const ACME_NAMESPACE_ORDERS: usize = 50;
 pub const ACME_RECHECK: Duration = Duration::from_secs(60);
 /// Shortest time between two checks that changes trigger: each reads all ordered certificates.
 pub const ACME_SETTLE: Duration = Duration::from_secs(1);
+
+/// Size of the annotation with an HPA's history. An hour with a scale event at every sync fits. A longer history is not
+/// stored, and the next leader starts a new one.
+pub(crate) const SCALING_HISTORY_BYTES: usize = 16 << 10;
+
+/// Days without a use after which an auto-generated service account token is invalidated, and then again until it is
+/// deleted. Upstream's default.
+pub(crate) const LEGACY_TOKEN_UNUSED_DAYS: i64 = 365;
+/// How often each token Secret is checked for that. Upstream's value.
+pub(crate) const LEGACY_TOKEN_RECHECK: Duration = Duration::from_secs(24 * 3600);

@@ -39,6 +39,7 @@ static CONTROLLERS: &[Row] = &[
     row("horizontal-pod-autoscaler-controller", "horizontalpodautoscaling", &["horizontal-pod-autoscaler-controller"]),
     row("job-controller", "job", &["job-controller", "job-orphans"]),
     row("kube-apiserver-serving-clustertrustbundle-publisher-controller", "", &["kube-apiserver-serving-clustertrustbundle-publisher"]),
+    row("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner", &["legacy-service-account-token-cleaner"]),
     row("namespace-controller", "namespace", &["namespace"]),
     row("node-ipam-controller", "nodeipam", &["node-ipam"]),
     row("node-lifecycle-controller", "nodelifecycle", &["node-lifecycle", "node-lifecycle-pods"]),
@@ -62,6 +63,7 @@ static CONTROLLERS: &[Row] = &[
     row("taint-eviction-controller", "", &["taint-eviction", "taint-eviction-pods"]),
     row("token-cleaner-controller", "tokencleaner", &["token-cleaner"]),
     row("ttl-after-finished-controller", "ttl-after-finished", &["ttl-after-finished-controller"]),
+    row("ttl-controller", "ttl", &["ttl-controller"]),
     row("volumeattributesclass-protection-controller", "", &["volumeattributesclass-protection"]),
     // pintle's own.
     row("acme-controller", "", &["acme"]),
@@ -75,14 +77,12 @@ static CONTROLLERS: &[Row] = &[
     row(POLICY_STATUS, "", &[]),
     // Upstream's, without a counterpart.
     row("cloud-node-lifecycle-controller", "cloud-node-lifecycle", &[]),
-    row("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner", &[]),
     row("node-route-controller", "route", &[]),
     row("persistentvolume-expander-controller", "persistentvolume-expander", &[]),
     row("podgroup-protection-controller", "", &[]),
     row("resourcepoolstatusrequest-controller", "", &[]),
     row("selinux-warning-controller", "", &[]),
     row("storageversion-garbage-collector-controller", "storage-version-gc", &[]),
-    row("ttl-controller", "ttl", &[]),
 ];
 
 /// Internal. The controllers that a server runs; by default, all.
@@ -189,6 +189,6 @@ mod tests {
         for list in ["jobs", "", "-", "-*", "--job", "*,-validatingadmissionpolicy-status-controller"] {
             assert!(parse(list).is_err(), "{list}");
         }
-        assert_eq!(parse("*,ttl,-route,tokencleaner").unwrap().warnings().len(), 1);
+        assert_eq!(parse("*,storage-version-gc,-route,tokencleaner").unwrap().warnings().len(), 1);
     }
 }

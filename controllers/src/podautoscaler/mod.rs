@@ -2,8 +2,9 @@
 //!
 //! Flow, every 15 seconds: read the target's scale and, if needed, its metrics → [`plan`] → scale → status and Events.
 //!
-//! Invariant: recommendations are remembered for one term. A new leader starts with the current replicas as a
-//! recommendation, so it does not scale down before a whole stabilization window has passed.
+//! Invariant: recommendations and scale events are written with the status, in an annotation, and a new leader
+//! continues from there. Without the annotation it starts with the current replicas as a recommendation, so it does not
+//! scale down before a whole stabilization window has passed.
 
 mod metric;
 mod pace;
@@ -30,11 +31,13 @@ use serde_json::json;
 
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, Written, api, is_not_found, message};
-use pace::History;
+use pace::{Checkpoint, History};
 use plan::{Course, MetricResults, Report};
 use reading::Reader;
 use replicas::{Tolerance, Workload};
 use target::Target;
+
+const HISTORY_ANNOTATION: &str = "pintle.io/scaling-history";
 
 /// Requeue delay while the cache does not show the last status write.
 const CACHE_POLL: Duration = Duration::from_millis(200);
@@ -51,6 +54,10 @@ pub struct Autoscalers {
 struct Memory {
     uid: Option<String>,
     history: History,
+    /// The target's replicas, as last read or written.
+    replicas: i32,
+    /// The last checkpoint and its text. Encoding it again could round its times differently, and cause a write.
+    encoded: Option<(Checkpoint<clock::Instant>, Option<String>)>,
     /// The selector of the pods that it counted last.
     selector: Labels,
 }
@@ -159,6 +166,7 @@ impl Autoscalers {
                 report.scaled(&resize);
                 if let Some(own) = self.memory.lock().get_mut(key) {
                     own.history.note(replicas, resize.to, clock::now());
+                    own.replicas = resize.to;
                 }
             }
             Err(why) => report.not_scaled(&resize, &why),
@@ -168,10 +176,35 @@ impl Autoscalers {
     fn remember(&self, key: &Key, autoscaler: &HorizontalPodAutoscaler, replicas: i32) {
         let uid = &autoscaler.metadata.uid;
         let mut memory = self.memory.lock();
-        if memory.get(key).is_none_or(|own| own.uid != *uid) {
-            let history = History::new(replicas, clock::now());
-            memory.insert(key.clone(), Memory { uid: uid.clone(), history, selector: Labels::nothing() });
+        if let Some(own) = memory.get_mut(key).filter(|own| own.uid == *uid) {
+            own.replicas = replicas;
+            return;
         }
+
+        let now = clock::now();
+        let restored = stored_history(autoscaler)
+            .and_then(|text| History::restore(text, uid.as_deref()?, replicas, now, clock::unix_seconds()));
+        let history = restored.unwrap_or_else(|| History::new(replicas, now));
+        let own = Memory { uid: uid.clone(), history, replicas, encoded: None, selector: Labels::nothing() };
+        memory.insert(key.clone(), own);
+    }
+
+    /// The value that [`HISTORY_ANNOTATION`] should have.
+    fn history_to_store(&self, key: &Key, autoscaler: &HorizontalPodAutoscaler) -> Option<String> {
+        let mut memory = self.memory.lock();
+        let Some(own) = memory.get_mut(key).filter(|own| own.uid == autoscaler.metadata.uid) else {
+            return stored_history(autoscaler).map(str::to_owned);
+        };
+        let checkpoint = own.history.checkpoint(own.uid.as_deref()?, own.replicas);
+        if let Some((last, text)) = &own.encoded
+            && *last == checkpoint
+        {
+            return text.clone();
+        }
+
+        let text = checkpoint.encode(clock::now(), clock::unix_seconds());
+        own.encoded = Some((checkpoint, text.clone()));
+        text
     }
 
     /// Records the events and writes the status, if it says anything new.
@@ -191,11 +224,14 @@ impl Autoscalers {
             }
         }
         let status = report.status;
-        if autoscaler.status.as_ref() == Some(&status) && !self.written.is_ahead_of(&autoscaler.metadata) {
+        let history = self.history_to_store(key, autoscaler);
+        let is_stored = autoscaler.status.as_ref() == Some(&status) && stored_history(autoscaler) == history.as_deref();
+        if is_stored && !self.written.is_ahead_of(&autoscaler.metadata) {
             return Ok(());
         }
+        let metadata = json!({"uid": autoscaler.metadata.uid, "annotations": {HISTORY_ANNOTATION: history}});
         // Only this controller writes the status, so a patch loses nothing and needs no retry when the object changes.
-        let patch = json!({"metadata": {"uid": autoscaler.metadata.uid}, "status": {
+        let patch = json!({"metadata": metadata, "status": {
             "conditions": status.conditions, "currentMetrics": status.current_metrics,
             "currentReplicas": status.current_replicas, "desiredReplicas": status.desired_replicas,
             "lastScaleTime": status.last_scale_time, "observedGeneration": status.observed_generation,
@@ -213,6 +249,10 @@ impl Autoscalers {
             }
         }
     }
+}
+
+fn stored_history(autoscaler: &HorizontalPodAutoscaler) -> Option<&str> {
+    autoscaler.metadata.annotations.as_ref()?.get(HISTORY_ANNOTATION).map(String::as_str)
 }
 
 /// Applies the request timeout, so that a stalled server does not block the other HPAs.

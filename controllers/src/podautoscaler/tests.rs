@@ -23,6 +23,7 @@ struct Server {
     answers: HashMap<String, Value>,
     asked: Vec<String>,
     status: Value,
+    history: Value,
 }
 
 const SCALE: &str = "/apis/example.com/v1/namespaces/ns/widgets/w/scale";
@@ -42,6 +43,7 @@ impl Server {
             ("PUT", SCALE) => self.replicas = body["spec"]["replicas"].as_i64().expect("replicas"),
             ("PATCH", AUTOSCALER) => {
                 self.status = body["status"].clone();
+                self.history = body["metadata"]["annotations"][HISTORY_ANNOTATION].clone();
                 return (
                     200,
                     json!({"metadata": {}, "spec": {"maxReplicas": 1, "scaleTargetRef": {"kind": "", "name": ""}}}),
@@ -76,6 +78,7 @@ fn world(replicas: i64) -> World {
         answers: responses.into(),
         asked: Vec::new(),
         status: Value::Null,
+        history: Value::Null,
     };
     let server = Arc::new(Mutex::new(server));
     let known = Arc::clone(&server);
@@ -163,7 +166,26 @@ async fn custom_resource_is_scaled_by_pod_utilization() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_leader_waits_for_stabilization_window_before_scaling_down() {
+async fn new_leader_continues_stored_stabilization_window() {
+    let world = world(2);
+    world.autoscaler("a", "example.com/v1", json!({}));
+    world.pods(&[10, 10]);
+    assert_eq!(world.look("AbleToScale").await.0, 2);
+
+    let mut stored = (*world.controller.autoscalers.get(&Key::new("ns", "a")).unwrap()).clone();
+    let text = world.server.lock().history.clone();
+    let mut history: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
+    // The wall clock cannot be advanced, so the recommendation is backdated.
+    history["earlier"][0][0] = json!(clock::unix_seconds() - 400);
+    stored.metadata.annotations = Some([(HISTORY_ANNOTATION.to_owned(), history.to_string())].into());
+    world.controller.autoscalers.remove(stored.clone());
+    world.controller.autoscalers.apply(stored);
+    world.controller.begin();
+    assert_eq!(world.look("AbleToScale").await.0, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_without_history_waits_for_stabilization_window() {
     let world = world(2);
     world.autoscaler("a", "example.com/v1", json!({}));
     world.pods(&[10, 10]);

@@ -1,12 +1,15 @@
 //! HPA scaling behavior: stabilization windows over recent recommendations, and rate policies over recent scale events.
 //! Pure.
 
+mod checkpoint;
+
 use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use pintle_base::clock::Instant;
 
 use crate::limits;
+pub use checkpoint::Checkpoint;
 
 /// Reason and message of a condition.
 pub type Reason = (&'static str, &'static str);

@@ -90,7 +90,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          namespace node_ipam pod_certificate_cleaner podautoscaler replicaset resource_claim root_ca service_account_token serviceaccount
          servicecidrs storage_migration token_cleaner trust_bundle volume_protection
          cronjob daemonset disruption endpointslice keys node_lifecycle replicationcontroller resource_quota
-         statefulset ttl_after_finished
+         legacy_token_cleaner node_ttl statefulset ttl_after_finished
          cluster_dns endpointslicemirroring ingresses load_balancer network_policies persistent_volumes pod_gc
          volume_attachments
          acme",
