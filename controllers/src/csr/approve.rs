@@ -160,7 +160,11 @@ mod tests {
         });
         let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
         let authority = Authority { certificate: String::new(), key: String::new() };
-        let controller = CertificateRequests { requests: SharedReflector::detached(), authority: authority.into() };
+        let controller = CertificateRequests {
+            requests: SharedReflector::detached(),
+            authority: authority.into(),
+            selection: Default::default(),
+        };
         let mut access = request("system:node:w1", "system:nodes", &[]);
         (access.spec.username, access.spec.groups) = (Some(user.to_owned()), Some(vec![group.to_owned()]));
         controller.requests.apply(access);

@@ -322,8 +322,8 @@ mod tests {
         let node = |labels: serde_json::Value| -> Node {
             serde_json::from_value(serde_json::json!({"metadata": {"name": "n", "labels": labels}})).expect("node")
         };
-        assert_eq!(zone_of(&node(serde_json::json!({(REGION): "r", (ZONE): "z"}))), "r/z");
-        assert_eq!(zone_of(&node(serde_json::json!({(ZONE): "z"}))), "/z");
+        assert_eq!(zone_of(&node(serde_json::json!({(REGION[0]): "r", (ZONE[0]): "z"}))), "r/z");
+        assert_eq!(zone_of(&node(serde_json::json!({(ZONE[0]): "z"}))), "/z");
         assert_eq!(zone_of(&Node::default()), "/");
     }
 
