@@ -127,9 +127,9 @@ impl Spec {
 fn check_names(request: &Value, namespace: &str, name: &str) -> Result<(), Status> {
     let (given_name, given_namespace) = (text(request, "/metadata/name"), text(request, "/metadata/namespace"));
     if !given_name.is_empty() && given_name != name {
-        return Err(Status::bad_request(format!(
-            "the service account name in the URL ({name}) does not match the token request ({given_name})"
-        )));
+        let why = "must match the service account name if specified";
+        let error = FieldError::invalid(&Path::new("metadata").child("name"), given_name, why);
+        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
     }
     crate::types::check_namespace(given_namespace, namespace)
 }
