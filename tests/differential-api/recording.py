@@ -1,5 +1,6 @@
 """A recording: cases with the reference's outcomes, one per line of JSON, compressed with xz."""
 
+import hashlib
 import json
 import lzma
 import re
@@ -22,6 +23,9 @@ class Case:
     is_setup: bool = False
     # The corpus has other licences, so its cases are never saved in the repository.
     is_from_corpus: bool = False
+    # For tests/differential-authz: who sends the request, and the path of the object that it is about.
+    identity: str = ""
+    target: str = ""
 
 
 Recorded = tuple[Case, Outcome]
@@ -35,6 +39,17 @@ def write(file: Path, records: Iterable[Recorded], preset: int) -> None:
         for case, outcome in records:
             stream.write(json.dumps([{**vars(case), "request": vars(case.request)}, vars(outcome)], separators=(",", ":")) + "\n")
     partial.replace(file)
+
+
+def cached(folder: Path, inputs: list[Path], records: Iterator[Recorded]) -> Path:
+    """Returns the recording for the present content of `inputs`. Consumes `records` only if there is none yet."""
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in inputs)).hexdigest()
+    file = folder / f"{digest[:16]}.jsonl.xz"
+    if not file.exists():
+        for outdated in folder.glob("*"):
+            outdated.unlink()
+        write(file, records, preset=1)
+    return file
 
 
 def read(file: Path) -> Iterator[Recorded]:

@@ -1,6 +1,7 @@
 """An HTTP client for one API server, and the two records that everything else works on."""
 
 import base64
+import copy
 import http.client
 import json
 import re
@@ -29,6 +30,9 @@ class Request:
     body: Any = None
     content_type: str = JSON
     accept: str = JSON
+    headers: dict[str, str] = field(default_factory=dict)
+    # Of an accepted watch, only the status code is read.
+    is_watch: bool = False
 
     def encoded(self) -> bytes | None:
         if self.body is None:
@@ -57,19 +61,31 @@ class Client:
     def __init__(self, kubeconfig: Path) -> None:
         # Not parsed as YAML, so that the recorded sample needs only the standard library.
         config = dict(reversed(re.findall(r'([\w-]+)"?: (?:"|>-\s+)?([^\s"{\[]+)', kubeconfig.read_text())))
-        self.tls = ssl.create_default_context(cadata=base64.b64decode(config["certificate-authority-data"]).decode())
+        self.authority = base64.b64decode(config["certificate-authority-data"]).decode()
+        self.headers = {"User-Agent": USER_AGENT}
+        self.tls = ssl.create_default_context(cadata=self.authority)
         with tempfile.NamedTemporaryFile() as file:
             file.write(b"\n".join(base64.b64decode(config[key]) for key in ("client-certificate-data", "client-key-data")))
             file.flush()
             self.tls.load_cert_chain(file.name)
         self.connection = http.client.HTTPSConnection(urllib.parse.urlsplit(config["server"]).netloc, context=self.tls, timeout=90)
 
+    def with_credentials(self, certificate: Path | None = None, token: str = "") -> "Client":
+        """A client of the same server, anonymous by default. The file `certificate` also has the key."""
+        other = copy.copy(self)
+        other.headers = {"User-Agent": USER_AGENT} | ({"Authorization": f"Bearer {token}"} if token else {})
+        other.tls = ssl.create_default_context(cadata=self.authority)
+        if certificate:
+            other.tls.load_cert_chain(certificate)
+        other.connection = http.client.HTTPSConnection(self.connection.host, self.connection.port, context=other.tls, timeout=self.connection.timeout)
+        return other
+
     def get(self, path: str) -> dict[str, Any]:
         return self.send(Request("GET", path)).body
 
     def send(self, request: Request) -> Response:
         body = request.encoded()
-        headers = {"User-Agent": USER_AGENT, "Accept": request.accept}
+        headers = {**self.headers, "Accept": request.accept, **request.headers}
         if body is not None:
             headers["Content-Type"] = request.content_type
         failure = ""
@@ -78,6 +94,9 @@ class Client:
             try:
                 self.connection.request(request.method, request.path, body, headers)
                 response = self.connection.getresponse()
+                if request.is_watch and response.status == 200:
+                    self.connection.close()
+                    return Response(200, {})
                 return Response(response.status, parse(response.read()), response.headers.get_all("Warning") or [])
             except (OSError, http.client.HTTPException) as error:
                 self.connection.close()

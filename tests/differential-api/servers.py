@@ -4,6 +4,7 @@ import base64
 import contextlib
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -23,18 +24,25 @@ START_SECONDS = 240
 
 
 @contextlib.contextmanager
-def pintle(work: Path) -> Iterator[Client]:
+def pintle(work: Path, settings: dict[str, str] | None = None) -> Iterator[Client]:
+    """One server without nodes. `settings` are top-level keys of its configuration, with values in YAML."""
     os.environ["PINTLE_HOME"] = str(work / "pintle")
     cluster = Cluster(f"differential-{os.getpid()}")
     try:
         cluster.up("--servers", "1", "--agents", "0", "--runtime", "simulated")
+        for name in cluster.servers() if settings else []:
+            cluster.command("kill", name)
+            config = cluster.directory / name / "config.yaml"
+            for key, value in (settings or {}).items():
+                config.write_text(re.sub(rf"(?m)^{key}:.*\n([ -].*\n)*", "", config.read_text()) + f"{key}: {value}\n")
+            cluster.command("start", name)
         yield Client(Path(cluster.kubeconfig))
     finally:
         cluster.down()
 
 
 @contextlib.contextmanager
-def kube_apiserver(work: Path) -> Iterator[Client]:
+def kube_apiserver(work: Path, *extra_flags: str) -> Iterator[Client]:
     """kube-apiserver with kubeadm's settings, on etcd, without controllers. Its ports are fixed."""
     binary = Path(output(ROOT / "scripts/build-kubernetes", "kube-apiserver").strip()) / "kube-apiserver"
     kubeconfig = write_credentials(work)
@@ -51,7 +59,7 @@ def kube_apiserver(work: Path) -> Iterator[Client]:
     log = work / "reference.log"
     with contextlib.ExitStack() as stack:
         file = stack.enter_context(log.open("w"))
-        for command in (etcd, [str(binary), *flags]):
+        for command in (etcd, [str(binary), *flags, *extra_flags]):
             process = stack.enter_context(subprocess.Popen(command, cwd=work, stdout=file, stderr=file))
             stack.callback(process.kill)
         client, deadline = Client(kubeconfig), time.monotonic() + START_SECONDS
