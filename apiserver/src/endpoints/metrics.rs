@@ -49,6 +49,8 @@ pub struct Metrics {
     healthy: IntGaugeVec,
     checks: IntCounterVec,
     pub flows: Flows,
+    /// When the server began to count.
+    pub(crate) started: jiff::Timestamp,
 }
 
 /// The label values of one request.
@@ -143,6 +145,7 @@ impl Default for Metrics {
             registry.register(collector).expect("every name is there once");
         }
         Self {
+            started: crate::registry::now(),
             requests: counters(
                 "apiserver_request_total",
                 "Requests by verb, resource and status code.",

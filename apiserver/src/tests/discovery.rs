@@ -7,6 +7,18 @@ const V2BETA1: &str =
     "accept=application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 #[test]
+fn statusz_names_the_version() {
+    let page = ask("GET /statusz", "");
+    assert!(String::from_utf8_lossy(&page.body).contains("Binary version: v1."));
+}
+
+#[test]
+fn binding_has_no_path_of_its_own() {
+    check("GET /api/v1/namespaces/default/bindings/a", "", &["/reason"], "404 NotFound");
+    check("GET /api/v1/namespaces/default/bindings", "", &["/reason"], "405 MethodNotAllowed");
+}
+
+#[test]
 fn aggregated_discovery_uses_requested_version() {
     check(
         &format!("GET /apis {V2}"),

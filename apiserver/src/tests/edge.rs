@@ -113,6 +113,17 @@ fn connection_without_handshake_is_closed() {
 }
 
 #[test]
+fn response_to_head_has_no_body_in_http2() {
+    let edge = serve(Deadlines::default());
+    run(async {
+        let (mut client, _held) = edge.http2().await;
+        let reply = client.send_request(edge.request("HEAD", "/livez", Body::empty())).await.expect("answer");
+        assert_eq!(reply.status(), 200);
+        assert!(to_bytes(Body::new(reply.into_body()), 1024).await.expect("body").is_empty());
+    });
+}
+
+#[test]
 fn idle_connection_is_closed_but_quiet_watch_is_not() {
     let edge = serve(Deadlines { idle: SHORT, drain: DEADLINE / 2, ..Deadlines::default() });
     let path = "/api/v1/namespaces/edge-watch/configmaps";

@@ -161,9 +161,13 @@ fn covers(have: &[String], want: &[String]) -> bool {
 
 /// `*`, `pods`, `pods/log`, `*/scale`.
 fn resource_matches(entry: &str, resource: &str, subresource: &str) -> bool {
+    // An access review may name `pods/log` as its resource.
+    if subresource.is_empty() {
+        return entry == "*" || entry == resource;
+    }
     match entry.split_once('/') {
-        None => entry == "*" || (subresource.is_empty() && entry == resource),
-        Some(("*", sub)) => !subresource.is_empty() && sub == subresource,
+        None => entry == "*",
+        Some(("*", sub)) => sub == subresource,
         Some((res, sub)) => res == resource && sub == subresource,
     }
 }
@@ -216,6 +220,8 @@ mod tests {
             (&all, action("delete", "apps", "deployments/scale", "x"), true),
             (&pods, action("get", "", "pods", "x"), true),
             (&pods, action("get", "", "pods/log", "x"), true),
+            (&pods, Action { verb: "get", resource: "pods/log", ..Action::default() }, true),
+            (&pods, Action { verb: "get", resource: "pods/exec", ..Action::default() }, false),
             (&pods, action("get", "", "pods/exec", "x"), false),
             (&pods, action("watch", "", "pods", ""), false),
             (&pods, action("get", "apps", "pods", "x"), false),

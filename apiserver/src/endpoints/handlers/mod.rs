@@ -64,7 +64,10 @@ impl Handler {
     ///
     /// The future is boxed, or each crate that awaits it would compile every handler again.
     pub fn handle(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
-        Box::pin(self.handle_request(request))
+        // hyper omits the body of a response to HEAD only in HTTP/1. In HTTP/2, a body is a protocol error.
+        let omits_body = request.method() == Method::HEAD && request.version() == http::Version::HTTP_2;
+        let response = self.handle_request(request);
+        Box::pin(response.map(move |response| if omits_body { response.map(|_| Body::empty()) } else { response }))
     }
 
     /// Like [`handle`](Self::handle), but queues the first requests on a node's connection. Probes pass, so that a node

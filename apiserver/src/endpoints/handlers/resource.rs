@@ -144,6 +144,10 @@ fn resource_path(call: &Call, kind: &Arc<Kind>) -> Result<ResourcePath, Status> 
     if named && name.is_empty() {
         return Err(Status::method_not_allowed());
     }
+    // Bindings and reviews are only ever posted, so no path names one.
+    if named && !kind.is_stored() && !kind.allows("get") {
+        return Err(Status::no_such_path());
+    }
     if info.verb == "create" && info.subresource.is_empty() && !name.is_empty() && kind.is_stored() {
         return Err(Status::method_not_allowed());
     }

@@ -1,4 +1,4 @@
-//! `/healthz`, `/livez`, `/readyz` (summary, verbose and per check), `/version` and `/metrics`.
+//! `/healthz`, `/livez`, `/readyz` (summary, verbose and per check), `/statusz`, `/version` and `/metrics`.
 //!
 //! Live means that a restart is not needed. Ready means that the cache is filled, the bootstrap objects exist, the
 //! store has a leader, no task of the controllers or the scheduler is down, and the server is not draining. The checks
@@ -19,10 +19,10 @@ use crate::context::Ctx;
 use crate::endpoints::call::Call;
 use crate::endpoints::metrics::Metrics;
 use crate::protocol::negotiate;
-use crate::skew;
 use crate::storage::keys;
 use crate::storage::lister::{GroupResource, SERVICE_RANGES, SERVICES};
 use crate::types::Response;
+use crate::{registry, skew};
 
 /// The parts of a server that these endpoints report on.
 pub(crate) struct Server<'a> {
@@ -34,7 +34,7 @@ pub(crate) struct Server<'a> {
 
 pub fn owns(path: &str) -> bool {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
-    matches!(first, "healthz" | "livez" | "readyz" | "version" | "metrics")
+    matches!(first, "healthz" | "livez" | "readyz" | "version" | "metrics") || path == "/statusz"
 }
 
 /// The component that a check tests.
@@ -110,6 +110,7 @@ static CHECKS: &[Check] = &[
 pub(crate) async fn serve(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
     match path {
         "/version" => Ok(negotiate::json_response(StatusCode::OK, &version())),
+        "/statusz" => Ok(status_page(server)),
         "/metrics" => Ok(metrics(server)),
         "/metrics/slis" => Ok(metrics_response(server.metrics.checks())),
         _ => health(server, path, call).await,
@@ -128,6 +129,19 @@ fn version() -> serde_json::Value {
         "compiler": "rustc",
         "platform": format!("{}/{}", std::env::consts::OS, architecture()),
     })
+}
+
+/// The text form of upstream's page, which is for people.
+fn status_page(server: &Server<'_>) -> Response {
+    let started = server.metrics.started;
+    let seconds = (registry::now().as_second() - started.as_second()).max(0);
+    let uptime = format!("{} hr {:02} min {:02} sec", seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let text = format!(
+        "apiserver statusz\n\nStarted: {started}\nUp: {uptime}\nBinary version: {}\n\
+         Paths: /healthz /livez /metrics /readyz /statusz /version\n",
+        skew::GIT_VERSION
+    );
+    negotiate::bytes_response(StatusCode::OK, "text/plain; charset=utf-8", text)
 }
 
 fn architecture() -> &'static str {
