@@ -25,6 +25,8 @@ const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const LIFETIME_MIN: Duration = Duration::from_secs(600);
 /// Tolerates clocks that run behind ours.
 const BACKDATE: Duration = Duration::from_secs(300);
+/// From this lifetime on, it includes the backdating. Upstream's value.
+const LONG_LIFETIME: Duration = Duration::from_secs(8 * 3600);
 const SUBJECT_ALT_NAME: [u64; 4] = [2, 5, 29, 17];
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
@@ -82,7 +84,8 @@ fn params(
         return Err("the cluster's authority has expired".to_owned());
     }
     params.not_before = (now - BACKDATE).into();
-    params.not_after = (now + lifetime).min(end).into();
+    let remaining = if lifetime < LONG_LIFETIME { lifetime } else { lifetime.saturating_sub(BACKDATE) };
+    params.not_after = (now + remaining).min(end).into();
     let mut serial = [0u8; 16];
     pintle_base::rng::fill(&mut serial);
     serial[0] &= 0x7f;
@@ -227,12 +230,17 @@ mod tests {
 
     #[test]
     fn certificate_lifetime_follows_expiration_seconds() {
+        assert_eq!(validity_seconds(3600), 3600 + BACKDATE.as_secs());
+        assert_eq!(validity_seconds(8 * 3600), 8 * 3600);
+    }
+
+    fn validity_seconds(requested: i32) -> u64 {
         let mut request = request("ann", "dev", &[]);
-        request.spec.expiration_seconds = Some(3600);
+        request.spec.expiration_seconds = Some(requested);
         let pem = sign(&authority(), &request).expect("signed");
         let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("pem");
         let certificate = block.parse_x509().expect("x509");
         let seconds = certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp();
-        assert_eq!(seconds.unsigned_abs(), 3600 + BACKDATE.as_secs());
+        seconds.unsigned_abs()
     }
 }
