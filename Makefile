@@ -19,7 +19,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 .NOTPARALLEL:
 .PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-authz foreign-clients \
 	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
-	tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
+	integration tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
 FIRST_TARGETS := up down test check test-all build package setup reference timings
 DESCRIBED := sed -n 's/^\([a-z0-9-]*\):.*\#\# \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
@@ -124,6 +124,9 @@ differential-api: setup-tools setup-api build ## Compare the API with a real kub
 differential-authz: setup-tools build ## Compare what restricted users and nodes may do with a real kube-apiserver; needs root and Go
 	scripts/build-kubernetes kube-apiserver > /dev/null
 	scripts/lib/isolated tests/differential-authz/run
+
+integration: build ## Run upstream's integration tests of controllers and access rules (INTEGRATION="--only ^job/"); needs root and Go
+	tests/integration/run $(INTEGRATION)
 
 kubernetes-clients: setup-api build ## Create and read every kind with the official Python, Java and JavaScript clients; needs root, Maven and npm
 	tests/kubernetes-clients/run
