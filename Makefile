@@ -17,7 +17,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
-.PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-authz foreign-clients \
+.PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-controllers differential-authz foreign-clients \
 	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	integration tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
@@ -120,6 +120,12 @@ differential: setup-tools build ## Compare the store with etcd on a million rand
 differential-api: setup-tools setup-api build ## Compare the API with a real kube-apiserver, which is built the first time (CORPUS=/folder adds manifests); needs root and Go
 	scripts/build-kubernetes kube-apiserver > /dev/null
 	scripts/lib/isolated tests/differential-api/run $(if $(CORPUS),--corpus "$(CORPUS)")
+
+differential-controllers: setup-tools build ## Compare the controllers with a real kube-controller-manager, which is built the first time; needs root and Go
+	scripts/build-kubernetes kube-apiserver kube-controller-manager > /dev/null
+	work=$$(mktemp -d) && trap 'rm -r "$$work"' EXIT && \
+		scripts/lib/isolated tests/differential-controllers/run --recording "$$work/upstream.json.xz" --record && \
+		scripts/lib/isolated tests/differential-controllers/run --recording "$$work/upstream.json.xz" --servers 3
 
 differential-authz: setup-tools build ## Compare what restricted users and nodes may do with a real kube-apiserver; needs root and Go
 	scripts/build-kubernetes kube-apiserver > /dev/null
