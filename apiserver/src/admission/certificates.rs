@@ -5,6 +5,7 @@
 //! Invariant: no CSR yields a server identity of this cluster, whoever approves it.
 
 use pintle_api::status::{FieldError, Path, Status};
+use pintle_api::tree;
 use rustls_pki_types::CertificateSigningRequestDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509CertificationRequest};
@@ -31,13 +32,19 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
             permit(chain, review, "sign", signer)?;
             check_subject(review, signer)
         }
-        (Operation::Update, "status") if changed(review, "/status/conditions") => permit(chain, review, "sign", signer),
+        (Operation::Update, "status") if conditions_changed(review) => permit(chain, review, "sign", signer),
         _ => Ok(()),
     }
 }
 
 fn changed(review: &Review<'_>, pointer: &str) -> bool {
     review.old.as_deref().and_then(|old| old.pointer(pointer)) != review.object.pointer(pointer)
+}
+
+/// An empty list, which an approval may have stored, equals an absent one.
+fn conditions_changed(review: &Review<'_>) -> bool {
+    let pointer = "/status/conditions";
+    !tree::same(review.old.as_deref().and_then(|old| old.pointer(pointer)), review.object.pointer(pointer))
 }
 
 /// Whether the user has `verb` on this signer, or on all signers of its domain.
