@@ -13,6 +13,7 @@ mod dashboard;
 mod devices;
 mod differential;
 mod differential_api;
+mod differential_authz;
 mod differential_controllers;
 mod docs;
 mod drill;
