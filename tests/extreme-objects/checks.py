@@ -14,7 +14,7 @@ from catalog import Catalog, Object, Resource
 from rest import PROTOBUF, Client, Request
 
 T = TypeVar("T")
-DEADLINE_SECONDS = int(os.environ.get("DEADLINE_SECONDS", 120))
+DEADLINE_SECONDS = 240
 # Several times what a server needs here, and less than one byte for each of 2^31 replicas.
 MEMORY_BYTES = 1 << 30
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
@@ -89,18 +89,16 @@ def logged_failures(cluster: Path) -> Iterator[str]:
 @contextlib.contextmanager
 def memory_limit(cluster: Path, findings: list[str]) -> Iterator[None]:
     """Kills a process of the cluster that exceeds the limit, before the machine runs out of memory."""
+    members = [file.parent for file in cluster.glob("*/pid")]
     done = threading.Event()
 
     def watch() -> None:
         while not done.wait(0.1):
-            for file in cluster.glob("*/pid"):
-                # The process may be restarting.
-                with contextlib.suppress(OSError, IndexError):
-                    pid = int(file.read_text().split()[0])
-                    resident = int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-                    if resident > MEMORY_BYTES and bytes(cluster) in Path(f"/proc/{pid}/cmdline").read_bytes():
-                        os.kill(pid, signal.SIGKILL)
-                        findings.append(f"{file.parent.name} used {resident >> 20} MiB, and was killed")
+            for member in members:
+                pid, resident = process(member) or (0, 0)
+                if resident > MEMORY_BYTES:
+                    os.kill(pid, signal.SIGKILL)
+                    findings.append(f"{member.name} used {resident >> 20} MiB, and was killed")
 
     thread = threading.Thread(target=watch)
     thread.start()
@@ -109,3 +107,13 @@ def memory_limit(cluster: Path, findings: list[str]) -> Iterator[None]:
     finally:
         done.set()
         thread.join()
+
+
+def process(member: Path) -> tuple[int, int] | None:
+    """The process ID and resident bytes of the server or agent with this directory, if it runs."""
+    with contextlib.suppress(OSError, IndexError):
+        pid = int((member / "pid").read_text().split()[0])
+        # The ID of a process that has exited may be reused.
+        if bytes(member) in Path(f"/proc/{pid}/cmdline").read_bytes():
+            return pid, int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return None

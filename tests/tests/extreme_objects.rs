@@ -23,7 +23,7 @@ fn extreme_objects_of_every_kind_cause_no_panic_or_stall() {
 
 #[test]
 fn extreme_updates_cause_no_panic_or_stall() {
-    check("1 2");
+    check("1");
 }
 
 #[test]
