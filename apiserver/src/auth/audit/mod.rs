@@ -271,9 +271,17 @@ impl Record {
         }
     }
 
-    /// Records the attributes of a request that failed authentication.
-    pub fn received_of_nobody(&self, info: &RequestInfo) {
+    /// Records a request whose authentication or impersonation failed. The latter is a request of the original user.
+    ///
+    /// # Errors
+    /// As [`received`](Self::received).
+    pub async fn received_but_refused(&self, info: &RequestInfo) -> Result<(), Status> {
+        let asker = self.state.lock().asker.take();
+        if let Some(asker) = asker {
+            return self.received(&asker, info).await;
+        }
         self.evaluate(None, info);
+        Ok(())
     }
 
     fn evaluate(&self, user: Option<&UserInfo>, info: &RequestInfo) {

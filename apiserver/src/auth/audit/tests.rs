@@ -54,6 +54,21 @@ async fn request(audit: &Audit, verb: &str, resource: &str, streams: bool) -> Re
 }
 
 #[tokio::test]
+async fn denied_impersonation_is_no_failed_authentication() {
+    let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
+    let audit = audit(directory.path(), json!({"audit-log-path": directory.path().join("audit.log")}), &group);
+    let record = audit.begin(&http::Request::new(Body::empty())).expect("recorded");
+    let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
+    record.during(async { impersonated_by(&ann) }).await;
+    record.received_but_refused(&info("get", "things")).await.expect("received");
+
+    let state = record.state.lock();
+    assert_eq!(state.event.user.name, "ann");
+    assert!(state.event.impersonated_user.is_none());
+    assert!(!state.nobody);
+}
+
+#[tokio::test]
 async fn proxied_response_is_forwarded_unread() {
     let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
     let audit = audit(directory.path(), json!({"audit-log-path": directory.path().join("audit.log")}), &group);

@@ -194,7 +194,7 @@ impl Handler {
         if let Some(record) = audit::current() {
             match &shown {
                 Ok(user) => record.received(user, &info).await?,
-                Err(_) => record.received_of_nobody(&info),
+                Err(_) => record.received_but_refused(&info).await?,
             }
         }
         let user = shown?;
