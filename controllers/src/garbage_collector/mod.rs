@@ -172,7 +172,8 @@ impl Collector {
     }
 
     fn on_watch_event(&self, index: usize, event: WatchEvent, state: &mut Listing) {
-        if matches!(event, Ok(Event::Apply(_) | Event::Delete(_)))
+        // A listed CRD may be newer than the last discovery too.
+        if matches!(event, Ok(Event::InitApply(_) | Event::Apply(_) | Event::Delete(_)))
             && self.resources.get(index).is_some_and(|resource| resource.defines_kinds())
         {
             self.redefined.notify_one();

@@ -261,3 +261,11 @@ async fn foreground_deletion_also_deletes_dependents_that_do_not_block() {
     let writes = world.collect("w").await;
     assert_eq!(writes, [DELETED[0], "PATCH /apis/example.com/v1/namespaces/ns/widgets/w"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn listed_crd_triggers_a_discovery() {
+    let mut world = World::new(|_| (200, json!({})));
+    let crd = serde_json::from_value(json!({"metadata": {"name": "new", "uid": "new"}})).expect("metadata");
+    world.collector.on_watch_event(CRDS, Ok(Event::InitApply(crd)), &mut world.listing);
+    assert!(clock::timeout(limits::KINDS_RETRY, world.collector.redefined.notified()).await.is_ok());
+}
