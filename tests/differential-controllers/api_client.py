@@ -22,9 +22,9 @@ class Failure(Exception):
 
 
 class Api:
-    def __init__(self, kubeconfig: Path) -> None:
+    def __init__(self, kubeconfig: Path, closed: threading.Event | None = None) -> None:
         self.kubeconfig = kubeconfig
-        self.closed = threading.Event()
+        self.closed = closed or threading.Event()
         self.idle: queue.Queue[Client] = queue.Queue()
         for _ in range(CONNECTIONS):
             self.idle.put(Client(kubeconfig))

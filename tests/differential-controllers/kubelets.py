@@ -6,14 +6,14 @@ with 1, and `wait` is never scheduled. A pod whose image contains `slow` never f
 
 import itertools
 import queue
+from concurrent.futures import ThreadPoolExecutor
 
-from api_client import Api
+from api_client import CONNECTIONS, Api
 from objects import SHARED_NODE, Object, image_of, is_terminating, name_of, stamp, url
 
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
-# pintle takes a node's grace period from its Lease. This is upstream's --node-monitor-grace-period.
-LEASE_SECONDS = 50
-HEARTBEAT_SECONDS = 12
+LEASE_SECONDS = 40
+HEARTBEAT_SECONDS = 10
 WORKERS = 6
 
 
@@ -24,8 +24,8 @@ class Kubelets:
         self.alive: set[str] = set()
         self.work: queue.Queue[Object] = queue.Queue()
         self.addresses = itertools.count(256)
-        for loop in [self.send_heartbeats] + [self.act] * WORKERS:
-            api.spawn(loop)
+        for _ in range(WORKERS):
+            api.spawn(self.act)
 
     def add_node(self, name: str, labels: Object) -> None:
         lease = {"holderIdentity": name, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": stamp(fraction=".000000")}
@@ -41,9 +41,15 @@ class Kubelets:
             self.work.put(item)
 
     def send_heartbeats(self) -> None:
-        while not self.api.closed.wait(HEARTBEAT_SECONDS):
-            for name in list(self.alive):
-                self.api.call("PATCH", f"{LEASES}/{name}", {"spec": {"renewTime": stamp(fraction=".000000")}})
+        """Uses connections of its own, so that no heartbeat waits behind the scenarios' requests."""
+        api = Api(self.api.kubeconfig, self.api.closed)
+
+        def renew(name: str) -> None:
+            api.must("PATCH", f"{LEASES}/{name}", {"spec": {"renewTime": stamp(fraction=".000000")}})
+
+        with ThreadPoolExecutor(CONNECTIONS) as pool:
+            while not api.closed.wait(HEARTBEAT_SECONDS):
+                list(pool.map(renew, list(self.alive)))
 
     def act(self) -> None:
         """Ignores conflicts: the change that caused one brings the object here again."""

@@ -65,6 +65,10 @@ def is_terminating(item: Object) -> bool:
     return "deletionTimestamp" in item["metadata"]
 
 
+def is_ready(pod: Object) -> bool:
+    return pod["status"]["containerStatuses"][0]["ready"]
+
+
 def image_of(item: Object) -> str:
     """Returns the image of a pod, a workload or a ControllerRevision."""
     spec = item.get("data", item)["spec"]

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -16,7 +17,7 @@ MANAGER_FLAGS = """
     --kubeconfig=manager.kubeconfig --leader-elect=false --secure-port=0 --controllers=*,token-cleaner-controller
     --kube-api-qps=500 --kube-api-burst=500 --root-ca-file=ca.crt --service-account-private-key-file=server.key
     --cluster-signing-cert-file=ca.crt --cluster-signing-key-file=ca.key --flex-volume-plugin-dir=flex
-    --allocate-node-cidrs --cluster-cidr=10.244.0.0/16 --node-monitor-grace-period=50s
+    --allocate-node-cidrs --cluster-cidr=10.244.0.0/16
     --pvclaimbinder-sync-period=2s --horizontal-pod-autoscaler-sync-period=2s
 """.split()
 
@@ -29,7 +30,7 @@ class Plane:
 
 
 @contextlib.contextmanager
-def pintle(work: Path, server_count: int) -> Iterator[Plane]:
+def pintle(work: Path, node_grace_seconds: int, server_count: int) -> Iterator[Plane]:
     os.environ["PINTLE_HOME"] = str(work)
     cluster = Cluster(f"controllers-{os.getpid()}")
 
@@ -39,21 +40,27 @@ def pintle(work: Path, server_count: int) -> Iterator[Plane]:
 
     try:
         cluster.up("--servers", str(server_count), "--agents", "0", "--runtime", "simulated", "--wait", f"{servers.START_SECONDS}s")
+        for server in cluster.servers():
+            config = cluster.directory / server / "config.yaml"
+            config.write_text(re.sub(r"(?m)^(node-grace-seconds): .*", rf"\1: {node_grace_seconds}", config.read_text()))
+            cluster.command("kill", server)
+        cluster.command("start")
         yield Plane(Path(cluster.kubeconfig), kill_leader)
     finally:
         cluster.down()
 
 
 @contextlib.contextmanager
-def upstream(work: Path) -> Iterator[Plane]:
+def upstream(work: Path, node_grace_seconds: int) -> Iterator[Plane]:
     binary = Path(output(ROOT / "scripts/build-kubernetes", "kube-controller-manager").strip()) / "kube-controller-manager"
+    command = [str(binary), *MANAGER_FLAGS, f"--node-monitor-grace-period={node_grace_seconds}s"]
     with servers.kube_apiserver(work), (work / "manager.log").open("w") as log, contextlib.ExitStack() as running:
         kubeconfig = work / "reference.kubeconfig"
         write_manager_kubeconfig(kubeconfig, work / "manager.kubeconfig")
 
         def restart() -> None:
             running.close()
-            process = running.enter_context(subprocess.Popen([binary, *MANAGER_FLAGS], cwd=work, stdout=log, stderr=log))
+            process = running.enter_context(subprocess.Popen(command, cwd=work, stdout=log, stderr=log))
             running.callback(process.kill)
 
         restart()

@@ -13,6 +13,7 @@ Snapshot = dict[str, list[Object]]
 
 NOISE = re.compile(r"message|uid|resourceVersion|observedGeneration|.*Time|.*Timestamp|timeAdded|ip")
 ANNOTATIONS = re.compile(r"deployment|pv\.|batch.*/job-|volume\.|resource\.")
+PROGRESSING = "status.conditions.Progressing"
 SPEC_FIELDS = ("replicas", "volumeName", "claimRef", "taints", "nodeName")
 
 
@@ -141,6 +142,9 @@ def certain_fields(key: str, fields: Object) -> Object:
         case "Job" if fields.get("status.conditions.SuccessCriteriaMet") == "True SuccessPolicy":
             # The remaining pods are deleted, and count as failed if a sync sees that before they lose their finalizer.
             uncertain = ["status.failed", "status.failedIndexes"]
+        case "Deployment" if fields.get(PROGRESSING) in ("True NewReplicaSetCreated", "True FoundNewReplicaSet"):
+            # These reasons stay if no later sync sees progress.
+            return fields | {PROGRESSING: "True ReplicaSetUpdated"}
     return {path: value for path, value in fields.items() if path not in uncertain}
 
 

@@ -12,6 +12,7 @@ from world import World
 __all__ = ["SCENARIOS", "play", "nodes", "owners", "policies", "volumes", "apps", "batch", "services"]
 
 CONCURRENT_SCENARIOS = 40
+NODE_GRACE_SECONDS = 50
 
 
 def play(world: World, names: list[str], judge: Judge) -> list[Stage]:
@@ -25,6 +26,7 @@ def play(world: World, names: list[str], judge: Judge) -> list[Stage]:
                 run.fail([str(error)])
         return run
 
+    world.api.spawn(world.kubelets.send_heartbeats)
     pool = ThreadPoolExecutor(CONCURRENT_SCENARIOS)
     try:
         return list(pool.map(play_one, names))

@@ -22,6 +22,8 @@ FAMILIES: list[Callable[[Walk], Steps]] = [
 ]
 BATCH_SIZE = 100
 DENIED_SHARE = 0.3
+# Nodes need no heartbeats, which an overloaded machine could delay.
+NODE_GRACE_SECONDS = 86400
 
 
 def name_of(seed: int) -> str:

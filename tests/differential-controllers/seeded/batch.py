@@ -10,13 +10,16 @@ def job(w: Walk) -> Steps:
 
     def change(current: Object) -> None:
         spec = current["spec"]
+        # A pod that the controller deletes exits with 1, which fails the Job if a sync happens to see it.
+        rules = spec.get("podFailurePolicy", {}).get("rules", [])
+        may_shrink = not any(rule["action"] == "FailJob" and rule["onExitCodes"]["operator"] == "In" for rule in rules)
         match w.pick("pod", "pod", "pod", "pod", "pod", "suspend", "parallelism", "deadline", "ttl"):
             case "pod" if pod := w.running_pod():
                 # A pod that counts as failed while it terminates starts a backoff, if upstream sees it in time.
                 w.disturb(pod, "done", "done", "fail", "fail", "delete" if spec["podReplacementPolicy"] == "Failed" else "flip")
-            case "suspend":
+            case "suspend" if may_shrink:
                 w.edit("Job", suspend=not spec["suspend"])
-            case "parallelism":
+            case "parallelism" if may_shrink:
                 # Which indexes a smaller number keeps depends on the age of their pods.
                 w.edit("Job", parallelism=w.pick(0, spec["parallelism"] + 1) if spec["completionMode"] == "Indexed" else w.pick(0, 1, 3))
             case "deadline" if not spec["suspend"]:

@@ -9,7 +9,10 @@ def owners(w: Walk) -> Steps:
     w.deniable = ["DELETE secrets", "UPDATE secrets"]
 
     def add(name: str, *parents: Object) -> Object:
-        return w.create("Secret", name, owned_by(*parents, blocks=w.chance(0.7)) | {"finalizers": [HOLD] if w.chance(0.25) else []})
+        # A foreground deletion may end before it reaches a dependent that does not block it. That would show if the
+        # owner stays, or if the dependent is an owner too.
+        must_block = name.startswith("child") or any(parent["metadata"].get("finalizers") for parent in parents)
+        return w.create("Secret", name, owned_by(*parents, blocks=w.chance(0.7) or must_block) | {"finalizers": [HOLD] if w.chance(0.25) else []})
 
     roots = [add(f"root{index}") for index in range(3)]
     yield

@@ -28,6 +28,7 @@ def budget(w: Walk) -> Steps:
 
 
 def quota(w: Walk) -> Steps:
+    """Pods are created before the quotas: upstream can charge a new pod several times, until its next recount."""
     w.deniable = ["UPDATE persistentvolumeclaims"]
     counted = "pods count/pods requests.ephemeral-storage requests.storage persistentvolumeclaims services services.nodeports configmaps".split()
 
@@ -39,24 +40,26 @@ def quota(w: Walk) -> Steps:
     def hard() -> Object:
         return {resource: "9Gi" if "storage" in resource else "9" for resource in counted if w.chance(0.7)}
 
+    def create() -> None:
+        w.create("ResourceQuota", spec={"hard": hard()})
+        w.create("ResourceQuota", w.fresh_name(), spec={"hard": {"pods": "9"}, "scopes": [w.pick("Terminating", "NotTerminating", "BestEffort", "NotBestEffort")]})
+
     def change(_: Object) -> None:
-        match w.pick("add", "pod", "pod", "service", "claim", "hard"):
+        match w.pick("pod", "pod", "service", "claim", "hard"):
             case "pod" if pod := w.running_pod():
                 w.disturb(pod, "delete", "done", "fail")
             case "service" if service := w.get("Service"):
                 w.edit("Service", type=w.pick_other(service["spec"]["type"], "ClusterIP", "NodePort"))
             case "claim" if claim := w.pick_object("PersistentVolumeClaim"):
                 w.remove(claim)
-            case "hard":
-                w.edit("ResourceQuota", hard=dict.fromkeys(counted) | hard())
             case _:
-                add_pod(w.fresh_name())
+                w.edit("ResourceQuota", hard=dict.fromkeys(counted) | hard())
 
-    add_pod("p")
+    for name in "pq":
+        add_pod(name)
     w.claim()
     w.service(selector=None, type=w.pick("ClusterIP", "NodePort"))
-    w.create("ResourceQuota", "scoped", spec={"hard": {"pods": "9"}, "scopes": [w.pick("Terminating", "NotTerminating", "BestEffort", "NotBestEffort")]})
-    return w.lifecycle("ResourceQuota", lambda: w.create("ResourceQuota", spec={"hard": hard()}), change)
+    return w.lifecycle("ResourceQuota", create, change)
 
 
 def autoscaler(w: Walk) -> Steps:

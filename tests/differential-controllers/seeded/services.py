@@ -1,6 +1,6 @@
 """Endpoints, EndpointSlices and their mirroring."""
 
-from objects import Object, name_of
+from objects import Object, is_ready, name_of
 from seeded.walk import Steps, Walk
 
 
@@ -18,7 +18,8 @@ def service(w: Walk) -> Steps:
     def change(current: Object) -> None:
         match w.pick("pod", "pod", "pod", "add", "ports", "unready", "selector", "hints", "slice"):
             case "pod" if pod := w.running_pod():
-                w.disturb(pod, "delete", "done", "flip", "relabel")
+                # Upstream notices the end of an unready pod only at the Service's next sync.
+                w.disturb(pod, "delete", "done" if is_ready(pod) else "flip", "flip", "relabel")
             case "ports":
                 w.edit("Service", ports=ports())
             case "unready":

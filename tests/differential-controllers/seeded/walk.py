@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 import snapshot
-from objects import Object, is_terminating, name_of
+from objects import Object, is_ready, is_terminating, name_of
 from stage import Stage
 from world import World
 
@@ -68,7 +68,7 @@ class Walk(Stage):
             case "relabel":
                 self.patch("Pod", name_of(pod), metadata={"labels": {"app": self.pick_other(pod["metadata"]["labels"]["app"], "a", "b")}})
             case "flip":
-                self.set_fate(pod, "bad" if pod["status"]["containerStatuses"][0]["ready"] else "ok")
+                self.set_fate(pod, "bad" if is_ready(pod) else "ok")
             case fate:
                 self.set_fate(pod, fate)
 
