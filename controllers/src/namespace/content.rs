@@ -8,6 +8,7 @@ use kube::Api;
 use kube::api::{ApiResource, DeleteParams, ListParams};
 use kube::core::PartialObjectMeta;
 use kube::discovery::{Scope, verbs};
+use pintle_api::meta::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use pintle_base::error::Chain;
 use pintle_client::json::Lenient;
 
@@ -107,7 +108,7 @@ impl Left {
                 .items
                 .into_iter()
                 .map(|Lenient(object)| object.metadata)
-                .partition(|meta| meta.deletion_timestamp.is_some());
+                .partition(|meta| meta.deletion_timestamp.is_some() && !waits_for_dependents(meta));
             marked.iter().for_each(|meta| self.note(meta));
             let deletions = fresh.into_iter().map(|meta| {
                 let objects = objects.clone();
@@ -141,4 +142,10 @@ impl Left {
         }
         Ok(())
     }
+}
+
+/// A background deletion removes these finalizers, as upstream's does, so that a dependent which the garbage collector
+/// cannot reach does not hold the namespace.
+fn waits_for_dependents(meta: &ObjectMeta) -> bool {
+    meta.finalizers.iter().flatten().any(|name| name == FINALIZER_FOREGROUND || name == FINALIZER_ORPHAN)
 }
