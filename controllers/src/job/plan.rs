@@ -165,16 +165,19 @@ fn restarts_too_often(spec: &JobSpec, pods: &[Arc<Pod>]) -> bool {
 impl Observation {
     fn see_indexes(&mut self, spec: &JobSpec, status: &JobStatus, pods: &[Arc<Pod>], now: Timestamp) {
         let completions = spec.completions.unwrap_or(0);
-        let of = |holds: &dyn Fn(&Pod) -> bool| -> Indexes {
+        // An index keeps its first result, because the API refuses one that is both completed and failed. A deleted pod
+        // counts as failed at once, but may still succeed.
+        let of = |holds: &dyn Fn(&Pod) -> bool, except: &Indexes| -> Indexes {
             let pods = pods.iter().filter(|pod| is_tracked(pod) && holds(pod));
-            pods.filter_map(|pod| wanted_index(spec, pod)).collect()
+            pods.filter_map(|pod| wanted_index(spec, pod)).filter(|index| !except.has(*index)).collect()
         };
         let earlier = |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), completions);
-        self.succeeded_indexes = earlier(&status.completed_indexes).union(&of(&has_succeeded));
+        let failed_earlier = earlier(&status.failed_indexes);
+        self.succeeded_indexes = earlier(&status.completed_indexes).union(&of(&has_succeeded, &failed_earlier));
         self.succeeded = self.succeeded_indexes.len();
         let target = |reason: &str, message: &str| Some(condition("FailureTarget", "True", reason, message, now));
         if let Some(limit) = spec.backoff_limit_per_index {
-            let failed = earlier(&status.failed_indexes).union(&of(&|pod| is_lost(spec, pod, limit)));
+            let failed = failed_earlier.union(&of(&|pod| is_lost(spec, pod, limit), &self.succeeded_indexes));
             let hopeless = if spec.max_failed_indexes.is_some_and(|most| failed.len() > most) {
                 let message = "Job has exceeded the specified maximal number of failed indexes";
                 target("MaxFailedIndexesExceeded", message)

@@ -142,7 +142,10 @@ impl Settled {
             }
         }
         if is_indexed(spec) {
-            self.status.succeeded = Some(observed.succeeded_indexes.len());
+            // The API lets only an elastic Job's counter decrease, even if another writer has set it too high.
+            let is_elastic = spec.completions == spec.parallelism;
+            let least = if is_elastic { 0 } else { self.status.succeeded.unwrap_or(0) };
+            self.status.succeeded = Some(observed.succeeded_indexes.len().max(least));
             self.status.completed_indexes = Some(observed.succeeded_indexes.to_string());
             self.status.failed_indexes = observed.failed_indexes.as_ref().map(ToString::to_string);
         }

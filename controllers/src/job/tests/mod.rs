@@ -484,3 +484,27 @@ async fn scaling_down_deletes_the_youngest_pod() {
     world.settle().await.expect("reconcile");
     assert_eq!(world.summary(), "[0 2] active=2");
 }
+
+#[tokio::test]
+async fn inflated_counter_of_indexed_job_is_kept_and_skips_no_index() {
+    let world = World::new(json!({"completionMode": "Indexed", "completions": 2}));
+    world.server.lock().job["status"] = json!({"succeeded": 5});
+    world.settle().await.expect("reconcile");
+    assert_eq!(world.summary(), "[0] active=1 succeeded=5");
+}
+
+#[tokio::test]
+async fn index_keeps_its_first_result() {
+    let cases = [("failedIndexes", "ok 0", "completedIndexes"), ("completedIndexes", "fail 0", "failedIndexes")];
+    for (first, command, other) in cases {
+        let world = World::new(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 0}));
+        world.settle().await.expect("reconcile");
+        world.server.lock().job["status"][first] = json!("0");
+        world.tell(command);
+        world.settle().await.expect("reconcile");
+
+        let status = world.server.lock().job["status"].clone();
+        assert_eq!(status[first], "0");
+        assert_ne!(status[other], "0");
+    }
+}
