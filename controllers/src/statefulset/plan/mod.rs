@@ -159,6 +159,8 @@ impl<'a> Draft<'a> {
         let strategy = self.input.spec.update_strategy.as_ref();
         let kept = match strategy.and_then(|strategy| strategy.rolling_update.as_ref()) {
             Some(rolling) => rolling.partition.unwrap_or(0),
+            // A new pod of the old revision would be outdated and unready, and so be replaced again at once.
+            None if !self.ordered => 0,
             None if strategy.is_some_and(|strategy| strategy.type_.as_deref() == Some("RollingUpdate")) => {
                 self.input.set.status.as_ref().and_then(|status| status.current_replicas).unwrap_or(0)
             }

@@ -361,3 +361,12 @@ fn absent_max_unavailable_means_one() {
     world.image("v2");
     assert_eq!(world.reconcile(), "-web-0");
 }
+
+#[test]
+fn parallel_statefulset_without_rolling_update_settings_replaces_an_unready_pod_once() {
+    let mut world = World::new(json!({"podManagementPolicy": "Parallel", "updateStrategy": {"type": "RollingUpdate"}}));
+    world.settle();
+    world.broken = vec!["web-0".to_owned()];
+    world.image("v2");
+    assert_eq!(world.settle(), "-web-0 +web-0:v2");
+}
