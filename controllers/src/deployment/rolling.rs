@@ -128,6 +128,13 @@ impl Draft<'_> {
             }
         } else if !self.fence.recreate {
             self.resize_in_proportion();
+        } else {
+            // Recreate has no proportions. Once the size is noted, the rollout resumes and scales the old sets down.
+            for at in 0..self.sets.len() {
+                if self.sets[at].replicas() > 0 {
+                    self.note_replicas(at);
+                }
+            }
         }
     }
 

@@ -358,3 +358,19 @@ fn rollback_annotation_restores_the_template_of_a_revision() {
     world.set_spec(|spec| spec.paused = Some(true));
     assert!(rollback::plan(&world.deployment, &sets).is_none());
 }
+
+#[test]
+fn stalled_rollout_resumes_when_resized_and_switched_to_recreate() {
+    let mut world = settled(json!({}));
+    world.healthy = false;
+    world.image("v2");
+    world.settle();
+    world.take();
+
+    world.set_spec(|spec| {
+        spec.replicas = Some(6);
+        spec.strategy = serde_json::from_value(json!({"type": "Recreate"})).expect("strategy");
+    });
+    world.settle();
+    assert_eq!(world.take(), "v1 3>0, v2 2>6");
+}
