@@ -136,6 +136,10 @@ impl Report {
         self.warn("FailedRescale", format!("New size: {to}; reason: {reason}; error: {why}"));
         let message = format!("the HPA controller was unable to update the target scale: {why}");
         self.condition(ABLE, false, "FailedUpdateScale", message);
+        // A write that timed out may have been applied. Without the condition, the workload would then stay at zero.
+        if *to == 0 {
+            self.set_scaled_to_zero(true);
+        }
     }
 }
 

@@ -102,3 +102,12 @@ fn target_scales_from_zero_only_if_autoscaler_scaled_it_to_zero() {
     assert_eq!(from_zero(&mut report), None, "paused again");
     assert_eq!(report.status.observed_generation, Some(3));
 }
+
+#[test]
+fn scale_to_zero_with_a_lost_response_does_not_disable_scaling() {
+    let mut autoscaler = HorizontalPodAutoscaler::default();
+    autoscaler.spec.min_replicas = Some(0);
+    let mut report = Report::new(&autoscaler, Timestamp::UNIX_EPOCH);
+    report.not_scaled(&Resize { to: 0, reason: String::new() }, "timed out");
+    assert_eq!(report.course(&autoscaler.spec, 0), Course::Metrics);
+}
