@@ -30,7 +30,7 @@ use serde_json::json;
 use super::plan::{self, Census, Eviction, Memory};
 use super::pod_writer::{MarkNotReady, PodWriter};
 use super::taint_eviction::PendingRemovals;
-use super::zones::{self, Turn, Zones};
+use super::zones::{self, Health, Turn, Zones};
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, is_refused};
 
@@ -112,6 +112,11 @@ impl Controller for NodeMonitor {
         *self.zones.lock() = Zones::default();
         self.pod_writer.clear();
         self.removals.clear();
+
+        // A zone's state must not depend on which of its nodes are reconciled first.
+        for node in self.nodes.list() {
+            self.record_health(&node, true, clock::now());
+        }
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
@@ -279,13 +284,16 @@ impl NodeMonitor {
     /// Records in the node's zone whether it is healthy, as far as this process has observed itself.
     fn record_health(&self, node: &Node, heard: bool, now: Instant) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let healthy = plan::is_ready(node) && heard && self.memory.lock().has_heard(name);
-        let zone = zones::zone_of(node);
-        let woken = if zones::is_excluded(node) {
-            self.zones.lock().set_excluded(name, &zone, now)
+        let health = if zones::is_excluded(node) {
+            Health::Excluded
+        } else if !plan::is_ready(node) || !heard {
+            Health::Lost
+        } else if self.memory.lock().has_heard(name) {
+            Health::Healthy
         } else {
-            self.zones.lock().set(name, &zone, healthy, now)
+            Health::Unconfirmed
         };
+        let woken = self.zones.lock().set_health(name, &zones::zone_of(node), health, now);
         self.wake(woken);
     }
 

@@ -301,6 +301,28 @@ async fn new_leader_evicts_nothing_before_a_heartbeat_from_a_ready_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_leader_does_not_mistake_partial_disruption_for_a_lost_zone() {
+    let world = World::new();
+    for (name, ready) in [("a", "Unknown"), ("b", "Unknown"), ("c", "Unknown"), ("d", "True")] {
+        let metadata = json!({"name": name, "labels": {"topology.kubernetes.io/zone": "z"}});
+        let node = json!({"metadata": metadata, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        world.controller.monitor.nodes.apply(serde_json::from_value(node).expect("node"));
+    }
+    world.controller.begin();
+    world.beat("other-zone", OLD).await;
+    world.beat("other-zone", FUTURE).await;
+
+    for name in ["a", "b", "c", "d", "a"] {
+        world.look(name).await;
+    }
+    assert_eq!(world.taints("a"), ["NoSchedule"]);
+
+    pass(8).await;
+    world.look("d").await;
+    assert_eq!(world.taints("d"), ["NoSchedule", "NoExecute"], "now the whole zone is lost");
+}
+
+#[tokio::test(start_paused = true)]
 async fn lease_renewal_is_recorded_without_reconcile() {
     let world = World::new();
     let queue = WorkQueue::new();

@@ -102,6 +102,8 @@ impl Bucket {
 struct Zone {
     nodes: usize,
     healthy: usize,
+    /// Ready nodes whose first heartbeat of this term is still to come.
+    unconfirmed: usize,
     /// Nodes that take turns here, but are not counted in `nodes`.
     excluded: usize,
     bucket: Bucket,
@@ -127,8 +129,17 @@ impl Zone {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Home {
     zone: String,
-    healthy: bool,
-    is_excluded: bool,
+    health: Health,
+}
+
+/// How a node counts for the state of its zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    Healthy,
+    /// Ready and within its grace period, but without a heartbeat in this term.
+    Unconfirmed,
+    Lost,
+    Excluded,
 }
 
 /// The zones of the cluster, as one leader knows them.
@@ -141,15 +152,12 @@ pub struct Zones {
 impl Zones {
     /// Records the zone and health of `name`. Returns the nodes that should ask again.
     pub fn set(&mut self, name: &str, zone: &str, healthy: bool, now: Instant) -> Vec<String> {
-        self.set_home(name, Home { zone: zone.to_owned(), healthy, is_excluded: false }, now)
+        self.set_health(name, zone, if healthy { Health::Healthy } else { Health::Lost }, now)
     }
 
-    /// As [`set`](Self::set), for a node whose health does not count.
-    pub(super) fn set_excluded(&mut self, name: &str, zone: &str, now: Instant) -> Vec<String> {
-        self.set_home(name, Home { zone: zone.to_owned(), healthy: false, is_excluded: true }, now)
-    }
-
-    fn set_home(&mut self, name: &str, home: Home, now: Instant) -> Vec<String> {
+    /// As [`set`](Self::set), for any kind of health.
+    pub(super) fn set_health(&mut self, name: &str, zone: &str, health: Health, now: Instant) -> Vec<String> {
+        let home = Home { zone: zone.to_owned(), health };
         if self.homes.get(name) == Some(&home) {
             return Vec::new();
         }
@@ -216,6 +224,8 @@ impl Zones {
             self.zones.values().any(|zone| zone.nodes > 0) && self.zones.values().all(|zone| zone.healthy == 0);
         let period = |zone: &Zone| match zone.state() {
             _ if all_lost => None,
+            // The zone may turn out to be only partially disrupted.
+            State::FullDisruption if zone.unconfirmed > 0 => None,
             State::Normal | State::FullDisruption => Some(limits::EVICTION_PERIOD),
             State::PartialDisruption => (zone.nodes > limits::LARGE_ZONE).then_some(limits::EVICTION_PERIOD_REDUCED),
         };
@@ -224,11 +234,12 @@ impl Zones {
 
     fn enter(&mut self, name: &str, home: Home, now: Instant) {
         let full = Bucket { turns: 1.0, at: now };
-        let fresh = || Zone { nodes: 0, healthy: 0, excluded: 0, bucket: full, waiting: Vec::new() };
+        let fresh = || Zone { nodes: 0, healthy: 0, unconfirmed: 0, excluded: 0, bucket: full, waiting: Vec::new() };
         let zone = self.zones.entry(home.zone.clone()).or_insert_with(fresh);
-        zone.nodes += usize::from(!home.is_excluded);
-        zone.excluded += usize::from(home.is_excluded);
-        zone.healthy += usize::from(home.healthy);
+        zone.nodes += usize::from(home.health != Health::Excluded);
+        zone.excluded += usize::from(home.health == Health::Excluded);
+        zone.healthy += usize::from(home.health == Health::Healthy);
+        zone.unconfirmed += usize::from(home.health == Health::Unconfirmed);
         self.homes.insert(name.to_owned(), home);
     }
 
@@ -236,9 +247,10 @@ impl Zones {
         self.withdraw(name);
         let Some(home) = self.homes.remove(name) else { return };
         let Some(zone) = self.zones.get_mut(&home.zone) else { return };
-        zone.nodes -= usize::from(!home.is_excluded);
-        zone.excluded -= usize::from(home.is_excluded);
-        zone.healthy -= usize::from(home.healthy);
+        zone.nodes -= usize::from(home.health != Health::Excluded);
+        zone.excluded -= usize::from(home.health == Health::Excluded);
+        zone.healthy -= usize::from(home.health == Health::Healthy);
+        zone.unconfirmed -= usize::from(home.health == Health::Unconfirmed);
     }
 }
 
@@ -406,7 +418,7 @@ mod tests {
     fn excluded_nodes_do_not_count_as_disrupted() {
         let now = pintle_base::clock::now();
         let mut zones = Zones::default();
-        zones.set_excluded("excluded", "a", now);
+        zones.set_health("excluded", "a", Health::Excluded, now);
         assert_eq!(zones.request_turn("excluded", now), Turn::Now);
 
         zones.set("lost", "b", false, now);
