@@ -49,7 +49,10 @@ pub fn recorded(pod: &Pod) -> &[PodResourceClaimStatus] {
 pub fn claims_of(pod: &Pod) -> Vec<Key> {
     let named = entries(pod).iter().filter_map(|entry| entry.resource_claim_name.as_ref());
     let made = recorded(pod).iter().filter_map(|made| made.resource_claim_name.as_ref());
-    named.chain(made).map(|name| Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), name)).collect()
+    // kube-scheduler creates this claim for extended resources that a DeviceClass backs.
+    let extended = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+    let names = named.chain(made).chain(extended.map(|extended| &extended.resource_claim_name));
+    names.map(|name| Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), name)).collect()
 }
 
 pub fn owner_of(claim: &ResourceClaim) -> Option<&OwnerReference> {

@@ -270,3 +270,11 @@ async fn unrecorded_claim_of_the_pod_is_used_whatever_its_name() {
     assert_eq!(world.run(&world.templates, "p").await, ["PATCH pods/p/status"]);
     assert_eq!(world.get("pods/p")["status"]["resourceClaimStatuses"][0]["resourceClaimName"], "random");
 }
+
+#[test]
+fn pod_leads_to_its_extended_resource_claim() {
+    let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
+    let pod: Pod = from(json!({"metadata": {"namespace": "ns", "name": "p"}, "status": status}));
+
+    assert_eq!(plan::claims_of(&pod), [Key::new("ns", "c")]);
+}
