@@ -12,6 +12,8 @@ pub mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -196,6 +198,8 @@ impl Controller for Claims {
     const NAME: &'static str = "persistentvolume-binder";
     /// Two workers could choose the same PV for two PVCs; the second would hit a conflict and start over.
     const WORKERS: usize = 1;
+    /// No event signals that admission accepts a write again.
+    const RETRY_LONGEST: Duration = limits::RETRY_AWAITED;
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.claims);
@@ -336,6 +340,8 @@ async fn read_claim(volume: &PersistentVolume, lead: &Lead) -> Result<Option<Per
 
 impl Controller for Volumes {
     const NAME: &'static str = "persistentvolume-phases";
+    /// No event signals that admission accepts a write again.
+    const RETRY_LONGEST: Duration = limits::RETRY_AWAITED;
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.volumes);
