@@ -180,12 +180,17 @@ pub fn start_selected(
     runtime.build(ingresses::Addresses::new);
     runtime.build(ingresses::IngressEndpoints::new).keyed_by(reflectors.of::<Service>());
     runtime.scope(|runtime, context| {
-        let gateways = Arc::new(gateways::Gateways::new(context));
+        // ACME orders nothing until it knows which hosts belong to Gateways.
+        let (name, gateways) = if options.acme.is_some() && !selection.needs("gateways") {
+            ("gateway-watches", Arc::new(gateways::Gateways::read_only(context)))
+        } else {
+            ("gateways", Arc::new(gateways::Gateways::new(context)))
+        };
         runtime.scope(|runtime, context| {
             let orders = Arc::new(acme::Orders::new(context, options.acme, gateways.served()));
             runtime.add_watched_loop("acme", move |lead| Arc::clone(&orders).run(lead));
         });
-        runtime.add_watched_loop("gateways", move |lead| Arc::clone(&gateways).run(lead));
+        runtime.add_watched_loop(name, move |lead| Arc::clone(&gateways).run(lead));
     });
     if let Some(source) = options.balancers {
         runtime

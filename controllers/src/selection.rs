@@ -66,7 +66,7 @@ static CONTROLLERS: &[Row] = &[
     row("ttl-controller", "ttl", &["ttl-controller"]),
     row("volumeattributesclass-protection-controller", "", &["volumeattributesclass-protection"]),
     // pintle's own.
-    row("acme-controller", "", &["acme"]),
+    row("acme-controller", "", &["acme", "gateway-watches"]),
     row("cluster-dns-controller", "", &["cluster-dns"]),
     row("gateway-controller", "", &["gateways"]),
     row("ingress-controller", "", &["ingress-entrance", "ingress-doors", "ingress-addresses"]),

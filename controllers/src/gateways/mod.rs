@@ -57,6 +57,7 @@ pub struct Gateways {
     recorder: Recorder,
     /// The writes that keep failing.
     reports: Mutex<Reports>,
+    is_read_only: bool,
 }
 
 /// The reflectors of the Gateway API's kinds, while their CRDs exist.
@@ -86,7 +87,13 @@ impl Gateways {
             served: watch::Sender::default(),
             recorder: context.recorder("gateways"),
             reports: Mutex::default(),
+            is_read_only: false,
         }
+    }
+
+    /// As [`new`](Self::new), but only keeps [`served`](Self::served) current, and changes no object.
+    pub(crate) fn read_only(context: &Context) -> Self {
+        Self { is_read_only: true, ..Self::new(context) }
     }
 
     /// The Gateways that agents serve; `None` until this server has led and planned once.
@@ -109,7 +116,9 @@ impl Gateways {
                 }
                 Some(false) => {
                     self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
-                    self.clean_up(&lead).await;
+                    if !self.is_read_only {
+                        self.clean_up(&lead).await;
+                    }
                 }
                 None => (),
             }
@@ -206,6 +215,9 @@ impl Gateways {
         if !classes.iter().any(|class| class.spec.controller_name == CONTROLLER) {
             self.served.send_replace(Some(Vec::new()));
             failures.clear();
+            if self.is_read_only {
+                return true;
+            }
             return self.is_settled(make_class(lead).await, "create GatewayClass", &Key::cluster(CLASS), || None);
         }
         let unknown = unknown_gateways(views);
@@ -231,6 +243,9 @@ impl Gateways {
         let mut served = isolated.unplanned;
         served.extend(gateways.iter().map(|(gateway, _)| Arc::clone(gateway)));
         self.served.send_replace(Some(served));
+        if self.is_read_only {
+            return true;
+        }
 
         let mut is_done = self.reconcile_services(services, lead).await;
         for (class, status) in classes {

@@ -399,3 +399,24 @@ async fn write_that_keeps_failing_gets_an_event() {
         assert_eq!(events.take_writes().iter().any(|write| write.contains("/events")), has_event);
     }
 }
+
+#[tokio::test]
+async fn read_only_controller_publishes_the_served_gateways_and_writes_nothing() {
+    use pintle_client::SharedReflector;
+
+    let server = FakeApi::new(|_, _| fake_api::ok());
+    let controller = super::Gateways::read_only(&fake_api::context());
+    let views = super::Views {
+        classes: SharedReflector::detached(),
+        gateways: SharedReflector::detached(),
+        routes: SharedReflector::detached(),
+        grants: SharedReflector::detached(),
+    };
+    assert!(controller.reconcile(&views, &mut Vec::new(), &server.lead).await);
+    assert!(controller.served().borrow().is_some());
+
+    let class = json!({"metadata": {"name": "a"}, "spec": {"controllerName": CONTROLLER}});
+    views.classes.apply(serde_json::from_value(class).expect("a GatewayClass"));
+    assert!(controller.reconcile(&views, &mut Vec::new(), &server.lead).await);
+    assert!(server.take_writes().is_empty());
+}
