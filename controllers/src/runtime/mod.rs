@@ -149,12 +149,24 @@ impl Registered {
 
         let first_turn = Mutex::new(Some(turns.lock().take()));
         let running = watchdog.run(move || {
-            // A restart does not wait for other controllers.
-            let turn = first_turn.lock().take().unwrap_or_else(|| Turns::default().take());
-            Arc::clone(&led).lead(lead.clone(), turn)
+            let turn = first_turn.lock().take();
+            match turn {
+                Some(turn) => Arc::clone(&led).lead(lead.clone(), turn),
+                None => restart(Arc::clone(&led), lead.clone(), reflectors.clone()),
+            }
         });
         running.await;
     }
+}
+
+/// A restarted controller has forgotten its writes, so its caches must show them first. It waits for no other controller.
+fn restart(led: Arc<dyn Led>, lead: Lead, reflectors: Reflectors) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        // The server's check of the informers reports a cache that stays behind.
+        progress::idle_while(|| true, reflectors.catch_up()).await;
+        let turn = Turns::default().take();
+        led.lead(lead, turn).await;
+    })
 }
 
 /// The controllers of this process.

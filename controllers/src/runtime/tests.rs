@@ -243,6 +243,22 @@ async fn unreadable_kind_holds_up_only_the_controllers_that_read_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_waits_for_a_cache_that_has_fallen_behind() {
+    let (log, mut starts) = mpsc::unbounded_channel();
+    let add = |runtime: &mut Runtime| {
+        let reflectors = runtime.context.reflectors.clone();
+        runtime.add_loop("behind", move |_| {
+            log.send(()).expect("the test listens");
+            reflectors.of::<Service>();
+            async { panic!("planted") }
+        });
+    };
+    let _leader = Leader::start(Vec::new(), add).await;
+    clock::sleep(Duration::from_secs(20)).await;
+    assert_eq!(std::iter::from_fn(|| starts.try_recv().ok()).count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn loop_is_restarted_if_only_its_polling_goes_on() {
     let (log, mut starts) = mpsc::unbounded_channel();
     let run = move |_: Lead| {
