@@ -110,7 +110,7 @@ static STEPS: &[Row] = &[
     row("PodSecurity", "", "", WRITE, Step::Validate(|chain, review| Box::pin(pod_security::check(chain, review)))),
     row("Priority", "", "pods", WRITE, Step::WaitAndChange(|chain, review| Box::pin(priority::admit_pod(chain, review)))),
     row("Priority", SCHEDULING, "priorityclasses", WRITE, Step::Refuse(priority::check_class)),
-    row("Priority", SCHEDULING, "priorityclasses", &[Operation::Delete], Step::Refuse(priority::protect_system_class)),
+    row("SystemPriorityClasses", SCHEDULING, "priorityclasses", &[Operation::Delete], Step::Refuse(priority::protect_system_class)),
     row("DefaultTolerationSeconds", "", "pods", WRITE, Step::Change(pod_defaults::tolerate_failing_node)),
     row("DefaultStorageClass", "", CLAIMS, CREATE, Step::Change(classes::complete_claim)),
     row("StorageObjectInUseProtection", "", CLAIMS, CREATE, Step::Change(classes::protect)),
@@ -337,6 +337,15 @@ pub(crate) mod tests {
         let versions = Arc::new(matching::tests::Renamed::default());
         let policies = policies::Policies::new(Arc::new(policies::tests::Kept::default()));
         Chain { authorizer, lister, ranges, claims, external_ips, quotas, versions, policies, webhooks, disabled }
+    }
+
+    #[test]
+    fn system_priority_classes_stay_protected_without_the_priority_plugin() {
+        let disabled = DisabledPlugins::parse(&["Priority".to_owned()]).unwrap();
+        let chain = Chain { disabled, ..chain(FakeLister::default()) };
+        assert!(
+            chain.steps().any(|row| row.resource == "priorityclasses" && row.operations.contains(&Operation::Delete))
+        );
     }
 
     #[test]
