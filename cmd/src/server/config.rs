@@ -204,9 +204,9 @@ impl ServerConfig {
         parsed.map_err(|why| anyhow!("disable-admission-plugins: {why}"))
     }
 
-    fn disabled(&self) -> Result<Vec<String>> {
-        let mut names = self.disable_admission_plugins.clone();
-        names.extend(self.controllers()?.disabled().iter().map(|name| (*name).to_owned()));
+    /// The controllers that are turned off, and `scheduler` if that is.
+    pub(super) fn disabled_components(&self) -> Result<Vec<String>> {
+        let mut names: Vec<String> = self.controllers()?.disabled().iter().map(|name| (*name).to_owned()).collect();
         if self.disable_scheduler {
             names.push("scheduler".to_owned());
         }
@@ -253,7 +253,7 @@ impl ServerConfig {
             pki_dir: self.pki_dir.clone(),
             api_address: self.api_address,
             shared: self.shared_settings(),
-            disabled: self.disabled()?,
+            disabled: [self.disable_admission_plugins.clone(), self.disabled_components()?].concat(),
             confirm_upgrade_after: self.confirm_upgrade_after()?,
         })
     }

@@ -231,7 +231,7 @@ fn start_services(
     let Parts { identity, store, raft, .. } = parts;
     let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, group)?;
     warm_up::start(api, raft, reflectors.clone(), gate.clone(), group);
-    handover::start(api, raft, reflectors.clone(), gate.clone(), group);
+    handover::start(api, raft, reflectors.clone(), gate.clone(), config.disabled_components()?, group);
     let myself = observability::Server {
         parts: parts.clone(),
         collector: api.collector(),

@@ -1,35 +1,54 @@
 //! Whether the leader's controllers and scheduler act. If they do not, objects wait for no reason of their own.
 
+use serde_json::Value;
+
 use crate::finding::{Cause, Finding, Verdict};
 use crate::inquiry::{Inquiry, Refusal, items, joined, quoted};
 
-/// Internal. Responds with the leader's failing components in the list `failing`.
+/// Internal. Responds with the leader's failing components in the list `failing`, and those that are turned off in
+/// `disabled`.
 pub const LEADER_HEALTH_PATH: &str = "/pintle/v1/leader-health";
 
 /// Returns the leader's failure, if it reports one.
 pub(crate) async fn failure(inquiry: &Inquiry<'_>) -> Result<Option<Finding>, Refusal> {
-    let report = match inquiry.read(LEADER_HEALTH_PATH).await {
-        Ok(report) => report,
+    Ok(failure_in(&read_report(inquiry).await?))
+}
+
+async fn read_report(inquiry: &Inquiry<'_>) -> Result<Value, Refusal> {
+    match inquiry.read(LEADER_HEALTH_PATH).await {
         // Older releases and other distributions lack the path.
-        Err(refusal) if matches!(refusal.code, 403 | 404) => return Ok(None),
-        Err(refusal) => return Err(refusal),
-    };
-    let failing = items(&report, "/failing");
+        Err(refusal) if matches!(refusal.code, 403 | 404) => Ok(Value::Null),
+        other => other,
+    }
+}
+
+fn failure_in(report: &Value) -> Option<Finding> {
+    let failing = items(report, "/failing");
     if failing.is_empty() {
-        return Ok(None);
+        return None;
     }
 
     let sentence = format!("Parts of the cluster's leader do not work: {}.", quoted(&joined(failing)));
     let next = "As an administrator, run `pintle status` and `pintle alerts`, and read the leader's log.";
-    Ok(Some(Finding::broken(Cause::Unknown, sentence, next)))
+    Some(Finding::broken(Cause::Unknown, sentence, next))
 }
 
 /// Adds the leader's failure to `finding`. It becomes the cause only if the object has none of its own.
-pub(crate) async fn consider(inquiry: &mut Inquiry<'_>, finding: Finding) -> Finding {
+pub(crate) async fn consider(inquiry: &mut Inquiry<'_>, mut finding: Finding) -> Finding {
     let is_unexplained = finding.cause == Cause::InProgress
         || (finding.verdict == Verdict::Broken && matches!(finding.cause, Cause::Unknown | Cause::NoScheduler));
-    let failure = failure(inquiry).await;
-    match failure {
+    let report = read_report(inquiry).await;
+    let disabled = report.as_ref().map(|report| joined(items(report, "/disabled"))).unwrap_or_default();
+    // The verdict stays, because a replacement may do their work.
+    if is_unexplained && !disabled.is_empty() {
+        finding.next = format!(
+            "{} If nothing changes, it may need something that the servers' configuration turns off: {}.",
+            finding.next,
+            quoted(&disabled)
+        );
+    }
+
+    match report.map(|report| failure_in(&report)) {
         Ok(Some(failure)) if is_unexplained => {
             return Finding { sentence: format!("{} {}", finding.sentence, failure.sentence), ..failure };
         }

@@ -63,6 +63,15 @@ fn failing_leader_is_the_cause_only_of_what_has_no_other() {
 }
 
 #[test]
+fn disabled_controllers_are_named_only_for_what_has_no_other_cause() {
+    let leader = || ("/leader-health", json!({"failing": [], "disabled": ["deployment-controller"]}));
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "x"}}});
+    let deployment = ("deployments/x", json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec}));
+    assert!(ask("deployment", vec![deployment, leader()]).finding.next.contains("deployment-controller"));
+    assert!(!ask("pod", vec![crashing(), node("True"), leader()]).finding.next.contains("deployment-controller"));
+}
+
+#[test]
 fn a_lost_node_explains_its_pods() {
     assert_eq!(ask("pod", vec![crashing(), node("Unknown")]).finding.cause, Cause::Node);
     assert_eq!(ask("pod", vec![crashing(), node("True")]).finding.cause, Cause::Crash);

@@ -42,6 +42,9 @@ const REPORT_BYTES: usize = 64 << 10;
 struct Report {
     /// Each failing component, with the cause.
     failing: Vec<String>,
+    /// The controllers that are turned off, and `scheduler` if that is.
+    #[serde(default)]
+    disabled: Vec<String>,
     /// Whether the server can be expected to do better than a failing leader.
     can_take_over: bool,
 }
@@ -49,15 +52,24 @@ struct Report {
 struct Server {
     raft: raft::Handle,
     peers: Collector,
+    disabled: Vec<String>,
     plan: Mutex<Handover>,
     /// Whether a check of the informers is in progress. It lasts until they have caught up.
     is_catching_up: AtomicBool,
 }
 
-pub(super) fn start(api: &ApiServer, raft: &raft::Handle, reflectors: Reflectors, gate: LeaderGate, group: &Group) {
+pub(super) fn start(
+    api: &ApiServer,
+    raft: &raft::Handle,
+    reflectors: Reflectors,
+    gate: LeaderGate,
+    disabled: Vec<String>,
+    group: &Group,
+) {
     let server = Arc::new(Server {
         raft: raft.clone(),
         peers: api.collector(),
+        disabled,
         plan: Mutex::default(),
         is_catching_up: AtomicBool::new(false),
     });
@@ -165,7 +177,7 @@ impl Server {
         let failing: Vec<String> = outages.map(|(component, cause)| format!("{component} ({cause})")).collect();
         let can_take_over =
             failing.is_empty() && !self.plan.lock().has_handed_over && !self.is_catching_up.load(Ordering::Relaxed);
-        Report { failing, can_take_over }
+        Report { failing, disabled: self.disabled.clone(), can_take_over }
     }
 
     async fn report_of_leader(&self) -> Option<Report> {
