@@ -94,6 +94,8 @@ class Replay:
 
     def __call__(self, stages: Sequence[Stage], clock: Clock) -> None:
         """Waits until each stage equals the recording and stays so."""
+        # A state that upstream kept for this long must survive pintle's timers too.
+        clock.sleep(max((stage.upstream_delay for stage in stages), default=0))
         waiting = {stage: Activity(stage, clock) for stage in stages}
         deadline = clock.now + self.patience + SETTLE_SECONDS
         while waiting:
@@ -101,7 +103,7 @@ class Replay:
             for stage, activity in list(waiting.items()):
                 quiet = activity.quiet_seconds()
                 if quiet >= HOLD_SECONDS:
-                    if self.conclude(stage, is_final=quiet >= self.patience + stage.upstream_delay):
+                    if self.conclude(stage, is_final=quiet >= self.patience):
                         del waiting[stage]
                 elif clock.now > deadline:
                     stage.fail(["it never settles", *self.differences(stage)])

@@ -29,6 +29,8 @@ class Result(NamedTuple):
     # None after a timeout.
     status: int | None
     output: str
+    # The server catches a controller's panic and retries, which a test may not notice.
+    has_panicked: bool
 
     def reports(self, outcome: str) -> bool:
         return f"--- {outcome}: {self.test.split('/')[1]} (" in self.output
@@ -44,7 +46,7 @@ class Result(NamedTuple):
 
 
 def judge(result: Result, control: dict[str, str]) -> Verdict:
-    if not result.passed:
+    if not result.passed or result.has_panicked:
         return Verdict.FAILED
     if not result.starts_controller:
         return Verdict.API
