@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use pintle_api::meta::Meta;
 use pintle_api::node_labels::may_set;
 use pintle_api::status::Status;
 use pintle_api::tree;
@@ -27,6 +28,12 @@ const API_VOLUMES: [(&str, &str); 5] = [
     ("/clusterTrustBundle", "clustertrustbundles"),
     ("/podCertificate", "podcertificates"),
 ];
+
+/// The annotation with which an agent names the manifest of a mirror pod.
+const MANIFEST: &str = "pintle.io/manifest";
+/// The [`API_VOLUMES`] that an agent, unlike a kubelet, mounts for a static pod. Any node can set [`MANIFEST`], but
+/// gains nothing by it: all nodes may read CSIDrivers and ClusterTrustBundles.
+const AGENT_VOLUMES: [&str; 2] = ["/csi", "/clusterTrustBundle"];
 
 /// Also covers writes that the Node authorizer never allows, because RBAC may grant them to a node.
 pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
@@ -130,10 +137,14 @@ fn referenced_resource(pod: &Value) -> Option<&'static str> {
         });
     }
 
+    let is_from_agent = Meta::of(pod).annotation(MANIFEST).is_some();
+    let is_exempt = |pointer: &str| is_from_agent && AGENT_VOLUMES.contains(&pointer);
     let mut sources =
         items(pod, "/spec/volumes").flat_map(|volume| items(volume, "/projected/sources").chain([volume]));
     sources
-        .find_map(|source| API_VOLUMES.into_iter().find(|(pointer, _)| tree::map(source, pointer).is_some()))
+        .find_map(|source| {
+            API_VOLUMES.into_iter().find(|(pointer, _)| tree::map(source, pointer).is_some() && !is_exempt(pointer))
+        })
         .map(|(_, what)| what)
 }
 
@@ -383,6 +394,21 @@ mod tests {
             let refused = run("pods", "", pod.clone(), None).expect_err("refused");
             let why = format!(r#"pods "p" is forbidden: node "n1" can not create pods that reference {resource}"#);
             assert_eq!(refused.message, why, "{pod}");
+        }
+    }
+
+    #[test]
+    fn static_pod_of_agent_may_use_csi_volumes_and_trust_bundles() {
+        for (volume, is_allowed) in [
+            (json!({"csi": {"driver": "d"}}), true),
+            (json!({"projected": {"sources": [{"clusterTrustBundle": {"name": "b"}}]}}), true),
+            (json!({"csi": {"driver": "d", "nodePublishSecretRef": {"name": "s"}}}), false),
+            (json!({"projected": {"sources": [{"podCertificate": {"signerName": "s"}}]}}), false),
+        ] {
+            let mut pod = json!({"metadata": {}, "spec": {"volumes": [volume]}});
+            assert!(referenced_resource(&pod).is_some(), "{pod}");
+            pod["metadata"]["annotations"] = json!({MANIFEST: "web.yaml"});
+            assert_eq!(referenced_resource(&pod).is_none(), is_allowed, "{pod}");
         }
     }
 
