@@ -154,8 +154,10 @@ fn is_to_run_again(pod: &Pod) -> bool {
 /// Returns the mirror pods to delete: their manifest changed or is gone, or they must run again.
 fn outdated<'p>(pods: &'p [Arc<Pod>], wanted: &Wanted) -> Vec<&'p Pod> {
     let is_outdated = |pod: &&Pod| {
-        let Some(file) = annotation(pod, FILE).filter(|_| annotation(pod, MIRROR).is_some()) else { return false };
         let now = wanted.pods.get(&Key::of(&pod.metadata));
+        // A mirror pod that somebody else created must not keep the name of a static pod.
+        let file = annotation(pod, FILE).or_else(|| annotation(now?, FILE));
+        let (Some(file), Some(_)) = (file, annotation(pod, MIRROR)) else { return false };
         let is_right = now.is_some_and(|now| annotation(now, MIRROR) == annotation(pod, MIRROR));
         let is_unreadable = wanted.broken.contains_key(file) || wanted.broken.contains_key("");
         pod.metadata.deletion_timestamp.is_none() && !is_unreadable && (!is_right || is_to_run_again(pod))
@@ -171,6 +173,12 @@ async fn bring(client: &kube::Client, pods: &[Arc<Pod>], wanted: &Wanted) {
         let gone = of(&key).delete(&key.name, &DeleteParams { preconditions, ..DeleteParams::default() }).await;
         if let Err(error) = gone {
             tracing::warn!(error = %Chain(&error), pod = %key, "cannot delete an outdated mirror pod, will retry");
+        }
+    }
+    for pod in pods.iter().filter(|pod| annotation(pod, MIRROR).is_none()) {
+        let key = Key::of(&pod.metadata);
+        if wanted.pods.contains_key(&key) {
+            tracing::warn!(pod = %key, "cannot start a static pod, because another pod has its name");
         }
     }
     let there: BTreeSet<Key> = pods.iter().map(|pod| Key::of(&pod.metadata)).collect();
@@ -221,6 +229,11 @@ mod tests {
             ended.spec.as_mut().expect("a spec").restart_policy = policy.map(str::to_owned);
             ended.status = Some(serde_json::from_value(status).expect("a status"));
             assert_eq!(outdated(&wanted, &[Arc::new(ended)]), again, "{policy:?}");
+        }
+        for (name, key, deleted) in [("web-w1", MIRROR, 1), ("other", MIRROR, 0), ("web-w1", "ordinary", 0)] {
+            let metadata = json!({ "namespace": "default", "name": name, "annotations": { key: "x" } });
+            let foreign: Pod = serde_json::from_value(json!({ "metadata": metadata })).expect("a pod");
+            assert_eq!(outdated(&wanted, &[Arc::new(foreign)]), deleted, "{name} {key}");
         }
         write("web.yaml", &manifest("b"));
         assert_eq!(outdated(&read(directory.path(), &node), &pods), 1, "it has changed");
