@@ -136,7 +136,8 @@ mod tests {
         cleaner.accounts.apply(from_value(json!({"metadata": metadata, "secrets": [{"name": listed}]})).unwrap());
 
         let list = json!({"metadata": {}, "items": [{"metadata": metadata, "spec": spec}]});
-        let tracking = json!({"metadata": {}, "data": {"since": tracked_since}});
+        let annotations = json!({(plan::TRACKS_TOKENS): "true"});
+        let tracking = json!({"metadata": {"annotations": annotations}, "data": {"since": tracked_since}});
         let server = FakeApi::new(move |line, _| match line.rsplit('/').next() {
             Some("pods") => (200, list.clone()),
             Some(TRACKING_CONFIG_MAP) => (200, tracking.clone()),
@@ -159,6 +160,12 @@ mod tests {
         ] {
             assert_eq!(write(labels.clone(), "token", "other", OLD).await, expected, "{labels}");
         }
+    }
+
+    #[test]
+    fn imported_start_of_tracking_proves_nothing() {
+        let imported: ConfigMap = from_value(json!({"metadata": {}, "data": {"since": OLD}})).unwrap();
+        assert!(!plan::has_tracked_long_enough(&imported, pods::now()));
     }
 
     #[tokio::test]

@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::limits::LEGACY_TOKEN_UNUSED_DAYS;
 use crate::service_account_token::plan::is_of;
 
+/// The annotation with which the API server marks the start of tracking as its own, rather than imported.
+pub(super) const TRACKS_TOKENS: &str = "pintle.io/tracks-tokens";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Invalidate,
@@ -36,7 +39,8 @@ pub(super) fn due(secret: &Secret, account: &ServiceAccount, now: Timestamp) -> 
 
 /// Whether a missing or old label proves that a token is unused.
 pub(super) fn has_tracked_long_enough(tracking: &ConfigMap, now: Timestamp) -> bool {
-    tracking.data.as_ref().and_then(|data| data.get("since")).is_some_and(|date| is_long_ago(date, now))
+    let is_own = tracking.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(TRACKS_TOKENS));
+    is_own && tracking.data.as_ref().and_then(|data| data.get("since")).is_some_and(|date| is_long_ago(date, now))
 }
 
 fn is_long_ago(date: &str, now: Timestamp) -> bool {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use pintle_api::kinds::{Kind, by_resource};
-use pintle_api::meta::Meta;
+use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::{Reason, Status};
 use pintle_api::tokens::legacy;
 use pintle_proto::etcdserverpb::RangeRequest;
@@ -33,6 +33,8 @@ const CONFIG_MAPS: GroupResource = GroupResource("", "configmaps");
 const ENDPOINTS: GroupResource = GroupResource("", "endpoints");
 const SLICES: GroupResource = GroupResource("discovery.k8s.io", "endpointslices");
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+/// Marks the start of token tracking as pintle's own. The token cleaner requires it.
+const TRACKS_TOKENS: &str = "pintle.io/tracks-tokens";
 
 pub(super) type Done = Result<(), Status>;
 
@@ -93,23 +95,30 @@ pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     result.and(server_endpoints(ctx, &options).await)
 }
 
-/// Publishes the date from which the uses of legacy service account tokens are recorded. A valid date is kept.
+/// Publishes the date from which the uses of legacy service account tokens are recorded.
 async fn token_tracking(ctx: &Ctx, options: &WriteOptions) -> Done {
     let today = legacy::format_date(now());
     let config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
-        "metadata": { "name": legacy::TRACKING_CONFIG_MAP, "namespace": "kube-system" },
+        "metadata": { "name": legacy::TRACKING_CONFIG_MAP, "namespace": "kube-system",
+            "annotations": { TRACKS_TOKENS: "true" } },
         "data": { "since": today },
     });
-    let repair = |stored: &Value| {
-        if stored["data"]["since"].as_str().and_then(|date| legacy::days_since(date, now())).is_some() {
-            return None;
-        }
-        let mut changed = stored.clone();
-        changed["data"]["since"] = today.as_str().into();
-        Some(changed)
-    };
+    let repair = |stored: &Value| restarted_tracking(stored, &today);
     ensure_with(ctx, CONFIG_MAPS, config_map, repair, options).await
+}
+
+/// Returns `None` if the stored date is valid and pintle's own. An imported one proves nothing, because a release that
+/// records no uses may have served the cluster since.
+fn restarted_tracking(stored: &Value, today: &str) -> Option<Value> {
+    let is_valid = stored["data"]["since"].as_str().and_then(|date| legacy::days_since(date, now())).is_some();
+    if is_valid && Meta::of(stored).annotation(TRACKS_TOKENS).is_some() {
+        return None;
+    }
+    let mut changed = stored.clone();
+    changed["data"]["since"] = today.into();
+    MetaMut::of(&mut changed).set_annotation(TRACKS_TOKENS, "true");
+    Some(changed)
 }
 
 /// Adds a signature of the kubeconfig for each bootstrap token, like upstream's bootstrap signer.
@@ -374,6 +383,14 @@ fn extended(stored: &Value, field: &str, more: Vec<Value>) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn imported_token_tracking_restarts_once() {
+        let imported = json!({"metadata": {}, "data": {"since": "2020-01-01"}});
+        let restarted = restarted_tracking(&imported, "2026-01-01").expect("restarted");
+        assert_eq!(restarted["data"]["since"], "2026-01-01");
+        assert_eq!(restarted_tracking(&restarted, "2026-01-02"), None);
+    }
 
     #[test]
     fn user_additions_are_preserved() {
