@@ -9,7 +9,6 @@
 mod fenceposts;
 mod plan;
 mod revision;
-mod rollback;
 mod rolling;
 mod status;
 mod work;
@@ -129,9 +128,10 @@ impl Controller for Deployments {
         let candidates = self.sets_by_owner.owned_and_orphaned(uid, &key.namespace);
         let claimed = claim(&deployment.metadata, &selector, candidates);
         let sets = settle_recording(&*deployment, claimed, &[], &self.recorder, lead).await?;
-        if let Some(rollback) = rollback::plan(&deployment, &sets) {
-            self.roll_back(rollback, lead).await?;
-            return Ok(Outcome::Done);
+        if deployment.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(revision::ROLLBACK_TO)) {
+            // Releases stored it without effect, so acting on it would roll Deployments back at an upgrade.
+            let message = format!("{} has no effect; remove it, and use kubectl rollout undo", revision::ROLLBACK_TO);
+            self.recorder.warning(pintle_client::object::reference(&*deployment), "RollbackIgnored", message);
         }
 
         // Only the Recreate strategy needs this, and it scans all pods of the sets.
