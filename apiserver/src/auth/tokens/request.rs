@@ -73,6 +73,8 @@ pub(crate) async fn issue(
     };
     let token = issuer.sign(&claims).map_err(Status::internal)?;
     let mut response = completed(request, audiences, &token, expires, namespace, name);
+    let created = jiff::Timestamp::from_second(stamp.now).unwrap_or_default();
+    response["metadata"]["creationTimestamp"] = created.to_string().into();
     response["metadata"]["uid"] = uid_of(&account).into();
     Ok(response)
 }
@@ -208,16 +210,12 @@ fn completed(
     name: &str,
 ) -> Value {
     let granted = jiff::Timestamp::from_second(expires).unwrap_or(jiff::Timestamp::MAX);
-    let created = text(&request, "/metadata/creationTimestamp").to_owned();
     if !request.is_object() {
         request = json!({});
     }
     request["kind"] = "TokenRequest".into();
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["metadata"] = json!({ "name": name, "namespace": namespace });
-    if !created.is_empty() {
-        request["metadata"]["creationTimestamp"] = created.into();
-    }
     if !request["spec"].is_object() {
         request["spec"] = json!({});
     }
