@@ -32,7 +32,15 @@ pub struct NodeIpam {
 struct Assignment {
     uid: Option<String>,
     block: String,
-    is_stored: bool,
+    stored: Stored,
+}
+
+#[derive(PartialEq, Eq)]
+enum Stored {
+    No,
+    /// A write had an unknown outcome. The refusal of a later write does not settle that.
+    Maybe,
+    Yes,
 }
 
 impl NodeIpam {
@@ -73,9 +81,9 @@ impl NodeIpam {
         }
 
         for ((name, node), block) in waiting.into_iter().zip(blocks) {
-            given.insert(name.to_owned(), Assignment { uid: node.metadata.uid.clone(), block, is_stored: false });
+            given.insert(name.to_owned(), Assignment { uid: node.metadata.uid.clone(), block, stored: Stored::No });
         }
-        let unwritten = given.iter().filter(|(_, assignment)| !assignment.is_stored);
+        let unwritten = given.iter().filter(|(_, assignment)| assignment.stored != Stored::Yes);
         unwritten.map(|(name, assignment)| (name.clone(), assignment.block.clone())).collect()
     }
 }
@@ -122,12 +130,14 @@ impl Controller for NodeIpam {
             let cidrs: Vec<&str> = family::parts(&block).collect();
             let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
             let Err(error) = stored.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await else {
-                self.given.lock().entry(name).and_modify(|assignment| assignment.is_stored = true);
+                self.given.lock().entry(name).and_modify(|assignment| assignment.stored = Stored::Yes);
                 continue;
             };
 
             if is_refused(&error) {
-                self.given.lock().remove(&name);
+                self.given.lock().retain(|node, assignment| *node != name || assignment.stored != Stored::No);
+            } else {
+                self.given.lock().entry(name.clone()).and_modify(|assignment| assignment.stored = Stored::Maybe);
             }
             if !is_not_found(&error) {
                 if let Some(node) = self.nodes.get(&Key::cluster(name.as_str())) {
@@ -192,6 +202,21 @@ mod tests {
 
         let controller = NodeIpam::new(&context, Range::new("10.0.0.0/16", 24).expect("a range"));
         assert_eq!(controller.reserve(), [("new".to_owned(), "10.0.1.0/24".to_owned())]);
+    }
+
+    #[tokio::test]
+    async fn refusal_frees_a_block_only_if_no_earlier_write_may_have_stored_it() {
+        for (first_code, next_block) in [(403, "10.0.0.0/24"), (504, "10.0.1.0/24")] {
+            let controller = NodeIpam::new(&fake_api::context(), Range::new("10.0.0.0/16", 24).expect("a range"));
+            controller.nodes.apply(serde_json::from_value(json!({"metadata": {"name": "b"}})).expect("a node"));
+            for code in [first_code, 403] {
+                let api = FakeApi::new(move |_, _| failure(code, "Failure"));
+                assert!(controller.reconcile(&all_nodes(), &api.lead).await.is_err());
+            }
+
+            controller.nodes.apply(serde_json::from_value(json!({"metadata": {"name": "a"}})).expect("a node"));
+            assert_eq!(controller.reserve()[0], ("a".to_owned(), next_block.to_owned()));
+        }
     }
 
     #[tokio::test]

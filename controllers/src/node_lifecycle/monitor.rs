@@ -138,7 +138,8 @@ impl Controller for NodeMonitor {
         let silence = self.liveness.now().saturating_duration_since(since);
         let grace = plan::grace(self.grace, lease).max(plan::startup_grace(&node));
         let is_silent = silence >= grace;
-        if is_silent && plan::is_ready(&node) {
+        // A node that is already Unknown needs no second confirmation.
+        if is_silent && plan::silent_conditions(&node, self::now()).is_some() {
             let renewed = has_renewed(&key.name, lease, lead).await;
             if !matches!(renewed, Ok(false)) {
                 self.pod_writer.set(&key.name, &[], lead);

@@ -524,3 +524,22 @@ async fn heartbeat_of_another_condition_does_not_keep_node_ready() {
 
     assert!(!world.is_ready("a"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn stale_lease_cache_does_not_make_an_unready_node_unknown() {
+    let world = World::new();
+    world.node("a", "False", OLD);
+    world.ready_pod("p", "a", json!([]));
+    world.look("a").await;
+    pass(8).await;
+
+    for (spec, is_lost) in [(json!({"renewTime": "2001-01-01T00:00:07.000000Z"}), false), (json!({}), true)] {
+        *world.stored_lease.lock() = json!({"spec": spec});
+        world.log.lock().clear();
+        world.controller.reconcile(&Key::cluster("a"), &world.lead).await.expect("reconciled");
+        world.write_pods().await;
+
+        assert_eq!(world.log.lock().iter().any(|(line, _)| line.ends_with("/nodes/a/status")), is_lost);
+        assert_eq!(world.is_marked_not_ready("p"), is_lost);
+    }
+}

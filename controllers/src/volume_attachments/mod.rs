@@ -201,7 +201,7 @@ impl Attachments {
         let (mounted, mut detaching): (BTreeSet<String>, BTreeSet<String>) =
             volumes.unneeded.iter().cloned().partition(may_be_mounted);
         let timers = mounted.iter().map(|id| (id.clone(), plan::FORCE_DETACH_AFTER)).collect();
-        let progress = self.countdowns.update(node, "unneeded", timers);
+        let progress = self.countdowns.update(node, &checkpoint_cause(node), timers);
 
         for id in mounted {
             if plan::forces_detach(node, progress.expired.contains(&id)) {
@@ -335,6 +335,14 @@ impl Attachments {
             self.recorder.warning(reference(&**pod), "FailedAttachVolume", text);
         }
     }
+}
+
+/// Identifies the node's outage, so that a checkpoint whose removal was missed does not shorten the wait in a later one.
+fn checkpoint_cause(node: &Node) -> String {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let ready = conditions.find(|condition| condition.type_ == "Ready");
+    let changed = ready.and_then(|condition| condition.last_transition_time.as_ref());
+    changed.map(|time| time.0.to_string()).unwrap_or_default()
 }
 
 /// The VolumeAttachment that holds the checkpoint of the node's timers while the Node is deleted.

@@ -203,3 +203,18 @@ async fn in_tree_disk_is_listed_on_one_node_and_unknown_entries_stay() {
         assert_eq!(world.listed("b"), json!([foreign]));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_of_an_earlier_outage_is_not_resumed() {
+    let world = World::new();
+    world.attached_node("a", "False", &[DISK]);
+    assert!(!world.detaches_after(0, "a").await);
+    assert!(!world.detaches_after(300, "a").await);
+
+    let later = json!("2002-01-01T00:00:00Z");
+    world.nodes.lock().get_mut("a").expect("a node")["status"]["conditions"][0]["lastTransitionTime"] = later;
+    world.controller.begin();
+    assert!(!world.detaches_after(0, "a").await);
+    assert!(!world.detaches_after(300, "a").await);
+    assert!(world.detaches_after(60, "a").await);
+}
