@@ -27,13 +27,31 @@ pub(crate) struct TokenUse {
     pub needs_warning: bool,
 }
 
-tokio::task_local! {
-    static USES: RefCell<Vec<TokenUse>>;
+struct Collector {
+    uses: RefCell<Vec<TokenUse>>,
+    on_cancel: Box<dyn Fn(Vec<TokenUse>) + Send>,
 }
 
-/// Runs `request`, and also returns the tokens that were checked for it.
-pub(crate) fn collect_uses<F: Future>(request: F) -> impl Future<Output = (F::Output, Vec<TokenUse>)> {
-    USES.scope(RefCell::default(), request.map(|output| (output, USES.with(RefCell::take))))
+impl Drop for Collector {
+    fn drop(&mut self) {
+        let uses = self.uses.take();
+        if !uses.is_empty() {
+            (self.on_cancel)(uses);
+        }
+    }
+}
+
+tokio::task_local! {
+    static COLLECTOR: Collector;
+}
+
+/// Runs `request`, and also returns the tokens that were checked for it. If it is dropped first, `on_cancel` gets them.
+pub(crate) fn collect_uses<F: Future>(
+    request: F,
+    on_cancel: impl Fn(Vec<TokenUse>) + Send + 'static,
+) -> impl Future<Output = (F::Output, Vec<TokenUse>)> {
+    let collector = Collector { uses: RefCell::default(), on_cancel: Box::new(on_cancel) };
+    COLLECTOR.scope(collector, request.map(|output| (output, COLLECTOR.with(|collector| collector.uses.take()))))
 }
 
 pub(crate) async fn identify(
@@ -64,7 +82,7 @@ pub(crate) async fn identify(
     let is_generated = items(&account, "/secrets").any(|listed| text(listed, "/name") == claims.secret);
     // A refused use counts too: it keeps the cleaner from deleting a token that somebody still needs.
     let token_use = TokenUse { secret, needs_warning: is_generated && !is_invalid };
-    USES.try_with(|uses| uses.borrow_mut().push(token_use)).ok();
+    COLLECTOR.try_with(|collector| collector.uses.borrow_mut().push(token_use)).ok();
     if is_invalid {
         let name = format!("{}/{}", claims.secret, claims.namespace);
         audit::annotate("authentication.k8s.io/legacy-token-invalidated", name);
@@ -175,10 +193,23 @@ mod tests {
                 account["secrets"] = json!([{"name": listed}]);
                 FakeLister::default().with(SECRETS, secret).with(SERVICE_ACCOUNTS, account)
             };
-            let (result, uses) = collect_uses(ask(&of_bot(), build)).await;
+            let (result, uses) = collect_uses(ask(&of_bot(), build), drop).await;
             assert_eq!(result.is_ok(), invalid_since.is_empty());
             assert_eq!((uses.len(), uses[0].needs_warning), (1, warns));
         }
+    }
+
+    #[tokio::test]
+    async fn cancelled_request_reports_its_use() {
+        let (sender, receiver) = std::sync::mpsc::channel::<usize>();
+        let request = async {
+            ask(&of_bot(), good).await.expect("accepted");
+            std::future::pending::<()>().await;
+        };
+
+        let collecting = collect_uses(request, move |uses| sender.send(uses.len()).expect("sent"));
+        assert!(collecting.now_or_never().is_none());
+        assert_eq!(receiver.try_recv(), Ok(1));
     }
 
     #[tokio::test]

@@ -1,12 +1,17 @@
 //! Records the use of a legacy service account token in a label of its Secret, and warns about auto-generated ones.
 
+use std::sync::Arc;
+
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::Status;
 use pintle_api::tokens::legacy::{LAST_USED, days_since, format_date};
 use pintle_base::clock;
 use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
 use crate::auth::authn::legacy_token::TokenUse;
+use crate::context::Ctx;
 use crate::limits;
 use crate::protocol::negotiate;
 use crate::registry::{Registry, WriteOptions, now};
@@ -17,11 +22,24 @@ const WARNING: &str = "Use tokens from the TokenRequest API or manually created 
                        auto-generated secret-based tokens.";
 
 /// A failure does not fail the request. The token's next use tries again.
-pub(super) async fn track(registry: &Registry, token_use: TokenUse, response: &mut Response) {
-    if token_use.needs_warning {
+pub(super) async fn track(ctx: &Arc<Ctx>, uses: Vec<TokenUse>, response: &mut Response) {
+    if uses.iter().any(|token_use| token_use.needs_warning) {
         negotiate::add_warnings(response, &[WARNING.to_owned()]);
     }
-    if let Err(status) = set_last_used(registry, &token_use.secret).await {
+    if let Some(recording) = start_recording(ctx, uses) {
+        recording.await.ok();
+    }
+}
+
+/// Records `uses` in a task that outlives a cancelled request. Returns `None` if no runtime is left to run it.
+pub(super) fn start_recording(ctx: &Arc<Ctx>, uses: Vec<TokenUse>) -> Option<JoinHandle<()>> {
+    let runtime = Handle::try_current().ok()?;
+    Some(runtime.spawn(record(Arc::clone(ctx), uses)))
+}
+
+async fn record(ctx: Arc<Ctx>, uses: Vec<TokenUse>) {
+    for token_use in uses {
+        let Err(status) = Box::pin(set_last_used(&ctx.registry, &token_use.secret)).await else { continue };
         let namespace = namespace_of(&token_use.secret);
         let secret = name_of(&token_use.secret);
         tracing::warn!(namespace, secret, error = %status.message, "last use of a service account token not recorded");

@@ -158,15 +158,20 @@ impl Handler {
         let headers = request.headers().clone();
         let mut marks = MatchedUids::default();
         let ctx = Arc::clone(&self.ctx);
+        let on_cancel = {
+            let ctx = Arc::clone(&ctx);
+            move |uses| drop(legacy_tokens::start_recording(&ctx, uses))
+        };
         let (result, token_uses) =
-            legacy_token::collect_uses(self.admit_and_dispatch(request, info, query, class, &mut marks)).await;
+            legacy_token::collect_uses(self.admit_and_dispatch(request, info, query, class, &mut marks), on_cancel)
+                .await;
         let mut response = result.unwrap_or_else(|status| {
             audit::refused(&status);
             negotiate::status_for(&headers, &status)
         });
         marks.write(response.headers_mut());
-        for token_use in token_uses {
-            Box::pin(legacy_tokens::track(&ctx.registry, token_use, &mut response)).await;
+        if !token_uses.is_empty() {
+            legacy_tokens::track(&ctx, token_uses, &mut response).await;
         }
         response
     }
