@@ -48,7 +48,15 @@ impl Coordinator {
         // With a shorter timeout, a busy server could report good health and yet count as down.
         let status = self.status_within(limits::HEALTH_REPORT_TIMEOUT);
         let (cluster, findings) = tokio::join!(status, health::check(&https, voters));
-        Ok(CheckedStatus { cluster, findings })
+
+        let view = self.parts.shared.view();
+        let mut disabled = std::collections::BTreeMap::new();
+        for MemberStatus { member, .. } in cluster.members.iter().filter(|status| !status.member.witness) {
+            if let Some(record) = view.servers.get(&member.id) {
+                disabled.insert(member.name.clone(), record.disabled.clone());
+            }
+        }
+        Ok(CheckedStatus { cluster, findings, disabled })
     }
 
     /// Returns the cluster's status. Needs no quorum.
@@ -74,7 +82,6 @@ impl Coordinator {
                 api_address: record.api_address,
                 backup: record.backup,
                 rotation_error: record.keys.error,
-                disabled: record.disabled,
             }
         };
         let mut members = join_all(parts.raft.members().into_iter().map(member)).await;

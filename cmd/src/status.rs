@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use pintle_base::clock;
 use pintle_cluster::health::{self, CheckedStatus};
-use pintle_common::admin_api::{self, ClusterStatus};
+use pintle_common::admin_api;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::{Format, plain};
 use pintle_local::control;
@@ -91,7 +91,7 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
     let (details, findings) = tokio::join!(details(&layout, status.api), health::check(&https, voters));
     if let Some(details) = details {
         report::print_details(&details);
-        for problem in report::problems(&details) {
+        for problem in report::all_problems(&details) {
             println!("  {problem}");
             healthy = false;
         }
@@ -121,15 +121,16 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
 }
 
 /// Fetches the detailed status. Returns `None` if no server provides it; the rest of the output shows why.
-async fn details(layout: &Layout, api: SocketAddr) -> Option<ClusterStatus> {
+async fn details(layout: &Layout, api: SocketAddr) -> Option<CheckedStatus> {
     let https = control::admin(layout).ok()?;
     let (_, body) =
         clock::timeout(DETAILS_TIMEOUT, https.get(api, admin_api::ROOT)).await.ok()?.ok().filter(|it| it.0 == 200)?;
     serde_json::from_slice(&body).ok()
 }
 
-fn by_kubeconfig(checked: CheckedStatus, output: Format) -> Result<()> {
-    let CheckedStatus { cluster: status, mut findings } = checked;
+fn by_kubeconfig(mut checked: CheckedStatus, output: Format) -> Result<()> {
+    let mut findings = std::mem::take(&mut checked.findings);
+    let status = &checked.cluster;
     let voters = || status.members.iter().filter(|member| member.voter);
     let down = voters().filter(|member| member.revision.is_none());
     let mut problems: Vec<String> = down
@@ -143,7 +144,7 @@ fn by_kubeconfig(checked: CheckedStatus, output: Format) -> Result<()> {
         problems.push(report::no_leader(up, voters().count()));
     }
     problems.append(&mut findings.problems);
-    problems.extend(report::problems(&status));
+    problems.extend(report::all_problems(&checked));
     findings.problems = problems;
 
     let healthy = findings.problems.is_empty();
@@ -152,7 +153,7 @@ fn by_kubeconfig(checked: CheckedStatus, output: Format) -> Result<()> {
     });
     output.print(&document, || {
         println!("{up}/{} servers up, {leads}.", voters().count());
-        report::print_details(&status);
+        report::print_details(&checked);
         report::print_findings(&findings);
     })?;
     match healthy {

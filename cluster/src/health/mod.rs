@@ -35,6 +35,9 @@ pub struct CheckedStatus {
     pub cluster: ClusterStatus,
     #[serde(default)]
     pub findings: Findings,
+    /// What each server has turned off, by its name.
+    #[serde(default)]
+    pub disabled: std::collections::BTreeMap<String, Vec<String>>,
 }
 
 /// Observes this server's Raft. Cheap to clone.

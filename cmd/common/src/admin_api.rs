@@ -85,9 +85,6 @@ pub struct MemberStatus {
     pub api_address: Option<IpAddr>,
     pub backup: BackupState,
     pub rotation_error: Option<String>,
-    /// The controllers and admission plugins that are turned off, and `scheduler` if that is.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub disabled: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use pintle_cluster::health::Findings;
+use pintle_cluster::health::{CheckedStatus, Findings};
 use pintle_common::admin_api::{ClusterStatus, MemberStatus};
 use pintle_common::output::plain;
 
@@ -28,13 +28,14 @@ pub(crate) fn print_members(cluster: &ClusterStatus) {
 }
 
 /// The part of `pintle status` below its first line.
-pub(crate) fn print_details(cluster: &ClusterStatus) {
+pub(crate) fn print_details(checked: &CheckedStatus) {
+    let cluster = &checked.cluster;
     println!();
     print_members(cluster);
     if let Some(end) = cluster.ca_expires {
         println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
     }
-    let disabled = disabled_anywhere(cluster);
+    let disabled = disabled_anywhere(checked);
     if !disabled.is_empty() {
         println!("Turned off by the configuration: {}.", plain(&disabled.join(", ")));
     }
@@ -63,7 +64,6 @@ pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
             problems.push(format!("{address} is down while {} leads: set api-address there, too", member.name));
         }
     }
-    problems.extend(unevenly_disabled(cluster));
     problems.extend(cluster.key_conflicts.iter().map(|conflict| format!("{conflict}: give all servers the same keys")));
     problems.extend(cluster.skewed_nodes.iter().cloned());
     if cluster.ca_expires.is_some_and(|end| end.duration_since(Timestamp::now()) < CA_NOTICE) {
@@ -75,23 +75,22 @@ pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
     problems.iter().map(|problem| plain(problem)).collect()
 }
 
-fn disabled_anywhere(cluster: &ClusterStatus) -> Vec<String> {
-    let names: BTreeSet<&String> = cluster.members.iter().flat_map(|status| &status.disabled).collect();
+fn disabled_anywhere(checked: &CheckedStatus) -> Vec<String> {
+    let names: BTreeSet<&String> = checked.disabled.values().flatten().collect();
     names.into_iter().cloned().collect()
 }
 
-/// Names each server that runs something which another has turned off: a failover would start or stop it.
-fn unevenly_disabled(cluster: &ClusterStatus) -> Vec<String> {
-    let mut problems = Vec::new();
-    for status in cluster.members.iter().filter(|status| !status.member.witness && !status.version.is_empty()) {
-        let mut running = disabled_anywhere(cluster);
-        running.retain(|name| !status.disabled.contains(name));
+/// Adds to [`problems`] each server that runs something which another has turned off: a failover would start or stop it.
+pub(crate) fn all_problems(checked: &CheckedStatus) -> Vec<String> {
+    let mut problems = problems(&checked.cluster);
+    for (server, disabled) in &checked.disabled {
+        let mut running = disabled_anywhere(checked);
+        running.retain(|name| !disabled.contains(name));
         if !running.is_empty() {
-            problems.push(format!(
-                "{} runs {}, which another server has turned off: give all servers the same settings",
-                status.member.name,
+            problems.push(plain(&format!(
+                "{server} runs {}, which another server has turned off: give all servers the same settings",
                 running.join(", ")
-            ));
+            )));
         }
     }
     problems

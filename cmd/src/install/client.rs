@@ -8,7 +8,8 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::Connection;
 use pintle_client::remote::{self, tls};
-use pintle_common::admin_api::{self, ClusterStatus};
+use pintle_cluster::health::CheckedStatus;
+use pintle_common::admin_api;
 use pintle_common::pki::{Authority, Subject};
 use pintle_node::join::{self, Identity};
 use serde_json::Value;
@@ -47,7 +48,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn cluster(&self) -> Result<ClusterStatus> {
+    pub(super) async fn cluster(&self) -> Result<CheckedStatus> {
         let status = self.object(admin_api::ROOT).await?.context("the server has an older version")?;
         serde_json::from_value(status).context("decode the cluster's status")
     }

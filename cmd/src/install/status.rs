@@ -5,8 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_cluster::health::{self, Findings};
-use pintle_common::admin_api::ClusterStatus;
+use pintle_cluster::health::{self, CheckedStatus, Findings};
 use pintle_common::admin_client::administrator;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
@@ -53,7 +52,7 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
     }
     if let Some(details) = details {
         report::print_details(&details);
-        problems.extend(report::problems(&details));
+        problems.extend(report::all_problems(&details));
     }
     problems.iter().for_each(|problem| println!("  {problem}"));
     report::print_findings(&findings);
@@ -67,7 +66,7 @@ async fn cluster(
     config: &ServerConfig,
     group: &Group,
     problems: &mut Vec<String>,
-    details: &mut Option<ClusterStatus>,
+    details: &mut Option<CheckedStatus>,
     findings: &mut Findings,
 ) -> Result<String> {
     let authority = Authority::load(&config.pki_dir)?;
@@ -77,7 +76,7 @@ async fn cluster(
     let client = Client::administrator(&authority, &servers, group)?;
     *details = clock::timeout(MEMBER_TIMEOUT, client.cluster()).await.ok().and_then(Result::ok);
     let members: Vec<&MemberConfig> = match details {
-        Some(details) => details.members.iter().filter(|it| it.voter).map(|it| &it.member).collect(),
+        Some(details) => details.cluster.members.iter().filter(|it| it.voter).map(|it| &it.member).collect(),
         None => config.members.iter().collect(),
     };
     let requests = members.iter().map(|member| clock::timeout(MEMBER_TIMEOUT, https.member_status_at(&member.client)));

@@ -171,7 +171,7 @@ impl Installer {
         let is_ready = async || {
             client.text("/readyz").await?.context("/readyz is not served")?;
             if config.join {
-                let status = client.cluster().await?;
+                let status = client.cluster().await?.cluster;
                 let own = status.members.iter().find(|status| status.member.id == me.id);
                 anyhow::ensure!(own.is_some_and(|own| own.voter && own.revision.is_some()), "it is catching up");
             }
