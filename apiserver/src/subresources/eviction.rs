@@ -381,7 +381,11 @@ mod tests {
             429,
             "DisruptionBudget The disruption budget b is still being processed by the server.",
         );
-        check_refused(&budget(-1, 2), 403, "");
+        check_refused(
+            &budget(-1, 2),
+            403,
+            "DisruptionBudget The disruption budget b does not allow evicting pods currently: pdb disruptions allowed is negative",
+        );
         let with_condition = |reason: &str, message: &str| {
             let mut budget = budget(0, 2);
             budget["status"]["currentHealthy"] = 3.into();

@@ -59,7 +59,7 @@ impl World {
     fn write(&mut self, write: Write) {
         match write {
             Write::Create(mut set) => {
-                set.metadata.uid = Some(format!("s{}", self.sets.len()));
+                set.metadata.uid = set.metadata.name.clone();
                 set.metadata.creation_timestamp = Some(Time(self.now()));
                 set.metadata.generation = Some(1);
                 assert!(self.sets.iter().all(|other| other.metadata.name != set.metadata.name), "made twice");
