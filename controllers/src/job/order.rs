@@ -32,21 +32,8 @@ impl Rank {
             },
             is_ready: pods::is_ready(pod),
             ready_since: pods::ready_since(pod).map(Reverse),
-            restarts: Reverse(restarts(pod)),
+            restarts: Reverse((pods::restarts(pod), pods::sidecar_restarts(pod))),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| Reverse(time.0)),
         }
     }
-}
-
-/// The highest restart count of the regular containers, and that of the sidecars.
-fn restarts(pod: &Pod) -> (i32, i32) {
-    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return (0, 0) };
-    let is_sidecar = |name: &str| {
-        let mut inits = spec.init_containers.iter().flatten();
-        inits.any(|init| init.name == name && init.restart_policy.as_deref() == Some("Always"))
-    };
-
-    let regular = status.container_statuses.iter().flatten().map(|container| container.restart_count);
-    let sidecars = status.init_container_statuses.iter().flatten().filter(|container| is_sidecar(&container.name));
-    (regular.max().unwrap_or(0), sidecars.map(|container| container.restart_count).max().unwrap_or(0))
 }

@@ -152,12 +152,12 @@ fn age_bucket(at: Option<Timestamp>, now: Timestamp) -> u32 {
     })
 }
 
-fn restarts(pod: &Pod) -> i32 {
+pub(crate) fn restarts(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
 }
 
-fn sidecar_restarts(pod: &Pod) -> i32 {
+pub(crate) fn sidecar_restarts(pod: &Pod) -> i32 {
     let containers = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
     let is_sidecar =
         |name: &str| containers.iter().any(|one| one.name == name && one.restart_policy.as_deref() == Some("Always"));
