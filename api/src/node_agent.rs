@@ -6,6 +6,9 @@ pub const LABEL: &str = "pintle.io/agent";
 pub const REAL_RUNTIME: &str = "cri";
 /// Annotation of a Node: the port on which its agent can serve cluster DNS to the pods of kubelets.
 pub const DNS_PORT: &str = "pintle.io/dns-port";
+/// Internal. Annotation of a mirror pod that an agent created: the file name of its manifest.
+#[doc(hidden)]
+pub const MANIFEST: &str = "pintle.io/manifest";
 /// The namespace and name of the Service at whose address agents serve cluster DNS.
 pub const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 /// The `managed-by` label of the EndpointSlices that list agents as the endpoints of `kube-dns`.

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::Api;
 use kube::api::{DeleteParams, PostParams, Preconditions};
+use pintle_api::node_agent::MANIFEST;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::controller_reference;
@@ -30,8 +31,6 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 pub(crate) const NO_MANIFEST: &str = "StaticPodNotFound";
 /// Status reasons of pods that the node terminated.
 const ENDED_BY_NODE: [&str; 3] = ["Evicted", "Terminated", NO_MANIFEST];
-/// Annotation with the manifest's file name.
-const FILE: &str = "pintle.io/manifest";
 
 /// The desired state, as read from the directory.
 #[derive(Debug, Default)]
@@ -131,7 +130,7 @@ fn mirror(text: &str, file: &str, node: &Node) -> Result<Pod, String> {
         (MIRROR, digest.as_str()),
         ("kubernetes.io/config.hash", &digest),
         ("kubernetes.io/config.source", "file"),
-        (FILE, file),
+        (MANIFEST, file),
     ];
     let annotations = annotations.map(|(name, value)| (name.to_owned(), value.to_owned()));
     pod.metadata.annotations.get_or_insert_default().extend(annotations);
@@ -156,7 +155,7 @@ fn outdated<'p>(pods: &'p [Arc<Pod>], wanted: &Wanted) -> Vec<&'p Pod> {
     let is_outdated = |pod: &&Pod| {
         let now = wanted.pods.get(&Key::of(&pod.metadata));
         // A mirror pod that somebody else created must not keep the name of a static pod.
-        let file = annotation(pod, FILE).or_else(|| annotation(now?, FILE));
+        let file = annotation(pod, MANIFEST).or_else(|| annotation(now?, MANIFEST));
         let (Some(file), Some(_)) = (file, annotation(pod, MIRROR)) else { return false };
         let is_right = now.is_some_and(|now| annotation(now, MIRROR) == annotation(pod, MIRROR));
         let is_unreadable = wanted.broken.contains_key(file) || wanted.broken.contains_key("");

@@ -19,6 +19,9 @@ pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 /// Internal. The ConfigMap in kube-system whose entry `since` is the date from which uses are recorded.
 #[doc(hidden)]
 pub const TRACKING_CONFIG_MAP: &str = "kube-apiserver-legacy-service-account-token-tracking";
+/// Internal. The annotation that marks that ConfigMap's date as pintle's own, rather than imported.
+#[doc(hidden)]
+pub const TRACKS_TOKENS: &str = "pintle.io/tracks-tokens";
 /// Entries of the Secret's data.
 pub const TOKEN: &str = "token";
 pub const CERTIFICATE: &str = "ca.crt";

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use pintle_api::meta::Meta;
+use pintle_api::node_agent::MANIFEST;
 use pintle_api::node_labels::may_set;
 use pintle_api::status::Status;
 use pintle_api::tree;
@@ -29,8 +30,6 @@ const API_VOLUMES: [(&str, &str); 5] = [
     ("/podCertificate", "podcertificates"),
 ];
 
-/// The annotation with which an agent names the manifest of a mirror pod.
-const MANIFEST: &str = "pintle.io/manifest";
 /// The [`API_VOLUMES`] that an agent, unlike a kubelet, mounts for a static pod. Any node can set [`MANIFEST`], but
 /// gains nothing by it: all nodes may read CSIDrivers and ClusterTrustBundles.
 const AGENT_VOLUMES: [&str; 2] = ["/csi", "/clusterTrustBundle"];

@@ -115,7 +115,7 @@ impl Controller for LegacyTokenCleaner {
 
 #[cfg(test)]
 mod tests {
-    use pintle_api::tokens::legacy::LAST_USED;
+    use pintle_api::tokens::legacy::{LAST_USED, TRACKS_TOKENS};
     use serde_json::{Value, from_value};
 
     use super::*;
@@ -136,7 +136,7 @@ mod tests {
         cleaner.accounts.apply(from_value(json!({"metadata": metadata, "secrets": [{"name": listed}]})).unwrap());
 
         let list = json!({"metadata": {}, "items": [{"metadata": metadata, "spec": spec}]});
-        let annotations = json!({(plan::TRACKS_TOKENS): "true"});
+        let annotations = json!({TRACKS_TOKENS: "true"});
         let tracking = json!({"metadata": {"annotations": annotations}, "data": {"since": tracked_since}});
         let server = FakeApi::new(move |line, _| match line.rsplit('/').next() {
             Some("pods") => (200, list.clone()),

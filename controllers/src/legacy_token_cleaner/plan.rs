@@ -2,14 +2,11 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
-use pintle_api::tokens::legacy::{INVALID_SINCE, LAST_USED, days_since, format_date};
+use pintle_api::tokens::legacy::{INVALID_SINCE, LAST_USED, TRACKS_TOKENS, days_since, format_date};
 use serde_json::Value;
 
 use crate::limits::LEGACY_TOKEN_UNUSED_DAYS;
 use crate::service_account_token::plan::is_of;
-
-/// The annotation with which the API server marks the start of tracking as its own, rather than imported.
-pub(super) const TRACKS_TOKENS: &str = "pintle.io/tracks-tokens";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use pintle_api::kinds::{Kind, by_resource};
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::{Reason, Status};
-use pintle_api::tokens::legacy;
+use pintle_api::tokens::legacy::{self, TRACKS_TOKENS};
 use pintle_proto::etcdserverpb::RangeRequest;
 use serde_json::{Value, json};
 
@@ -33,8 +33,6 @@ const CONFIG_MAPS: GroupResource = GroupResource("", "configmaps");
 const ENDPOINTS: GroupResource = GroupResource("", "endpoints");
 const SLICES: GroupResource = GroupResource("discovery.k8s.io", "endpointslices");
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// Marks the start of token tracking as pintle's own. The token cleaner requires it.
-const TRACKS_TOKENS: &str = "pintle.io/tracks-tokens";
 
 pub(super) type Done = Result<(), Status>;
 
