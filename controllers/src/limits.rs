@@ -239,6 +239,8 @@ pub const GATEWAYS_RESYNC: Duration = Duration::from_secs(600);
 /// Size of the record of a Gateway's host owners, about 1,000 hosts. It shares the 256 KiB of a Service's annotations
 /// with the routes.
 pub(crate) const GATEWAY_OWNERS_BYTES: usize = 40 << 10;
+/// Addresses in a Gateway's status. Its CRD rejects more, which a dual-stack Service can have.
+pub(crate) const GATEWAY_ADDRESSES: usize = 16;
 
 /// Problems of one kind that an Ingress's Event names. An Event's message is cut at 1 KiB.
 pub(crate) const INGRESS_EVENT_ITEMS: usize = 5;

@@ -24,6 +24,7 @@ use super::hosts::{CONFLICT, OWNERS, Owners};
 use super::listeners::{GatewayState, ListenerState};
 use super::references::{Named, Problem};
 use super::routes;
+use crate::limits;
 
 /// The Gateway API features that agents support, sorted.
 const FEATURES: [&str; 26] = [
@@ -381,7 +382,8 @@ fn status(
     });
     let listeners = listeners.collect();
     let addresses = addresses.into_iter().map(|value| Address { type_: Some(kind_of(&value).to_owned()), value });
-    GatewayStatus { addresses: addresses.collect(), conditions: conditions.made, listeners }
+    let addresses = addresses.take(limits::GATEWAY_ADDRESSES).collect();
+    GatewayStatus { addresses, conditions: conditions.made, listeners }
 }
 
 /// Where clients reach a Service.

@@ -420,3 +420,12 @@ async fn read_only_controller_publishes_the_served_gateways_and_writes_nothing()
     assert!(controller.reconcile(&views, &mut Vec::new(), &server.lead).await);
     assert!(server.take_writes().is_empty());
 }
+
+#[test]
+fn gateway_status_has_no_more_addresses_than_its_crd_allows() {
+    let ingress: Vec<Value> = (1..=32).map(|host| json!({ "ip": format!("192.0.2.{host}") })).collect();
+    let service = read(json!({ "metadata": {}, "status": { "loadBalancer": { "ingress": ingress } } }));
+    let mut objects = Objects::default().gateway("g", json!([http(json!({}))]));
+    objects.services.insert(service_of(&Key::new("a", "g")), service);
+    assert_eq!(objects.plan().gateways[0].1.addresses.len(), 16);
+}
