@@ -9,6 +9,7 @@
 mod fenceposts;
 mod plan;
 mod revision;
+mod rollback;
 mod rolling;
 mod status;
 mod work;
@@ -31,6 +32,7 @@ pub struct Deployments {
     sets_by_owner: Index<ReplicaSet>,
     pods: SharedReflector<Pod>,
     pods_by_owner: Index<Pod>,
+    rollbacks: Arc<rollback::Requests>,
     recorder: Recorder,
 }
 
@@ -43,6 +45,7 @@ impl Deployments {
             pods_by_owner: Index::by_controller(&pods),
             sets,
             pods,
+            rollbacks: Arc::default(),
             recorder: context.recorder("deployment-controller"),
         }
     }
@@ -92,6 +95,9 @@ impl Controller for Deployments {
     const NAME: &'static str = "deployment-controller";
 
     fn watch(&self, intake: &Intake) {
+        // This handler comes first, so that a request is known by the time its Deployment is enqueued.
+        let rollbacks = Arc::clone(&self.rollbacks);
+        self.deployments.on_event(move |event| rollbacks.observe(event));
         intake.every(&self.deployments);
         let (deployments, sink) = (self.deployments.clone(), intake.clone());
         self.sets.on_event(move |event| on_set(&deployments, &sink, event));
@@ -125,13 +131,18 @@ impl Controller for Deployments {
             return Ok(Outcome::Done);
         }
         let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
+        let may_roll_back = self.rollbacks.contains(uid);
         let candidates = self.sets_by_owner.owned_and_orphaned(uid, &key.namespace);
         let claimed = claim(&deployment.metadata, &selector, candidates);
         let sets = settle_recording(&*deployment, claimed, &[], &self.recorder, lead).await?;
-        if deployment.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(revision::ROLLBACK_TO)) {
-            // Releases stored it without effect, so acting on it would roll Deployments back at an upgrade.
-            let message = format!("{} has no effect; remove it, and use kubectl rollout undo", revision::ROLLBACK_TO);
-            self.recorder.warning(pintle_client::object::reference(&*deployment), "RollbackIgnored", message);
+        if let Some(rollback) = rollback::plan(&deployment, &sets) {
+            if may_roll_back {
+                self.roll_back(rollback, lead).await?;
+                return Ok(Outcome::Done);
+            }
+            let message =
+                format!("{} may be a leftover; remove it, and use kubectl rollout undo", revision::ROLLBACK_TO);
+            self.recorder.warning(reference(&*deployment), "RollbackIgnored", message);
         }
 
         // Only the Recreate strategy needs this, and it scans all pods of the sets.

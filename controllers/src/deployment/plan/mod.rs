@@ -12,8 +12,8 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStat
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::fenceposts::Fenceposts;
-use super::revision;
 use super::status::{self, PROGRESSING, Totals};
+use super::{revision, rollback};
 
 /// The input of one step.
 pub(super) struct Input<'a> {
@@ -55,7 +55,8 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
     draft.note_newest();
     if paused || draft.is_resized() {
         draft.resize();
-        if paused {
+        // A pending rollback may need any revision.
+        if paused && rollback::requested(input.deployment).is_none() {
             draft.clean_up();
         }
         return draft.finish_with_status();

@@ -340,6 +340,26 @@ fn recreate_waits_for_pods_that_only_the_replicaset_status_reports() {
 }
 
 #[test]
+fn rollback_annotation_restores_the_template_of_a_revision() {
+    let mut world = settled(json!({}));
+    world.image("v2");
+    world.settle();
+    let sets: Vec<_> = world.sets.iter().cloned().map(Arc::new).collect();
+
+    for (number, image) in [("0", "v1"), ("1", "v1"), ("2", "v2"), ("9", "v2")] {
+        let annotations = world.deployment.metadata.annotations.get_or_insert_default();
+        annotations.insert(revision::ROLLBACK_TO.to_owned(), number.to_owned());
+        let planned = rollback::plan(&world.deployment, &sets).expect("a rollback");
+        assert_eq!(rollback::requested(&planned.deployment), None);
+        assert_eq!(planned.reason == rollback::DONE, image == "v1");
+        assert_eq!(json!(planned.deployment)["spec"]["template"], template(image));
+    }
+
+    world.set_spec(|spec| spec.paused = Some(true));
+    assert!(rollback::plan(&world.deployment, &sets).is_none());
+}
+
+#[test]
 fn stalled_rollout_resumes_when_resized_and_switched_to_recreate() {
     let mut world = settled(json!({}));
     world.healthy = false;

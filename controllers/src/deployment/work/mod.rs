@@ -8,6 +8,7 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 use pintle_client::object::{controller_of, reference};
 
 use super::plan::{Plan, Write};
+use super::rollback::{self, Rollback};
 use super::{Deployments, now_in_seconds, revision, status};
 use crate::runtime::{Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating};
 
@@ -59,6 +60,20 @@ impl Deployments {
             None => Ok(()),
         };
         written.and(cleanup)
+    }
+
+    pub(super) async fn roll_back(&self, planned: Rollback, lead: &Lead) -> Result<(), ReconcileError> {
+        let Rollback { deployment, reason, message } = planned;
+        let name = deployment.metadata.name.as_deref().unwrap_or_default();
+        let stored = deployments(&deployment, lead);
+        stored.replace(name, &PostParams::default(), &deployment).await.map_err(api("roll back"))?;
+
+        if reason == rollback::DONE {
+            self.recorder.normal(reference(&deployment), reason, message);
+        } else {
+            self.recorder.warning(reference(&deployment), reason, message);
+        }
+        Ok(())
     }
 
     /// Creates the newest set. Returns false if an earlier reconcile already has. If its name is taken by a set of
