@@ -23,7 +23,7 @@ use pintle_rules::selector::InvalidOperator;
 use crate::history::{self, RevisionSource};
 use crate::limits;
 use crate::runtime::ownership::{Claim, claim, settle};
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, offer, pods};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, pods};
 use plan::{Input, Version};
 
 impl PodOwner for StatefulSet {
@@ -121,6 +121,14 @@ fn expired(
     history::oldest(revisions, live, old.saturating_sub(limit))
 }
 
+/// True if `set` gives one of its pods a PVC with this name. Labels cannot tell: a PVC gets only the selector's
+/// `matchLabels`, and one that a user created may have none.
+fn is_claim_of(set: &StatefulSet, name: &str) -> bool {
+    let Some(ordinal) = name.rsplit_once('-').and_then(|(_, digits)| digits.parse::<i64>().ok()) else { return false };
+    let templates = set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_deref()).unwrap_or_default();
+    templates.iter().any(|template| claims::name(template, set, ordinal) == name)
+}
+
 impl Controller for StatefulSets {
     const NAME: &'static str = "statefulset-controller";
 
@@ -132,7 +140,12 @@ impl Controller for StatefulSets {
         self.claims.on_event(move |event| {
             let owner = controller_of(&event.object().metadata);
             if event.is_deleted() || owner.is_some_and(|owner| owner.kind == "Pod") {
-                offer(&sets, &intake, &event.object().metadata);
+                let key = Key::of(&event.object().metadata);
+                for set in sets.in_namespace(&key.namespace) {
+                    if is_claim_of(&set, &key.name) {
+                        intake.add(Key::of(&set.metadata));
+                    }
+                }
             }
         });
     }
@@ -187,6 +200,15 @@ mod tests {
             let expired = expired(&spec, &all, ["d", "e"], &own);
             let names: Vec<_> = expired.iter().filter_map(|one| one.metadata.name.clone()).collect();
             assert_eq!(names.join(" "), want, "{limit:?}");
+        }
+    }
+
+    #[test]
+    fn pvc_is_matched_to_its_statefulset_by_name() {
+        let spec = json!({"selector": {}, "template": {}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+        let set: StatefulSet = serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": spec})).expect("set");
+        for (name, want) in [("data-web-12", true), ("data-web", false), ("logs-web-0", false), ("data-db-0", false)] {
+            assert_eq!(is_claim_of(&set, name), want, "{name}");
         }
     }
 }

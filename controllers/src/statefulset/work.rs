@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Api;
 use kube::api::PostParams;
 use pintle_client::Key;
-use pintle_client::object::reference;
+use pintle_client::object::{controller_of, reference};
 
 use super::plan::{Act, Plan, Step};
 use super::{StatefulSets, claims, identity, status};
@@ -43,7 +43,10 @@ impl StatefulSets {
             Act::Create => "Create",
             Act::Delete => "Delete",
         };
-        for write in &step.claims {
+        // If another pod has the name, the existing PVCs are that pod's, and must not be deleted with this set.
+        let (after, before): (Vec<&claims::Write>, Vec<&claims::Write>) =
+            step.claims.iter().partition(|write| step.act == Act::Create && is_adoption(write, set));
+        for write in before {
             if let Err(error) = self.see_to_claim(key, set, name, write, lead).await {
                 if step.act == Act::Delete {
                     self.pods.forget_deletion(key, &step.pod);
@@ -60,6 +63,14 @@ impl StatefulSets {
             Act::Update => repair(key, set, name, lead).await,
             Act::Delete => self.pods.send_delete(key, &step.pod, lead).await,
         };
+        if !done.as_ref().is_err_and(is_already_exists) {
+            for write in after {
+                if let Err(error) = self.see_to_claim(key, set, name, write, lead).await {
+                    self.record_event(set, "Update", name, Some(&error));
+                    return Err(error);
+                }
+            }
+        }
         match done {
             Ok(()) => self.record_event(set, verb, name, None),
             Err(error) if step.act == Act::Delete && is_not_found(&error) => (),
@@ -164,6 +175,12 @@ impl StatefulSets {
     }
 }
 
+/// True if `write` makes `set` the controller of an existing PVC.
+fn is_adoption(write: &claims::Write, set: &StatefulSet) -> bool {
+    let claims::Write::Update(claim) = write else { return false };
+    controller_of(&claim.metadata).is_some_and(|owner| Some(&owner.uid) == set.metadata.uid.as_ref())
+}
+
 /// How many of the first `steps` to take at once. Deletions wait for the other steps before them, so that no pod is
 /// deleted while another cannot be created.
 fn batch_length(steps: &[Step], most: usize) -> usize {
@@ -192,6 +209,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, failure, ok};
 
     #[tokio::test]
     async fn repair_of_adopted_pod_preserves_all_stored_fields() {
@@ -233,5 +251,25 @@ mod tests {
         let acts = [Act::Create, Act::Create, Act::Delete, Act::Delete];
         let steps = acts.map(|act| Step { claims: Vec::new(), pod: Arc::default(), act });
         assert_eq!([batch_length(&steps, 1), batch_length(&steps, 4), batch_length(&steps[2..], 4)], [1, 2, 2]);
+    }
+
+    #[tokio::test]
+    async fn existing_pvc_is_not_adopted_if_another_pod_has_the_name() {
+        let set: StatefulSet = serde_json::from_value(json!({"metadata": {"name": "web", "uid": "set"}})).expect("set");
+        let owner = pintle_client::object::controller_reference(&set);
+        let claim = json!({"metadata": {"name": "data-web-0", "ownerReferences": [owner]}});
+        let write = claims::Write::Update(serde_json::from_value(claim).expect("claim"));
+        let step = Step { claims: vec![write], pod: Arc::default(), act: Act::Create };
+        let controller = StatefulSets::new(&fake_api::context());
+        let key = Key::new("ns", "web");
+        let create = "POST /api/v1/namespaces/ns/pods";
+
+        let taken = FakeApi::new(|_, _| failure(409, "AlreadyExists"));
+        assert!(controller.take(&key, &set, &step, &taken.lead).await.is_err());
+        assert_eq!(taken.take_writes(), [create]);
+
+        let free = FakeApi::new(|_, _| ok());
+        controller.take(&key, &set, &step, &free.lead).await.expect("created");
+        assert_eq!(free.take_writes(), [create, "PUT /api/v1/namespaces/ns/persistentvolumeclaims/data-web-0"]);
     }
 }
