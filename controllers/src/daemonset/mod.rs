@@ -94,7 +94,8 @@ impl DaemonSets {
         let present = history::current(&source, &revisions, &mut collisions, lead).await?;
         revisions.retain(|revision| revision.metadata.name != present.metadata.name);
         let own = self.pods.claim(set, |_| true, lead).await?;
-        self.merge_doubles(key, &present, &mut revisions, &own, lead).await?;
+        let is_merged = self.merge_doubles(key, &present, &mut revisions, &own, lead).await?;
+        let may_act = may_act && is_merged;
 
         let (hash, nodes, now) = (hash_of(&present), self.nodes.list(), pods::now());
         let (step, status) = {

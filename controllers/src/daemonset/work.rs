@@ -47,6 +47,8 @@ impl DaemonSets {
     }
 
     /// Deduplicates the revisions that hold the `present` template, because updated pods are recognized by its hash.
+    ///
+    /// Returns false if pods were relabelled: they look outdated until the cache shows that, which requeues the set.
     pub(super) async fn merge_doubles(
         &self,
         key: &Key,
@@ -54,13 +56,15 @@ impl DaemonSets {
         others: &mut Vec<Arc<ControllerRevision>>,
         own: &[Arc<Pod>],
         lead: &Lead,
-    ) -> Result<(), ReconcileError> {
+    ) -> Result<bool, ReconcileError> {
         let doubles: Vec<_> = others.extract_if(.., |other| other.data == present.data).collect();
         let hash = hash_of(present);
+        let mut is_merged = true;
         for double in doubles {
             let former = hash_of(&double);
             let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
-            for pod in own.iter().filter(|pod| pod_hash(pod) == Some(&former)) {
+            for pod in own.iter().filter(|pod| former != hash && pod_hash(pod) == Some(&former)) {
+                is_merged = false;
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
                 let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": {plan::HASH: hash}}});
                 match stored.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
@@ -68,9 +72,11 @@ impl DaemonSets {
                     _ => (),
                 }
             }
-            history::delete(&double, lead).await?;
+            if is_merged {
+                history::delete(&double, lead).await?;
+            }
         }
-        Ok(())
+        Ok(is_merged)
     }
 
     /// Writes the status if it differs.
@@ -104,4 +110,35 @@ fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> Pod {
     }
     fit::tie(&mut pod, node);
     pod
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi};
+
+    #[tokio::test]
+    async fn duplicate_revision_stays_until_the_cache_shows_its_pods_relabelled() {
+        let object = |name: &str, hash: &str| {
+            let metadata = json!({"name": name, "namespace": "ns", "uid": name, "labels": {(plan::HASH): hash}});
+            json!({"metadata": metadata, "revision": 1})
+        };
+        let response = object("x", "new");
+        let server = FakeApi::new(move |_, _| (200, response.clone()));
+        let controller = DaemonSets::new(&fake_api::context());
+        let present: ControllerRevision = serde_json::from_value(object("present", "new")).expect("revision");
+        let double: ControllerRevision = serde_json::from_value(object("double", "old")).expect("revision");
+        let key = Key::new("ns", "d");
+
+        for (hash, write) in [
+            ("old", "PATCH /api/v1/namespaces/ns/pods/p"),
+            ("new", "DELETE /apis/apps/v1/namespaces/ns/controllerrevisions/double"),
+        ] {
+            let own: [Arc<Pod>; 1] = [Arc::new(serde_json::from_value(object("p", hash)).expect("pod"))];
+            let mut others = vec![Arc::new(double.clone())];
+            let is_merged = controller.merge_doubles(&key, &present, &mut others, &own, &server.lead).await;
+            assert_eq!(is_merged.expect("written"), hash == "new");
+            assert_eq!(server.take_writes(), [write]);
+        }
+    }
 }
