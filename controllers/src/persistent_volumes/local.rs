@@ -20,7 +20,7 @@ use pintle_rules::claims::{self, class_of_claim};
 use serde_json::{Value, json};
 
 use super::plan::{self, PendingEvent, VolumeStep, unfilled};
-use super::{patch, patch_status, preconditions, read_claim, record};
+use super::{open, patch, patch_status, preconditions, read_claim, record};
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{
@@ -99,9 +99,13 @@ impl Provisioner {
     }
 
     async fn provision(&self, claim: &PersistentVolumeClaim, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        let class = class_of_claim(claim);
+        let class_name = class_of_claim(claim);
+        // The PVC's annotation is no proof: it may have been copied from a PVC of another class.
+        let class = self.classes.get(&Key::cluster(class_name)).filter(|class| class.provisioner == PROVISIONER);
+        let Some(class) = class else { return Ok(Outcome::Done) };
+
         let failed = |why: &str| {
-            let text = format!("failed to provision volume with StorageClass {class:?}: {why}");
+            let text = format!("failed to provision volume with StorageClass {class_name:?}: {why}");
             record(&self.recorder, claim, PendingEvent::warning("ProvisioningFailed", text));
             Outcome::Done
         };
@@ -120,7 +124,6 @@ impl Provisioner {
         if let Some(why) = impossible(claim) {
             return Ok(failed(why));
         }
-        let Some(class) = self.classes.get(&Key::cluster(class)) else { return Ok(Outcome::Done) };
         let Some(selected) = claims::annotation(&claim.metadata, claims::SELECTED_NODE) else {
             return Ok(failed("a class of this provisioner needs volumeBindingMode: WaitForFirstConsumer"));
         };
@@ -228,6 +231,10 @@ impl Controller for Provisioner {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.claims);
+        let claims = self.claims.clone();
+        intake.mapped(&self.classes, move |class| {
+            open(&claims, |claim| Some(class_of_claim(claim)) == class.metadata.name.as_deref())
+        });
     }
 
     fn all(&self) -> Vec<Key> {
@@ -259,6 +266,10 @@ async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), Reconcil
     }
     let volumes: Api<PersistentVolume> = Api::all(lead.client.clone());
     let Some(volume) = volumes.get_opt(name).await.map_err(api(format!("read volume {name}")))? else { return Ok(()) };
+    if claims::local_node(&volume).is_none() || !claims::is_reserved_for(&volume, claim) {
+        return Ok(());
+    }
+
     let capacity = json!({"storage": wanted.to_string()});
     if claims::size_of(&volume) < wanted {
         let change = json!({"metadata": preconditions(&volume.metadata), "spec": {"capacity": capacity}});
@@ -269,13 +280,22 @@ async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), Reconcil
 
 /// Deletes released local PVs and their directories.
 pub struct Remover {
+    claims: SharedReflector<PersistentVolumeClaim>,
     volumes: SharedReflector<PersistentVolume>,
     recorder: Recorder,
 }
 
 impl Remover {
     pub fn new(context: &Context) -> Self {
-        Self { volumes: context.reflectors.of(), recorder: context.recorder(PROVISIONER) }
+        let reflectors = &context.reflectors;
+        Self { claims: reflectors.of(), volumes: reflectors.of(), recorder: context.recorder(PROVISIONER) }
+    }
+
+    /// A PVC that is bound to the PV `name`, whatever the PV's `claimRef` says.
+    fn bound_claim(&self, name: &str) -> Option<Key> {
+        let all = self.claims.list();
+        let claim = all.iter().find(|claim| claims::is_bound(claim) && claims::volume_name(claim) == Some(name))?;
+        Some(Key::of(&claim.metadata))
     }
 
     async fn remove_directory(&self, volume: &PersistentVolume, name: &str, lead: &Lead) -> Result<(), ReconcileError> {
@@ -357,8 +377,17 @@ impl Controller for Remover {
         if is_for_once {
             match confirmed_step(&volume, lead).await? {
                 None | Some(VolumeStep::Phase("Bound", _)) => return Ok(Outcome::After(limits::RETRY_AWAITED)),
-                Some(_) => self.remove_directory(&volume, &key.name, lead).await?,
+                Some(VolumeStep::Phase("Released", _)) => (),
+                // A PV whose `claimRef` was cleared is Available until the binder restores it, while pods still use it.
+                Some(_) => {
+                    if let Some(claim) = self.bound_claim(&key.name) {
+                        let text = format!("the volume is still bound to PVC {claim}");
+                        record(&self.recorder, &*volume, PendingEvent::warning("VolumeFailedDelete", text));
+                        return Ok(Outcome::After(limits::RETRY_AWAITED));
+                    }
+                }
             }
+            self.remove_directory(&volume, &key.name, lead).await?;
         }
         remove_finalizer(stored, &*volume, FINALIZER).await.map(|()| Outcome::Done)
     }

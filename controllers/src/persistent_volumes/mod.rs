@@ -389,6 +389,31 @@ impl Controller for Volumes {
                 patch(&stored, &volume.metadata, "unbind volume", json!({"metadata": metadata, "spec": spec})).await?;
             }
         }
-        Ok(Outcome::Done)
+
+        let Some(claim) = claim else { return Ok(Outcome::Done) };
+        if let Some([on_volume, on_claim]) = mode_mismatch(&volume, &claim) {
+            record(&self.recorder, &*volume, on_volume);
+            record(&self.recorder, &claim, on_claim);
+        }
+        // A cache that has not seen the PVC may never deliver its deletion.
+        let cached = self.claims.get(&Key::of(&claim.metadata));
+        let is_cached = cached.is_some_and(|cached| cached.metadata.uid == claim.metadata.uid);
+        Ok(if is_cached { Outcome::Done } else { Outcome::After(limits::RETRY_AWAITED) })
     }
+}
+
+/// The Events for a PV and for the PVC that it is reserved for, if their volume modes prevent the binding.
+fn mode_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<[PendingEvent; 2]> {
+    let has_block = volume.spec.as_ref()?.volume_mode.as_deref() == Some("Block");
+    let wants_block = claim.spec.as_ref()?.volume_mode.as_deref() == Some("Block");
+    if has_block == wants_block || claims::volume_name(claim).is_some() {
+        return None;
+    }
+
+    let pairs = [
+        format!("PersistentVolume to requested PersistentVolumeClaim {:?}", claim.metadata.name.as_ref()?),
+        format!("PersistentVolume {:?} to requested PersistentVolumeClaim", volume.metadata.name.as_ref()?),
+    ];
+    let texts = pairs.map(|pair| format!("Cannot bind {pair} due to incompatible volumeMode."));
+    Some(texts.map(|text| PendingEvent::warning("VolumeMismatch", text)))
 }

@@ -1,5 +1,9 @@
 //! Tests of binding, and of reclaiming a PV while the cache or its phase is outdated.
 
+use futures::FutureExt;
+use k8s_openapi::api::core::v1::Node;
+use pintle_client::WorkQueue;
+
 use super::*;
 use crate::runtime::fake_api::{self, FakeApi, not_found, ok};
 
@@ -112,4 +116,93 @@ async fn volume_that_cannot_be_reclaimed_is_released_before_it_fails() {
         Volumes::new(&cached(volume)).reconcile(&Key::cluster("pv"), &api.lead).await.expect("reconciled");
         assert_eq!(api.take_writes().len(), 1);
     }
+}
+
+/// A PVC with the annotations that a copy of a local PVC's manifest has.
+fn local_claim() -> Value {
+    let annotations = json!({(PROVISIONER[0]): local::PROVISIONER, claims::SELECTED_NODE: "n"});
+    json!({
+        "metadata": {"namespace": "ns", "name": "data", "uid": "c", "annotations": annotations},
+        "spec": {"storageClassName": "class", "resources": {"requests": {"storage": "2Gi"}}},
+    })
+}
+
+fn bound_claim() -> PersistentVolumeClaim {
+    let mut claim = local_claim();
+    claim["metadata"]["annotations"][BIND_COMPLETED] = json!("yes");
+    claim["spec"]["volumeName"] = json!("pv");
+    claim["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
+    serde_json::from_value(claim).expect("a PVC")
+}
+
+#[tokio::test(start_paused = true)]
+async fn annotated_pvc_is_provisioned_once_its_class_exists_and_only_if_local() {
+    for provisioner in [local::PROVISIONER, "example.com/csi"] {
+        let context = fake_api::context();
+        let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        context.reflectors.of::<Node>().apply(serde_json::from_value(node).expect("a node"));
+        context.reflectors.of::<PersistentVolumeClaim>().apply(serde_json::from_value(local_claim()).expect("a PVC"));
+        let controller = local::Provisioner::new(&context);
+        let intake = Intake::default();
+        controller.watch(&intake);
+        let queue: WorkQueue<Key> = WorkQueue::new();
+        let _open = intake.open(queue.clone());
+
+        let class = json!({"metadata": {"name": "class"}, "provisioner": provisioner});
+        context.reflectors.of::<StorageClass>().apply(serde_json::from_value(class).expect("a class"));
+        let key = queue.next().now_or_never().flatten().expect("the class enqueues its PVC");
+
+        let api = FakeApi::new(|_, _| ok());
+        controller.reconcile(&key, &api.lead).await.expect("reconciled");
+        assert_eq!(api.take_writes().is_empty(), provisioner != local::PROVISIONER);
+    }
+}
+
+#[tokio::test]
+async fn local_provisioner_expands_only_its_own_volumes() {
+    for (provisioner, writes) in [(local::PROVISIONER, 2), ("example.com/csi", 0)] {
+        let mut volume = local_volume("Bound");
+        volume["metadata"]["annotations"][claims::PROVISIONED_BY] = json!(provisioner);
+        let api = FakeApi::new(move |request, _| if request.starts_with("GET") { (200, volume.clone()) } else { ok() });
+        let context = fake_api::context();
+        context.reflectors.of::<PersistentVolumeClaim>().apply(bound_claim());
+
+        local::Provisioner::new(&context).reconcile(&Key::new("ns", "data"), &api.lead).await.expect("reconciled");
+        assert_eq!(api.take_writes().len(), writes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn directory_of_a_bound_pvc_survives_a_cleared_claim_reference() {
+    let mut volume = local_volume("Available");
+    volume["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+    volume["spec"]["claimRef"] = Value::Null;
+    assert_eq!(reclaim(&volume, "5", false).await, [REMOVE_DIRECTORY, REMOVE_FINALIZER]);
+
+    let context = cached(volume);
+    context.reflectors.of::<PersistentVolumeClaim>().apply(bound_claim());
+    let api = FakeApi::new(|_, _| (200, json!({"metadata": {"resourceVersion": "5"}})));
+    local::Remover::new(&context).reconcile(&Key::cluster("pv"), &api.lead).await.expect("reconciled");
+    assert!(api.take_writes().is_empty());
+}
+
+#[tokio::test]
+async fn volume_is_rechecked_while_its_pvc_is_not_cached() {
+    let controller = Volumes::new(&cached(local_volume("Bound")));
+    let api = FakeApi::new(|_, _| (200, json!(bound_claim())));
+
+    for outcome in [Outcome::After(limits::RETRY_AWAITED), Outcome::Done] {
+        assert_eq!(controller.reconcile(&Key::cluster("pv"), &api.lead).await.expect("reconciled"), outcome);
+        controller.claims.apply(bound_claim());
+    }
+}
+
+#[test]
+fn reserved_volume_of_another_mode_is_reported() {
+    let claim: PersistentVolumeClaim = serde_json::from_value(local_claim()).expect("a PVC");
+    let mut volume: PersistentVolume = serde_json::from_value(local_volume("Available")).expect("a PV");
+    assert!(mode_mismatch(&volume, &claim).is_none());
+
+    volume.spec.get_or_insert_default().volume_mode = Some("Block".to_owned());
+    assert!(mode_mismatch(&volume, &claim).is_some());
 }
