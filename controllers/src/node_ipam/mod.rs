@@ -128,7 +128,9 @@ impl Controller for NodeIpam {
         let mut result = Ok(Outcome::Done);
         for (name, block) in self.reserve() {
             let cidrs: Vec<&str> = family::parts(&block).collect();
-            let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
+            // The reservation ends with this uid, so the block must not land on a recreated Node.
+            let uid = self.given.lock().get(&name).and_then(|assignment| assignment.uid.clone());
+            let patch = json!({"metadata": {"uid": uid}, "spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
             let Err(error) = stored.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await else {
                 self.given.lock().entry(name).and_modify(|assignment| assignment.stored = Stored::Yes);
                 continue;
@@ -217,6 +219,17 @@ mod tests {
             controller.nodes.apply(serde_json::from_value(json!({"metadata": {"name": "a"}})).expect("a node"));
             assert_eq!(controller.reserve()[0], ("a".to_owned(), next_block.to_owned()));
         }
+    }
+
+    #[tokio::test]
+    async fn block_is_written_only_to_the_node_that_it_was_reserved_for() {
+        let api =
+            FakeApi::new(|_, body| if body["metadata"]["uid"] == "old" { failure(409, "Conflict") } else { ok() });
+        let controller = NodeIpam::new(&fake_api::context(), Range::new("10.0.0.0/16", 24).expect("a range"));
+        let node = json!({"metadata": {"name": "n", "uid": "old"}});
+        controller.nodes.apply(serde_json::from_value(node).expect("a node"));
+
+        assert!(controller.reconcile(&all_nodes(), &api.lead).await.is_err_and(|error| error.is_conflict()));
     }
 
     #[tokio::test]

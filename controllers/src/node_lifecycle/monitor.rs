@@ -325,7 +325,11 @@ impl NodeMonitor {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         tracing::info!(node = name, silent = ?self.grace, "node missed its heartbeats");
 
-        let patch = json!({"status": {"conditions": conditions}});
+        let mut patch = json!({"status": {"conditions": conditions}});
+        // A stale cache must not undo a newer heartbeat or condition. A quarantined Node's version may never catch up.
+        if !self.nodes.quarantined().iter().any(|other| other.key.name == name) {
+            patch["metadata"] = json!({"resourceVersion": node.metadata.resource_version});
+        }
         let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
         match nodes.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Err(error) if is_not_found(&error) => return Ok(()),

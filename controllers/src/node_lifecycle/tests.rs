@@ -543,3 +543,15 @@ async fn stale_lease_cache_does_not_make_an_unready_node_unknown() {
         assert_eq!(world.is_marked_not_ready("p"), is_lost);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_is_marked_unknown_only_in_the_evaluated_version() {
+    let world = World::new();
+    world.beat("a", OLD).await;
+    pass(8).await;
+
+    world.controller.reconcile(&Key::cluster("a"), &world.lead).await.expect("reconciled");
+    let (request, patch) = world.log.lock().remove(0);
+    assert_eq!(request, "PATCH /api/v1/nodes/a/status");
+    assert_eq!(patch["metadata"]["resourceVersion"], json!(world.version.get().to_string()));
+}

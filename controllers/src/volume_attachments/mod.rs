@@ -282,8 +282,11 @@ impl Attachments {
         };
 
         for disk in reserved {
-            let is_cached = self.caches.holders(&disk).contains(node);
-            let is_needed = volumes.needs.contains_key(&disk::attachment_id(&disk, node));
+            let id = disk::attachment_id(&disk, node);
+            // For a CSI disk, an entry in the cached Node may be left from an earlier attachment.
+            let is_cached = self.caches.holders(&disk).contains(node)
+                && (disk::is_in_tree(&disk) || volumes.attachments.contains_key(&id));
+            let is_needed = volumes.needs.contains_key(&id);
             if is_cached || (!is_needed && !is_stored(&disk, node, lead).await?) {
                 self.state.lock().reserved.remove(&disk);
             }
@@ -338,10 +341,14 @@ impl Attachments {
 }
 
 /// Identifies the node's outage, so that a checkpoint whose removal was missed does not shorten the wait in a later one.
+/// A Ready node can unmount and mount again without a transition, so there it identifies the last status report.
 fn checkpoint_cause(node: &Node) -> String {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready = conditions.find(|condition| condition.type_ == "Ready");
-    let changed = ready.and_then(|condition| condition.last_transition_time.as_ref());
+    let changed = ready.and_then(|condition| match condition.status.as_str() {
+        "True" => condition.last_heartbeat_time.as_ref(),
+        _ => condition.last_transition_time.as_ref(),
+    });
     changed.map(|time| time.0.to_string()).unwrap_or_default()
 }
 

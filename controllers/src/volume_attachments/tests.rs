@@ -218,3 +218,38 @@ async fn checkpoint_of_an_earlier_outage_is_not_resumed() {
     assert!(!world.detaches_after(300, "a").await);
     assert!(world.detaches_after(60, "a").await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_of_a_ready_node_is_not_resumed_after_a_status_report() {
+    let world = World::new();
+    let report = |field: &str, value: &str| {
+        world.nodes.lock().get_mut("a").expect("a node")["status"]["conditions"][0][field] = json!(value);
+    };
+    world.attached_node("a", "True", &[DISK]);
+    assert!(!world.detaches_after(0, "a").await);
+    assert!(!world.detaches_after(300, "a").await);
+
+    report("lastHeartbeatTime", "2002-01-01T00:00:00Z");
+    world.controller.begin();
+    assert!(!world.detaches_after(0, "a").await);
+    report("status", "Unknown");
+    assert!(!world.detaches_after(300, "a").await);
+    assert!(world.detaches_after(60, "a").await);
+}
+
+#[tokio::test]
+async fn stale_volumes_attached_entry_does_not_end_a_reservation() {
+    let world = World::new();
+    for name in ["a", "b"] {
+        world.user(name, "ReadWriteOnce", json!({"csi": {"driver": "d", "volumeHandle": "h"}}));
+    }
+    assert_eq!(world.reconcile("a").await, "POST");
+
+    for (listed, reconciled, writes) in
+        [(json!([{"name": DISK, "devicePath": ""}]), "a", "PATCH"), (json!([]), "b", "")]
+    {
+        let node = json!({"metadata": {"name": "a"}, "status": {"volumesAttached": listed}});
+        world.controller.caches.nodes.apply(from_value(node).expect("a node"));
+        assert_eq!(world.reconcile(reconciled).await, writes);
+    }
+}
