@@ -136,6 +136,12 @@ fn delete_options(call: &VirtualCall) -> Result<DeleteOptions, Status> {
         let error = FieldError::invalid(&Path::new("deleteOptions").child(UNSAFE), true, why);
         return Err(Status::invalid("policy", "Eviction", &call.info.name, &[error]));
     }
+    // A misspelled `dryRun` must not become a real eviction.
+    let errors = pintle_api::validate::delete_options(options);
+    if !errors.is_empty() {
+        return Err(Status::invalid("meta.k8s.io", "DeleteOptions", "", &errors));
+    }
+
     let precondition = |field: &str| match text(options, &format!("/preconditions/{field}")) {
         "" => None,
         value => Some(value.to_owned()),

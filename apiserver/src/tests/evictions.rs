@@ -106,3 +106,15 @@ fn eviction_with_mismatched_namespace_or_path_is_rejected() {
     assert_eq!(ask(&format!("GET {pod}/status/more"), "").code, 404);
     assert_eq!(ask(&format!("GET {pod}"), "").json()["metadata"]["deletionTimestamp"], Value::Null);
 }
+
+#[test]
+fn eviction_with_invalid_delete_options_is_rejected() {
+    let namespace = "evict-invalid";
+    run(namespace, "a");
+    for options in [json!({"dryRun": ["all"]}), json!({"propagationPolicy": "orphan"})] {
+        assert_eq!(evict_with(namespace, &["a"], &json!({"deleteOptions": options})), [422]);
+    }
+
+    let pod = ask(&format!("GET /api/v1/namespaces/{namespace}/pods/a"), "").json();
+    assert_eq!(pod["metadata"]["deletionTimestamp"], Value::Null);
+}
