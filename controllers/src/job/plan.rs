@@ -75,7 +75,8 @@ pub(super) fn observe(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Back
         ended.map(|pod| &**pod).collect()
     };
     let successes = new(&counted_successes, &has_succeeded);
-    let losses = new(&counted_failures, &|pod| has_failed(spec, pod));
+    let losses =
+        new(&counted_failures, &|pod: &Pod| has_failed(spec, pod) && !counted_successes.contains(uid(&pod.metadata)));
     let failed = losses.iter().filter(|pod| policy::evaluate(spec, pod) != FailureAction::Ignore).count();
     let total = |counted: Option<i32>, uncounted: usize, new: usize| {
         counted.unwrap_or(0).saturating_add(i32::try_from(uncounted + new).unwrap_or(i32::MAX))
@@ -129,7 +130,9 @@ fn failure(
     now: Timestamp,
 ) -> (Option<JobCondition>, Option<Duration>) {
     let target = |reason: &str, message: &str| Some(condition("FailureTarget", "True", reason, message, now));
-    let mut evaluated = pods.iter().filter(|_| spec.pod_failure_policy.is_some()).filter(|pod| has_failed(spec, pod));
+    // The exit code of a pod that was deleted for a suspension or as surplus must not fail the Job.
+    let was_removed = |pod: &Pod| !is_tracked(pod) && pod.metadata.deletion_timestamp.is_some();
+    let mut evaluated = pods.iter().filter(|pod| has_failed(spec, pod) && !was_removed(pod));
     let fatal = evaluated.find_map(|pod| match policy::evaluate(spec, pod) {
         FailureAction::FailJob(why) => Some(why),
         _ => None,

@@ -132,6 +132,8 @@ impl Settled {
             } else if (failed || lost)
                 && wanted
                 && !known_failures.contains(uid)
+                // A pod keeps its first result, because the API refuses a uid that is in both lists.
+                && !known_successes.contains(uid)
                 && policy::evaluate(spec, pod) != FailureAction::Ignore
             {
                 failures.push(uid.to_owned());

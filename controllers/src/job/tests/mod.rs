@@ -189,6 +189,8 @@ impl World {
                 server.pods.get_mut(&number(1)).expect("pod")["status"] = ended(words.get(2).map_or(1, |_| number(2)))
             }
             "delete" => drop(server.serve("DELETE", words[1], Value::Null)),
+            "hold" => server.pods.get_mut(&number(1)).expect("pod")["metadata"]["finalizers"] = json!(["a.b/c"]),
+            "uncounted" => server.job["status"]["uncountedTerminatedPods"] = json!({"succeeded": [words[1]]}),
             "slow" => server.slow = true,
             "gang" => server.job["metadata"]["annotations"] = json!({gang::GANG: words[1]}),
             "start" => {
@@ -345,6 +347,23 @@ async fn policies_ignore_failures_or_finish_the_job() {
     ];
     let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2, "successPolicy": enough});
     check(spec, &steps).await;
+}
+
+#[tokio::test]
+async fn pod_deleted_for_suspension_does_not_match_pod_failure_policy() {
+    let rule = json!({"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [42]}});
+    let steps = [
+        ("", "[0] active=1"),
+        ("slow;suspend 1", "[-0] terminating=1 Suspended:JobSuspended"),
+        ("hold 0;fail 0 143", "[-0] Suspended:JobSuspended"),
+    ];
+    check(json!({"completions": 1, "podFailurePolicy": {"rules": [rule]}}), &steps).await;
+}
+
+#[tokio::test]
+async fn succeeded_pod_that_turns_failed_is_counted_once() {
+    let steps = [("", "[0] active=1"), ("uncounted pod-0;fail 0", "[0 1] active=1 succeeded=1")];
+    check(json!({"completions": 2, "backoffLimit": 0}), &steps).await;
 }
 
 #[tokio::test]
