@@ -53,7 +53,7 @@ struct PodMetrics {
 struct ContainerMetrics {
     name: String,
     #[serde(default, deserialize_with = "or_default")]
-    usage: BTreeMap<String, Value>,
+    usage: BTreeMap<String, Milli>,
 }
 
 #[derive(Deserialize)]
@@ -65,7 +65,23 @@ struct MetricValue {
     #[serde(alias = "window")]
     window_seconds: Option<i64>,
     #[serde(default)]
-    value: Value,
+    value: Milli,
+}
+
+/// A quantity in milli-units. An invalid one fails the response: read as zero, it would scale the workload down.
+#[derive(Default)]
+struct Milli(i64);
+
+impl<'de> Deserialize<'de> for Milli {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = Value::deserialize(deserializer)?;
+        match Quantity::from_value(&value) {
+            Ok(quantity) => Ok(Self(quantity.milli())),
+            // Go decodes `null` as zero.
+            Err(_) if value.is_null() => Ok(Self(0)),
+            Err(_) => Err(serde::de::Error::custom("a metric's value is not a quantity")),
+        }
+    }
 }
 
 fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
@@ -129,7 +145,7 @@ impl Reader<'_> {
             .into_iter()
             .filter_map(|item| {
                 let window = item.window_seconds.map_or(WINDOW, SignedDuration::from_secs);
-                let sample = Sample { value: milli(&item.value), at: time(item.timestamp), window };
+                let sample = Sample { value: item.value.0, at: time(item.timestamp), window };
                 Some((item.described_object.name?, sample))
             })
             .collect();
@@ -155,7 +171,7 @@ impl Reader<'_> {
             self.custom(metric, &resource, Some(&described.name)).await?
         };
         match &items[..] {
-            [item] => Ok(Reading::Values(vec![milli(&item.value)])),
+            [item] => Ok(Reading::Values(vec![item.value.0])),
             _ => Err(format!(
                 "unable to fetch metrics from custom metrics API: the custom metrics API server returned {} results when \
                  we asked for exactly one",
@@ -202,7 +218,7 @@ impl Reader<'_> {
         if list.items.is_empty() {
             return Err("no metrics returned from external metrics API".to_owned());
         }
-        Ok(Reading::Values(list.items.iter().map(|item| milli(&item.value)).collect()))
+        Ok(Reading::Values(list.items.iter().map(|item| item.value.0).collect()))
     }
 }
 
@@ -210,11 +226,7 @@ impl Reader<'_> {
 fn usage(containers: &[ContainerMetrics], resource: &str, container: Option<&str>) -> Option<i64> {
     let mut counted = containers.iter().filter(|one| container.is_none_or(|name| one.name == name)).peekable();
     counted.peek()?;
-    counted.try_fold(0i64, |sum, one| Some(sum.saturating_add(milli(one.usage.get(resource)?))))
-}
-
-fn milli(value: &Value) -> i64 {
-    Quantity::from_value(value).map_or(0, |amount| amount.milli())
+    counted.try_fold(0i64, |sum, one| Some(sum.saturating_add(one.usage.get(resource)?.0)))
 }
 
 fn time(time: Option<Time>) -> Timestamp {
@@ -256,5 +268,21 @@ fn refused(error: &kube::Error, about: &str) -> String {
         404 if !named => format!("the server could not find the requested resource (get {about})"),
         503 => format!("the server is currently unable to handle the request (get {about})"),
         _ => message(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn invalid_metric_value_is_an_error_instead_of_zero() {
+        let read =
+            |value: Value| serde_json::from_value::<MetricValue>(json!({"value": value})).ok().map(|item| item.value.0);
+        assert_eq!(read(json!("1500m")), Some(1500));
+        assert_eq!(read(json!(2)), Some(2000));
+        assert_eq!(read(json!("NaN")), None);
     }
 }
