@@ -28,7 +28,7 @@ pub use stale::StaleTargets;
 
 use crate::endpoints::Members;
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, pods};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
 use scale::Scales;
 
 pub struct Disruptions {
@@ -143,23 +143,15 @@ fn budgets_of(budgets: &SharedReflector<PodDisruptionBudget>, pod: &Pod) -> Vec<
     here.iter().filter(|budget| protects(budget)).map(|budget| Key::of(&budget.metadata)).collect()
 }
 
-/// True if the change of a pod may change what its budgets say.
-fn concerns(old: &Pod, new: &Pod) -> bool {
-    let seen = |pod: &Pod| (pods::is_ready(pod), pod.metadata.deletion_timestamp.is_some());
-    seen(old) != seen(new)
-        || old.metadata.labels != new.metadata.labels
-        || old.metadata.owner_references != new.metadata.owner_references
-}
-
 impl Controller for Disruptions {
     const NAME: &'static str = "disruption";
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.budgets);
         let (budgets, intake) = (self.budgets.clone(), intake.clone());
+        // Every update counts, as upstream: nothing else makes a PDB notice that its workload was scaled.
         self.pods.on_event(move |event| {
             let mut keys = match event {
-                ObjectEvent::Updated { old, new } if !concerns(old, new) => return,
                 ObjectEvent::Updated { old, new } if old.metadata.labels != new.metadata.labels => {
                     budgets_of(&budgets, old)
                 }

@@ -115,3 +115,17 @@ fn disruption_target_condition_becomes_stale_after_timeout() {
     assert_eq!(marked("Failed", "EvictionByEvictionAPI", long_ago), None);
     assert!(marked("Running", "x", &time_now().0.to_string()).is_some_and(|left| left > Duration::from_secs(60)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn any_pod_update_enqueues_its_pdb() {
+    let world = world();
+    let intake = Intake::default();
+    world.controller.watch(&intake);
+    world.pod("a", Some("Widget"));
+    world.settle(json!({"maxUnavailable": 1})).await;
+
+    let queue = pintle_client::WorkQueue::new();
+    let _open = intake.open(queue.clone());
+    world.pod("a", Some("Widget"));
+    assert_eq!(queue.len(), 1);
+}
