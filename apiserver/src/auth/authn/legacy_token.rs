@@ -54,6 +54,7 @@ pub(crate) fn collect_uses<F: Future>(
     COLLECTOR.scope(collector, request.map(|output| (output, COLLECTOR.with(|collector| collector.uses.take()))))
 }
 
+/// Must run within [`collect_uses`]. Otherwise the cleaner takes the token for unused.
 pub(crate) async fn identify(
     issuer: &Issuer,
     lister: &dyn Lister,
@@ -82,7 +83,9 @@ pub(crate) async fn identify(
     let is_generated = items(&account, "/secrets").any(|listed| text(listed, "/name") == claims.secret);
     // A refused use counts too: it keeps the cleaner from deleting a token that somebody still needs.
     let token_use = TokenUse { secret, needs_warning: is_generated && !is_invalid };
-    COLLECTOR.try_with(|collector| collector.uses.borrow_mut().push(token_use)).ok();
+    if COLLECTOR.try_with(|collector| collector.uses.borrow_mut().push(token_use)).is_err() {
+        tracing::warn!(namespace = %claims.namespace, secret = %claims.secret, "use of a legacy token not recorded");
+    }
     if is_invalid {
         let name = format!("{}/{}", claims.secret, claims.namespace);
         audit::annotate("authentication.k8s.io/legacy-token-invalidated", name);

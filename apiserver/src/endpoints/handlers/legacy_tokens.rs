@@ -27,7 +27,8 @@ pub(super) async fn track(ctx: &Arc<Ctx>, uses: Vec<TokenUse>, response: &mut Re
         negotiate::add_warnings(response, &[WARNING.to_owned()]);
     }
     if let Some(recording) = start_recording(ctx, uses) {
-        recording.await.ok();
+        // A slow write continues after the response.
+        clock::timeout(limits::TOKEN_TRACKING_TIMEOUT, recording).await.ok();
     }
 }
 
@@ -65,7 +66,7 @@ async fn set_last_used(registry: &Registry, secret: &Value) -> Result<(), Status
     let options = WriteOptions { admitted: true, ..WriteOptions::internal() };
     let kind = SECRETS.kind().ok_or_else(Status::no_such_path)?;
     let write = registry.update_with(kind, namespace_of(secret), name_of(secret), "", label, &options);
-    match clock::timeout(limits::TOKEN_TRACKING_TIMEOUT, write).await {
+    match clock::timeout(limits::REQUEST_DEADLINE, write).await {
         Ok(result) => result.map(|_| ()),
         Err(_) => Err(Status::timeout("the store did not respond", 0)),
     }
