@@ -157,8 +157,8 @@ impl Watches {
     pub fn renew(&mut self, table: &Table, kinds: &Kinds, lead: &Lead) -> Change {
         let able = kinds.resources.iter().filter(|(resource, able)| {
             // Events own nothing that must be collected in order.
-            resource.plural != "events"
-                && [verbs::DELETE, verbs::LIST, verbs::WATCH].iter().all(|verb| able.supports_operation(verb))
+            let is_events = resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io");
+            !is_events && [verbs::DELETE, verbs::LIST, verbs::WATCH].iter().all(|verb| able.supports_operation(verb))
         });
         let served: Vec<usize> = able
             .map(|(api, able)| table.put(Resource { api: api.clone(), namespaced: able.scope == Scope::Namespaced }))
@@ -204,6 +204,8 @@ fn watch(index: usize, resource: &Resource, lead: &Lead) -> Stream {
     let backoff = Backoff::new(limits::KINDS_RETRY, limits::KINDS_PERIOD);
     let paced = events.boxed().scan(backoff, move |backoff, event| {
         let pause = match &event {
+            // Each attempt to list begins with these, also one that fails.
+            Ok(Event::Init | Event::InitApply(_)) => None,
             Ok(_) => {
                 backoff.reset();
                 None
@@ -227,6 +229,7 @@ mod tests {
     use pintle_client::Clients;
 
     use super::*;
+    use crate::runtime::fake_api::{self, FakeApi};
 
     fn kinds(plurals: &[&str], failed: &[&str]) -> Kinds {
         let resource = |name: &&str| {
@@ -291,5 +294,28 @@ mod tests {
             () = discover(&lead, &redefined, found) => (),
             () = look => (),
         }
+    }
+
+    #[tokio::test]
+    async fn only_built_in_events_are_ignored() {
+        let server = FakeApi::new(|_, _| fake_api::ok());
+        for (group, watches) in [("", 0), ("events.k8s.io", 0), ("example.com", 1)] {
+            let mut found = kinds(&["events"], &[]);
+            found.resources[0].0.group = group.to_owned();
+            let change = Watches::default().renew(&Table::default(), &found, &server.lead);
+            assert_eq!(change.added.len(), watches, "{group}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failing_list_is_retried_with_growing_delays() {
+        let server = FakeApi::new(|_, _| fake_api::failure(403, "Forbidden"));
+        let (api, _) = kinds(&["a"], &[]).resources.remove(0);
+        let events = watch(0, &Resource { api, namespaced: true }, &server.lead);
+        let failures = events.filter(|(_, event)| std::future::ready(event.is_err()));
+
+        let begin = clock::now();
+        assert_eq!(failures.take(3).count().await, 3);
+        assert!(begin.elapsed() >= limits::KINDS_RETRY * (1 + 2 + 4));
     }
 }
