@@ -24,6 +24,7 @@ use pintle_client::{Key, SharedReflector};
 use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
+    path_segment,
 };
 use crate::selection::{CSR_APPROVER, CSR_CLEANER, CSR_SIGNER, Selection};
 
@@ -83,6 +84,9 @@ impl Controller for CertificateRequests {
             let deleted = delete_same(&stored, &request.metadata, DeleteParams::default()).await;
             return deleted.map(|_| Outcome::Done).map_err(api("delete an old certificate request"));
         }
+
+        // A CSR may have any name, such as a user's with a space.
+        let name = path_segment(&key.name);
         let mut updated = (*request).clone();
         let status = updated.status.get_or_insert_default();
         let result = match self.next(&request) {
@@ -92,18 +96,18 @@ impl Controller for CertificateRequests {
                     return Ok(Outcome::After(RECHECK.min(remaining)));
                 };
                 status.conditions.get_or_insert_default().push(condition("Approved", "AutoApproved", why));
-                stored.replace_subresource("approval", &key.name, &PostParams::default(), &updated).await.map(drop)
+                stored.replace_subresource("approval", &name, &PostParams::default(), &updated).await.map(drop)
             }
             plan::Next::Sign => {
                 match sign::sign(&self.authority.get(), &request) {
                     Ok(certificate) => status.certificate = Some(ByteString(certificate.into_bytes())),
                     Err(why) => status.conditions.get_or_insert_default().push(failed(&why)),
                 }
-                stored.replace_status(&key.name, &PostParams::default(), &updated).await.map(drop)
+                stored.replace_status(&name, &PostParams::default(), &updated).await.map(drop)
             }
             plan::Next::Fail(why) => {
                 status.conditions.get_or_insert_default().push(failed(&why));
-                stored.replace_status(&key.name, &PostParams::default(), &updated).await.map(drop)
+                stored.replace_status(&name, &PostParams::default(), &updated).await.map(drop)
             }
         };
         match result {
@@ -126,5 +130,26 @@ fn condition(kind: &str, reason: &str, message: &str) -> CertificateSigningReque
         message: Some(message.to_owned()),
         last_update_time: Some(time_now()),
         last_transition_time: Some(time_now()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::plan::testing::{approved, request};
+    use super::*;
+    use crate::runtime::fake_api::{self, FakeApi};
+
+    #[tokio::test]
+    async fn name_is_escaped_in_the_url() {
+        let authority = Authority { certificate: String::new(), key: String::new() };
+        let controller = CertificateRequests::new(&fake_api::context(), authority);
+        let mut csr = approved(request("ann", "dev", &[]));
+        csr.metadata.name = Some("a b#1".to_owned());
+        controller.requests.apply(csr);
+
+        let server = FakeApi::new(|_, body| (200, body.clone()));
+        controller.reconcile(&Key::cluster("a b#1"), &server.lead).await.expect("reconciled");
+        let expected = "PUT /apis/certificates.k8s.io/v1/certificatesigningrequests/a%20b%231/status";
+        assert_eq!(server.take_writes(), [expected]);
     }
 }

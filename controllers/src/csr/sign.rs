@@ -11,10 +11,12 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use pintle_base::clock;
 use rcgen::{
-    CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SerialNumber,
-    SigningKey,
+    CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    SerialNumber, SigningKey,
 };
+use sha2::{Digest, Sha256};
 use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Authority;
@@ -27,6 +29,9 @@ const LIFETIME_MIN: Duration = Duration::from_secs(600);
 const BACKDATE: Duration = Duration::from_secs(300);
 /// From this lifetime on, it includes the backdating. Upstream's value.
 const LONG_LIFETIME: Duration = Duration::from_secs(8 * 3600);
+const UNSUPPORTED: &str = "unsupported key or signature algorithm; use Ed25519, or SHA-256 with RSA, P-256 or P-384";
+/// The length of a key identifier (RFC 7093).
+const KEY_ID_BYTES: usize = 20;
 const SUBJECT_ALT_NAME: [u64; 4] = [2, 5, 29, 17];
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
@@ -37,7 +42,10 @@ const BIT_STRING: u8 = 0x03;
 /// The reason why it cannot be signed. A retry would not help.
 pub(super) fn sign(authority: &Authority, request: &CertificateSigningRequest) -> Result<String, String> {
     plan::with(&request.spec.request.0, |csr| {
-        csr.verify_signature().map_err(|_| "the request is not signed with the key it is for".to_owned())?;
+        csr.verify_signature().map_err(|error| match error {
+            X509Error::SignatureUnsupportedAlgorithm => UNSUPPORTED.to_owned(),
+            _ => "the request is not signed with the key it is for".to_owned(),
+        })?;
         let der = certificate(authority, request, csr)?;
         let text = STANDARD.encode(der);
         let lines: Vec<&str> = (0..text.len()).step_by(64).map(|at| &text[at..text.len().min(at + 64)]).collect();
@@ -77,6 +85,9 @@ fn params(
     }
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
+    // By default it would identify the draft's key, which is the CA's, and make the certificate look self-signed.
+    let key_digest = Sha256::digest(csr.certification_request_info.subject_pki.raw);
+    params.key_identifier_method = KeyIdMethod::PreSpecified(key_digest[..KEY_ID_BYTES].to_vec());
     let wished = request.spec.expiration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
     let lifetime = wished.map_or(LIFETIME, Duration::from_secs).clamp(LIFETIME_MIN, LIFETIME);
     let (now, end) = (clock::wall(), end_of(authority)?);
@@ -153,6 +164,7 @@ fn element(tag: u8, content: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use rcgen::{BasicConstraints, DnType};
+    use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_KEY_IDENTIFIER;
 
     use super::super::plan::testing::request;
     use super::*;
@@ -165,6 +177,11 @@ mod tests {
         Authority { certificate: certificate.pem(), key: key.serialize_pem() }
     }
 
+    fn key_identifier(certificate: &X509Certificate<'_>) -> Vec<u8> {
+        let extension = certificate.get_extension_unique(&OID_X509_EXT_SUBJECT_KEY_IDENTIFIER);
+        extension.expect("unique").expect("present").value.to_vec()
+    }
+
     /// Signs a CSR, checks the certificate's other fields, and returns its subject and names.
     fn signed(authority: &Authority, request: &CertificateSigningRequest) -> (String, Vec<String>) {
         let pem = sign(authority, request).expect("signed");
@@ -174,6 +191,7 @@ mod tests {
         let ca = ca.parse_x509().expect("x509");
         certificate.verify_signature(Some(ca.public_key())).expect("signed by the authority");
         assert!(!certificate.is_ca() && certificate.issuer() == ca.subject());
+        assert_ne!(key_identifier(&certificate), key_identifier(&ca));
         assert!(certificate.validity().not_after <= ca.validity().not_after);
         plan::with(&request.spec.request.0, |csr| {
             assert_eq!(certificate.public_key().raw, csr.certification_request_info.subject_pki.raw);
@@ -243,4 +261,23 @@ mod tests {
         let seconds = certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp();
         seconds.unsigned_abs()
     }
+
+    #[test]
+    fn unsupported_key_is_not_reported_as_forged() {
+        let mut p521 = request("ann", "dev", &[]);
+        p521.spec.request.0 = P521_REQUEST.as_bytes().to_vec();
+        assert_eq!(sign(&authority(), &p521), Err(UNSUPPORTED.to_owned()));
+    }
+
+    const P521_REQUEST: &str = "-----BEGIN CERTIFICATE REQUEST-----
+MIIBTzCBsQIBADAMMQowCAYDVQQDDAF1MIGbMBAGByqGSM49AgEGBSuBBAAjA4GG
+AAQBQiC83d9OavhAi6cFKW1cQUW69Kgjsm2btGFc+gAsshuMkBSwfZtfh69ezWfG
+oBF8GGsjxSjenKzbTl2eRywriCsBSjd+3kRp6Xu6Wl+dxqBr8XnRHSwAuxN7o6nU
+8NIPBUkh6xFFSf1Olx7WEqRzINHXbsjU5gih7eq5mxroUTLjUiygADAKBggqhkjO
+PQQDAgOBjAAwgYgCQgEnhj6R87WC8jwqiNWw2L5eyss6qrpv7UdlLgH/+9z/Ou1d
+FUzB6ySb9bqqdRG1zG4rs58Jjedgu4/gf1vXxSe6FgJCAPOo3Qom3tst3357dwro
+jGJZZDTXRwoLSWc/8Gxi07yUVqzdXwdFsUC/grDniEs8Tc2XgJjd1Q9VGDwHOYeX
+zpZT
+-----END CERTIFICATE REQUEST-----
+";
 }
