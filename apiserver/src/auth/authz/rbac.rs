@@ -4,7 +4,7 @@
 //! changes. A check costs two hash lookups per group of the user, plus the rules bound to that user. RBAC cannot deny;
 //! it can only find a rule that allows (I13).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use pintle_api::selector::Labels;
@@ -62,9 +62,13 @@ impl Index {
         bindings: &[Arc<Value>],
     ) -> Self {
         let mut index = Self::default();
+        let members: Members<'_> = cluster_roles
+            .iter()
+            .filter_map(|role| Some((meta(role, "name"), aggregated(role, cluster_roles)?)))
+            .collect();
         for role in cluster_roles {
             let key = RoleKey { namespace: None, name: meta(role, "name").into() };
-            index.roles.insert(key, cluster_rules(role, cluster_roles, AGGREGATION_DEPTH).into());
+            index.roles.insert(key, cluster_rules(role, &members).into());
         }
         for role in roles {
             let key = RoleKey { namespace: Some(meta(role, "namespace").into()), name: meta(role, "name").into() };
@@ -149,16 +153,25 @@ fn rules_of(role: &Value) -> Arc<[Rule]> {
     Rule::all_of(role).into()
 }
 
-/// Aggregates of aggregates are followed this deep: view in edit in admin, and one of the user's own on top.
-const AGGREGATION_DEPTH: usize = 4;
+/// The roles that each aggregated ClusterRole selects, by its name.
+type Members<'a> = HashMap<&'a str, Vec<&'a Value>>;
 
-fn cluster_rules(role: &Value, all: &[Arc<Value>], depth: usize) -> Vec<Rule> {
-    match aggregated(role, all) {
-        Some(members) if depth > 0 => {
-            members.into_iter().flat_map(|member| cluster_rules(member, all, depth - 1)).collect()
+/// Returns the rules of a ClusterRole, following aggregation. Each role counts once, because roles may select each other.
+fn cluster_rules<'a>(role: &'a Value, members: &Members<'a>) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    let mut visited = HashSet::new();
+    let mut pending = vec![role];
+    while let Some(role) = pending.pop() {
+        let name = meta(role, "name");
+        if !visited.insert(name) {
+            continue;
         }
-        _ => Rule::all_of(role),
+        match members.get(name) {
+            Some(selected) => pending.extend(selected.iter().rev().copied()),
+            None => rules.extend(Rule::all_of(role)),
+        }
     }
+    rules
 }
 
 /// The roles an aggregating cluster role selects, by name; `None` if it does not aggregate.
@@ -302,5 +315,18 @@ mod tests {
         let action = Action { verb: "get", resource: "pods", namespace: "a", ..Action::default() };
         let reason = index().decide(&user, &action).expect("allowed");
         assert_eq!(reason, r#"RBAC: allowed by RoleBinding "r/a" of ClusterRole "reader" to User "ann""#);
+    }
+
+    #[test]
+    fn roles_that_aggregate_each_other_have_each_rule_once() {
+        let role = |name: &str, verb: &str| json!({"metadata": {"name": name, "labels": {"team": "x"}}, "rules": [{"verbs": [verb]}]});
+        let mut roles = vec![Arc::new(role("part", "get"))];
+        for name in ["a", "b", "c"] {
+            let mut whole = role(name, "revoked");
+            whole["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"team": "x"}}]});
+            roles.push(Arc::new(whole));
+        }
+        let rules = Index::build(&roles, &[], &[], &[]).role("ClusterRole", "", "a").expect("a role");
+        assert_eq!(rules.to_vec(), Rule::all_of(&roles[0]));
     }
 }
