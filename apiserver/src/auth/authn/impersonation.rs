@@ -55,7 +55,8 @@ pub(crate) fn impersonate(
 /// Parses the requested identity, without its implicit groups.
 fn requested_user(headers: &HeaderMap) -> Result<UserInfo, Status> {
     let read = |value: &http::HeaderValue| {
-        value.to_str().map(str::to_owned).map_err(|_| Status::bad_request("an impersonation header cannot be read"))
+        String::from_utf8(value.as_bytes().to_vec())
+            .map_err(|_| Status::bad_request("an impersonation header cannot be read"))
     };
     let name = headers.get(USER).map(read).transpose()?.unwrap_or_default();
     if name.is_empty() {
@@ -65,7 +66,7 @@ fn requested_user(headers: &HeaderMap) -> Result<UserInfo, Status> {
         name,
         uid: headers.get(UID).map(read).transpose()?.unwrap_or_default(),
         groups: headers.get_all(GROUP).iter().map(read).collect::<Result<_, _>>()?,
-        extra: extras(headers, EXTRA_PREFIX)?,
+        extra: extras(headers, EXTRA_PREFIX, read)?,
     })
 }
 
@@ -314,5 +315,15 @@ mod tests {
         {
             assert_eq!(ask_to(verb, "ann", &[(USER, "cy"), (GROUP, group)]).is_ok(), want, "{verb} {group}");
         }
+    }
+
+    #[test]
+    fn header_values_are_utf8_without_escapes() {
+        let mut headers = HeaderMap::new();
+        for name in [USER, GROUP, "impersonate-extra-scope"] {
+            headers.append(name, http::HeaderValue::from_bytes("José%41".as_bytes()).expect("header"));
+        }
+        let user = requested_user(&headers).expect("readable");
+        assert_eq!([user.name.as_str(), user.groups[0].as_str(), user.extra["scope"][0].as_str()], ["José%41"; 3]);
     }
 }

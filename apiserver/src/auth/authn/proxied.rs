@@ -27,7 +27,7 @@ pub(crate) fn remote_user(headers: &HeaderMap) -> Result<UserInfo, Status> {
         user.uid = decode(uid)?;
     }
     user.groups = headers.get_all(GROUP).iter().map(decode).collect::<Result<_, _>>()?;
-    user.extra = extras(headers, EXTRA_PREFIX)?;
+    user.extra = extras(headers, EXTRA_PREFIX, decode)?;
     if user.name.is_empty() {
         return Err(Status::unauthorized());
     }
@@ -84,14 +84,17 @@ fn identity_headers(user: &UserInfo) -> impl Iterator<Item = (String, &str)> {
     fixed.map(|(name, value)| (name.to_owned(), value)).chain(extra)
 }
 
-/// Headers that start with `prefix`, the rest of the name percent-decoded as the key.
-pub(crate) fn extras(headers: &HeaderMap, prefix: &str) -> Result<BTreeMap<String, Vec<String>>, Status> {
+/// Headers that start with `prefix`, the rest of the name percent-decoded as the key. `read` converts a value.
+pub(crate) fn extras(
+    headers: &HeaderMap,
+    prefix: &str,
+    read: fn(&HeaderValue) -> Result<String, Status>,
+) -> Result<BTreeMap<String, Vec<String>>, Status> {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers {
         if let Some(key) = name.as_str().strip_prefix(prefix) {
             let key = unescape(key).ok_or_else(malformed)?;
-            let value = value.to_str().map_err(|_| malformed())?;
-            extra.entry(key).or_default().push(unescape(value).unwrap_or_else(|| value.to_owned()));
+            extra.entry(key).or_default().push(read(value)?);
         }
     }
     Ok(extra)
