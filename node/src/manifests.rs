@@ -17,8 +17,8 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 use pintle_api::node_agent::MANIFEST;
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_client::object::controller_reference;
-use pintle_client::{Key, SharedReflector};
+use pintle_client::object::{controller_reference, reference};
+use pintle_client::{Key, Recorder, SharedReflector};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -31,6 +31,8 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 pub(crate) const NO_MANIFEST: &str = "StaticPodNotFound";
 /// Status reasons of pods that the node terminated.
 const ENDED_BY_NODE: [&str; 3] = ["Evicted", "Terminated", NO_MANIFEST];
+/// Why a static pod cannot start while the API has another pod in place of its mirror pod.
+const NAME_TAKEN: &str = "another pod has its name";
 
 /// The desired state, as read from the directory.
 #[derive(Debug, Default)]
@@ -44,6 +46,7 @@ struct Wanted {
 pub async fn run(
     directory: PathBuf,
     client: kube::Client,
+    recorder: Recorder,
     pods: SharedReflector<Pod>,
     nodes: SharedReflector<Node>,
     node: String,
@@ -58,7 +61,7 @@ pub async fn run(
             for (file, error) in wanted.broken.iter().filter(|(file, error)| logged.get(*file) != Some(*error)) {
                 tracing::warn!(file, error, "cannot use a static pod manifest");
             }
-            bring(&client, &pods.list(), &wanted).await;
+            bring(&client, &recorder, &pods.list(), &wanted).await;
             logged = wanted.broken;
         }
         tokio::select! {
@@ -164,7 +167,7 @@ fn outdated<'p>(pods: &'p [Arc<Pod>], wanted: &Wanted) -> Vec<&'p Pod> {
     pods.iter().map(|pod| &**pod).filter(is_outdated).collect()
 }
 
-async fn bring(client: &kube::Client, pods: &[Arc<Pod>], wanted: &Wanted) {
+async fn bring(client: &kube::Client, recorder: &Recorder, pods: &[Arc<Pod>], wanted: &Wanted) {
     let of = |key: &Key| -> Api<Pod> { Api::namespaced(client.clone(), &key.namespace) };
     for pod in outdated(pods, wanted) {
         let key = Key::of(&pod.metadata);
@@ -174,21 +177,49 @@ async fn bring(client: &kube::Client, pods: &[Arc<Pod>], wanted: &Wanted) {
             tracing::warn!(error = %Chain(&error), pod = %key, "cannot delete an outdated mirror pod, will retry");
         }
     }
-    for pod in pods.iter().filter(|pod| annotation(pod, MIRROR).is_none()) {
-        let key = Key::of(&pod.metadata);
-        if wanted.pods.contains_key(&key) {
-            tracing::warn!(pod = %key, "cannot start a static pod, because another pod has its name");
+    for (key, pod) in &wanted.pods {
+        let result = match pods.iter().find(|stored| Key::of(&stored.metadata) == *key) {
+            Some(stored) => check_stored(stored, pod),
+            None => create(&of(key), key, pod).await,
+        };
+        if let Err(error) = result {
+            tracing::warn!(error, pod = %key, "cannot start a static pod, will retry");
+            recorder.warning(reference(pod), "StaticPodBlocked", format!("Cannot start the static pod: {error}"));
         }
     }
-    let there: BTreeSet<Key> = pods.iter().map(|pod| Key::of(&pod.metadata)).collect();
-    for (key, pod) in wanted.pods.iter().filter(|(key, _)| !there.contains(*key)) {
-        match of(key).create(&PostParams::default(), pod).await {
-            // The cache is behind.
-            Err(kube::Error::Api(status)) if status.code == 409 => (),
-            Err(error) => tracing::warn!(error = %Chain(&error), pod = %key, "cannot create a mirror pod, will retry"),
-            Ok(_) => tracing::info!(pod = %key, "created a mirror pod"),
+}
+
+/// Creates a mirror pod, or says what prevents it.
+async fn create(api: &Api<Pod>, key: &Key, pod: &Pod) -> Result<(), String> {
+    match api.create(&PostParams::default(), pod).await {
+        Ok(_) => {
+            tracing::info!(pod = %key, "created a mirror pod");
+            return Ok(());
         }
+        Err(kube::Error::Api(status)) if status.code == 409 => (),
+        Err(error) => return Err(Chain(&error).to_string()),
     }
+
+    // Either the cache is behind, or the pod is not on this node, which then may not read it.
+    match api.get_opt(&key.name).await {
+        Ok(Some(stored)) => check_stored(&stored, pod),
+        Ok(None) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 403 => Err(NAME_TAKEN.to_owned()),
+        Err(error) => Err(Chain(&error).to_string()),
+    }
+}
+
+/// Fails if `stored` has the name of the mirror pod `wanted`, and the agent can neither run nor replace it.
+fn check_stored(stored: &Pod, wanted: &Pod) -> Result<(), String> {
+    let node_of = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+    if annotation(stored, MIRROR).is_none() || node_of(stored) != node_of(wanted) {
+        return Err(NAME_TAKEN.to_owned());
+    }
+    let finalizers = stored.metadata.finalizers.as_deref().unwrap_or_default();
+    if stored.metadata.deletion_timestamp.is_some() && !finalizers.is_empty() {
+        return Err(format!("its previous mirror pod still has the finalizers {}", finalizers.join(", ")));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -257,5 +288,27 @@ mod tests {
         assert!(!lacks_manifest(&pod, Some(directory.path()), "w1").await);
         pod.metadata.namespace = Some("tenant".to_owned());
         assert!(lacks_manifest(&pod, Some(directory.path()), "w1").await);
+    }
+
+    #[tokio::test]
+    async fn name_conflict_is_reported_unless_cache_is_behind() {
+        let on = |node: &str| json!({ "metadata": { "annotations": { MIRROR: "x" } }, "spec": { "nodeName": node, "containers": [] } });
+        let wanted: Pod = serde_json::from_value(on("w1")).expect("a pod");
+        let mut held = on("w1");
+        held["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        held["metadata"]["finalizers"] = json!(["example.com/hold"]);
+        for (code, stored, is_blocked) in
+            [(200_u16, on("w1"), false), (200, on("w2"), true), (200, held, true), (403, json!({ "code": 403 }), true)]
+        {
+            let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+                let is_create = request.method() == http::Method::POST;
+                let (code, body) = if is_create { (409, json!({ "code": 409 })) } else { (code, stored.clone()) };
+                let body = kube::client::Body::from(body.to_string().into_bytes());
+                std::future::ready(http::Response::builder().status(code).body(body))
+            });
+            let api: Api<Pod> = Api::namespaced(kube::Client::new(service, "ns"), "ns");
+            let result = create(&api, &Key::new("ns", "web-w1"), &wanted).await;
+            assert_eq!(result.is_err(), is_blocked, "{result:?}");
+        }
     }
 }

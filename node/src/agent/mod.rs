@@ -328,8 +328,15 @@ impl Agent {
         self.group.spawn_until_stopped("shutdown", shutdown);
         if let Some(directory) = options.static_pods.clone() {
             let (nodes, own) = (views.nodes.clone(), options.node_name.clone());
-            let follow =
-                manifests::run(directory, self.client.clone(), pods.clone(), nodes, own, options.shutdown.clone());
+            let follow = manifests::run(
+                directory,
+                self.client.clone(),
+                self.recorder.clone(),
+                pods.clone(),
+                nodes,
+                own,
+                options.shutdown.clone(),
+            );
             self.group.spawn_until_stopped("static-pods", follow);
         }
         if let Some(port) = options.kubelet_port {
