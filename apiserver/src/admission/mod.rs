@@ -23,7 +23,7 @@ mod ingress_hosts;
 mod limit_range;
 pub(crate) mod matching;
 mod namespace_lifecycle;
-mod node_restriction;
+pub(crate) mod node_restriction;
 mod pod_certificates;
 mod pod_defaults;
 mod pod_security;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use pintle_api::kinds::Kind;
 use pintle_api::meta::Meta;
 use pintle_api::node_agent::MANIFEST;
 use pintle_api::node_labels::may_set;
@@ -16,7 +17,7 @@ use super::{Chain, certificates, forbidden, is_mirror_pod};
 use crate::auth::authz::node::{self, bound_to};
 use crate::auth::authz::references::{self, Reference};
 use crate::storage::lister::{NODES, PODS, get_or_fresh, items, name_of, text, uid_of};
-use crate::types::{Operation, Review};
+use crate::types::{Operation, Review, UserInfo};
 
 /// The signers whose certificates identify a node.
 const NODE_SIGNERS: [&str; 2] = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
@@ -70,6 +71,18 @@ pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), 
         ("coordination.k8s.io", "leases", ..) => own_name(node, review, "node lease"),
         ("storage.k8s.io", "csinodes", ..) => own_name(node, review, "CSINode"),
         ("resource.k8s.io", "resourceslices", ..) => check_slice(node, review),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a node's deletecollection for the kinds that upstream restricts by the name in the request, which has none.
+pub(crate) fn check_collection_delete(user: &UserInfo, kind: &Kind) -> Result<(), Status> {
+    let Some(node) = node::node_name(user) else { return Ok(()) };
+    match (kind.group(), kind.resource()) {
+        ("", "nodes" | "pods") | ("coordination.k8s.io", "leases") | ("storage.k8s.io", "csinodes") => {
+            let why = format!("node {node:?} can only delete its own objects, by name");
+            Err(Status::forbidden(kind.group(), kind.resource(), "", &why))
+        }
         _ => Ok(()),
     }
 }
@@ -308,7 +321,6 @@ mod tests {
     use super::super::tests::{chain, creation, kind};
     use super::*;
     use crate::storage::lister::tests::FakeLister;
-    use crate::types::UserInfo;
 
     fn run(resource: &str, subresource: &'static str, object: Value, old: Option<Value>) -> Result<(), Status> {
         let (group, resource) = resource.split_once('/').unwrap_or(("", resource));
@@ -518,5 +530,17 @@ mod tests {
             new[part][field] = value;
             assert_eq!(run("persistentvolumeclaims", "status", new, Some(old.clone())).is_ok(), is_allowed, "{field}");
         }
+    }
+
+    #[test]
+    fn node_cannot_delete_collection_of_kind_restricted_by_name() {
+        let allows = |user: &UserInfo, group: &str, resource: &str| {
+            let kind = pintle_api::kinds::Kinds::built_in().by_resource(group, "v1", resource).expect("a kind");
+            check_collection_delete(user, kind).is_ok()
+        };
+        assert!(!allows(&agent(), "", "nodes"));
+        assert!(!allows(&agent(), "", "pods"));
+        assert!(allows(&agent(), "resource.k8s.io", "resourceslices"));
+        assert!(allows(&UserInfo::default(), "", "nodes"));
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! This runs before authentication, and authorization and the handlers use the same result. No segment of a resolved
 //! path is empty (except for one trailing slash), is `.` or `..`, or contains `/` or NUL. Only the part after the
-//! `proxy` subresource is left unchanged.
+//! `proxy` subresource keeps its escapes, for the backend.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
-use http::Method;
+use http::{Method, Uri};
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 use pintle_api::codec::parse_duration;
 use pintle_api::kinds::Kinds;
 use pintle_api::selector::Fields;
@@ -135,17 +136,69 @@ fn segments(path: &str) -> Result<Vec<String>, Status> {
 
 /// Returns the offset in `path` at which the `proxy` subresource ends, if it is a proxy path. The rest belongs to the
 /// backend.
-pub(crate) fn proxied(path: &str) -> Option<usize> {
-    let mut segments = path.split('/').skip(1);
-    let is_core = segments.next() == Some("api") && segments.next() == Some("v1");
-    let of_kind = match segments.next() {
-        Some("nodes") => true,
-        Some("namespaces") => segments.next().is_some() && matches!(segments.next(), Some("pods" | "services")),
-        _ => false,
+fn proxied(path: &str) -> Option<usize> {
+    let mut segments = path.split('/').skip(1).map(|raw| percent_decode_str(raw).decode_utf8_lossy());
+    if segments.next()? != "api" || segments.next()? != "v1" {
+        return None;
+    }
+    let own_segments = match &*segments.next()? {
+        "nodes" => 5,
+        "namespaces" if matches!(segments.nth(1).as_deref(), Some("pods" | "services")) => 7,
+        _ => return None,
     };
-    let has_name = segments.next().is_some_and(|name| !name.is_empty());
-    (is_core && of_kind && has_name && segments.next() == Some("proxy"))
-        .then(|| path.len() - segments.map(|rest| rest.len() + 1).sum::<usize>())
+    if segments.nth(1)? != "proxy" {
+        return None;
+    }
+    Some(path.match_indices('/').nth(own_segments).map_or(path.len(), |(offset, _)| offset))
+}
+
+/// The path without empty and dot segments, however those are written; a slash at the end stays.
+pub(crate) fn clean(path: &str) -> String {
+    let mut kept: Vec<&str> = Vec::new();
+    for segment in path.split('/') {
+        match segment.to_ascii_lowercase().replace("%2e", ".").as_str() {
+            "" | "." => (),
+            ".." => {
+                kept.pop();
+            }
+            _ => kept.push(segment),
+        }
+    }
+    let end = if path.ends_with('/') && !kept.is_empty() { "/" } else { "" };
+    format!("/{}{end}", kept.join("/"))
+}
+
+/// Returns a resolved path as a URL has it, in two parts: this server's own, and what follows the `proxy` subresource.
+pub(crate) fn escaped_path(info: &RequestInfo) -> (String, &str) {
+    let end = if info.subresource == "proxy" { proxied(&info.path) } else { None };
+    let (own, backend) = info.path.split_at(end.unwrap_or(info.path.len()));
+    let mut escaped = String::with_capacity(own.len());
+    for byte in own.bytes() {
+        if byte.is_ascii_alphanumeric() || b"/-._~!$&'()*+,;=:@".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped.push_str(percent_encode_byte(byte));
+        }
+    }
+    (escaped, backend)
+}
+
+/// Replaces the path of `uri` with the resolved one. Mounts, peers and aggregated API servers route by the URI, and must
+/// not find another reading in the client's spelling.
+///
+/// # Errors
+/// 400 if the URI gets too long.
+pub(crate) fn canonicalize(uri: &mut Uri, info: &RequestInfo) -> Result<(), Status> {
+    if uri.path() == info.path {
+        return Ok(());
+    }
+    let invalid = || Status::bad_request("the URL is not valid");
+    let (own, backend) = escaped_path(info);
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(format!("{own}{backend}{query}").parse().map_err(|_| invalid())?);
+    *uri = Uri::from_parts(parts).map_err(|_| invalid())?;
+    Ok(())
 }
 
 /// Resolves what `method` on `path` asks for.
@@ -158,12 +211,16 @@ pub fn resolve(kinds: &Kinds, method: &Method, path: &str, query: &Query) -> Res
     }
     let (own, rest) = path.split_at(proxied(path).unwrap_or(path.len()));
     let parts = segments(own)?;
+    let backend = if rest.is_empty() { String::new() } else { clean(rest) };
+    // As upstream, a rule for `/healthz` does not cover `/healthz/`.
+    let slash = if own.ends_with('/') && !parts.is_empty() { "/" } else { "" };
     let mut info = RequestInfo {
         verb: method.as_str().to_ascii_lowercase(),
-        path: format!("/{}{}", parts.join("/"), rest),
+        path: format!("/{}{slash}{backend}", parts.join("/")),
         ..RequestInfo::default()
     };
-    info.parts = rest.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect();
+    let decoded = percent_decode_str(&backend).decode_utf8_lossy();
+    info.parts = decoded.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect();
     let mut rest = parts.as_slice();
     let group_parts = match rest.first().map(String::as_str) {
         Some("api") if rest.len() >= 3 => 1,
@@ -301,11 +358,12 @@ mod tests {
         check("GET /api/v1/nodes/n/proxy/metrics/x", "get g= v=v1 r=nodes n=n sub=proxy +metrics/x");
         check(
             "PUT /api/v1/namespaces/a/pods/https:p:443/proxy/x//%2e./y%2fz/",
-            "update g= v=v1 r=pods ns=a n=https:p:443 sub=proxy +x/%2e./y%2fz",
+            "update g= v=v1 r=pods ns=a n=https:p:443 sub=proxy +y/z",
         );
         check("GET /api/v1/namespaces/proxy/services/s/proxy", "get g= v=v1 r=services ns=proxy n=s sub=proxy");
         check("GET /api/v1", "get /api/v1");
-        check("GET /healthz/", "get /healthz");
+        check("GET /healthz/", "get /healthz/");
+        check("GET /api/v1/nodes/n/%70roxy/x/../%61dmin", "get g= v=v1 r=nodes n=n sub=proxy +admin");
     }
 
     #[test]
@@ -363,5 +421,24 @@ mod tests {
         assert_eq!((timeout(""), timeout("timeout=0s"), timeout("timeout=-3s")), (Ok(None), Ok(None), Ok(None)));
         let why = r#"invalid timeout specified in the request URL - time: invalid duration "soon""#;
         assert_eq!(timeout("timeout=soon"), Err(why.to_owned()));
+    }
+
+    #[test]
+    fn canonical_uri_resolves_to_same_request() {
+        let resolved =
+            |uri: &Uri| resolve(Kinds::built_in(), &Method::GET, uri.path(), &Query::default()).expect("valid");
+        for (given, want) in [
+            ("https://api/%75i/?a=%62", "https://api/ui/?a=%62"),
+            ("/ui/%2561%3f", "/ui/%2561%3F"),
+            ("/api/v1/nodes/n%3A1/%70roxy", "/api/v1/nodes/n:1/proxy"),
+            ("/api/v1/nodes/n/%2570roxy/%2561", "/api/v1/nodes/n/%2570roxy/%2561"),
+            ("/api/v1/namespaces/a/pods/p/proxy/x/..//y%2fz/", "/api/v1/namespaces/a/pods/p/proxy/y%2fz/"),
+        ] {
+            let mut uri = Uri::from_static(given);
+            let info = resolved(&uri);
+            canonicalize(&mut uri, &info).expect("valid");
+            assert_eq!(uri.to_string(), want);
+            assert_eq!(resolved(&uri), info);
+        }
     }
 }

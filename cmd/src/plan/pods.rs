@@ -283,6 +283,6 @@ pub async fn trial(access: &Access) -> Result<Trial> {
     });
     let reflectors = Reflectors::for_controllers(access.client.clone(), &Group::new("plan"));
     let read = during("reading the cluster", clock::timeout(READING, Trial::with(&reflectors, &configuration))).await;
-    let read = read.context("the cluster could not be read within a minute; this needs the read permissions of the role system:kube-scheduler")?;
+    let read = read.context("the cluster could not be read within a minute; this needs the read permissions of the roles system:kube-scheduler and system:volume-scheduler")?;
     read.map_err(|why| anyhow!("the scheduler's configuration: {why}"))
 }

@@ -92,7 +92,7 @@ impl Authenticator {
             }
             None => self.bearer(&parts.headers).await?,
         };
-        if shown.is_none() && !self.external.allows_anonymous(parts.uri.path()) {
+        if shown.is_none() && !self.external.allows_anonymous(&info.path) {
             return Err(Status::unauthorized());
         }
         if !impersonation::is_requested(&parts.headers) {

@@ -56,7 +56,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("create,delete,get,patch,update", "coordination.k8s.io", "leases"), ("get", "storage.k8s.io", "volumeattachments"),
         ("create", "", "serviceaccounts/token"), ("get,patch,update", "", "persistentvolumeclaims/status"),
         (R, "storage.k8s.io", "csidrivers"), ("create,delete,get,patch,update", "storage.k8s.io", "csinodes"),
-        (R, "node.k8s.io", "runtimeclasses"), ("list,watch", "discovery.k8s.io", "endpointslices"),
+        (R, "node.k8s.io", "runtimeclasses"),
         ("get", "", "serviceaccounts"), ("get", "resource.k8s.io", "resourceclaims"), ("deletecollection", "resource.k8s.io", "resourceslices"),
         (R, CERTIFICATES, "clustertrustbundles"), ("create,get,list,watch", CERTIFICATES, "podcertificaterequests"),
     ]),
@@ -69,16 +69,15 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         (R, "storage.k8s.io", "storageclasses"), ("watch", "", "events"), EVENTS,
     ]),
     ("system:kube-scheduler", &[
-        EVENTS, ("create", "coordination.k8s.io", "leases"), ("get,list,patch,update,watch", "coordination.k8s.io", "leases"),
+        EVENTS, ("create", "coordination.k8s.io", "leases"),
         (R, "", "nodes,namespaces,replicationcontrollers,services,persistentvolumeclaims,persistentvolumes"),
         ("delete,get,list,watch", "", "pods"), ("create", "", "bindings,pods/binding"), ("patch,update", "", "pods/status"),
-        (R, "apps", "replicasets,statefulsets"), (R, "policy", "poddisruptionbudgets"), (R, "scheduling.k8s.io", "priorityclasses"),
-        ("get,list,patch,update,watch", "", "persistentvolumeclaims,persistentvolumes"),
-        (R, "storage.k8s.io", "csidrivers,csinodes,csistoragecapacities,storageclasses,volumeattachments"),
+        (R, "apps", "replicasets,statefulsets"), (R, "policy", "poddisruptionbudgets"),
+        (R, "storage.k8s.io", "csidrivers,csinodes,csistoragecapacities,volumeattachments"),
         (R, "resource.k8s.io", "deviceclasses,devicetaintrules,resourceclaims,resourceslices"),
         ("create,delete,patch,update", "resource.k8s.io", "resourceclaims"), ("get,list,patch,update,watch", "resource.k8s.io", "resourceclaims/status"),
         ("patch,update", "resource.k8s.io", "resourceclaims/binding"), ("update", "", "pods/finalizers"),
-        (R, "scheduling.k8s.io", "podgroups,workloads"), ("patch,update", "scheduling.k8s.io", "podgroups/status"),
+        (R, "scheduling.k8s.io", "podgroups"), ("patch,update", "scheduling.k8s.io", "podgroups/status"),
         ("create", "", "pods/eviction"), (R, "batch", "jobs"), (RW, "coordination.k8s.io", "leasecandidates"),
         ("create", "authentication.k8s.io", "tokenreviews"), ("create", "authorization.k8s.io", "subjectaccessreviews"),
     ]),
@@ -86,7 +85,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("get,list,patch,update,watch", "", "persistentvolumeclaims,persistentvolumes"), (R, "storage.k8s.io", "storageclasses"),
     ]),
     ("system:kube-controller-manager", &[
-        EVENTS, ("create,get,list,patch,update,watch", "coordination.k8s.io", "leases"), ("list,watch", "*", "*"),
+        EVENTS, ("create", "coordination.k8s.io", "leases"), ("list,watch", "*", "*"),
         ("create,delete,get,update", "", "secrets"), ("create,get,update", "", "serviceaccounts"), ("get", "", "configmaps,namespaces"),
         ("create", "", "serviceaccounts/token"), ("create", "authentication.k8s.io", "tokenreviews"),
         ("create", "authorization.k8s.io", "subjectaccessreviews"),
@@ -122,6 +121,12 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("create", "authorization.k8s.io", "localsubjectaccessreviews"),
         (RW, "rbac.authorization.k8s.io", "rolebindings,roles"),
     ]),
+];
+
+/// ClusterRoles with verbs on the Lease of their own component: role, verbs, name of the Lease.
+const OWN_LEASES: &[(&str, &str, &str)] = &[
+    ("system:kube-controller-manager", "get,update", "kube-controller-manager"),
+    ("system:kube-scheduler", "get,list,update,watch", "kube-scheduler"),
 ];
 
 /// Signers below `kubernetes.io/`, each with a ClusterRole that may approve its CSRs.
@@ -302,7 +307,12 @@ fn cluster_role(name: &str, grants: &[Grant]) -> Value {
     for (_, target) in PARTS.iter().filter(|(part, _)| *part == name) {
         metadata["labels"][aggregation_label(target)] = "true".into();
     }
-    let rules: Vec<Value> = grants.iter().map(|grant| rule(*grant)).collect();
+    let mut rules: Vec<Value> = grants.iter().map(|grant| rule(*grant)).collect();
+    if let Some(&(_, verbs, lease)) = OWN_LEASES.iter().find(|(role, ..)| *role == name) {
+        let mut own = rule((verbs, "coordination.k8s.io", "leases"));
+        own["resourceNames"] = json!([lease]);
+        rules.push(own);
+    }
     json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata, "rules": rules })
 }
 
@@ -467,6 +477,8 @@ mod tests {
             ("system:bootstrap:abcdef/system:bootstrappers", "get secrets@kube-system", false),
             ("system:kube-scheduler", "create pods/binding@a", true),
             ("system:kube-scheduler", "get secrets@a", false),
+            ("system:kube-scheduler", "update leases.coordination.k8s.io@kube-node-lease", false),
+            ("system:kube-scheduler", "update persistentvolumes", true),
             ("system:kube-scheduler", "patch podgroups/status.scheduling.k8s.io@a", true),
             ("system:kube-scheduler", "delete podgroups.scheduling.k8s.io@a", false),
             ("vic", "list podgroups.scheduling.k8s.io@a", true),

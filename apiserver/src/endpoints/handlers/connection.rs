@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use percent_encoding::percent_decode_str;
 use pintle_api::kinds::{Kind, Subresource};
 use pintle_api::status::Status;
 use serde_json::{Map, Value};
@@ -10,7 +11,7 @@ use serde_json::{Map, Value};
 use super::Handler;
 use crate::auth::authn::x509;
 use crate::endpoints::call::Call;
-use crate::protocol::request::Query;
+use crate::protocol::request::{self, Query};
 use crate::registry::WriteOptions;
 use crate::types::Operation;
 
@@ -30,7 +31,7 @@ const CONNECTIONS: &[(&str, &[Field])] = &[
     ("attach", &[Flag("stdin"), Flag("stdout"), Flag("stderr"), Flag("tty"), Text("container")]),
     ("exec", &[Flag("stdin"), Flag("stdout"), Flag("stderr"), Flag("tty"), Text("container"), Texts("command")]),
     ("portforward", &[Numbers("ports")]),
-    ("proxy", &[Text("path")]),
+    ("proxy", &[]),
 ];
 
 /// Runs admission for a connection. A request from another server has already been admitted there.
@@ -45,8 +46,12 @@ pub(super) async fn admit(
         return Ok(());
     }
     let mut options = options(fields, &call.query);
-    if sub.name == "proxy" && !call.info.parts.is_empty() {
-        options.insert("path".into(), format!("/{}", call.info.parts.join("/")).into());
+    if sub.name == "proxy" {
+        // What the backend receives, decoded. It does not depend on a query parameter `path`.
+        let path = percent_decode_str(request::escaped_path(&call.info).1).decode_utf8_lossy();
+        if !path.is_empty() {
+            options.insert("path".into(), Value::String(path.into_owned()));
+        }
     }
     if let Some(body) = kind.body_of(sub) {
         options.insert("kind".into(), body.kind().into());
@@ -95,6 +100,6 @@ mod tests {
             json!({"stdout": true, "container": "c", "command": ["ls", "-l"]})
         );
         assert_eq!(read("portforward", "ports=80,443&ports=x"), json!({"ports": [80, 443]}));
-        assert_eq!(read("proxy", "path=/a&stdin=true"), json!({"path": "/a"}));
+        assert_eq!(read("proxy", "path=/a&stdin=true"), json!({}));
     }
 }

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::resource::{ResourcePath, form, options, value_response};
 use super::{Handler, body};
+use crate::admission::node_restriction;
 use crate::auth::audit;
 use crate::endpoints::call::Call;
 use crate::protocol::negotiate;
@@ -56,6 +57,7 @@ pub(super) async fn collection(
     let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
     let list = ListOptions::of_query(&resource_path.kind, &resource_path.namespace, &call.query, false)?;
     let how = delete_options(call, resource_path).await?;
+    node_restriction::check_collection_delete(&call.user, &resource_path.kind)?;
     let (revision, objects) =
         handler.ctx.registry.delete_collection(&resource_path.kind, &list, &how, &options).await?;
     let body = form.list(&Page { revision, objects, ..Page::default() });

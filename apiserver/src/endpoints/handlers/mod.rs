@@ -185,6 +185,7 @@ impl Handler {
         marks: &mut MatchedUids,
     ) -> Result<Response, Status> {
         let (mut parts, body) = request.into_parts();
+        request::canonicalize(&mut parts.uri, &info)?;
         csrf::check(&parts)?;
         let mount = self.mounts.find(&info);
         if let Some(mount) = mount.as_ref().filter(|mount| mount.access == Access::Anybody) {
@@ -284,7 +285,8 @@ impl Handler {
         let read_only = matches!(call.parts.method, Method::GET | Method::HEAD);
         if discovery::owns(&path) {
             return if read_only {
-                self.discovery.serve(&self.ctx, &path, &call).await
+                let document = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&path);
+                self.discovery.serve(&self.ctx, document, &call).await
             } else {
                 Err(Status::method_not_allowed())
             };

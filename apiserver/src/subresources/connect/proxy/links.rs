@@ -8,6 +8,8 @@ use std::ops::Range;
 
 use flate2::write::{GzDecoder, GzEncoder};
 
+use crate::protocol::request::clean;
+
 /// Longest tag whose links are rewritten. A longer one holds an inline image, not a link.
 const TAG_BYTES: usize = 16 * 1024;
 /// Bytes of gzip input decompressed per step, because one byte can expand to a thousand.
@@ -77,22 +79,6 @@ impl Links {
         let path = if there { path.to_owned() } else { format!("{}{}", self.prefix, clean(path)) };
         Some(format!("{origin}{path}{rest}"))
     }
-}
-
-/// The path without empty and dot segments, however those are written; a slash at the end stays.
-pub(super) fn clean(path: &str) -> String {
-    let mut kept: Vec<&str> = Vec::new();
-    for segment in path.split('/') {
-        match segment.to_ascii_lowercase().replace("%2e", ".").as_str() {
-            "" | "." => (),
-            ".." => {
-                kept.pop();
-            }
-            _ => kept.push(segment),
-        }
-    }
-    let end = if path.ends_with('/') && !kept.is_empty() { "/" } else { "" };
-    format!("/{}{end}", kept.join("/"))
 }
 
 /// A streaming rewriter for one HTML page.

@@ -71,12 +71,10 @@ pub(super) async fn serve(
         true => backend::of_agent(&info.name),
         false => backend::find(&*node_streams.lister, &info.resource, &info.namespace, &info.name, preferred).await?,
     };
-    let path = request.uri().path().to_owned();
-    // With an escape in a fixed segment, such as `%70roxy`, the path was resolved without a part for the backend.
-    let (prefix, rest) = path.split_at(request::proxied(&path).ok_or_else(Status::no_such_path)?);
+    let (prefix, rest) = request::escaped_path(info);
     let is_upgrade = is_upgrade(request.headers());
     if rest.is_empty() && !is_upgrade && matches!(*request.method(), Method::GET | Method::HEAD) {
-        return Ok(moved(&path, request.uri().query()));
+        return Ok(moved(&prefix, request.uri().query()));
     }
     if call.passes == 0 {
         add_client(&mut request);
@@ -92,8 +90,8 @@ pub(super) async fn serve(
         return Ok(streamed(forward::pass(&node_streams.config, &peer, &call.user, request).await?));
     }
     let host = forward::host_of(&request).unwrap_or_default();
-    let links = Links { prefix: prefix.to_owned(), server: backend.authority.clone(), client: host.clone() };
-    let request = outgoing(request, prefix, rest, &host, is_upgrade)?;
+    let links = Links { prefix: prefix.clone(), server: backend.authority.clone(), client: host.clone() };
+    let request = outgoing(request, &prefix, rest, &host, is_upgrade)?;
     let is_tls = backend.is_tls;
     let mut connection: Box<dyn Connection> = match kubelet {
         Some(kubelet) => service::behind_kubelet(node_streams, &kubelet, backend).await?,
@@ -167,7 +165,7 @@ fn add_client(request: &mut Request) {
 
 /// Rewrites the request for the backend.
 fn outgoing(mut request: Request, prefix: &str, rest: &str, host: &str, is_upgrade: bool) -> Result<Request, Status> {
-    let path = links::clean(rest);
+    let path = request::clean(rest);
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let target = format!("{path}{query}").parse();
     *request.uri_mut() = target.map_err(|_| Status::bad_request("the path cannot be proxied"))?;
