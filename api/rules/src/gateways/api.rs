@@ -3,8 +3,9 @@
 //! Always holds: a missing or unknown field is read as its default and never rejects the object. Callers that need a
 //! known value must check for it.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta};
-use serde::{Deserialize, Serialize};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta, Time};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -57,6 +58,7 @@ pub struct GatewayClassSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct GatewayClassStatus {
+    #[serde(deserialize_with = "conditions")]
     pub conditions: Vec<Condition>,
     pub supported_features: Vec<Feature>,
 }
@@ -156,6 +158,7 @@ pub struct ObjectRef {
 #[serde(rename_all = "camelCase", default)]
 pub struct GatewayStatus {
     pub addresses: Vec<Address>,
+    #[serde(deserialize_with = "conditions")]
     pub conditions: Vec<Condition>,
     pub listeners: Vec<ListenerStatus>,
 }
@@ -166,6 +169,7 @@ pub struct ListenerStatus {
     pub name: String,
     pub supported_kinds: Vec<RouteKind>,
     pub attached_routes: i32,
+    #[serde(deserialize_with = "conditions")]
     pub conditions: Vec<Condition>,
 }
 
@@ -207,6 +211,7 @@ pub struct RouteStatus {
 pub struct ParentStatus {
     pub parent_ref: ParentRef,
     pub controller_name: String,
+    #[serde(deserialize_with = "conditions")]
     pub conditions: Vec<Condition>,
 }
 
@@ -374,4 +379,35 @@ pub struct GrantTo {
     pub group: String,
     pub kind: String,
     pub name: Option<String>,
+}
+
+/// Decodes conditions. A CRD accepts times that [`Time`] cannot hold, such as the last day of the year 9999. They are
+/// read as the epoch, which the CRDs' default conditions have too.
+fn conditions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Condition>, D::Error> {
+    let mut conditions = Vec::new();
+    for mut fields in Vec::<serde_json::Map<String, Value>>::deserialize(deserializer)? {
+        let time = fields.entry("lastTransitionTime").or_insert(Value::Null);
+        if serde_json::from_value::<Time>(time.clone()).is_err() {
+            *time = Value::from("1970-01-01T00:00:00Z");
+        }
+        conditions.push(serde_json::from_value(Value::Object(fields)).map_err(D::Error::custom)?);
+    }
+    Ok(conditions)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn condition_time_out_of_range_does_not_reject_the_object() {
+        for (time, seconds) in [("9999-12-31T23:59:59Z", 0), ("1970-01-01T00:00:07Z", 7)] {
+            let condition = json!({ "type": "A", "status": "True", "lastTransitionTime": time });
+            let route = json!({ "status": { "parents": [{ "conditions": [condition] }] } });
+            let route: HttpRoute = serde_json::from_value(route).expect("a route");
+            assert_eq!(route.status.parents[0].conditions[0].last_transition_time.0.as_second(), seconds);
+        }
+    }
 }
