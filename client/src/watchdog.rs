@@ -108,6 +108,7 @@ mod tests {
     use std::time::Duration;
 
     use futures::FutureExt;
+    use k8s_openapi::api::core::v1::ObjectReference;
 
     use super::*;
 
@@ -144,6 +145,18 @@ mod tests {
         clock::sleep(Duration::from_secs(3600)).await;
         assert_eq!(runs.load(Ordering::Relaxed), 0);
         assert_eq!(Outage::of("blocked").len(), 1);
+    }
+
+    #[tokio::test]
+    async fn stall_names_the_object_that_occupies_the_thread() {
+        let watchdog = Watchdog::new("looping", "t");
+        let about = serde_json::json!({"kind": "Job", "namespace": "ns", "name": "loop"});
+        let about: Arc<ObjectReference> = Arc::new(serde_json::from_value(about).expect("a reference"));
+
+        // The report is made in the middle of a poll, as it is during an endless loop.
+        let attempt = progress::attempt(&about, async { watchdog.report() });
+        let _reported = Arc::clone(&watchdog.progress).scope(attempt).await;
+        assert!(crate::failures::current().contains(&"Job ns/loop (t)".to_owned()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -146,13 +146,18 @@ impl CacheSync {
         if clock::timeout(limits::CATCH_UP_OVERDUE, self.wait(reflectors)).await.is_err() {
             let kinds = self.pending_kinds(reflectors);
             tracing::error!(component, ?kinds, "this server leads, but its caches of these kinds have not caught up");
-            let _outage = task::Outage::begin(component, "the caches have not caught up".to_owned());
+            let _outage =
+                task::Outage::begin(component, format!("the caches have not caught up: {}", kinds.join(", ")));
             self.wait(reflectors).await;
         }
     }
 
     fn pending_kinds(&self, reflectors: &Reflectors) -> Vec<String> {
-        self.waits(reflectors).into_iter().filter(|wait| wait.synced.peek().is_none()).map(|wait| wait.kind).collect()
+        let pending = self.waits(reflectors).into_iter().filter(|wait| wait.synced.peek().is_none());
+        let mut kinds: Vec<String> = pending.map(|wait| wait.kind).collect();
+        kinds.sort();
+        kinds.dedup();
+        kinds
     }
 
     fn waits(&self, reflectors: &Reflectors) -> Vec<Wait> {

@@ -49,7 +49,7 @@ fn stall_on_every_server_is_reported_and_keeps_the_leader() {
         for command in ["status", "why", "alerts"] {
             servers.until(&format!("`pintle {command}` at {name} names the stall"), || {
                 let ran = servers.at(name, command);
-                ran.code == 5 && ran.stdout.contains("the caches have not caught up")
+                ran.code == 5 && ran.stdout.contains("the caches have not caught up: ControllerRevision")
             });
         }
     }
