@@ -232,6 +232,9 @@ pub const BALANCER_ADDRESSES: usize = 16;
 /// How often the controller checks whether the Gateway API's CRDs were installed or removed. Users wait for this only
 /// once.
 pub const GATEWAY_CRD_POLL: Duration = Duration::from_secs(5);
+/// How often the caches of the Gateway API are compared with the server, and how long they may lag before an alert. A
+/// conversion webhook restarts sooner.
+pub(crate) const GATEWAY_READ_OVERDUE: Duration = Duration::from_secs(90);
 /// Batching delay before all Gateways are planned again, retry delay after a rejected write, and resync period.
 pub const GATEWAYS_SETTLE: Duration = Duration::from_millis(100);
 pub const GATEWAYS_RETRY: Duration = Duration::from_secs(1);

@@ -12,6 +12,7 @@ mod listeners;
 mod plan;
 mod references;
 mod routes;
+mod staleness;
 #[cfg(test)]
 mod tests;
 
@@ -68,6 +69,15 @@ struct Views {
     grants: SharedReflector<ReferenceGrant>,
 }
 
+/// Clears the served Gateways when a term ends. They would be outdated in this server's next one.
+struct ClearServed<'a>(&'a Gateways);
+
+impl Drop for ClearServed<'_> {
+    fn drop(&mut self) {
+        self.0.served.send_replace(None);
+    }
+}
+
 /// Whether the API serves these resources in a version of the group; `None` if discovery fails.
 async fn serves(client: &kube::Client, version: &str, plurals: &[&str]) -> Option<bool> {
     match client.list_api_group_resources(&format!("{GROUP}/{version}")).await {
@@ -96,33 +106,56 @@ impl Gateways {
         Self { is_read_only: true, ..Self::new(context) }
     }
 
-    /// The Gateways that agents serve; `None` until this server has led and planned once.
+    /// The Gateways that agents serve; `None` until this server has planned once in its current term.
     pub fn served(&self) -> watch::Receiver<Option<Vec<Arc<Gateway>>>> {
         self.served.subscribe()
     }
 
     /// Runs for one term; does not return.
     pub async fn run(self: Arc<Self>, lead: Lead) {
+        let _clear = ClearServed(&self);
         loop {
-            match self.crds_exist().await {
-                Some(true) => {
-                    let group = Group::new("gateways");
-                    let _ends_with_us = group.token().drop_guard();
-                    let following = async { self.follow(&self.start_views(&group).await, &lead).await };
-                    tokio::select! {
-                        () = following => (),
-                        () = progress::uncounted(self.until_crds_removed()) => (),
-                    }
+            let cause = "discovery of the Gateway API fails; Gateways and ACME orders wait";
+            if staleness::report_if_overdue(cause, self.discover()).await {
+                self.follow_until_crds_change(&lead).await;
+            } else {
+                self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
+                if !self.is_read_only {
+                    self.clean_up(&lead).await;
                 }
-                Some(false) => {
-                    self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
-                    if !self.is_read_only {
-                        self.clean_up(&lead).await;
-                    }
-                }
-                None => (),
             }
             clock::sleep(limits::GATEWAY_CRD_POLL).await;
+        }
+    }
+
+    /// Whether the CRDs exist. Retries until discovery succeeds.
+    async fn discover(&self) -> bool {
+        loop {
+            if let Some(exist) = self.crds_exist().await {
+                return exist;
+            }
+            clock::sleep(limits::GATEWAY_CRD_POLL).await;
+        }
+    }
+
+    async fn follow_until_crds_change(&self, lead: &Lead) {
+        let group = Group::new("gateways");
+        let _ends_with_us = group.token().drop_guard();
+        let has_grants = self.grant_crd_exists().await != Some(false);
+        let views = self.start_views(has_grants, &group);
+
+        let checks = async {
+            tokio::select! {
+                () = self.until_crds_change(has_grants) => (),
+                () = staleness::check(&views.classes, &self.reader) => (),
+                () = staleness::check(&views.gateways, &self.reader) => (),
+                () = staleness::check(&views.routes, &self.reader) => (),
+                () = staleness::check(&views.grants, &self.reader), if has_grants => (),
+            }
+        };
+        tokio::select! {
+            () = self.follow(&views, lead) => (),
+            () = progress::uncounted(checks) => (),
         }
     }
 
@@ -148,16 +181,21 @@ impl Gateways {
         serves(&self.reader, "v1", &RESOURCES).await
     }
 
-    async fn until_crds_removed(&self) {
+    async fn grant_crd_exists(&self) -> Option<bool> {
+        serves(&self.reader, "v1beta1", &["referencegrants"]).await
+    }
+
+    /// The CRD of ReferenceGrants is optional, and may be installed after the others.
+    async fn until_crds_change(&self, has_grants: bool) {
         loop {
             clock::sleep(limits::GATEWAY_CRD_POLL).await;
-            if self.crds_exist().await == Some(false) {
+            if self.crds_exist().await == Some(false) || self.grant_crd_exists().await == Some(!has_grants) {
                 return;
             }
         }
     }
 
-    async fn start_views(&self, group: &Group) -> Views {
+    fn start_views(&self, has_grants: bool, group: &Group) -> Views {
         let (client, all) = (|| self.reader.clone(), Selection::all);
         let views = Views {
             classes: SharedReflector::start(client(), all(), group),
@@ -165,19 +203,21 @@ impl Gateways {
             routes: SharedReflector::start(client(), all(), group),
             grants: SharedReflector::detached(),
         };
-        match serves(&self.reader, "v1beta1", &["referencegrants"]).await {
-            Some(false) => views.grants.replace(Vec::new()),
-            _ => views.grants.follow(self.reader.clone(), Selection::all(), group),
+        if has_grants {
+            views.grants.follow(client(), all(), group);
+        } else {
+            views.grants.replace(Vec::new());
         }
+        views
+    }
+
+    async fn follow(&self, views: &Views, lead: &Lead) {
         let listed = async {
             tokio::join!(views.classes.ready(), views.gateways.ready(), views.routes.ready(), views.grants.ready());
         };
         // A list also fails for a broken conversion webhook, which neither a restart nor another leader would repair.
         progress::idle_while(|| true, listed).await;
-        views
-    }
 
-    async fn follow(&self, views: &Views, lead: &Lead) {
         let mut kinds =
             (views.classes.changes(), views.gateways.changes(), views.routes.changes(), views.grants.changes());
         let mut others = (self.services.changes(), self.namespaces.changes(), self.secrets.changes());

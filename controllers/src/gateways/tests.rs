@@ -429,3 +429,49 @@ fn gateway_status_has_no_more_addresses_than_its_crd_allows() {
     objects.services.insert(service_of(&Key::new("a", "g")), service);
     assert_eq!(objects.plan().gateways[0].1.addresses.len(), 16);
 }
+
+#[tokio::test(start_paused = true)]
+async fn kinds_that_cannot_be_listed_are_reported_even_if_their_crd_comes_late() {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    static HAS_GRANTS: AtomicBool = AtomicBool::new(false);
+    let server = FakeApi::new(|line, _| {
+        let names: &[&str] = match line.rsplit('/').next() {
+            Some("v1") => &super::RESOURCES,
+            Some("v1beta1") if HAS_GRANTS.load(Ordering::Relaxed) => &["referencegrants"],
+            Some("v1beta1") => &[],
+            _ => return fake_api::failure(500, "InternalError"),
+        };
+        let resources: Vec<Value> = names.iter().map(|name| json!({"name": name})).collect();
+        (200, json!({"resources": resources}))
+    });
+    let mut controller = super::Gateways::new(&fake_api::context());
+    controller.reader = server.lead.client.clone();
+    controller.served.send_replace(Some(Vec::new()));
+    let served = controller.served();
+    let term = tokio::spawn(Arc::new(controller).run(server.lead.clone()));
+
+    let reported = || pintle_base::task::Outage::of(super::staleness::COMPONENT).concat();
+    for has_grants in [false, true, false] {
+        HAS_GRANTS.store(has_grants, Ordering::Relaxed);
+        pintle_base::clock::sleep(crate::limits::GATEWAY_READ_OVERDUE * 2).await;
+        assert!(reported().contains("HTTPRoute"));
+        assert_eq!(reported().contains("ReferenceGrant"), has_grants);
+    }
+
+    term.abort();
+    assert!(term.await.is_err());
+    assert!(!reported().contains("HTTPRoute"));
+    assert!(served.borrow().is_none(), "the next term must not use these Gateways");
+}
+
+#[tokio::test(start_paused = true)]
+async fn kind_that_becomes_unreadable_after_its_first_list_is_reported() {
+    let client = FakeApi::new(|_, _| fake_api::failure(500, "InternalError")).lead.client;
+    let view = pintle_client::SharedReflector::<Service>::detached();
+    view.replace(Vec::new());
+    tokio::spawn(async move { super::staleness::check(&view, &client).await });
+
+    pintle_base::clock::sleep(crate::limits::GATEWAY_READ_OVERDUE * 3).await;
+    assert!(pintle_base::task::Outage::of(super::staleness::COMPONENT).concat().contains("Service objects"));
+}
