@@ -370,7 +370,8 @@ fn run(cli: Cli) -> Result<()> {
         Command::Init(args) => init::run(args),
         Command::Server(args) => {
             let format = cli.log_format.to_possible_value().map(|format| format!("--log-format={}", format.get_name()));
-            block_on(server::run(*args, format.into_iter().chain([format!("--log-level={filter}")]).collect()))
+            let server = server::run(*args, format.into_iter().chain([format!("--log-level={filter}")]).collect());
+            block_on_runtime(server_runtime(std::thread::available_parallelism().map_or(1, usize::from)), server)
         }
         Command::Collector => pintle_collector::run_child().context("the process for metrics and logs"),
         Command::Version { output } => version(output),
@@ -407,10 +408,22 @@ fn prepare(filter: &str, format: telemetry::Format, outputs: &[telemetry::Output
     Ok(())
 }
 
+/// A server needs a second thread to report a controller's endless loop, and to serve the API meanwhile.
+fn server_runtime(cpus: usize) -> tokio::runtime::Builder {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    if cpus == 1 {
+        runtime.worker_threads(2);
+    }
+    runtime
+}
+
 fn block_on(command: impl Future<Output = Result<()>>) -> Result<()> {
+    block_on_runtime(tokio::runtime::Builder::new_multi_thread(), command)
+}
+
+fn block_on_runtime(mut runtime: tokio::runtime::Builder, command: impl Future<Output = Result<()>>) -> Result<()> {
     // With Tokio's default event interval of 61, busy connections with long polls delayed all others by a tenth of a
     // second each time.
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.event_interval(EVENT_INTERVAL).global_queue_interval(SHARED_QUEUE_INTERVAL);
     let runtime = runtime.enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(command);
@@ -479,6 +492,11 @@ fn version(output: output::Format) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use clap::{Arg, FromArgMatches};
+
+    #[test]
+    fn server_with_one_cpu_has_a_second_thread() {
+        assert_eq!(super::server_runtime(1).build().expect("a runtime").metrics().num_workers(), 2);
+    }
 
     /// Returns the words that set `arg` to some value that its parser accepts.
     fn example(arg: &Arg) -> Option<String> {
