@@ -115,6 +115,12 @@ impl Selection {
             choices.push((row.name, is_enabled));
         }
 
+        for name in [BOOTSTRAP_SIGNER, POLICY_STATUS] {
+            if !has_wildcard && !choices.contains(&(name, true)) {
+                selection.warnings.push(format!("{name} runs although it is not listed: it is part of the API server"));
+            }
+        }
+
         for row in implemented() {
             let choice = choices.iter().find(|(name, _)| *name == row.name);
             if !choice.map_or(has_wildcard, |(_, is_enabled)| *is_enabled) {
@@ -129,7 +135,7 @@ impl Selection {
         &self.disabled
     }
 
-    /// One message for each entry that has no effect.
+    /// One message for each entry, or omission, that has no effect.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -182,6 +188,12 @@ mod tests {
         assert!(selection.needs("certificate-signing"));
         assert!(!selection.is_enabled(CSR_APPROVER));
         assert!(!selection.needs("namespace"));
+    }
+
+    #[test]
+    fn omitting_a_controller_that_always_runs_warns() {
+        assert_eq!(parse("job").unwrap().warnings().len(), 2);
+        assert!(parse("job,bootstrapsigner").unwrap().warnings()[0].starts_with(POLICY_STATUS));
     }
 
     #[test]

@@ -406,7 +406,7 @@ fn start_controllers(
 
     let selection = config.controllers()?;
     for warning in selection.warnings() {
-        tracing::warn!(warning, "the setting controllers has an unused entry");
+        tracing::warn!(warning, "part of the setting controllers has no effect");
     }
     if !selection.disabled().is_empty() {
         tracing::warn!(controllers = ?selection.disabled(), "controllers are turned off");

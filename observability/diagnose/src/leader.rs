@@ -9,9 +9,13 @@ use crate::inquiry::{Inquiry, Refusal, items, joined, quoted};
 /// `disabled`.
 pub const LEADER_HEALTH_PATH: &str = "/pintle/v1/leader-health";
 
-/// Returns the leader's failure, if it reports one.
-pub(crate) async fn failure(inquiry: &Inquiry<'_>) -> Result<Option<Finding>, Refusal> {
-    Ok(failure_in(&read_report(inquiry).await?))
+/// Returns the leader's failure, if it reports one. Records what is turned off as not checked.
+pub(crate) async fn failure(inquiry: &mut Inquiry<'_>) -> Result<Option<Finding>, Refusal> {
+    let report = read_report(inquiry).await?;
+    if let Some(disabled) = disabled_in(&report) {
+        inquiry.skip(format!("whether objects need something that the servers' configuration turns off: {disabled}"));
+    }
+    Ok(failure_in(&report))
 }
 
 async fn read_report(inquiry: &Inquiry<'_>) -> Result<Value, Refusal> {
@@ -20,6 +24,11 @@ async fn read_report(inquiry: &Inquiry<'_>) -> Result<Value, Refusal> {
         Err(refusal) if matches!(refusal.code, 403 | 404) => Ok(Value::Null),
         other => other,
     }
+}
+
+fn disabled_in(report: &Value) -> Option<String> {
+    let disabled = items(report, "/disabled");
+    (!disabled.is_empty()).then(|| quoted(&joined(disabled)))
 }
 
 fn failure_in(report: &Value) -> Option<Finding> {
@@ -38,14 +47,14 @@ pub(crate) async fn consider(inquiry: &mut Inquiry<'_>, mut finding: Finding) ->
     let is_unexplained = finding.cause == Cause::InProgress
         || (finding.verdict == Verdict::Broken && matches!(finding.cause, Cause::Unknown | Cause::NoScheduler));
     let report = read_report(inquiry).await;
-    let disabled = report.as_ref().map(|report| joined(items(report, "/disabled"))).unwrap_or_default();
     // The verdict stays, because a replacement may do their work.
-    if is_unexplained && !disabled.is_empty() {
-        finding.next = format!(
-            "{} If nothing changes, it may need something that the servers' configuration turns off: {}.",
-            finding.next,
-            quoted(&disabled)
-        );
+    if let Some(disabled) = report.as_ref().ok().and_then(disabled_in) {
+        let hint = if is_unexplained {
+            "If nothing changes, it may need something that the servers' configuration turns off"
+        } else {
+            "Its status may be outdated if it needs something that the servers' configuration turns off"
+        };
+        finding.next = format!("{} {hint}: {disabled}.", finding.next).trim_start().to_owned();
     }
 
     match report.map(|report| failure_in(&report)) {

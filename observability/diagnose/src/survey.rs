@@ -52,7 +52,7 @@ pub async fn survey(source: &dyn Source, namespace: &str) -> Survey {
     problems.retain(|diagnosis| diagnosis.finding.verdict.is_problem());
     problems.sort_by_key(|diagnosis| std::cmp::Reverse(diagnosis.finding.verdict));
 
-    let failure = leader::failure(&inquiry).await;
+    let failure = leader::failure(&mut inquiry).await;
     match failure {
         Ok(None) => (),
         Ok(Some(finding)) => {

@@ -63,12 +63,25 @@ fn failing_leader_is_the_cause_only_of_what_has_no_other() {
 }
 
 #[test]
-fn disabled_controllers_are_named_only_for_what_has_no_other_cause() {
+fn disabled_controllers_are_named_for_every_object_and_in_a_survey() {
     let leader = || ("/leader-health", json!({"failing": [], "disabled": ["deployment-controller"]}));
     let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "x"}}});
     let deployment = ("deployments/x", json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec}));
     assert!(ask("deployment", vec![deployment, leader()]).finding.next.contains("deployment-controller"));
-    assert!(!ask("pod", vec![crashing(), node("True"), leader()]).finding.next.contains("deployment-controller"));
+
+    let crashed = ask("pod", vec![crashing(), node("True"), leader()]).finding;
+    assert_eq!(crashed.cause, Cause::Crash);
+    assert!(crashed.next.contains("deployment-controller"));
+
+    let survey = futures::executor::block_on(crate::internal::survey(&Table(vec![leader()]), "a"));
+    assert!(survey.unchecked.concat().contains("deployment-controller"));
+}
+
+#[test]
+fn job_without_pods_is_not_called_running() {
+    let spec = json!({"completions": 1, "parallelism": 1, "selector": {"matchLabels": {"app": "x"}}});
+    let job = ("jobs/x", json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec}));
+    assert_eq!(ask("job", vec![job]).finding.sentence, "It has no active pod.");
 }
 
 #[test]

@@ -141,6 +141,7 @@ fn of_counts(me: &ObjectRef, object: &Value, counts: &Counts) -> Finding {
             "It has reached its backoffLimit, and its pods are deleted, as they are with restartPolicy OnFailure.",
             format!("Read their retained logs: pintle logs -n {} {me}", me.namespace),
         ),
+        (Kind::Job, _) if number(object, "/status/active") == 0 => Finding::waiting("It has no active pod."),
         (Kind::Job, _) => Finding::waiting("Its pods are running."),
         (Kind::DaemonSet, true) if wanted == 0 => Finding::broken(
             Cause::NodeSelector,
