@@ -95,7 +95,8 @@ pub(super) static RULES: [Rule; 17] = [
         name: "ObjectsUnreadable",
         severity: "critical",
         check: unreadable,
-        next: "The server's log has the cause. Add the missing encryption key, or remove the object with `kubectl delete`.",
+        next: "The server's log has the cause. Remove an object that cannot be decoded with `kubectl delete`. For one \
+               that cannot be decrypted, add its key, or see docs/operate/security.md#a-server-that-lacks-a-key.",
     },
     Rule {
         name: "ComponentFailing",
