@@ -176,16 +176,16 @@ availability: setup-run build ## Compare elections, failed writes and outages wi
 drill: setup-migration build ## Compare the failover of three servers with that of upstream's control plane (ROUNDS=10, an hour); needs root and Go
 	tests/drill/run
 
-conformance: setup-run setup-tools build ## Run the Kubernetes v1.37 conformance suite (FOCUS=regex, PREVIOUS=binary to upgrade from), and write docs/reference/conformance.md
+conformance: setup-run setup-tools setup-addons build ## Run the Kubernetes v1.37 conformance suite (FOCUS=regex, PREVIOUS=binary to upgrade from), and write docs/reference/conformance.md
 	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)') $(if $(PREVIOUS),--upgrade-from '$(PREVIOUS)')
 
-e2e: setup-run setup-tools build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
+e2e: setup-run setup-tools setup-addons build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
 	scripts/e2e $(if $(FOCUS),--focus '$(FOCUS)')
 
 addons: setup-run setup-tools setup-addons build ## Run cert-manager, Flux, Flannel, metrics-server, kube-state-metrics and CloudNativePG; needs root and Go
 	tests/addons/run
 
-kubelets: setup-run setup-tools build ## Join an unmodified kubelet with kubeadm, and run the suite's network and CLI tests on it; needs root and Go
+kubelets: setup-run setup-tools setup-addons build ## Join an unmodified kubelet with kubeadm, and run the suite's network and CLI tests on it; needs root and Go
 	tests/kubelets/run
 
 cel-conformance: setup-build ## Run the conformance cases of the CEL specification; needs Go
