@@ -194,9 +194,11 @@ pub(crate) fn canonicalize(uri: &mut Uri, info: &RequestInfo) -> Result<(), Stat
     }
     let invalid = || Status::bad_request("the URL is not valid");
     let (own, backend) = escaped_path(info);
+    // A mount's relative links depend on the trailing slash.
+    let slash = if uri.path().ends_with('/') && !info.path.ends_with('/') { "/" } else { "" };
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(format!("{own}{backend}{query}").parse().map_err(|_| invalid())?);
+    parts.path_and_query = Some(format!("{own}{backend}{slash}{query}").parse().map_err(|_| invalid())?);
     *uri = Uri::from_parts(parts).map_err(|_| invalid())?;
     Ok(())
 }
@@ -212,11 +214,9 @@ pub fn resolve(kinds: &Kinds, method: &Method, path: &str, query: &Query) -> Res
     let (own, rest) = path.split_at(proxied(path).unwrap_or(path.len()));
     let parts = segments(own)?;
     let backend = if rest.is_empty() { String::new() } else { clean(rest) };
-    // As upstream, a rule for `/healthz` does not cover `/healthz/`.
-    let slash = if own.ends_with('/') && !parts.is_empty() { "/" } else { "" };
     let mut info = RequestInfo {
         verb: method.as_str().to_ascii_lowercase(),
-        path: format!("/{}{slash}{backend}", parts.join("/")),
+        path: format!("/{}{backend}", parts.join("/")),
         ..RequestInfo::default()
     };
     let decoded = percent_decode_str(&backend).decode_utf8_lossy();
@@ -362,7 +362,7 @@ mod tests {
         );
         check("GET /api/v1/namespaces/proxy/services/s/proxy", "get g= v=v1 r=services ns=proxy n=s sub=proxy");
         check("GET /api/v1", "get /api/v1");
-        check("GET /healthz/", "get /healthz/");
+        check("GET /healthz/", "get /healthz");
         check("GET /api/v1/nodes/n/%70roxy/x/../%61dmin", "get g= v=v1 r=nodes n=n sub=proxy +admin");
     }
 

@@ -65,7 +65,7 @@ pub struct RequestInfo {
     /// non-resource paths the lower-case HTTP method.
     pub verb: String,
     pub is_resource: bool,
-    /// Decoded path, with its trailing slash if it has one. The part after the `proxy` subresource keeps its escapes.
+    /// Decoded, normalised path. The part after the `proxy` subresource keeps its escapes.
     pub path: String,
     /// `api` or `apis` for resource requests.
     pub api_prefix: String,

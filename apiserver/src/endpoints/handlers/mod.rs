@@ -285,8 +285,7 @@ impl Handler {
         let read_only = matches!(call.parts.method, Method::GET | Method::HEAD);
         if discovery::owns(&path) {
             return if read_only {
-                let document = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&path);
-                self.discovery.serve(&self.ctx, document, &call).await
+                self.discovery.serve(&self.ctx, &path, &call).await
             } else {
                 Err(Status::method_not_allowed())
             };

@@ -109,7 +109,7 @@ static CHECKS: &[Check] = &[
 
 pub(crate) async fn serve(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
     match path {
-        "/version" | "/version/" => Ok(negotiate::json_response(StatusCode::OK, &version())),
+        "/version" => Ok(negotiate::json_response(StatusCode::OK, &version())),
         "/statusz" => Ok(status_page(server)),
         "/metrics" => Ok(metrics(server)),
         "/metrics/slis" => Ok(metrics_response(server.metrics.checks())),

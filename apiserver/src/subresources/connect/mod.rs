@@ -77,7 +77,7 @@ impl Streams for NodeStreams {
             if path.starts_with(NODE_SERVICE_PREFIX) {
                 return Some(self.service.call(request).await);
             }
-            discovery::document(&self.issuer, path.trim_end_matches('/')).map(|(media_type, document)| {
+            discovery::document(&self.issuer, path).map(|(media_type, document)| {
                 let mut response = http::Response::new(Body::from(document.to_string()));
                 response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static(media_type));
                 let caching = HeaderValue::from_static("public, max-age=3600");

@@ -77,7 +77,6 @@ impl Routes {
 
         // Authorization and routing both use the path as the API server has decoded it.
         let info: &RequestInfo = head.extensions.get().ok_or_else(Status::no_such_path)?;
-        let info = &RequestInfo { path: info.path.trim_end_matches('/').to_owned(), ..info.clone() };
         let path = info.path.strip_prefix(admin_api::ROOT).ok_or_else(Status::no_such_path)?;
         let (collection, name) = match path.rsplit_once('/') {
             Some((collection, name)) if !collection.is_empty() => (collection, Some(name)),

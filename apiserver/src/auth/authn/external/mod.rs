@@ -157,7 +157,9 @@ impl ExternalAuthenticator {
         match &self.in_force.load().anonymous {
             None => true,
             Some(Anonymous { enabled, conditions }) => {
-                *enabled && (conditions.is_empty() || conditions.iter().any(|condition| condition.path == path))
+                // A resolved path has no trailing slash.
+                let matches = |listed: &str| listed == path || listed.strip_suffix('/') == Some(path);
+                *enabled && (conditions.is_empty() || conditions.iter().any(|condition| matches(&condition.path)))
             }
         }
     }
