@@ -43,8 +43,9 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
 }
 
 fn is_inside(path: &str) -> bool {
-    let plain = |part| matches!(part, Component::Normal(name) if !name.to_string_lossy().starts_with(".."));
-    !path.is_empty() && Path::new(path).components().all(plain)
+    let plain = |part| matches!(part, Component::Normal(_));
+    // Only at the top are names that start with `..` the writer's own.
+    !path.is_empty() && !path.starts_with("..") && Path::new(path).components().all(plain)
 }
 
 fn holds(dir: &Path, payload: &Payload, group: Option<u32>) -> bool {

@@ -1,6 +1,7 @@
 //! Computes the files of a projected volume: ConfigMap and Secret keys, downward API fields, tokens. No I/O.
 
 use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
@@ -29,11 +30,35 @@ pub struct Payload {
     pub files: BTreeMap<String, File>,
 }
 
-impl Payload {
+/// A [`Payload`] whose size is checked with each file, because a small pod can list a large key thousands of times.
+#[derive(Default)]
+pub(crate) struct PayloadBuilder {
+    files: BTreeMap<String, File>,
+    bytes: usize,
+}
+
+impl PayloadBuilder {
     /// Adds a file of a `clusterTrustBundle` or `podCertificate` source. It is protected like a token.
-    pub(crate) fn add_credential(&mut self, pod: &Pod, volume: &Volume, path: &str, data: Vec<u8>) {
+    pub(crate) fn add_credential(
+        &mut self,
+        pod: &Pod,
+        volume: &Volume,
+        path: &str,
+        data: Vec<u8>,
+    ) -> Result<(), PayloadError> {
         let (mode, owner) = token_mode(pod, volume.projected.as_ref().and_then(|source| source.default_mode));
-        put(self, path, data, mode, owner);
+        self.put(path, data, mode, owner)
+    }
+
+    fn put(&mut self, path: &str, data: Vec<u8>, mode: u32, owner: Option<u32>) -> Result<(), PayloadError> {
+        self.bytes += data.len();
+        if let Some(replaced) = self.files.insert(clean(path), File { data, mode, owner }) {
+            self.bytes -= replaced.data.len();
+        }
+        if self.bytes > limits::PROJECTED_BYTES {
+            return Err(PayloadError::TooLarge { limit: limits::PROJECTED_BYTES });
+        }
+        Ok(())
     }
 }
 
@@ -84,7 +109,7 @@ pub struct Known<'a> {
 
 /// Returns the files of `volume`; `None` if it is not a projected volume.
 pub fn payload(pod: &Pod, volume: &Volume, known: &Known<'_>) -> Result<Option<Payload>, PayloadError> {
-    payload_with(pod, volume, known, Payload::default())
+    payload_with(pod, volume, known, PayloadBuilder::default())
 }
 
 /// Like [`payload`], starting from `made`, the files of the volume's trust bundles and pod certificates.
@@ -92,7 +117,7 @@ pub(crate) fn payload_with(
     pod: &Pod,
     volume: &Volume,
     known: &Known<'_>,
-    mut made: Payload,
+    mut made: PayloadBuilder,
 ) -> Result<Option<Payload>, PayloadError> {
     if let Some(source) = &volume.config_map {
         let data = config_map(known, &source.name, source.optional)?;
@@ -111,11 +136,7 @@ pub(crate) fn payload_with(
     } else {
         return Ok(None);
     }
-    let size: usize = made.files.values().map(|file| file.data.len()).sum();
-    if size > limits::PROJECTED_BYTES {
-        return Err(PayloadError::TooLarge { limit: limits::PROJECTED_BYTES });
-    }
-    Ok(Some(made))
+    Ok(Some(Payload { files: made.files }))
 }
 
 fn config_map<'a>(known: &Known<'a>, name: &str, optional: Option<bool>) -> Result<Option<&'a Data>, PayloadError> {
@@ -136,8 +157,10 @@ fn mode(own: Option<i32>, default: Option<i32>) -> u32 {
     u32::try_from(own.or(default).unwrap_or(MODE)).unwrap_or(0) & 0o777
 }
 
-fn put(made: &mut Payload, path: &str, data: Vec<u8>, mode: u32, owner: Option<u32>) {
-    made.files.insert(path.to_owned(), File { data, mode, owner });
+/// Removes `.` components and extra slashes, which the API accepts.
+fn clean(path: &str) -> String {
+    let path: PathBuf = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
+    path.to_string_lossy().into_owned()
 }
 
 fn keys(
@@ -146,18 +169,18 @@ fn keys(
     items: Option<&[KeyToPath]>,
     default: Option<i32>,
     optional: Option<bool>,
-    made: &mut Payload,
+    made: &mut PayloadBuilder,
 ) -> Result<(), PayloadError> {
     let Some(data) = data else { return Ok(()) };
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         for (key, value) in data {
-            put(made, key, value.to_vec(), mode(None, default), None);
+            made.put(key, value.to_vec(), mode(None, default), None)?;
         }
         return Ok(());
     };
     for item in items {
         match data.get(&item.key) {
-            Some(value) => put(made, &item.path, value.to_vec(), mode(item.mode, default), None),
+            Some(value) => made.put(&item.path, value.to_vec(), mode(item.mode, default), None)?,
             None if optional == Some(true) => (),
             None => return Err(PayloadError::Key { kind, key: item.key.clone() }),
         }
@@ -170,7 +193,7 @@ fn downward_file(
     item: &DownwardAPIVolumeFile,
     default: Option<i32>,
     known: &Known<'_>,
-    made: &mut Payload,
+    made: &mut PayloadBuilder,
 ) -> Result<(), PayloadError> {
     let text = if let Some(reference) = &item.field_ref {
         downward::field(pod, &reference.field_path, known.around)?
@@ -179,8 +202,7 @@ fn downward_file(
     } else {
         return Ok(());
     };
-    put(made, &item.path, text.into_bytes(), mode(item.mode, default), None);
-    Ok(())
+    made.put(&item.path, text.into_bytes(), mode(item.mode, default), None)
 }
 
 fn projection(
@@ -188,7 +210,7 @@ fn projection(
     part: &VolumeProjection,
     default: Option<i32>,
     known: &Known<'_>,
-    made: &mut Payload,
+    made: &mut PayloadBuilder,
 ) -> Result<(), PayloadError> {
     if let Some(source) = &part.config_map {
         let data = config_map(known, &source.name, source.optional)?;
@@ -205,9 +227,8 @@ fn projection(
         };
         let token = known.tokens.get(&wish).ok_or(PayloadError::Token)?;
         let (mode, owner) = token_mode(pod, default);
-        put(made, &source.path, token.clone().into_bytes(), mode, owner);
-        Ok(())
-    } else if credential_paths(part).any(|path| !made.files.contains_key(path)) {
+        made.put(&source.path, token.clone().into_bytes(), mode, owner)
+    } else if credential_paths(part).any(|path| !made.files.contains_key(&clean(path))) {
         Err(PayloadError::Unsupported(if part.pod_certificate.is_some() {
             "podCertificate"
         } else {

@@ -13,8 +13,8 @@ use pintle_base::clock;
 use super::Context;
 use super::csi_volumes::Unready;
 use crate::limits;
-use crate::volumes::payload::credential_paths;
-use crate::volumes::{Payload, PodDirs, Stage};
+use crate::volumes::payload::{PayloadBuilder, credential_paths};
+use crate::volumes::{PodDirs, Stage};
 
 pub(super) use requests::Certificates;
 
@@ -28,8 +28,8 @@ pub(super) async fn files(
     dirs: &PodDirs,
     volume: &Volume,
     stage: Stage,
-) -> Result<(Payload, Result<(), Unready>), Unready> {
-    let mut payload = Payload::default();
+) -> Result<(PayloadBuilder, Result<(), Unready>), Unready> {
+    let mut payload = PayloadBuilder::default();
     let mut refreshed = Ok(());
     let mut missing = Ok(());
 
@@ -50,7 +50,10 @@ pub(super) async fn files(
                 files
             }
         };
-        files.into_iter().for_each(|(path, data)| payload.add_credential(pod, volume, path, data));
+        for (path, data) in files {
+            let added = payload.add_credential(pod, volume, path, data);
+            added.map_err(|error| about(volume, Unready::Failed(error.to_string())))?;
+        }
     }
     missing.map(|()| (payload, refreshed))
 }
