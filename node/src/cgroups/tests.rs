@@ -6,6 +6,7 @@ use pintle_base::testing::skip;
 use serde_json::json;
 
 use super::*;
+use crate::pod_spec::extreme_pods::PODS;
 use crate::runtime::SimulatedRuntime;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -118,4 +119,28 @@ async fn the_kernel_takes_the_limits_and_a_pod_has_one_cgroup() {
     assert_eq!(values.each_ref().map(|value| value.split_whitespace().next()), ["33554432", "10000", "50"].map(Some));
     assert_eq!((has_old, found), (false, Some(format!("{root}/podu"))));
     assert!(!cgroups.hierarchy.exists(&Cgroup::new(CgroupDriver::Cgroupfs, &root)));
+}
+
+#[test]
+fn extreme_pods_get_cgroup_limits_that_cover_their_containers() {
+    let root = tempfile::tempdir().expect("directory");
+    let cgroups = Cgroups { page_sizes: vec![PageSize(2 << 20)], ..node(root.path()) };
+    let parent = Cgroup::new(CgroupDriver::Cgroupfs, "/k/podu");
+    for (change, pod) in PODS.iter() {
+        let limits = cgroups.limits(pod);
+        for unified in [false, true] {
+            let is_in_range = |value: &str| !value.starts_with('-') || (value == "-1" && !unified);
+            assert!(limits.settings(unified).iter().all(|setting| is_in_range(&setting.value)), "{change}");
+            let properties = limits.properties(unified);
+            assert!(properties.iter().all(|(name, value)| *value > 0 || *name == "MemorySwapMax"), "{change}");
+        }
+
+        for container in resources::containers(pod) {
+            let mut own = resources::linux(pod, container, 1 << 30);
+            cgroups.complete(&parent, &resources::container_limits(pod, container), &mut own);
+            assert!((0..=limits.cpu_quota.unwrap_or(i64::MAX)).contains(&own.cpu_quota), "{change}");
+            assert!((0..=limits.memory.unwrap_or(i64::MAX)).contains(&own.memory_limit_in_bytes), "{change}");
+            assert!((-1000..=1000).contains(&own.oom_score_adj), "{change}");
+        }
+    }
 }

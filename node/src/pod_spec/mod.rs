@@ -5,6 +5,8 @@ pub mod downward;
 pub mod env;
 pub(crate) mod env_file;
 pub(crate) mod expanded_size;
+#[cfg(test)]
+pub(crate) mod extreme_pods;
 pub mod members;
 pub mod resources;
 pub mod sysctls;

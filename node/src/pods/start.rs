@@ -220,23 +220,30 @@ pub async fn prepare<'a>(
 
 /// Allocates the devices that the container requests.
 async fn needed(context: &Context, pod: &Pod, container: &Member<'_>) -> Result<ContainerAllocateResponse, String> {
+    let wish = device_request(pod, container);
+    if wish.amounts.is_empty() {
+        return Ok(ContainerAllocateResponse::default());
+    }
+    context.devices.give(&wish).await.map_err(|error| format!("Allocate failed due to {}", Chain(&error)))
+}
+
+fn device_request<'a>(pod: &'a Pod, container: &'a Container) -> DeviceRequest<'a> {
     let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
     let amounts = limits.filter(|(name, _)| admission::is_extended(name)).filter_map(|(name, amount)| {
         let amount = usize::try_from(amount.0.parse::<Quantity>().ok()?.units()).ok()?;
         (amount > 0).then(|| (name.clone(), amount))
     });
-    let before = members::init(pod).filter(|member| member.role == Role::Init && container.role != Role::Init);
-    let before: Vec<String> = before.map(|member| member.name.clone()).collect();
-    let wish = DeviceRequest {
+
+    // Init containers run one after another, so the pod's request covers only the largest of them.
+    let earlier =
+        resources::containers(pod).zip(members::init(pod)).take_while(|(spec, _)| spec.name != container.name);
+    let finished = earlier.filter(|(_, member)| member.role == Role::Init);
+    DeviceRequest {
         uid: pod.metadata.uid.as_deref().unwrap_or_default(),
         container: &container.name,
-        before: before.iter().map(String::as_str).collect(),
+        before: finished.map(|(spec, _)| spec.name.as_str()).collect(),
         amounts: amounts.collect(),
-    };
-    if wish.amounts.is_empty() {
-        return Ok(ContainerAllocateResponse::default());
     }
-    context.devices.give(&wish).await.map_err(|error| format!("Allocate failed due to {}", Chain(&error)))
 }
 
 /// The devices of the container's ResourceClaims.
@@ -468,4 +475,35 @@ pub async fn host(context: &Context, pod: &Pod, others: Allocation) -> Result<Ho
 
 fn has_apparmor() -> bool {
     fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::devices::allocator::DeviceAllocator;
+    use crate::pod_spec::extreme_pods::PODS;
+
+    const GPU: &str = "example.com/gpu";
+
+    #[test]
+    fn extreme_pods_get_their_devices_exactly_if_their_request_fits_the_node() {
+        let healthy = BTreeSet::from(["a", "b", "c"].map(str::to_owned));
+        for (change, pod) in PODS.iter().filter(|(change, _)| change.contains("gpu")) {
+            let data = tempfile::tempdir().expect("directory");
+            let mut allocator = DeviceAllocator::open(data.path());
+            let is_served = members::all(pod).all(|container| {
+                let request = device_request(pod, &container);
+                let Some(&wanted) = request.amounts.get(GPU) else { return true };
+                let ids = allocator.free(&request, GPU, &healthy).choose(wanted, &[]);
+                if ids.len() < wanted {
+                    return false;
+                }
+                allocator.record(&request, GPU, ids, &ContainerAllocateResponse::default()).expect("recorded");
+                true
+            });
+            assert_eq!(is_served, resources::pod_requests(pod).units(GPU).unwrap_or(0) <= 3, "{change}");
+        }
+    }
 }

@@ -12,6 +12,8 @@ mod copy;
 mod dirs;
 pub mod exclusive;
 #[cfg(test)]
+mod extreme_tests;
+#[cfg(test)]
 mod host_tests;
 mod huge_pages;
 pub mod local;
