@@ -24,9 +24,10 @@ EXTREMES: dict[str, list[Any]] = {
     "Quantity": ["0", "1n", "-1", "1500m", f"{2**63 - 1}m", str(2**63 - 1), str(-(2**63)), "7Ei", "8Ei", "1e19", "1e29", "1e300", None],
     "Time": TIMES,
     "MicroTime": TIMES,
+    "date-time": [*TIMES, "9999-12-31T23:59:59Z"],
 }
 # The types that components compute with. They are changed more often than the others.
-ARITHMETIC = {"int32", "int64", "numeral", "IntOrString", "Quantity", "Time", "MicroTime"}
+ARITHMETIC = {"int32", "int64", "numeral", "IntOrString", "Quantity", "Time", "MicroTime", "date-time"}
 # Strings with a syntax of their own, by the name of their field.
 FORMATTED: dict[str, list[Any]] = {
     "schedule": ["* * * * *", "0 0 31 2 *", "0 0 29 2 *", f"*/{2**63 - 1} * * * *", "@every 1ns", "@every 2562047h", "@every -1s"],
@@ -35,6 +36,7 @@ FORMATTED: dict[str, list[Any]] = {
     "ip": ["192.0.2.255", "2001:db8::1", ""],
     "completedIndexes": NUMERALS,
     "failedIndexes": NUMERALS,
+    "backendRequest": ["0s", "1ms", "99999h" * 4, "2562047h", f"{2**63 - 1}h", "-1s"],
 }
 MAP_KEYS = ["cpu", "memory", "storage", "ephemeral-storage", "pods", "hugepages-2Mi", "example.com/a"]
 # Around the nesting limits of the API server and of the JSON decoder.
@@ -105,6 +107,8 @@ class Generator:
         """A new value, with optional fields down to `depth`."""
         schema = self.schemas.resolve(schema)
         kind = type_of(schema, current)
+        if "minimum" in schema and "maximum" in schema:
+            return self.random.choice([schema["minimum"], schema["maximum"]])
         if choices := schema.get("enum") or FORMATTED.get(str(key)) or EXTREMES.get(kind):
             # A new struct with several odd strings would hardly ever be valid.
             is_plain = choices is EXTREMES["string"] and depth < 3 and self.random.random() < 0.7

@@ -35,6 +35,8 @@ canaries:
   kind: Job
   spec: {template: {spec: {<<: *canary, restartPolicy: Never, containers: [{<<: *container, command: ["true"]}]}}}
   status: {succeeded: 1}
+- &class {apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: NAMESPACE}, spec: {controllerName: pintle.io/gateway}}
+- {apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, spec: {gatewayClassName: NAMESPACE, listeners: [{name: a, port: 81, protocol: HTTP}]}}
 
 scenarios:
   deployment:
@@ -206,3 +208,55 @@ scenarios:
       podSelector: {}
       ingress: [{from: [{namespaceSelector: {}}], ports: [{port: 80, endPort: 90}]}]
       egress: [{to: [{ipBlock: {cidr: 192.0.2.0/24}}], ports: [{port: http}]}]
+  # Also runs with a real agent. The CRDs have the fields of these objects, and no others.
+  network-gateway:
+  - *service
+  - kind: Secret
+    stringData:
+      tls.crt: "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+      tls.key: "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"
+  - <<: *class
+    status: {conditions: &conditions [{<<: *condition, type: Accepted, observedGeneration: 1}], supportedFeatures: [{name: a}]}
+  - apiVersion: gateway.networking.k8s.io/v1beta1
+    kind: ReferenceGrant
+    metadata: {name: NAMESPACE, namespace: canary-first}
+    spec: {from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: NAMESPACE}], to: [{group: "", kind: Service, name: a}]}
+  - apiVersion: gateway.networking.k8s.io/v1
+    kind: Gateway
+    spec:
+      # Few changes would leave the generated class with pintle's controller.
+      gatewayClassName: canary-first
+      addresses: [{type: IPAddress, value: ""}]
+      listeners:
+      - name: a
+        port: 8080
+        protocol: HTTP
+        hostname: "*.example.com"
+        allowedRoutes:
+          kinds: &kinds [{group: gateway.networking.k8s.io, kind: HTTPRoute}]
+          namespaces: {from: Selector, selector: {matchExpressions: [{key: a, operator: NotIn, values: [a]}]}}
+      - {name: b, port: 8443, protocol: HTTPS, tls: {mode: Terminate, certificateRefs: [{group: "", kind: Secret, namespace: NAMESPACE, name: a}]}}
+      - {name: c, port: 8081, protocol: HTTP}
+    status:
+      addresses: [{type: IPAddress, value: 192.0.2.1}]
+      conditions: *conditions
+      listeners: [{name: a, supportedKinds: *kinds, attachedRoutes: 1, conditions: *conditions}]
+  - apiVersion: gateway.networking.k8s.io/v1
+    kind: HTTPRoute
+    spec:
+      parentRefs: [&parent {group: gateway.networking.k8s.io, kind: Gateway, namespace: NAMESPACE, name: a, sectionName: a, port: 8080}, {name: a}]
+      hostnames: [a.example.com, "*.com"]
+      rules:
+      - matches: [{path: {type: PathPrefix, value: /rewrite}, method: GET, headers: &values [{type: Exact, name: a, value: a}], queryParams: *values}]
+        timeouts: {request: 2s, backendRequest: 1s}
+        filters:
+        - {type: URLRewrite, urlRewrite: {hostname: b.example.com, path: &prefix {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}
+        - {type: RequestHeaderModifier, requestHeaderModifier: &headers {set: [{name: a, value: b}], add: [{name: b, value: b}], remove: [c]}}
+        backendRefs:
+        - {name: a, port: 80, weight: 9, filters: [{type: ResponseHeaderModifier, responseHeaderModifier: *headers}]}
+        - {group: "", kind: Service, namespace: canary-first, name: a, port: 80, weight: 1}
+      - matches: [{path: {value: /redirect}}]
+        filters: [{type: RequestRedirect, requestRedirect: {scheme: https, hostname: b.example.com, port: 1, statusCode: 301, path: *prefix}}]
+      - matches: [{path: {type: Exact, value: /exact}}]
+        filters: [{type: RequestRedirect, requestRedirect: {path: {type: ReplaceFullPath, replaceFullPath: /b}}}]
+    status: {parents: [{parentRef: *parent, controllerName: example.com/other, conditions: *conditions}]}
