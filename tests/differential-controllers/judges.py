@@ -19,7 +19,7 @@ Recording = dict[str, list[Snapshot]]
 # All of these are measured by `Clock`.
 # Longer than upstream's batching delays and first backoffs, and than the resync periods in planes.py.
 QUIET_SECONDS = 4
-# How long a state must equal the recording. It also puts the timestamps of two steps into different seconds.
+# How long a state must equal the recording before the next step. It also puts the timestamps of two steps into different seconds.
 HOLD_SECONDS = 1
 # A scenario that still changes after this time never settles.
 SETTLE_SECONDS = 90
@@ -81,6 +81,8 @@ def record(stages: Sequence[Stage], clock: Clock) -> None:
     for stage in stages:
         if stage in busy:
             stage.fail(["it never settles"])
+        elif violations := stage.violations():
+            stage.fail(violations)
         else:
             stage.finish_step()
 
@@ -90,24 +92,29 @@ class Replay:
     recording: Recording
     permissions: list[Permission]
     # How long a state that differs may stay unchanged before it counts as final.
-    patience: float
+    timeout: float
 
     def __call__(self, stages: Sequence[Stage], clock: Clock) -> None:
         """Waits until each stage equals the recording and stays so."""
         # A state that upstream kept for this long must survive pintle's timers too.
         clock.sleep(max((stage.upstream_delay for stage in stages), default=0))
         waiting = {stage: Activity(stage, clock) for stage in stages}
-        deadline = clock.now + self.patience + SETTLE_SECONDS
+        deadline = clock.now + self.timeout + SETTLE_SECONDS
         while waiting:
             clock.sleep()
             for stage, activity in list(waiting.items()):
                 quiet = activity.quiet_seconds()
-                if quiet >= HOLD_SECONDS:
-                    if self.conclude(stage, is_final=quiet >= self.patience):
+                if quiet >= self.hold_seconds(stage):
+                    if self.conclude(stage, is_final=quiet >= self.timeout):
                         del waiting[stage]
                 elif clock.now > deadline:
                     stage.fail(["it never settles", *self.differences(stage)])
                     del waiting[stage]
+
+    def hold_seconds(self, stage: Stage) -> float:
+        """A late write shows in the next step. The last step has none, so it is held for as long as in the recording."""
+        is_last_step = len(stage.snapshots) == len(self.recording[stage.ns]) - 1
+        return QUIET_SECONDS if is_last_step else HOLD_SECONDS
 
     def conclude(self, stage: Stage, is_final: bool) -> bool:
         """Returns whether the step has passed or failed."""
@@ -128,7 +135,7 @@ class Replay:
         step = len(stage.snapshots)
         if step >= len(recorded):
             return ["the recording lacks this step"]
-        return list(snapshot.differences(recorded[step], stage.snapshot()))
+        return [*snapshot.differences(recorded[step], stage.snapshot()), *stage.violations()]
 
     def permission(self, stage: Stage, line: str) -> Permission | None:
         return next((one for one in self.permissions if re.search(one.scenario, stage.ns) and re.search(one.difference, line)), None)

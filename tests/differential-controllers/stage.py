@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import invariants
 import snapshot
 from clock import Clock
 from objects import API_VERSIONS, APP, CLAIM, DRIVER, Object, name_of, template, url
@@ -26,6 +27,7 @@ class Stage:
         self.observations: Object = {}
         # Seconds for which upstream may do nothing about the current step.
         self.upstream_delay = 0.0
+        self.denied_write = ""
         self.trace: list[str] = []
         self.has_failed = False
 
@@ -35,6 +37,9 @@ class Stage:
 
     def snapshot(self) -> Snapshot:
         return snapshot.take(self.all(), self.known_uids) | {"observed": [dict(self.observations)]}
+
+    def violations(self) -> list[str]:
+        return list(invariants.violations(self.all(), self.denied_write))
 
     def finish_step(self) -> None:
         self.snapshots.append(self.snapshot())
@@ -60,9 +65,9 @@ class Stage:
         head = {"apiVersion": API_VERSIONS[kind], "kind": kind, "metadata": {"name": name} | (meta or {})}
         return self.api.must("POST", url(kind, (meta or {}).get("namespace", self.ns)), head | body)
 
-    def patch(self, kind: str, name: str = "a", **body: Any) -> None:
+    def patch(self, kind: str, name: str = "a", **body: Any) -> Object:
         self.note(f"patch {kind}/{name} {json.dumps(body)}")
-        self.api.must("PATCH", url(kind, self.ns, name) + ("/status" if "status" in body else ""), body)
+        return self.api.must("PATCH", url(kind, self.ns, name) + ("/status" if "status" in body else ""), body)
 
     def edit(self, kind: str, image: str = "", **spec: Any) -> None:
         if image:
@@ -85,10 +90,12 @@ class Stage:
     def deny(self, write: str, name: str = "") -> None:
         """Denies controllers a write such as `DELETE pods`, for the objects whose names start with `name`."""
         self.note(f"deny {write} {name}")
+        self.denied_write = write
         self.api.must("PATCH", url("Namespace", name=self.ns), {"metadata": {"labels": {DENY: ""}, "annotations": {DENY: f"{write} {name}"}}})
 
     def allow(self) -> None:
         self.note("allow all writes")
+        self.denied_write = ""
         self.api.must("PATCH", url("Namespace", name=self.ns), {"metadata": {"labels": {DENY: None}}})
 
     def add_workload(self, kind: str, image: str = "ok1", pod: Object | None = None, name: str = "a", **spec: Any) -> None:

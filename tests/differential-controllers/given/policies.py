@@ -44,3 +44,17 @@ def quota_usage(r: Run) -> None:
     r.delete("Job")
     r.delete("PersistentVolumeClaim")
     r.change("Service", type="ClusterIP")
+
+
+@scenario
+def autoscaler_status_lost(r: Run) -> None:
+    """As after a crash between the two writes: without metrics, no later sync corrects `desiredReplicas`."""
+    scaler = "HorizontalPodAutoscaler"
+    r.workload("ReplicaSet", replicas=2)
+    r.create(scaler, spec={"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "a"}, "maxReplicas": 1})
+    r.snap()
+    r.deny("UPDATE horizontalpodautoscalers/status")
+    r.snap()
+    r.change(scaler, minReplicas=3, maxReplicas=4)
+    r.allow()
+    r.snap()

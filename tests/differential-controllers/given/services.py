@@ -40,3 +40,15 @@ def service_manual_endpoints(r: Run) -> None:
     r.snap()
     r.delete("Service")
     r.snap()
+
+
+@scenario
+def service_update_denied(r: Run) -> None:
+    """The Endpoints keep the pods that were ready at their creation, while the EndpointSlice follows."""
+    r.deny("UPDATE endpoints")
+    r.pod("p")
+    r.snap()
+    r.service()
+    r.snap()
+    r.pod("q")
+    r.snap()

@@ -42,7 +42,7 @@ def batches(count: int) -> list[list[str]]:
 def play(world: World, names: list[str], judge: Judge) -> list[Stage]:
     """Plays scenarios of one batch. A denial lasts one step and ends with the leader change, which resets all backoffs."""
     leader_step = 2 + seed_of(names[0]) // BATCH_SIZE % (STEPS - 2)
-    walks = [Walk(world, name) for name in names]
+    walks = [Walk(world, name, leader_step) for name in names]
     steps = {walk: steps_of(walk) for walk in walks}
 
     for step in range(STEPS):
@@ -61,18 +61,16 @@ def play(world: World, names: list[str], judge: Judge) -> list[Stage]:
 def steps_of(walk: Walk) -> Steps:
     walk.begin()
     for _ in FAMILIES[seed_of(walk.ns) % len(FAMILIES)](walk):
-        was_denied = walk.is_denied
+        was_denied = bool(walk.denied_write)
         yield
         if was_denied:
             walk.allow()
-            walk.is_denied = False
             yield
 
 
 def maybe_deny(walk: Walk) -> None:
     if walk.deniable and walk.chance(DENIED_SHARE):
         walk.deny(walk.pick(*walk.deniable))
-        walk.is_denied = True
 
 
 def for_each(walks: list[Walk], action: Callable[[Walk], None]) -> None:

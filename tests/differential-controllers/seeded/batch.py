@@ -24,10 +24,16 @@ def job(w: Walk) -> Steps:
                 w.edit("Job", parallelism=w.pick(0, spec["parallelism"] + 1) if spec["completionMode"] == "Indexed" else w.pick(0, 1, 3))
             case "deadline" if not spec["suspend"]:
                 w.edit("Job", activeDeadlineSeconds=1)
+                # Pods are deleted before the status says why. A new leader would count them against the backoff limit.
+                w.delay_leader_change(until=lambda: all(map(has_outcome, w.all("Job"))))
             case _:
                 w.edit("Job", ttlSecondsAfterFinished=w.pick_other(spec.get("ttlSecondsAfterFinished"), 0, 9000))
 
     return w.lifecycle("Job", lambda: w.add_workload("Job", pod={"nodeName": SHARED_NODE}, **job_spec(w)), change)
+
+
+def has_outcome(job: Object) -> bool:
+    return any(one["type"] in ("FailureTarget", "SuccessCriteriaMet") for one in job["status"].get("conditions", []))
 
 
 def job_spec(w: Walk) -> Object:

@@ -64,6 +64,7 @@ def quota(w: Walk) -> Steps:
 
 def autoscaler(w: Walk) -> Steps:
     """There are no metrics, so an autoscaler only enforces its bounds."""
+    scaler = "HorizontalPodAutoscaler"
     kind = w.pick("Deployment", "ReplicaSet", "StatefulSet")
     w.add_workload(kind, pod=PLACED, replicas=w.pick(0, 1, 2, 3, 4))
     target = {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": kind, "name": "a"}}
@@ -72,5 +73,15 @@ def autoscaler(w: Walk) -> Steps:
         least = w.pick(1, 2, 3)
         return {"minReplicas": least, "maxReplicas": least + w.pick(0, 1)}
 
-    scaler = "HorizontalPodAutoscaler"
-    return w.lifecycle(scaler, lambda: w.create(scaler, spec=target | bounds()), lambda _: w.edit(scaler, **bounds()))
+    def finish_sync(written: Object) -> None:
+        """The target is scaled before the status is written. `autoscaler-status-lost` covers a failure in between."""
+        generation = written["metadata"]["generation"]
+        w.delay_leader_change(until=lambda: any(one.get("status", {}).get("observedGeneration") == generation for one in w.all(scaler)))
+
+    def create() -> None:
+        finish_sync(w.create(scaler, spec=target | bounds()))
+
+    def change(_: Object) -> None:
+        finish_sync(w.patch(scaler, spec=bounds()))
+
+    return w.lifecycle(scaler, create, change)

@@ -33,10 +33,19 @@ def service(w: Walk) -> Steps:
             case _:
                 add_pod(w.fresh_name())
 
+    def add_service() -> None:
+        w.service(ports=ports(), clusterIP=w.pick("", "None"))
+
     yield
+    # Endpoints that cannot be updated keep their first content, which must not depend on how fast the pods start.
+    is_service_first = w.denied_write == "UPDATE endpoints"
+    if is_service_first:
+        add_service()
+        w.scope.wait_for("the Endpoints", lambda: w.get("Endpoints"))
     add_pod("p")
     add_pod("q")
-    w.service(ports=ports(), clusterIP=w.pick("", "None"))
+    if not is_service_first:
+        add_service()
     while True:
         yield
         current = w.get("Service")

@@ -19,17 +19,23 @@ T = TypeVar("T")
 
 
 class Walk(Stage):
-    def __init__(self, world: World, name: str) -> None:
+    def __init__(self, world: World, name: str, leader_step: int) -> None:
         super().__init__(world, name)
         self.dice = random.Random(name)
         # The writes that the family's controllers may be denied.
         self.deniable: list[str] = []
-        self.is_denied = False
+        # The leader is killed right after the writes of this step.
+        self.leader_step = leader_step
 
     @property
     def is_last_step(self) -> bool:
         """Changes that take long belong into the last step, so that a batch waits for them only once."""
         return len(self.snapshots) == STEPS - 1
+
+    def delay_leader_change(self, until: Callable[[], bool]) -> None:
+        """Lets a sync finish whose outcome, upstream too, depends on which of its writes precede a crash."""
+        if len(self.snapshots) == self.leader_step:
+            self.scope.wait_for("a status update before the leader change", until)
 
     def pick(self, *choices: T) -> T:
         # Only `random` is promised to give the same numbers in every version of Python.
