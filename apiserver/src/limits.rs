@@ -178,6 +178,8 @@ pub const LIST_PAGE: usize = 10_000;
 
 /// Time the cache may be behind a read before the read fails (upstream waits 3 s).
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
+/// Interval at which a write of a role or binding checks for a rebuilt RBAC index. A rebuild takes milliseconds.
+pub(crate) const RBAC_INDEX_POLL: Duration = Duration::from_millis(2);
 /// Watches without `timeoutSeconds` live this long, up to twice (random), so that clients spread again over servers.
 pub const WATCH_MIN: Duration = Duration::from_secs(1800);
 /// Longest `timeoutSeconds` honoured.

@@ -130,7 +130,7 @@ static STEPS: &[Row] = &[
     row("PodTopologyLabels", "", "pods", CREATE, Step::Change(pod_defaults::copy_topology_labels)),
     row("PodResizeValidator", "", "pods", UPDATE, Step::Refuse(resize::check_pod)),
     row("ServiceAllocation", "", "services", WRITE, Step::Allocate(|chain, review| Box::pin(service_allocator::allocate(chain, review)))),
-    row("RoleEscalation", rbac::GROUP, "", WRITE, Step::Refuse(|chain, review| escalation::check(&chain.authorizer, review))),
+    row("RoleEscalation", rbac::GROUP, "", WRITE, Step::Validate(|chain, review| Box::pin(async move { escalation::check(&chain.authorizer, review).await.map(|()| Vec::new()) }))),
     row("Devices", "resource.k8s.io", "", WRITE, Step::Validate(|chain, review| Box::pin(devices::check(chain, review)))),
     row("ResourceClaimStatus", "resource.k8s.io", "resourceclaims", UPDATE, Step::Refuse(claim_status::check)),
     row("WebhookConditions", ADMISSION, webhooks::MUTATING.1, WRITE, Step::Refuse(webhooks::check_conditions)),

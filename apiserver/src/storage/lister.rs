@@ -72,7 +72,7 @@ pub(crate) trait Lister: Send + Sync {
     /// `mention` are skipped.
     fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool;
 
-    /// A number that differs whenever an object of the kind has changed.
+    /// A number that grows whenever an object of the kind has changed.
     fn version(&self, res: GroupResource) -> u64;
 
     /// Reads the object consistently, at the cost of a ReadIndex round.
@@ -81,6 +81,9 @@ pub(crate) trait Lister: Send + Sync {
     /// Waits, with a timeout, until the cache has reached `revision`, or the store's current revision if that is
     /// `None`.
     fn catch_up(&self, revision: Option<i64>) -> BoxFuture<'_, ()>;
+
+    /// Waits until the cache has every committed write. Returns false if that could not be confirmed in time.
+    fn confirm_current(&self) -> BoxFuture<'_, bool>;
 }
 
 /// The watch cache of this server, with the store behind it.
@@ -179,6 +182,13 @@ impl Lister for CacheLister {
             let revision = self.store.read_barrier().await.ok()?;
             self.cache.wait(revision, limits::CACHE_WAIT).await.ok()?;
             self.get(res, namespace, name)
+        })
+    }
+
+    fn confirm_current(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Ok(revision) = self.store.read_barrier().await else { return false };
+            self.cache.wait(revision, limits::CACHE_WAIT).await.is_ok()
         })
     }
 
@@ -317,6 +327,10 @@ pub(crate) mod tests {
             name: &'a str,
         ) -> BoxFuture<'a, Option<Arc<Value>>> {
             Box::pin(async move { self.get(res, namespace, name) })
+        }
+
+        fn confirm_current(&self) -> BoxFuture<'_, bool> {
+            Box::pin(std::future::ready(true))
         }
 
         fn catch_up(&self, _: Option<i64>) -> BoxFuture<'_, ()> {

@@ -20,10 +20,12 @@ use crate::types::{MASTERS, Review, UserInfo};
 const BREAKDOWN_MAX: usize = 20_000;
 
 /// Refuses a role or binding that grants what its writer does not hold.
-pub(crate) fn check(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
+pub(crate) async fn check(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
     if review.user.in_group(MASTERS) || review.user.in_group(SERVERS) || unchanged(review) {
         return Ok(());
     }
+    // Clients bind a role right after they create it, and a revoked permission must not be granted again.
+    authorizer.catch_up().await?;
     match review.kind.resource() {
         "roles" | "clusterroles" => check_role(authorizer, review),
         "rolebindings" | "clusterrolebindings" => check_binding(authorizer, review),

@@ -15,8 +15,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pintle_api::status::Status;
+use pintle_base::clock;
 
 use crate::auth::audit;
+use crate::limits;
 use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Lister, ROLE_BINDINGS, ROLES};
 use crate::types::Authorize;
 pub use crate::types::SERVERS;
@@ -85,6 +87,20 @@ impl Authorizer {
         let built = Arc::new((now, index));
         self.index.store(Arc::clone(&built));
         built
+    }
+
+    /// Waits until the index has every role and binding that was committed before the call.
+    async fn catch_up(&self) -> Result<(), Status> {
+        if !self.lister.confirm_current().await {
+            return Err(Status::timeout("the current roles and bindings could not be read", 1));
+        }
+        let wanted = self.versions();
+        let is_current = |built: Versions| built.into_iter().zip(wanted).all(|(built, wanted)| built >= wanted);
+        // Waiting for the builder's lock instead would block a runtime thread for each request.
+        while !self.rbac().0.is_some_and(is_current) {
+            clock::sleep(limits::RBAC_INDEX_POLL).await;
+        }
+        Ok(())
     }
 
     fn versions(&self) -> Versions {
@@ -163,6 +179,7 @@ pub(crate) fn forbidden(user: &UserInfo, action: &Action<'_>, reason: &str) -> S
 mod tests {
     use super::*;
     use crate::storage::lister::tests::FakeLister;
+    use futures::FutureExt;
     use serde_json::json;
 
     fn user(name: &str, groups: &[&str]) -> UserInfo {
@@ -231,5 +248,20 @@ mod tests {
         );
         let ask = RequestInfo { verb: "get".into(), path: "/metrics".into(), ..RequestInfo::default() };
         assert_eq!(refusal(&user("x", &[]), &action_of(&ask), ""), r#"User "x" cannot get path "/metrics""#);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn catching_up_waits_for_concurrent_index_rebuild() {
+        let lister = Arc::new(FakeLister::default());
+        let authorizer = Authorizer::new(lister.clone());
+        authorizer.catch_up().await.expect("first index");
+        lister.put(ROLES, json!({"metadata": {"namespace": "a", "name": "new"}}));
+        {
+            let _rebuilding = authorizer.building.lock();
+            assert!(authorizer.catch_up().now_or_never().is_none());
+        }
+
+        authorizer.catch_up().await.expect("second index");
+        assert!(authorizer.index.load().1.role("Role", "a", "new").is_some());
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A [`Rule`] is compiled once per role version, and matching does not allocate.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 /// The attributes of an authorization check: a verb on a resource or on a non-resource path.
@@ -22,7 +24,7 @@ pub struct Action<'a> {
 }
 
 /// One policy rule of a Role or ClusterRole.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Rule {
     pub verbs: Vec<String>,
     pub api_groups: Vec<String>,
@@ -137,7 +139,9 @@ impl Rule {
 pub fn uncovered(held: &[Rule], wanted: &[Rule], limit: usize) -> Vec<Rule> {
     let mut missing = Vec::new();
     let mut looked = 0_usize;
-    for rule in wanted {
+    // With many CRDs, `admin` exceeds the limit, but its holders must be able to bind it.
+    let identical: HashSet<&Rule> = held.iter().collect();
+    for rule in wanted.iter().filter(|rule| !identical.contains(*rule)) {
         let size = rule.verbs.len().saturating_mul(rule.non_resource_urls.len().saturating_add(
             rule.api_groups.len().saturating_mul(rule.resources.len()).saturating_mul(rule.resource_names.len().max(1)),
         ));
@@ -272,5 +276,11 @@ mod tests {
         let refs: Vec<&str> = names.iter().map(String::as_str).collect();
         let big = rule(&refs, &refs, &refs, &refs);
         assert_eq!(uncovered(&[rule(&["*"], &["*"], &["*"], &[])], &[big], 10_000).len(), 1);
+    }
+
+    #[test]
+    fn held_rules_do_not_count_towards_limit() {
+        let held = [rule(&["get", "list"], &[""], &["pods", "services"], &[])];
+        assert!(uncovered(&held, &held, 1).is_empty());
     }
 }
