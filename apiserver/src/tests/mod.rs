@@ -5,6 +5,7 @@
 
 mod aggregation;
 mod applies;
+mod bootstrap;
 mod crds;
 mod crud;
 mod discovery;

@@ -14,12 +14,13 @@ use crate::storage::lister::{GroupResource, items, name_of};
 
 /// Ensures that the default objects exist.
 pub(super) async fn objects(ctx: &Ctx, options: &WriteOptions) -> Done {
+    let mut result: Done = Ok(());
     for (res, all) in [(LEVELS, flow_control::levels()), (SCHEMAS, flow_control::schemas())] {
         for object in all {
-            ensure(ctx, res, object, options).await?;
+            result = result.and(ensure(ctx, res, object, options).await);
         }
     }
-    Ok(())
+    result
 }
 
 /// Creates the object, and resets its spec unless a user has modified it or turned off `autoupdate-spec`. Mandatory

@@ -12,6 +12,7 @@ mod objects;
 mod reconcile;
 mod roles;
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use pintle_api::status::Status;
@@ -39,7 +40,7 @@ pub(crate) async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
         let pass = async {
             let round = if full {
                 ctx.registry.catch_up().await?;
-                reconcile::everything(ctx, &ca_pem.get(), term).await
+                full_round(ctx, &ca_pem.get(), term).await
             } else {
                 Ok(())
             };
@@ -63,6 +64,25 @@ pub(crate) async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
                 tracing::warn!(error = %Chain(&error), "cluster bootstrap not complete, will retry");
                 clock::sleep(backoff.next_delay()).await;
             }
+        }
+    }
+}
+
+/// Reconciles everything. The endpoints stay current meanwhile, because a webhook may time out on each object.
+pub(crate) async fn full_round(ctx: &Ctx, ca_pem: &str, term: u64) -> Result<(), Status> {
+    tokio::select! {
+        biased;
+        result = reconcile::everything(ctx, ca_pem, term) => result,
+        never = refresh_endpoints(ctx, term) => match never {},
+    }
+}
+
+async fn refresh_endpoints(ctx: &Ctx, term: u64) -> Infallible {
+    let options = WriteOptions::fenced(term);
+    loop {
+        clock::sleep(ENDPOINTS_INTERVAL).await;
+        if let Err(error) = reconcile::server_endpoints(ctx, &options).await {
+            tracing::warn!(error = %Chain(&error), "endpoints of the API not updated, will retry");
         }
     }
 }

@@ -36,39 +36,45 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 pub(super) type Done = Result<(), Status>;
 
-/// One full round.
+/// One full round. It continues past an object that admission denies, and returns the first error.
 pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     ctx.registry.catch_up().await?;
     let options = WriteOptions::fenced(term);
+    let mut result: Done = Ok(());
     for name in objects::NAMESPACES {
-        ensure(ctx, NAMESPACES, objects::namespace(name), &options).await?;
+        result = result.and(ensure(ctx, NAMESPACES, objects::namespace(name), &options).await);
     }
     for role in roles::cluster_roles() {
-        ensure_role(ctx, CLUSTER_ROLES, role, &options).await?;
+        result = result.and(ensure_role(ctx, CLUSTER_ROLES, role, &options).await);
     }
     for binding in roles::cluster_bindings() {
-        ensure_binding(ctx, CLUSTER_ROLE_BINDINGS, binding, &options).await?;
+        result = result.and(ensure_binding(ctx, CLUSTER_ROLE_BINDINGS, binding, &options).await);
     }
     let (namespaced, bindings) = roles::roles_and_bindings();
     for role in namespaced {
-        ensure_role(ctx, ROLES, role, &options).await?;
+        result = result.and(ensure_role(ctx, ROLES, role, &options).await);
     }
     for binding in bindings {
-        ensure_binding(ctx, ROLE_BINDINGS, binding, &options).await?;
+        result = result.and(ensure_binding(ctx, ROLE_BINDINGS, binding, &options).await);
     }
     for class in objects::priority_classes() {
-        ensure(ctx, PRIORITY_CLASSES, class, &options).await?;
+        result = result.and(ensure(ctx, PRIORITY_CLASSES, class, &options).await);
     }
-    ensure(ctx, STORAGE_CLASSES, objects::storage_class(), &options).await?;
+    result = result.and(ensure(ctx, STORAGE_CLASSES, objects::storage_class(), &options).await);
     let is_first = ctx.cache.list(kind_of(INGRESS_CLASSES)?, "").is_empty();
-    ensure(ctx, INGRESS_CLASSES, objects::ingress_class(is_first), &options).await?;
-    flow_control::objects(ctx, &options).await?;
-    // `/readyz` takes either of the next two as proof that everything above exists.
-    ensure(ctx, SERVICES, objects::kubernetes_service(&ctx.config), &options).await?;
-    service_range(ctx, &options).await?;
+    result = result.and(ensure(ctx, INGRESS_CLASSES, objects::ingress_class(is_first), &options).await);
+    result = result.and(flow_control::objects(ctx, &options).await);
+
+    // `/readyz` takes either of the next two as proof that everything above was created.
+    let is_new = lacks_kubernetes_service(ctx) && ctx.cache.get(kind_of(SERVICE_RANGES)?, "", "kubernetes").is_none();
+    if is_new && result.is_err() {
+        return result;
+    }
+    result = result.and(ensure(ctx, SERVICES, objects::kubernetes_service(&ctx.config), &options).await);
+    result = result.and(service_range(ctx, &options).await);
     ctx.registry.catch_up().await?;
-    endpoints(ctx, ca_pem, term).await?;
-    repair::run(&ctx.store, &ctx.cache, term).await.map_err(|error| status_of(&error))
+    result = result.and(endpoints(ctx, ca_pem, term).await);
+    result.and(repair::run(&ctx.store, &ctx.cache, term).await.map_err(|error| status_of(&error)))
 }
 
 /// Pods cannot reach the API without this Service, so it must not wait for the next periodic round.
@@ -351,11 +357,16 @@ fn with_aggregation(stored: &Value, wanted: &Value) -> Option<Value> {
     Some(changed)
 }
 
-/// Subjects that a binding lacks are added; the role it refers to cannot change.
+/// Adds the subjects that a binding lacks, unless it was recreated for another role: they include anonymous clients,
+/// who would get that role.
 async fn ensure_binding(ctx: &Ctx, res: GroupResource, binding: Value, options: &WriteOptions) -> Done {
     let wanted = binding.clone();
     let change = move |stored: &Value| {
         if !may_update(stored) {
+            return None;
+        }
+        if stored["roleRef"] != wanted["roleRef"] {
+            tracing::warn!(name = name_of(stored), "built-in binding refers to another role; delete it to restore it");
             return None;
         }
         let key = |subject: &Value| ["kind", "name", "namespace"].map(|field| subject.get(field).cloned());
