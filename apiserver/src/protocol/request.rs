@@ -300,11 +300,28 @@ fn collection_verb(kinds: &Kinds, info: &mut RequestInfo, query: &Query, legacy_
 /// Returns the name that the field selector requires. It uses the same parser as the list, so that authorization and
 /// selection agree. As upstream, a deletecollection never gets a name.
 fn selected_name(kinds: &Kinds, info: &RequestInfo) -> Option<String> {
-    let kind = kinds.by_resource(&info.api_group, &info.version, &info.resource)?;
-    let fields = Fields::parse(kind, &info.field_selector).ok()?;
-    let name = fields.exact("metadata.name")?;
-    let segment = !matches!(name, "" | "." | "..") && !name.contains(['/', '%']);
-    segment.then(|| name.to_owned())
+    let name = match kinds.by_resource(&info.api_group, &info.version, &info.resource) {
+        Some(kind) => Fields::parse(kind, &info.field_selector).ok()?.exact("metadata.name")?.to_owned(),
+        None => unambiguous_name(&info.field_selector)?.to_owned(),
+    };
+    let is_segment = !matches!(name.as_str(), "" | "." | "..") && !name.contains(['/', '%']);
+    is_segment.then_some(name)
+}
+
+/// Returns the name in a field selector that an aggregated API server will parse, if it has only one reading.
+fn unambiguous_name(selector: &str) -> Option<&str> {
+    // A backslash escapes a comma. Go drops a parameter with a semicolon or a bad escape, and would list everything.
+    if selector.contains(['\\', ';', '%']) {
+        return None;
+    }
+    let mut values = selector.split(',').filter_map(|term| term.strip_prefix("metadata.name="));
+    let value = values.next()?;
+    values.next().is_none().then_some(value.strip_prefix('=').unwrap_or(value))
+}
+
+/// Returns true if a path, as the client spelled it, resolves to a probe endpoint.
+pub(crate) fn resolves_to_probe(path: &str) -> bool {
+    segments(path).is_ok_and(|parts| probe(&parts.join("/")).is_some())
 }
 
 /// Returns the probe endpoint that `path` belongs to, if any.
@@ -439,6 +456,29 @@ mod tests {
             canonicalize(&mut uri, &info).expect("valid");
             assert_eq!(uri.to_string(), want);
             assert_eq!(resolved(&uri), info);
+        }
+    }
+
+    #[test]
+    fn field_selector_sets_name_for_aggregated_api() {
+        for (selector, name) in [
+            ("metadata.name=x", " n=x"),
+            ("spec.colour=red,metadata.name==x", " n=x"),
+            ("metadata.name!=x", ""),
+            ("metadata.name=x,metadata.name=a", ""),
+            ("a!=b%5C,metadata.name=x", ""),
+            ("metadata.name=x,a!=;", ""),
+            ("metadata.name=x,a!=%zz", ""),
+        ] {
+            let want = format!("list g=x.io v=v1 r=things{name}");
+            check(&format!("GET /apis/x.io/v1/things?fieldSelector={selector}"), &want);
+        }
+    }
+
+    #[test]
+    fn probes_are_recognized_by_resolved_path() {
+        for (path, want) in [("/%72eadyz", true), ("/livez/ping/", true), ("/readyz/../api", false), ("/", false)] {
+            assert_eq!(resolves_to_probe(path), want, "{path}");
         }
     }
 }

@@ -78,7 +78,7 @@ impl Handler {
         admitted: &Admitted,
         request: Request,
     ) -> Response {
-        let waits = |_: &&str| !admitted.get() && request::probe(request.uri().path()).is_none();
+        let waits = |_: &&str| !admitted.get() && !request::resolves_to_probe(request.uri().path());
         let Some(node) = authz::node::node_name(user).filter(waits) else { return self.handle(request).await };
         let ready = self.ctx.cache.wait_until_ready();
         Box::pin(self.throttle.nodes.serve(node, admitted, ready, Arc::clone(&self).handle(request))).await
