@@ -118,7 +118,7 @@ struct Written {
     count: i32,
 }
 
-/// Token bucket of one object.
+/// Token bucket of one object and event type.
 struct Budget {
     tokens: u32,
     refilled: Instant,
@@ -165,7 +165,7 @@ struct Writer {
 impl Writer {
     async fn run(mut self, mut waiting: mpsc::Receiver<Note>) {
         while let Some(note) = waiting.recv().await {
-            if !self.budgets.take(object_name(&note.about), clock::now()) {
+            if !self.budgets.take(budget_key(&note.about, note.kind), clock::now()) {
                 continue;
             }
             if let Err(error) = self.write(note).await {
@@ -254,6 +254,11 @@ fn refill(budget: &mut Budget, now: Instant) -> u32 {
     budget.tokens
 }
 
+/// As in client-go, Normal events do not use up the budget for warnings, and a recreated object starts afresh.
+fn budget_key(about: &ObjectReference, kind: EventType) -> String {
+    format!("{}/{}/{}", object_name(about), about.uid.as_deref().unwrap_or_default(), kind.as_str())
+}
+
 fn object_name(about: &ObjectReference) -> String {
     let part = |value: &Option<String>| value.clone().unwrap_or_default();
     format!("{}/{}/{}", part(&about.kind), part(&about.namespace), part(&about.name))
@@ -311,6 +316,17 @@ mod tests {
         assert_eq!(refill(&mut budget, start + Duration::from_secs(299)), 0);
         assert_eq!(refill(&mut budget, start + Duration::from_secs(601)), 2);
         assert_eq!(refill(&mut budget, start + Duration::from_secs(900_000)), limits::EVENT_BURST);
+    }
+
+    #[test]
+    fn exhausted_budget_spares_warnings_and_a_recreated_object() {
+        let now = Instant::now();
+        let mut budgets = Budgets::default();
+        while budgets.take(budget_key(&about("a"), EventType::Normal), now) {}
+
+        assert!(budgets.take(budget_key(&about("a"), EventType::Warning), now));
+        let recreated = ObjectReference { uid: Some("new".into()), ..about("a") };
+        assert!(budgets.take(budget_key(&recreated, EventType::Normal), now));
     }
 
     #[test]
