@@ -24,7 +24,8 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
     }
     let current = fs::read_link(target.join(DATA)).ok();
     if current.as_ref().is_some_and(|generation| holds(&target.join(generation), payload, group)) {
-        return Ok(());
+        // An earlier write may have been interrupted after it moved `..data`.
+        return link_names(target, payload);
     }
     let generation = format!("..{:016x}", rng::u64());
     let dir = target.join(&generation);
@@ -149,6 +150,15 @@ mod tests {
         names.sort();
         assert_eq!(names.len(), 2, "one generation and one name: {names:?}");
         assert!(names[0].starts_with("..") && names[1] == "c", "{names:?}");
+    }
+
+    #[test]
+    fn interrupted_write_gets_its_links_at_the_next_attempt() {
+        let dir = tempfile::tempdir().expect("directory");
+        write(dir.path(), &payload(&[("a", "1")]), None).expect("first");
+        fs::remove_file(dir.path().join("a")).expect("removed");
+        write(dir.path(), &payload(&[("a", "1")]), None).expect("second");
+        assert_eq!(fs::read(dir.path().join("a")).expect("read"), b"1");
     }
 
     #[test]
