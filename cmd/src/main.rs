@@ -65,6 +65,8 @@ const EVENT_INTERVAL: u32 = 8;
 /// and those that overflowed a thread's local queue of 256. By default a busy thread gives them a tenth of its time or
 /// less, which stalls some connections for many seconds.
 const SHARED_QUEUE_INTERVAL: u32 = 2;
+/// The longest time for which one blocked thread can stop the sockets and timers of an idle server.
+const WORKER_WAKEUP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A Kubernetes-compatible control plane in one binary, with its own replicated store.
 ///
@@ -371,7 +373,8 @@ fn run(cli: Cli) -> Result<()> {
         Command::Server(args) => {
             let format = cli.log_format.to_possible_value().map(|format| format!("--log-format={}", format.get_name()));
             let server = server::run(*args, format.into_iter().chain([format!("--log-level={filter}")]).collect());
-            block_on_runtime(server_runtime(std::thread::available_parallelism().map_or(1, usize::from)), server)
+            let runtime = server_runtime(std::thread::available_parallelism().map_or(1, usize::from));
+            block_on_runtime(runtime, with_worker_wakeups(Box::pin(server)))
         }
         Command::Collector => pintle_collector::run_child().context("the process for metrics and logs"),
         Command::Version { output } => version(output),
@@ -415,6 +418,20 @@ fn server_runtime(cpus: usize) -> tokio::runtime::Builder {
         runtime.worker_threads(2);
     }
     runtime
+}
+
+/// Runs `command`, and wakes an idle worker thread periodically. Only one idle worker of Tokio polls sockets and timers.
+/// If that one enters an endless loop, the others sleep until a thread outside the runtime wakes them.
+async fn with_worker_wakeups(command: impl Future<Output = Result<()>>) -> Result<()> {
+    let runtime = tokio::runtime::Handle::current();
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    let wake = move || {
+        while ended.recv_timeout(WORKER_WAKEUP_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            runtime.spawn(async {});
+        }
+    };
+    std::thread::Builder::new().name("worker-wakeups".to_owned()).spawn(wake).context("start a thread")?;
+    command.await
 }
 
 fn block_on(command: impl Future<Output = Result<()>>) -> Result<()> {
@@ -492,6 +509,25 @@ fn version(output: output::Format) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use clap::{Arg, FromArgMatches};
+
+    #[test]
+    fn timers_fire_while_a_worker_thread_is_blocked() {
+        use std::time::Duration;
+
+        let command = async {
+            let (unblock, unblocked) = std::sync::mpsc::channel::<()>();
+            let blocked = tokio::spawn(async move {
+                // The worker that polls the timers runs the rest.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                unblocked.recv_timeout(Duration::from_secs(60))
+            });
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            unblock.send(())?;
+            blocked.await??;
+            anyhow::Ok(())
+        };
+        super::block_on_runtime(super::server_runtime(1), super::with_worker_wakeups(command)).expect("unblocked");
+    }
 
     #[test]
     fn server_with_one_cpu_has_a_second_thread() {
