@@ -8,12 +8,18 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use pintle_base::clock;
 use pintle_base::task::{self, Outage};
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
+use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::failures::Failure;
 use crate::limits;
 use crate::progress::{self, Progress};
+
+/// The component of the [`Outage`] for a cancelled run that does not end. Readiness ignores it: the loop's cause follows
+/// the leadership, and would take every server out of its load balancer.
+pub const THREADS: &str = "threads";
 
 type Start = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
@@ -40,7 +46,7 @@ impl Watchdog {
         let mut run = self.spawn(Arc::clone(&start));
         let mut checks = Checks::default();
         let mut _reported = None;
-        while clock::timeout(limits::PROGRESS_CHECK, &mut run).await.is_err() {
+        while clock::timeout(limits::PROGRESS_CHECK, &mut run.task).await.is_err() {
             match checks.record(self.progress.take_step()) {
                 Verdict::Undecided => (),
                 Verdict::Working => _reported = None,
@@ -53,17 +59,18 @@ impl Watchdog {
         }
     }
 
-    fn spawn(&self, start: Start) -> AbortOnDropHandle<()> {
+    fn spawn(&self, start: Start) -> Run {
         let Self { component, name, progress, running } = self.clone();
         let start = move || {
             // A task that keeps panicking is reported as such.
             progress::note();
             start()
         };
-        AbortOnDropHandle::new(tokio::spawn(progress.scope(async move {
+        let spawned = tokio::spawn(progress.scope(async move {
             let _running = running.lock().await;
             task::supervise(component, name, start).await;
-        })))
+        }));
+        Run { name, task: AbortOnDropHandle::new(spawned) }
     }
 
     /// Reports the stall, and the object that blocks the task's thread, if one does.
@@ -71,6 +78,35 @@ impl Watchdog {
         tracing::error!(component = self.component, task = self.name, "task makes no progress, will restart");
         let outage = Outage::begin(self.component, format!("the task {} makes no progress", self.name));
         (outage, self.progress.polled().map(|about| Failure::stuck(self.name, about)))
+    }
+}
+
+/// Dropping a run cancels its task, and checks that it ends. That check outlives the term.
+struct Run {
+    name: &'static str,
+    task: AbortOnDropHandle<()>,
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(report_until_ended(self.name, self.task.abort_handle()));
+        }
+    }
+}
+
+async fn report_until_ended(name: &'static str, cancelled: AbortHandle) {
+    for _ in 0..limits::TASK_STALLED_CHECKS {
+        clock::sleep(limits::PROGRESS_CHECK).await;
+        if cancelled.is_finished() {
+            return;
+        }
+    }
+
+    tracing::error!(task = name, "cancelled task still occupies a thread; restart this server");
+    let _outage = Outage::begin(THREADS, format!("the cancelled task {name} does not end; restart this server"));
+    while !cancelled.is_finished() {
+        clock::sleep(limits::PROGRESS_CHECK).await;
     }
 }
 
@@ -157,6 +193,22 @@ mod tests {
         let attempt = progress::attempt(&about, async { watchdog.report() });
         let _reported = Arc::clone(&watchdog.progress).scope(attempt).await;
         assert!(crate::failures::current().contains(&"Job ns/loop (t)".to_owned()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_that_outlives_its_term_is_reported_until_it_ends() {
+        let is_reported = |name: &str| Outage::of(THREADS).concat().contains(name);
+        // Nothing drives this runtime, so its task ignores the cancellation, as an endless loop does.
+        let blocked = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        drop(Run { name: "endless", task: AbortOnDropHandle::new(blocked.spawn(pending::<()>())) });
+        drop(Run { name: "ordinary", task: AbortOnDropHandle::new(tokio::spawn(pending::<()>())) });
+        clock::sleep(Duration::from_secs(3600)).await;
+        assert!(is_reported("endless"));
+        assert!(!is_reported("ordinary"));
+
+        std::thread::spawn(move || drop(blocked)).join().expect("shut down");
+        clock::sleep(Duration::from_secs(12)).await;
+        assert!(!is_reported("endless"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,6 +16,9 @@ mod staleness;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use staleness::COMPONENT as OUTAGE_COMPONENT;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

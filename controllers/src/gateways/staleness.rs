@@ -10,9 +10,10 @@ use pintle_client::reflector::Reflected;
 
 use crate::limits;
 
-/// Not one of the components that readiness and leadership depend on: the usual cause, a broken conversion webhook,
-/// affects every server.
-pub(super) const COMPONENT: &str = "gateways";
+/// Internal. The component of these outages. Readiness and leadership do not depend on it: the usual cause, a broken
+/// conversion webhook, affects every server.
+#[doc(hidden)]
+pub const COMPONENT: &str = "gateways";
 
 /// Compares `view` with the API periodically. Does not return.
 pub(super) async fn check<K: Reflected>(view: &SharedReflector<K>, client: &kube::Client) {

@@ -14,6 +14,6 @@ pub async fn diagnose(source: &dyn Source, subject: &ObjectRef, depth: Depth) ->
     let mut inquiry = Inquiry::new(source, depth);
     let object = inquiry.read(&subject.path()).await?;
     let finding = crate::follow(&mut inquiry, subject.kind, &object).await;
-    let finding = crate::leader::consider(&mut inquiry, finding).await;
+    let finding = crate::leader::consider(&mut inquiry, subject.kind, finding).await;
     Ok(inquiry.close(subject.clone(), finding))
 }

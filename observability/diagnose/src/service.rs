@@ -13,6 +13,8 @@ use crate::{dns, pod, policy};
 
 /// The pods that are inspected, each of another owner.
 const INSPECTED: usize = 3;
+/// The namespace and name of the Service that leads to the API servers.
+const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
 pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
     let me = ObjectRef::of(Kind::Service, service);
@@ -250,6 +252,12 @@ async fn without_selector(inquiry: &mut Inquiry<'_>, me: &ObjectRef, service: &V
     if slices.is_empty() && (me.namespace.as_str(), me.name.as_str()) == DNS_SERVICE {
         inquiry.skip("whether cluster DNS responds");
         return Finding::fine("Each agent serves cluster DNS at its address, so it needs no endpoints.");
+    }
+    if slices.is_empty() && (me.namespace.as_str(), me.name.as_str()) == API_SERVICE {
+        return Finding::doubt(
+            "It has no endpoints. The servers publish their own addresses here, except those on loopback.",
+            "If pods need the API, give the servers addresses that pods can reach.",
+        );
     }
     if slices.is_empty() {
         return Finding::broken(

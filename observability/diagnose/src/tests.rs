@@ -78,6 +78,28 @@ fn disabled_controllers_are_named_for_every_object_and_in_a_survey() {
 }
 
 #[test]
+fn gateway_outage_is_named_in_a_survey_and_for_the_kinds_that_it_affects() {
+    let leader = || ("/leader-health", json!({"failing": [], "gateways": ["planted outage"]}));
+    let survey = futures::executor::block_on(crate::internal::survey(&Table(vec![leader()]), "a"));
+    assert!(survey.problems[0].finding.sentence.contains("planted outage"));
+
+    let gateway = ("gateways/x", json!({"metadata": {"namespace": "a", "name": "x"}, "spec": {}}));
+    assert!(format!("{:?}", ask("gateway", vec![gateway, leader()])).contains("planted outage"));
+    assert!(!format!("{:?}", ask("pod", vec![crashing(), node("True"), leader()])).contains("planted outage"));
+}
+
+#[test]
+fn api_service_of_loopback_servers_needs_no_selector() {
+    let finding = |namespace: &str| {
+        let service = json!({"metadata": {"namespace": namespace, "name": "kubernetes"}, "spec": {}});
+        ask("service", vec![("services/x", service)]).finding
+    };
+    assert!(!finding("default").verdict.is_problem());
+    assert!(finding("default").sentence.contains("loopback"));
+    assert_eq!(finding("other").cause, Cause::Selector);
+}
+
+#[test]
 fn job_without_pods_is_not_called_running() {
     let spec = json!({"completions": 1, "parallelism": 1, "selector": {"matchLabels": {"app": "x"}}});
     let job = ("jobs/x", json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec}));

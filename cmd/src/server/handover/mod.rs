@@ -18,7 +18,8 @@ use pintle_apiserver::types::Response;
 use pintle_apiserver::{ApiServer, Collector};
 use pintle_base::clock;
 use pintle_base::task::{Group, Outage};
-use pintle_client::{LeaderGate, Reflectors};
+use pintle_client::{LeaderGate, Reflectors, watchdog};
+use pintle_controllers::gateways;
 use pintle_diagnose::internal::LEADER_HEALTH_PATH;
 use pintle_raft as raft;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ const REPORT_BYTES: usize = 64 << 10;
 struct Report {
     /// Each failing component, with the cause.
     failing: Vec<String>,
+    /// Why the Gateway API cannot be read. Another leader would do no better.
+    #[serde(default)]
+    gateways: Vec<String>,
     /// The controllers that are turned off, and `scheduler` if that is.
     #[serde(default)]
     disabled: Vec<String>,
@@ -175,9 +179,12 @@ impl Server {
     fn report(&self) -> Report {
         let outages = Outage::all().into_iter().filter(|(component, _)| COMPONENTS.contains(component));
         let failing: Vec<String> = outages.map(|(component, cause)| format!("{component} ({cause})")).collect();
-        let can_take_over =
-            failing.is_empty() && !self.plan.lock().has_handed_over && !self.is_catching_up.load(Ordering::Relaxed);
-        Report { failing, disabled: self.disabled.clone(), can_take_over }
+        let can_take_over = failing.is_empty()
+            && Outage::of(watchdog::THREADS).is_empty()
+            && !self.plan.lock().has_handed_over
+            && !self.is_catching_up.load(Ordering::Relaxed);
+        let gateways = Outage::of(gateways::OUTAGE_COMPONENT);
+        Report { failing, gateways, disabled: self.disabled.clone(), can_take_over }
     }
 
     async fn report_of_leader(&self) -> Option<Report> {
