@@ -15,7 +15,7 @@ mod status;
 mod work;
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
@@ -34,6 +34,7 @@ pub struct Deployments {
     pods_by_owner: Index<Pod>,
     rollbacks: Arc<rollback::Requests>,
     recorder: Recorder,
+    intake: OnceLock<Intake>,
 }
 
 impl Deployments {
@@ -47,6 +48,7 @@ impl Deployments {
             pods,
             rollbacks: Arc::default(),
             recorder: context.recorder("deployment-controller"),
+            intake: OnceLock::new(),
         }
     }
 
@@ -95,6 +97,7 @@ impl Controller for Deployments {
     const NAME: &'static str = "deployment-controller";
 
     fn watch(&self, intake: &Intake) {
+        self.intake.get_or_init(|| intake.clone());
         // This handler comes first, so that a request is known by the time its Deployment is enqueued.
         let rollbacks = Arc::clone(&self.rollbacks);
         self.deployments.on_event(move |event| rollbacks.observe(event));
@@ -147,9 +150,19 @@ impl Controller for Deployments {
 
         // Only the Recreate strategy needs this, and it scans all pods of the sets.
         let busy = if is_recreated(&deployment) { self.busy(&sets) } else { HashSet::new() };
-        let plan = plan::plan(&plan::Input { deployment: &deployment, sets, busy, now: now_in_seconds() });
+        let input = plan::Input { deployment: &deployment, sets, busy, now: now_in_seconds() };
+        let plan = plan::plan(&input);
         let later = plan.later;
-        self.execute(&deployment, plan, lead).await?;
+        let shrinks_old = plan.shrinks_old;
+        let done = self.execute(&deployment, plan, lead).await;
+        if shrinks_old && done.as_ref().is_err_and(|error| !error.is_conflict()) {
+            self.execute(&deployment, plan::status_only(&input), lead).await?;
+            // The backoff may be longer than the progress deadline.
+            if let (Some(intake), Some(delay)) = (self.intake.get(), later) {
+                intake.add_after(key.clone(), delay);
+            }
+        }
+        done?;
         Ok(later.map_or(Outcome::Done, Outcome::After))
     }
 }

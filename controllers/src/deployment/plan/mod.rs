@@ -3,6 +3,7 @@
 //! Sits between the cache and the API. Invariant: a rolling update never plans more than `replicas + maxSurge` pods,
 //! and never takes away a pod that would leave fewer than `replicas - maxUnavailable` available.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(super) struct Plan {
     /// Messages of `ScalingReplicaSet` events.
     pub scaled: Vec<String>,
     pub later: Option<Duration>,
+    /// A rolling update scales old sets down. If that fails, [`status_only`] applies.
+    pub shrinks_old: bool,
 }
 
 pub(super) fn plan(input: &Input<'_>) -> Plan {
@@ -59,7 +62,13 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
         if paused && rollback::requested(input.deployment).is_none() {
             draft.clean_up();
         }
-        return draft.finish_with_status();
+        // The largest set comes first, so that a denied write to a small one does not keep it from scaling.
+        let mut plan = draft.finish_with_status();
+        plan.writes.sort_by_key(|write| match write {
+            Write::Update(set) => Reverse(set.spec.as_ref().and_then(|spec| spec.replicas)),
+            Write::Create(_) | Write::Delete(_) | Write::Revision(_) => Reverse(None),
+        });
+        return plan;
     }
     match draft.fence.recreate {
         true => draft.recreate(input),
@@ -70,7 +79,16 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
     if draft.is_observed() && draft.is_complete() && draft.scaled.is_empty() && !is_waiting {
         draft.clean_up();
     }
-    draft.finish_with_progress()
+    let shrinks_old = !draft.fence.recreate && draft.old().any(|at| draft.sets[at].is_changed());
+    Plan { shrinks_old, ..draft.finish_with_progress() }
+}
+
+/// The status of a rollout whose ReplicaSets stay as they are. It still counts pods, and reaches its progress deadline.
+pub(super) fn status_only(input: &Input<'_>) -> Plan {
+    let mut draft = Draft::new(input);
+    draft.note_pause();
+    draft.note_newest();
+    Plan { writes: Vec::new(), ..draft.finish_with_progress() }
 }
 
 /// A ReplicaSet's stored and desired state. `stored` is `None` for the one to be created.
@@ -88,6 +106,10 @@ impl Set {
     /// The available pods that will stay. After a scale-down, the status still counts those about to be deleted.
     pub fn available(&self) -> i32 {
         self.set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0).min(self.replicas())
+    }
+
+    fn is_changed(&self) -> bool {
+        self.stored.as_deref() != Some(&self.set)
     }
 
     pub fn uid(&self) -> &str {
@@ -360,7 +382,7 @@ impl<'a> Draft<'a> {
         let same = status::is_same(self.deployment.status.as_ref(), &status);
         let mut writes: Vec<Write> = self.sets.into_iter().filter_map(write_for).collect();
         writes.extend(self.revision.map(Write::Revision));
-        Plan { writes, status: (!same).then_some(status), scaled: self.scaled, later }
+        Plan { writes, status: (!same).then_some(status), scaled: self.scaled, later, shrinks_old: false }
     }
 }
 

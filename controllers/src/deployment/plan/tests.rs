@@ -374,3 +374,38 @@ fn stalled_rollout_resumes_when_resized_and_switched_to_recreate() {
     world.settle();
     assert_eq!(world.take(), "v1 3>0, v2 2>6");
 }
+
+fn input_of(world: &World) -> Input<'_> {
+    let sets = world.sets.iter().cloned().map(Arc::new).collect();
+    Input { deployment: &world.deployment, sets, busy: HashSet::new(), now: world.now() }
+}
+
+#[test]
+fn rollout_that_cannot_scale_down_reaches_its_progress_deadline() {
+    let mut world = settled(json!({}));
+    world.image("v2");
+    assert!(!plan(&input_of(&world)).shrinks_old);
+    world.reconcile();
+    world.pods();
+
+    for want in ["True ReplicaSetUpdated", "False ProgressDeadlineExceeded"] {
+        assert!(plan(&input_of(&world)).shrinks_old);
+        world.deployment.status = status_only(&input_of(&world)).status;
+        assert_eq!(world.condition(PROGRESSING), want);
+        world.seconds += 601;
+    }
+}
+
+#[test]
+fn proportional_scaling_writes_the_largest_replicaset_first() {
+    let mut world = settled(json!({}));
+    world.image("v2");
+    world.reconcile();
+    for (set, size) in world.sets.iter_mut().zip([2, 3]) {
+        set.spec.as_mut().expect("spec").replicas = Some(size);
+    }
+    world.set_spec(|spec| spec.replicas = Some(8));
+
+    let writes = plan(&input_of(&world)).writes;
+    assert!(matches!(&writes[0], Write::Update(set) if image_of(set) == "v2"), "{writes:?}");
+}
