@@ -94,6 +94,7 @@ impl DaemonSets {
         let present = history::current(&source, &revisions, &mut collisions, lead).await?;
         revisions.retain(|revision| revision.metadata.name != present.metadata.name);
         let own = self.pods.claim(set, |_| true, lead).await?;
+        self.pods.requeue_when_available(key, set, &own);
         let is_merged = self.merge_doubles(key, &present, &mut revisions, &own, lead).await?;
         let may_act = may_act && is_merged;
 
@@ -108,14 +109,16 @@ impl DaemonSets {
             Some(step) => (self.execute(key, set, &step, &hash, lead).await, step.later),
             None => (Ok(()), Some(limits::EXPECTATION)),
         };
+        if let Some(delay) = again {
+            self.pods.requeue_after(key, delay);
+        }
         let collision_count = (collisions != 0).then_some(collisions).or(status.collision_count);
         self.publish(key, set, DaemonSetStatus { collision_count, ..status }, lead).await?;
         result.map_err(Failure::into_error)?;
         if may_act {
             history::delete_all(&expired(spec, &revisions, &own), lead).await?;
         }
-        let later = pods::next_available(&own, set.min_ready_seconds(), now);
-        Ok([later, again].into_iter().flatten().min().map_or(Outcome::Done, Outcome::After))
+        Ok(Outcome::Done)
     }
 }
 

@@ -21,7 +21,7 @@ use pintle_client::{Index, Key};
 pub use kind::{Counts, Kind, ReplicaSets, Replicated, ReplicationControllers};
 
 use crate::limits;
-use crate::runtime::{Context, Controller, Failure, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, pods};
+use crate::runtime::{Context, Controller, Failure, Intake, Lead, Outcome, OwnedPods, ReconcileError, pods};
 
 /// The controller of replica sets.
 pub fn controller(context: &Context) -> Replicas<ReplicaSets> {
@@ -81,6 +81,7 @@ impl<T: Kind> Controller for Replicas<T> {
         };
         let may_act = self.pods.trust_cache(key, lead).await;
         let own = self.pods.claim_active(&owner, lead).await?;
+        self.pods.requeue_when_available(key, &owner, &own);
         let now = pods::now();
         let mut result = Ok(());
         if may_act && owner.meta().deletion_timestamp.is_none() {
@@ -92,10 +93,8 @@ impl<T: Kind> Controller for Replicas<T> {
         self.publish(key, &owner, &counts, result.as_ref().err(), lead).await?;
         result.map_err(Failure::into_error)?;
 
-        let available = pods::next_available(&own, owner.min_ready_seconds(), now);
         // An expected event never comes if the watch was interrupted for the pod's whole life.
-        let expired = (!may_act).then_some(limits::EXPECTATION);
-        Ok(available.into_iter().chain(expired).min().map_or(Outcome::Done, Outcome::After))
+        Ok(if may_act { Outcome::Done } else { Outcome::After(limits::EXPECTATION) })
     }
 }
 

@@ -189,3 +189,40 @@ async fn finished_pods_are_neither_adopted_nor_released() {
         assert_eq!(world.reconcile().await, "", "the server fails every patch");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_reconcile_is_requeued_when_a_pod_becomes_available() {
+    let world = World::new(1);
+    let key = Key::new("ns", "web");
+    world.reconcile().await;
+    let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": pintle_client::object::time_now()});
+    world.server.lock().pods[0]["status"] = json!({"phase": "Running", "conditions": [ready]});
+    world.show(1);
+    world.size(2);
+    let mut set = Arc::unwrap_or_clone(world.replicas.pods.owners.get(&key).expect("set"));
+    set.spec.as_mut().expect("spec").min_ready_seconds = Some(100);
+    world.replicas.pods.owners.apply(set);
+
+    let queue = pintle_client::WorkQueue::new();
+    let _open = world.intake.open(queue.clone());
+    world.mood(Mood::Refuse);
+    assert_eq!(world.reconcile().await, "refuse, error");
+    let next = pintle_base::clock::timeout(std::time::Duration::from_secs(200), queue.next()).await;
+    assert_eq!(next.ok().flatten(), Some(key));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_that_the_cache_already_shows_is_not_awaited() {
+    let world = World::new(1);
+    let key = Key::new("ns", "web");
+    world.reconcile().await;
+    world.show(1);
+    let owned = &world.replicas.pods;
+    let planned = owned.all.list();
+
+    world.server.lock().pods[0]["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+    world.show(1);
+    let set = owned.owners.get(&key).expect("set");
+    owned.delete(&key, &set, &planned, &world.lead).await.expect("deleted");
+    assert!(owned.trust_cache(&key, &world.lead).await);
+}

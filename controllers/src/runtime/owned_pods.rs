@@ -6,7 +6,7 @@
 //! Invariant: every creation and deletion is recorded as an expectation, and [`trust_cache`](OwnedPods::trust_cache) is
 //! false until the cache shows it. So a slow cache never causes too many or too few pods.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -63,6 +63,7 @@ pub(crate) struct OwnedPods<O> {
     pub by_owner: Index<Pod>,
     pub recorder: Recorder,
     expectations: Arc<Expectations>,
+    intake: OnceLock<Intake>,
 }
 
 impl<O: PodOwner> OwnedPods<O> {
@@ -78,11 +79,19 @@ impl<O: PodOwner> OwnedPods<O> {
     }
 
     fn of(owners: SharedReflector<O>, all: SharedReflector<Pod>, recorder: Recorder) -> Self {
-        Self { owners, by_owner: Index::by_controller(&all), all, recorder, expectations: Arc::default() }
+        Self {
+            owners,
+            by_owner: Index::by_controller(&all),
+            all,
+            recorder,
+            expectations: Arc::default(),
+            intake: OnceLock::new(),
+        }
     }
 
     /// Registers handlers that enqueue each owner that changes, or whose pods do.
     pub fn watch(&self, intake: &Intake) {
+        self.intake.get_or_init(|| intake.clone());
         intake.every(&self.owners);
         let expectations = Arc::clone(&self.expectations);
         self.owners.on_event(move |event| {
@@ -93,6 +102,21 @@ impl<O: PodOwner> OwnedPods<O> {
         let (owners, index) = (self.owners.clone(), self.by_owner.clone());
         let (expectations, intake) = (Arc::clone(&self.expectations), intake.clone());
         self.all.on_event(move |event| on_pod(&owners, &index, &expectations, &intake, event));
+    }
+
+    /// Requeues `key` after `delay`, even if this reconcile fails and has a longer backoff.
+    pub fn requeue_after(&self, key: &Key, delay: Duration) {
+        if let Some(intake) = self.intake.get() {
+            intake.add_after(key.clone(), delay);
+        }
+    }
+
+    /// Requeues `key` when the next of its pods becomes available. The queue keeps one timer per key, so each reconcile
+    /// must call this, before it counts available pods.
+    pub fn requeue_when_available(&self, key: &Key, owner: &O, own: &[Arc<Pod>]) {
+        if let Some(delay) = pods::next_available(own, owner.min_ready_seconds(), pods::now()) {
+            self.requeue_after(key, delay);
+        }
     }
 
     /// Clears the expectations of an earlier term.
@@ -239,7 +263,11 @@ impl<O: PodOwner> OwnedPods<O> {
         let same = Preconditions { uid: uid.clone(), resource_version: None };
         let how = DeleteParams { preconditions: Some(same), ..DeleteParams::default() };
         let deleted = pods_of(key, lead).delete(name, &how).await;
-        if deleted.is_err() {
+
+        // If somebody else deleted the pod after the plan was made, its event has passed, and this request causes none.
+        let cached = self.all.get(&Key::of(&pod.metadata));
+        let is_observed = cached.is_some_and(|cached| cached.metadata.deletion_timestamp.is_some());
+        if deleted.is_err() || is_observed {
             self.expectations.not_deleted(key, &uid.unwrap_or_default());
         }
         deleted.map(drop)
@@ -277,12 +305,6 @@ fn on_pod<O: PodOwner>(
     if let Some(owner) = &owner {
         let key = Key::of(owner.meta());
         let complete = expectations.observe(&key, pod.metadata.uid.as_deref().unwrap_or_default(), gone);
-        if let (Some(delay), ObjectEvent::Updated { old, .. }) = (availability_delay(owner.min_ready_seconds()), event)
-            && pods::is_ready(pod)
-            && !pods::is_ready(old)
-        {
-            intake.add_after(key.clone(), delay);
-        }
         let size = pods.count(owner.meta().uid.as_deref().unwrap_or_default());
         intake.add_after(key, if complete { Duration::ZERO } else { pause(size) });
     }
@@ -316,11 +338,6 @@ pub(crate) fn offer<O: PodOwner>(owners: &SharedReflector<O>, intake: &Intake, m
 pub(crate) fn pause(size: usize) -> Duration {
     let size = u32::try_from(size).unwrap_or(u32::MAX);
     limits::REPLICAS_PAUSE.saturating_mul(size).min(limits::REPLICAS_PAUSE_MAX)
-}
-
-/// The requeue delay for a pod that just became ready. It adds a second, because stored times are truncated to seconds.
-pub(crate) fn availability_delay(min_ready_seconds: i32) -> Option<Duration> {
-    u64::try_from(min_ready_seconds).ok().filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds + 1))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use pintle_rules::selector::InvalidOperator;
 use crate::history::{self, RevisionSource};
 use crate::limits;
 use crate::runtime::ownership::{Claim, claim, settle};
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, pods};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, Written, pods};
 use plan::{Input, Version};
 
 impl PodOwner for StatefulSet {
@@ -41,6 +41,7 @@ pub struct StatefulSets {
     pods: OwnedPods<StatefulSet>,
     claims: SharedReflector<PersistentVolumeClaim>,
     revisions: Index<ControllerRevision>,
+    written: Written,
 }
 
 impl StatefulSets {
@@ -49,6 +50,7 @@ impl StatefulSets {
             pods: OwnedPods::new(context, Self::NAME),
             claims: context.reflectors.of(),
             revisions: Index::by_controller(&context.reflectors.of()),
+            written: Written::default(),
         }
     }
 
@@ -156,18 +158,25 @@ impl Controller for StatefulSets {
 
     fn begin(&self) {
         self.pods.begin();
+        self.written.clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let Some(set) = self.pods.owners.get(key) else {
             self.pods.forget(key);
+            self.written.forget(key);
             return Ok(Outcome::Done);
         };
+        // The status decides the revision of new pods. The event of the last write requeues the set.
+        if self.written.is_ahead_of(&set.metadata) {
+            return Ok(Outcome::Done);
+        }
         if !self.pods.trust_cache(key, lead).await {
             return Ok(Outcome::After(limits::EXPECTATION));
         }
         let Some(spec) = &set.spec else { return Ok(Outcome::Done) };
         let own = self.pods.claim(&set, |pod| identity::ordinal(&key.name, pod).is_some(), lead).await?;
+        self.pods.requeue_when_available(key, &set, &own);
         if set.metadata.deletion_timestamp.is_none() {
             self.sync(key, &set, spec, &own, lead).await?;
         } else {
@@ -178,14 +187,14 @@ impl Controller for StatefulSets {
             status::complete(&mut status, spec);
             self.publish(key, &set, status, lead).await?;
         }
-        let later = pods::next_available(&own, set.min_ready_seconds(), pods::now());
-        Ok(later.map_or(Outcome::Done, Outcome::After))
+        Ok(Outcome::Done)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::fake_api::{self, FakeApi};
     use serde_json::json;
 
     #[test]
@@ -210,5 +219,22 @@ mod tests {
         for (name, want) in [("data-web-12", true), ("data-web", false), ("logs-web-0", false), ("data-db-0", false)] {
             assert_eq!(is_claim_of(&set, name), want, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_planned_until_the_cache_shows_the_written_status() {
+        let object = |version: &str| {
+            let metadata = json!({"name": "web", "namespace": "ns", "uid": "set", "resourceVersion": version});
+            json!({"metadata": metadata, "spec": {"selector": {}, "template": {}}})
+        };
+        let stale: StatefulSet = serde_json::from_value(object("1")).expect("set");
+        let server = FakeApi::new(move |_, _| (200, object("2")));
+        let controller = StatefulSets::new(&fake_api::context());
+        let key = Key::new("ns", "web");
+
+        controller.publish(&key, &stale, StatefulSetStatus::default(), &server.lead).await.expect("written");
+        controller.pods.owners.apply(stale);
+        controller.reconcile(&key, &server.lead).await.expect("skipped");
+        assert_eq!(server.take_writes(), ["PUT /apis/apps/v1/namespaces/ns/statefulsets/web/status"]);
     }
 }

@@ -11,7 +11,7 @@ use pintle_client::object::{controller_of, reference};
 use super::plan::{Act, Plan, Step};
 use super::{StatefulSets, claims, identity, status};
 use crate::limits;
-use crate::runtime::{Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, message};
+use crate::runtime::{Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, message, pods};
 
 impl StatefulSets {
     /// Takes the steps one by one, or, if they do not depend on each other, in batches that double as long as none
@@ -25,7 +25,8 @@ impl StatefulSets {
     ) -> Result<(), ReconcileError> {
         let (mut steps, mut batch) = (plan.steps.as_slice(), limits::SLOW_START);
         while !steps.is_empty() {
-            let (now, rest) = steps.split_at(batch_length(steps, batch));
+            let least = if plan.together { ordinal_batch_length(set, steps) } else { 0 };
+            let (now, rest) = steps.split_at(batch_length(steps, batch).max(least));
             let deleted = now.iter().filter(|step| step.act == Act::Delete);
             deleted.for_each(|step| self.pods.expect_deletion(key, &step.pod));
             let results = join_all(now.iter().map(|step| self.take(key, set, step, lead))).await;
@@ -169,9 +170,11 @@ impl StatefulSets {
         let sets: Api<StatefulSet> = Api::namespaced(lead.client.clone(), &key.namespace);
         let changed = StatefulSet { status: Some(new), ..set.clone() };
         match sets.replace_status(&key.name, &PostParams::default(), &changed).await {
-            Err(error) if !is_not_found(&error) => Err(api("write the status")(error)),
-            _ => Ok(()),
+            Ok(written) => self.written.note(&written.metadata),
+            Err(error) if is_not_found(&error) => (),
+            Err(error) => return Err(api("write the status")(error)),
         }
+        Ok(())
     }
 }
 
@@ -186,6 +189,28 @@ fn is_adoption(write: &claims::Write, set: &StatefulSet) -> bool {
 fn batch_length(steps: &[Step], most: usize) -> usize {
     let mut runs = steps.chunk_by(|a, b| a.act == Act::Delete || b.act != Act::Delete);
     runs.next().map_or(0, |run| run.len().min(most))
+}
+
+/// How many of the first `steps` maintain replicas in one batch of ordinals: 0, 1–2, 3–6 and so on.
+///
+/// As upstream, replicas that need no step count towards the slow start. Otherwise a replica that keeps failing would
+/// always be alone in the first batch, and block all above it.
+fn ordinal_batch_length(set: &StatefulSet, steps: &[Step]) -> usize {
+    let Some(spec) = &set.spec else { return 0 };
+    let name = set.metadata.name.as_deref().unwrap_or_default();
+    let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).map_or(0, i64::from);
+    let batch_of = |step: &Step| {
+        let position = identity::ordinal(name, &step.pod)? - start + 1;
+        let is_disruptive = step.act == Act::Delete && !pods::is_finished(&step.pod);
+        if is_disruptive || position > i64::from(spec.replicas.unwrap_or(1)) {
+            return None;
+        }
+        position.checked_ilog2()
+    };
+
+    let mut batches = steps.iter().take(limits::POD_BURST).map_while(batch_of);
+    let Some(first) = batches.next() else { return 0 };
+    1 + batches.take_while(|batch| *batch == first).count()
 }
 
 /// Repairs the pod from a fresh read, because the cache holds only part of it.
@@ -271,5 +296,21 @@ mod tests {
         let free = FakeApi::new(|_, _| ok());
         controller.take(&key, &set, &step, &free.lead).await.expect("created");
         assert_eq!(free.take_writes(), [create, "PUT /api/v1/namespaces/ns/persistentvolumeclaims/data-web-0"]);
+    }
+
+    #[tokio::test]
+    async fn failing_replica_of_parallel_set_does_not_block_its_batch_of_ordinals() {
+        let set = json!({"metadata": {"name": "web"}, "spec": {"replicas": 5, "selector": {}, "template": {}}});
+        let set: StatefulSet = serde_json::from_value(set).expect("set");
+        let steps = ["web-1", "web-2", "web-3"].map(|name| {
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"name": name}})).expect("pod");
+            Step { claims: Vec::new(), pod: Arc::new(pod), act: Act::Create }
+        });
+        let plan = Plan { steps: steps.into(), together: true, status: StatefulSetStatus::default(), replaced: 0 };
+        let server = FakeApi::new(|_, _| failure(403, "Forbidden"));
+
+        let controller = StatefulSets::new(&fake_api::context());
+        assert!(controller.execute(&Key::new("ns", "web"), &set, &plan, &server.lead).await.is_err());
+        assert_eq!(server.take_writes().len(), 2);
     }
 }
