@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
 use pintle_api::kinds::Kind;
-use pintle_api::meta::{Meta, MetaMut};
+use pintle_api::meta::{Meta, MetaMut, format_time};
 use pintle_api::status::{Reason, Status};
 use pintle_api::tree;
 use pintle_base::backoff::Backoff;
@@ -79,6 +79,9 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
             () = watcher.ready() => (),
             Some(name) = ends.next() => {
                 ending.remove(&name);
+                // A new CRD of that name may have been deleted while it was still in the set, so check again.
+                failed.insert(name);
+                retry = clock::now() + RETRY;
             }
             () = clock::sleep_until(retry), if !failed.is_empty() => due.append(&mut failed),
         }
@@ -227,7 +230,51 @@ pub(crate) async fn clean_up(ctx: &Ctx, kind: &Arc<Kind>, name: &str, options: &
     if !is_terminating(ctx, kind, name) {
         return Ok(true);
     }
-    empty(ctx, kind, name, options).await
+
+    let emptied = empty(ctx, kind, name, options).await;
+    let (status, reason, message) = match &emptied {
+        Ok(true) => ("False", "InstanceDeletionCompleted", "removed all instances".to_owned()),
+        Ok(false) => ("True", "InstanceDeletionInProgress", "CustomResource deletion is in progress".to_owned()),
+        Err(error) => ("True", "InstanceDeletionFailed", format!("could not issue all deletes: {}", error.message)),
+    };
+    let condition = json!({ "type": "Terminating", "status": status, "reason": reason, "message": message });
+    if let Err(error) = report(ctx, kind, name, &condition, options).await
+        && error.reason != Reason::NotFound
+    {
+        tracing::warn!(name, error = %Chain(&error), "cannot write the condition of a deleted CRD");
+    }
+    emptied
+}
+
+/// Updates a condition of a CRD, if it has changed.
+async fn report(
+    ctx: &Ctx,
+    kind: &Arc<Kind>,
+    name: &str,
+    condition: &Value,
+    options: &WriteOptions,
+) -> Result<(), Status> {
+    let Some(cached) = ctx.cache.get(kind, "", name).map(|object| object.tree()) else { return Ok(()) };
+    if with_condition(&cached, condition) == *cached {
+        return Ok(());
+    }
+    let change = |old: &Value| Ok(with_condition(old, condition));
+    ctx.registry.update_with(kind, "", name, "status", change, options).await.map(drop)
+}
+
+/// Replaces the condition of the same type. It adds none, so a new CRD of the same name stays as it is.
+fn with_condition(crd: &Value, condition: &Value) -> Value {
+    let mut crd = crd.clone();
+    let conditions = crd.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
+    if let Some(old) = conditions.into_iter().flatten().find(|old| old.get("type") == condition.get("type")) {
+        if old.get("status") != condition.get("status") {
+            tree::set(old, "lastTransitionTime", format_time(now()));
+        }
+        for field in ["status", "reason", "message"] {
+            tree::set(old, field, condition[field].clone());
+        }
+    }
+    crd
 }
 
 /// Deletes a CRD's objects, and removes its finalizer once none are left. Returns false if some remain.
@@ -251,7 +298,8 @@ pub(crate) async fn empty(ctx: &Ctx, kind: &Arc<Kind>, name: &str, options: &Wri
         MetaMut::of(&mut new).set_finalizers(&others);
         Ok(new)
     };
-    match ctx.registry.update_with(kind, "", name, "", release, options).await {
+    // As upstream, write to the status: admission or validation may reject every other update of this CRD.
+    match ctx.registry.update_with(kind, "", name, "status", release, options).await {
         Err(status) if status.reason != Reason::NotFound => Err(status),
         _ => Ok(true),
     }

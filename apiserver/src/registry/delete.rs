@@ -255,7 +255,7 @@ fn plan(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions, now: Timestamp) -> S
     {
         tree::set(status, "phase", "Terminating");
     }
-    if crd::is_crd(kind) {
+    if crd::is_crd(kind) && !Meta::of(old).is_deleting() {
         strategy::mark_crd_terminating(&mut tree, now);
     }
     if tree == *old { Step::Nothing } else { Step::Mark(tree) }

@@ -275,6 +275,7 @@ fn terminating_crd_with_failing_conversion_blocks_no_other_crd() {
     convert("anchors.stuck.example.com", &webhook, "/", "v1beta1");
     check(&format!("DELETE {DEFINITIONS}/anchors.stuck.example.com"), "", &[], "200");
     eventually("its end has begun", || webhook.connections.load(Ordering::Relaxed) > 0);
+    eventually("the failure is reported", || has_reason("anchors.stuck.example.com", "InstanceDeletionFailed"));
     define("free.example.com", "boats", "Boat");
 
     let line = format!("PATCH {DEFINITIONS}/anchors.stuck.example.com type=application/merge-patch+json");
@@ -400,7 +401,7 @@ fn selectors_apply_to_requested_version() {
     check(&line, r#"{"spec":{"conversion":{"strategy":"None","webhook":null}}}"#, &[], "200");
 }
 
-/// Lets nobody delete anything.
+/// Rejects all deletions, and all updates except those of subresources.
 struct Keeps;
 
 impl Admit for Keeps {
@@ -411,6 +412,7 @@ impl Admit for Keeps {
         Box::pin(async move {
             match review.operation {
                 Operation::Delete => Err(Status::bad_request("kept")),
+                Operation::Update if review.subresource.is_empty() => Err(Status::bad_request("frozen")),
                 _ => Ok(Vec::new()),
             }
         })
@@ -428,6 +430,36 @@ fn admission_cannot_block_cleanup_of_deleted_crd() {
     let emptied = crd::empty(server.ctx(), kind, "stones.kept.example.com", &options);
     assert!(harness().runtime.block_on(emptied).expect("emptied"));
     check(&format!("GET {at}"), "", &["/items"], "200 []");
+}
+
+fn has_reason(name: &str, reason: &str) -> bool {
+    let conditions = ask(&format!("GET {DEFINITIONS}/{name}"), "").json()["status"]["conditions"].clone();
+    conditions.as_array().into_iter().flatten().any(|condition| condition["reason"] == reason)
+}
+
+#[test]
+fn crd_with_invalid_stored_versions_is_finalized() {
+    define("invalid.example.com", "stones", "Stone");
+    let at = format!("{DEFINITIONS}/stones.invalid.example.com");
+    let patch = format!("PATCH {at}/status type=application/merge-patch+json");
+    check(&patch, r#"{"status":{"storedVersions":["v9"]}}"#, &[], "200");
+
+    check(&format!("DELETE {at}"), "", &[], "200");
+    eventually("it is gone", || ask(&format!("GET {at}"), "").code == 404);
+}
+
+#[test]
+fn crd_with_another_finalizer_reports_completed_cleanup() {
+    define("completed.example.com", "stones", "Stone");
+    let name = "stones.completed.example.com";
+    let patch = format!("PATCH {DEFINITIONS}/{name} type=application/merge-patch+json");
+    check(&patch, r#"{"metadata":{"finalizers":["example.com/hold"]}}"#, &[], "200");
+
+    // A second deletion does not reset the condition.
+    for _ in 0..2 {
+        check(&format!("DELETE {DEFINITIONS}/{name}"), "", &[], "200");
+        eventually("the cleanup is reported", || has_reason(name, "InstanceDeletionCompleted"));
+    }
 }
 
 #[test]
