@@ -4,6 +4,7 @@
 //! Invariants: no certificate is a CA, outlives the cluster CA, or is for a key that the requester has not proven to
 //! hold.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -18,6 +19,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::public_key::PublicKey;
 
 use super::Authority;
 use super::plan::{self, names_extension};
@@ -30,6 +32,9 @@ const BACKDATE: Duration = Duration::from_secs(300);
 /// From this lifetime on, it includes the backdating. Upstream's value.
 const LONG_LIFETIME: Duration = Duration::from_secs(8 * 3600);
 const UNSUPPORTED: &str = "unsupported key or signature algorithm; use Ed25519, or SHA-256 with RSA, P-256 or P-384";
+/// The sizes of RSA keys whose signatures the library verifies. It reports any other size as a wrong signature.
+const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
+const UNSUPPORTED_SIZE: &str = "unsupported RSA key size; use 2048 to 8192 bits";
 /// The length of a key identifier (RFC 7093).
 const KEY_ID_BYTES: usize = 20;
 const SUBJECT_ALT_NAME: [u64; 4] = [2, 5, 29, 17];
@@ -44,6 +49,7 @@ pub(super) fn sign(authority: &Authority, request: &CertificateSigningRequest) -
     plan::with(&request.spec.request.0, |csr| {
         csr.verify_signature().map_err(|error| match error {
             X509Error::SignatureUnsupportedAlgorithm => UNSUPPORTED.to_owned(),
+            _ if has_unsupported_size(csr) => UNSUPPORTED_SIZE.to_owned(),
             _ => "the request is not signed with the key it is for".to_owned(),
         })?;
         let der = certificate(authority, request, csr)?;
@@ -51,6 +57,11 @@ pub(super) fn sign(authority: &Authority, request: &CertificateSigningRequest) -
         let lines: Vec<&str> = (0..text.len()).step_by(64).map(|at| &text[at..text.len().min(at + 64)]).collect();
         Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
     })
+}
+
+fn has_unsupported_size(csr: &X509CertificationRequest<'_>) -> bool {
+    let key = csr.certification_request_info.subject_pki.parsed();
+    matches!(key, Ok(PublicKey::RSA(rsa)) if !RSA_BITS.contains(&rsa.key_size()))
 }
 
 fn certificate(
@@ -268,6 +279,24 @@ mod tests {
         p521.spec.request.0 = P521_REQUEST.as_bytes().to_vec();
         assert_eq!(sign(&authority(), &p521), Err(UNSUPPORTED.to_owned()));
     }
+
+    #[test]
+    fn short_rsa_key_is_not_reported_as_forged() {
+        let mut short = request("ann", "dev", &[]);
+        short.spec.request.0 = RSA_1024_REQUEST.as_bytes().to_vec();
+        assert_eq!(sign(&authority(), &short), Err(UNSUPPORTED_SIZE.to_owned()));
+    }
+
+    const RSA_1024_REQUEST: &str = "-----BEGIN CERTIFICATE REQUEST-----
+MIIBSzCBtQIBADAMMQowCAYDVQQDDAF1MIGfMA0GCSqGSIb3DQEBAQUAA4GNADCB
+iQKBgQDf54HnyD8vwBL91Zt0dSBM3lGCB4bBkX9F3dArkwFb64DPyvN/KoDBQ++s
+BCkWsOuhRy7gGRxR6dl8vJCozShu7mU0XscU2DabCg5wPmrAJcz5qYMJm5WJvPsk
+vuqQ37tDa95p7UM/1JF3F+TlDL/BD0O066h/sKF4NtIKSjx0iQIDAQABoAAwDQYJ
+KoZIhvcNAQELBQADgYEAyA4IhPXq+IZezY6qmSInXALBUeuSx4j1vByaDEG+50oA
+6qjSSCnDG1UfbPduhewfyfIq96Hx0Z4OOkyCNuN60IamJpM4NDuLo09UGvFelsBs
+Yw6bbh4uwkRux7M6GIDbKLUnOwrmefjo50wiblDJHk6FHwDWJoLYN3xGlCKPiB0=
+-----END CERTIFICATE REQUEST-----
+";
 
     const P521_REQUEST: &str = "-----BEGIN CERTIFICATE REQUEST-----
 MIIBTzCBsQIBADAMMQowCAYDVQQDDAF1MIGbMBAGByqGSM49AgEGBSuBBAAjA4GG
