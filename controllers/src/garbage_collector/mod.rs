@@ -198,6 +198,9 @@ impl Collector {
                     let waiting = self.graph.lock().without_known_owner(|owner| resource.is_of(owner));
                     waiting.into_iter().for_each(|uid| self.queue.add(uid));
                 }
+                if let Some(resource) = self.resources.get(index) {
+                    self.departures.notify_list(&resource.api);
+                }
                 self.stop_awaiting(index, state);
             }
             Ok(Event::Apply(object)) => {

@@ -269,3 +269,14 @@ async fn listed_crd_triggers_a_discovery() {
     world.collector.on_watch_event(CRDS, Ok(Event::InitApply(crd)), &mut world.listing);
     assert!(clock::timeout(limits::KINDS_RETRY, world.collector.redefined.notified()).await.is_ok());
 }
+
+#[tokio::test]
+async fn complete_list_is_reported_to_subscribers() {
+    let mut world = World::new(|_| ok());
+    let listed: Arc<Mutex<Vec<String>>> = Arc::default();
+    let log = Arc::clone(&listed);
+    world.collector.departures.on_list(move |resource| log.lock().push(resource.plural.clone()));
+
+    world.collector.on_watch_event(WIDGETS, Ok(Event::InitDone), &mut world.listing);
+    assert_eq!(*listed.lock(), ["widgets"]);
+}

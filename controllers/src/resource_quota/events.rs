@@ -1,9 +1,11 @@
 //! The event handlers that trigger a recount of a quota: for changes that the API server does not charge.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota};
 use pintle_api::quota::Resource;
+use pintle_base::clock;
 use pintle_client::{Key, ObjectEvent, SharedReflector};
 
 use super::ResourceQuotas;
@@ -43,6 +45,12 @@ pub(super) fn watch(controller: &ResourceQuotas, intake: &Intake) {
             of_claims.count(CLAIMS, event.object().metadata.namespace.as_deref());
         }
     });
+    let of_lists = again.clone();
+    let last_list = Arc::clone(&controller.last_list);
+    controller.departures.on_list(move |resource| {
+        *last_list.lock() = Some(clock::now());
+        of_lists.enqueue(Resource { group: &resource.group, name: &resource.plural }, of_lists.quotas.list());
+    });
     controller.departures.on_departure(move |resource, namespace| {
         again.count(Resource { group: &resource.group, name: &resource.plural }, Some(namespace));
     });
@@ -58,7 +66,12 @@ struct Again {
 impl Again {
     fn count(&self, resource: Resource<'_>, namespace: Option<&str>) {
         let Some(namespace) = namespace.filter(|namespace| !namespace.is_empty()) else { return };
-        for quota in self.quotas.in_namespace(namespace) {
+        self.enqueue(resource, self.quotas.in_namespace(namespace));
+    }
+
+    /// Enqueues those of `quotas` that limit `resource`.
+    fn enqueue(&self, resource: Resource<'_>, quotas: Vec<Arc<ResourceQuota>>) {
+        for quota in quotas {
             let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
             if hard.into_iter().flatten().any(|(name, _)| resource.is_limited_by(name)) {
                 self.intake.add_after(Key::of(&quota.metadata), pause(&quota));

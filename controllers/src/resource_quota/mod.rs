@@ -38,13 +38,23 @@ pub struct ResourceQuotas {
     departures: Departures,
     /// The cached discovery result, and its time.
     kinds: Mutex<Option<(Instant, Arc<Kinds>)>>,
+    /// When the garbage collector last listed a resource. An earlier discovery may lack that resource.
+    last_list: Arc<Mutex<Option<Instant>>>,
 }
 
 impl ResourceQuotas {
     pub fn new(context: &Context, departures: Departures) -> Self {
         let reflectors = &context.reflectors;
         let (quotas, pods, services) = (reflectors.of(), reflectors.of(), reflectors.of());
-        Self { quotas, pods, services, claims: reflectors.of(), departures, kinds: Mutex::default() }
+        Self {
+            quotas,
+            pods,
+            services,
+            claims: reflectors.of(),
+            departures,
+            kinds: Mutex::default(),
+            last_list: Arc::default(),
+        }
     }
 
     /// How `resource` is reached; `None` if no such resource is served.
@@ -61,7 +71,7 @@ impl ResourceQuotas {
         };
         let known = self.kinds.lock().clone();
         if let Some((at, kinds)) = known
-            && (among(&kinds).is_some() || at.elapsed() < limits::KINDS_AGE)
+            && (among(&kinds).is_some() || self.is_current(at))
         {
             return Ok(among(&kinds));
         }
@@ -69,6 +79,12 @@ impl ResourceQuotas {
         let kinds = Arc::new(Kinds::discover(&lead.client).await.map_err(api("discover resources"))?);
         *self.kinds.lock() = Some((at, Arc::clone(&kinds)));
         Ok(among(&kinds))
+    }
+
+    /// Whether a discovery that began at `began` still shows which resources are not served.
+    fn is_current(&self, began: Instant) -> bool {
+        let last_list = *self.last_list.lock();
+        began.elapsed() < limits::KINDS_AGE && last_list.is_none_or(|listed| listed < began)
     }
 
     /// Adds the namespace's objects of `resource` to `recount`. Returns the earliest time at which one of them stops

@@ -1,7 +1,8 @@
 //! The controller against a server that lists pods and counts secrets.
 
 use kube::client::Body;
-use pintle_client::Clients;
+use kube::core::GroupVersionKind;
+use pintle_client::{Clients, WorkQueue};
 use serde_json::json;
 
 use super::*;
@@ -43,6 +44,7 @@ async fn counted(quota: Value, pods: Value) -> (Vec<Value>, Result<Outcome, Reco
         claims: SharedReflector::detached(),
         departures: Departures::default(),
         kinds: Mutex::default(),
+        last_list: Arc::default(),
     };
     controller.quotas.apply(serde_json::from_value(quota).expect("quota"));
     let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
@@ -109,4 +111,25 @@ async fn custom_resources_are_counted_after_their_version_is_replaced() {
     assert!(controller.reconcile(&key, &upgraded.lead).await.is_err());
     controller.reconcile(&key, &upgraded.lead).await.expect("counted");
     assert_eq!(upgraded.take_writes(), ["PUT /api/v1/namespaces/a/resourcequotas/q/status"]);
+}
+
+#[tokio::test]
+async fn quota_is_recounted_when_its_resource_is_first_listed() {
+    let controller = ResourceQuotas::new(&fake_api::context(), Departures::default());
+    let hard = json!({"count/widgets.x.io": "5"});
+    let status = json!({"hard": hard, "used": {}});
+    let quota = json!({"metadata": {"namespace": "a", "name": "q"}, "spec": {"hard": hard}, "status": status});
+    controller.quotas.apply(serde_json::from_value(quota).expect("quota"));
+    *controller.kinds.lock() = Some((clock::now(), Arc::default()));
+
+    let intake = Intake::default();
+    controller.watch(&intake);
+    let queue: WorkQueue<Key> = WorkQueue::new();
+    let _open = intake.open(queue.clone());
+    controller.departures.notify_list(&ApiResource::from_gvk(&GroupVersionKind::gvk("x.io", "v1", "Widget")));
+    assert_eq!(queue.len(), 1);
+
+    let server = serving_widgets("v1");
+    controller.reconcile(&Key::new("a", "q"), &server.lead).await.expect("counted");
+    assert_eq!(server.take_writes(), ["PUT /api/v1/namespaces/a/resourcequotas/q/status"]);
 }
