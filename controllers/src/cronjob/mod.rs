@@ -20,7 +20,7 @@ use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 
 use crate::runtime::{
     Context, Controller, Deleted, Intake, Lead, Outcome, ReconcileError, Written, api, delete_same, is_already_exists,
-    is_not_found, is_terminating, message, pods,
+    is_not_found, is_terminating, message, path_segment, pods,
 };
 use plan::{Next, Note};
 
@@ -51,7 +51,7 @@ impl CronJobs {
         }
     }
 
-    /// Uids of active jobs that neither the cache nor the API knows: the cache may be behind.
+    /// The [`plan::identity`] of each active Job that neither the cache nor the API knows: the cache may be behind.
     async fn missing(
         &self,
         status: &CronJobStatus,
@@ -60,14 +60,18 @@ impl CronJobs {
     ) -> Result<BTreeSet<String>, ReconcileError> {
         let mut missing = BTreeSet::new();
         for active in status.active.iter().flatten() {
-            let Some(uid) = active.uid.as_ref() else { continue };
-            if jobs.iter().any(|job| job.metadata.uid.as_ref() == Some(uid)) {
+            if jobs.iter().any(|job| job.metadata.uid == active.uid) {
                 continue;
             }
-            let name = active.name.as_deref().unwrap_or_default();
-            let found = stored.get_metadata_opt(name).await.map_err(api("look for an active job"))?;
-            if found.is_none_or(|found| found.metadata.uid.as_ref() != Some(uid)) {
-                missing.insert(uid.clone());
+            // A status that was restored or migrated may have entries without a name or uid.
+            let found = match active.name.as_deref() {
+                None | Some("") => None,
+                Some(name) => {
+                    stored.get_metadata_opt(&path_segment(name)).await.map_err(api("look for an active job"))?
+                }
+            };
+            if found.is_none_or(|found| active.uid.is_some() && found.metadata.uid != active.uid) {
+                missing.insert(plan::identity(active).to_owned());
             }
         }
         Ok(missing)
@@ -211,7 +215,8 @@ fn shown(mut status: CronJobStatus) -> CronJobStatus {
     status
 }
 
-/// True if the schedule or time zone changed. The new schedule starts with its next run; none of its past runs is due.
+/// True if the schedule or time zone changed. As upstream, the change itself starts no past run of the new
+/// schedule, but any later reconcile may.
 fn has_new_schedule(old: &CronJob, new: &CronJob) -> bool {
     let schedule = |job: &CronJob| (job.spec.schedule.clone(), job.spec.time_zone.clone());
     schedule(old) != schedule(new)

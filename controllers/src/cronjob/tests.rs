@@ -145,3 +145,18 @@ async fn job_of_another_namespace_does_not_count_for_the_history() {
 
     assert_eq!(world.reconcile().await, "create 1");
 }
+
+#[tokio::test]
+async fn incomplete_active_entry_forbids_a_run_only_while_its_job_exists() {
+    for (entry, want) in [
+        (json!({"kind": "Job"}), "create 1"),
+        (json!({"name": "gone"}), "create 1"),
+        (json!({"uid": "gone"}), "create 1"),
+        (json!({"name": "there"}), "1"),
+    ] {
+        let world = World::new("Forbid");
+        world.server.lock().jobs.push(json!({"metadata": {"namespace": "ns", "name": "there", "uid": "u"}}));
+        world.server.lock().cron_job["status"] = json!({"active": [entry]});
+        assert_eq!(world.reconcile().await, want, "{entry}");
+    }
+}

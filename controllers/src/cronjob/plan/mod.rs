@@ -82,13 +82,18 @@ pub(super) fn follow(
         }
     }
     active.retain(|job| {
-        let is_missing = job.uid.as_ref().is_some_and(|uid| missing.contains(uid));
+        let is_missing = missing.contains(identity(job));
         if is_missing {
             let text = format!("Active job went missing: {}", job.name.as_deref().unwrap_or_default());
             notes.push(Note::normal("MissingJob", text));
         }
         !is_missing
     });
+}
+
+/// Identifies an entry of `status.active`: by its uid, or else by its name.
+pub(super) fn identity(active: &ObjectReference) -> &str {
+    active.uid.as_deref().or(active.name.as_deref()).unwrap_or_default()
 }
 
 /// Returns the oldest finished Jobs that exceed the history limits.
