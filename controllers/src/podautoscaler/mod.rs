@@ -184,7 +184,12 @@ impl Autoscalers {
         let now = clock::now();
         let restored = stored_history(autoscaler)
             .and_then(|text| History::restore(text, uid.as_deref()?, replicas, now, clock::unix_seconds()));
-        let history = restored.unwrap_or_else(|| History::new(replicas, now));
+        let mut history = restored.unwrap_or_else(|| History::new(replicas, now));
+        if autoscaler.spec.behavior.is_none() {
+            // Such an HPA scales up to its highest recent recommendation. The latest stored one may be of any age: the
+            // metrics may have failed since, the target may have been paused, or the cluster restored.
+            history.cap(replicas);
+        }
         let own = Memory { uid: uid.clone(), history, replicas, encoded: None, selector: Labels::nothing() };
         memory.insert(key.clone(), own);
     }

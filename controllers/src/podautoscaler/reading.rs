@@ -209,10 +209,21 @@ impl Reader<'_> {
         known.ok_or_else(|| "no known available metric versions found".to_owned())
     }
 
+    /// Upstream requests the name in lower case, and an adapter may serve it only that way. The name as written comes
+    /// first, for the HPAs that rely on it.
     async fn external(&self, metric: &MetricIdentifier) -> Result<Reading, String> {
-        let path = format!("/apis/{EXTERNAL}/v1beta1/namespaces/{}/{}", self.namespace, escaped(&metric.name));
+        let as_written = self.external_named(metric, &metric.name).await;
+        let lower_case = metric.name.to_lowercase();
+        if as_written.is_ok() || lower_case == metric.name {
+            return as_written;
+        }
+        self.external_named(metric, &lower_case).await.or(as_written)
+    }
+
+    async fn external_named(&self, metric: &MetricIdentifier, name: &str) -> Result<Reading, String> {
+        let path = format!("/apis/{EXTERNAL}/v1beta1/namespaces/{}/{}", self.namespace, escaped(name));
         let query = [("labelSelector", selector(metric)?)];
-        let list: List<MetricValue> = get(self.client, &path, &query, &format!("{}.{EXTERNAL}", metric.name))
+        let list: List<MetricValue> = get(self.client, &path, &query, &format!("{name}.{EXTERNAL}"))
             .await
             .map_err(|why| format!("unable to fetch metrics from external metrics API: {why}"))?;
         if list.items.is_empty() {

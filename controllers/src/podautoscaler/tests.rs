@@ -305,3 +305,29 @@ async fn usage_within_the_tolerance_changes_nothing() {
         assert_eq!(world.look("AbleToScale").await.0, want, "{tolerance}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn stored_recommendation_of_unknown_age_causes_no_scale_up() {
+    let world = world(2);
+    world.autoscaler("a", "example.com/v1", json!({}));
+    world.pods(&[10, 10]);
+
+    let mut stored = (*world.controller.autoscalers.get(&Key::new("ns", "a")).unwrap()).clone();
+    let history = json!({"uid": "a", "replicas": 2, "latest": 50, "earlier": [], "raised": [], "lowered": []});
+    stored.metadata.annotations = Some([(HISTORY_ANNOTATION.to_owned(), history.to_string())].into());
+    world.controller.autoscalers.remove(stored.clone());
+    world.controller.autoscalers.apply(stored);
+    assert_eq!(world.look("AbleToScale").await.0, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn external_metric_is_found_as_written_or_in_lower_case() {
+    for served in ["Queue", "queue"] {
+        let world = world(1);
+        let path = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/{served}");
+        world.server.lock().answers.insert(path, json!({"items": [{"value": "3"}]}));
+        let source = json!({"metric": {"name": "Queue"}, "target": {"type": "AverageValue", "averageValue": "1"}});
+        world.autoscaler("a", "example.com/v1", json!({"metrics": [{"type": "External", "external": source}]}));
+        assert_eq!(world.look("ScalingActive").await.0, 3, "{served}");
+    }
+}

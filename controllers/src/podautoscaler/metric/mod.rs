@@ -165,7 +165,7 @@ fn object(
     let CrossVersionObjectReference { kind, name: of, .. } = &source.described_object;
     let usage = reading
         .map(|reading| reading.total())
-        .map_err(|why| format!("unable to get metric {name}: {kind} on {namespace} {of}/{why}"));
+        .map_err(|why| format!("unable to get metric {name} on {kind} {namespace}/{of}: {why}"));
     let (found, metric, current) = match (target.type_.as_str(), &target.value, &target.average_value) {
         ("Value", Some(value), _) => {
             let found = usage.and_then(|usage| by_value(workload, usage, milli(value)));

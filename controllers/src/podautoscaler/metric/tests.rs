@@ -101,7 +101,7 @@ fn metric_errors_have_well_known_messages() {
         no(),
         ["FailedGetResourceMetric", why, &summary],
     );
-    let why = "unable to get metric qps: Service on ns web/x";
+    let why = "unable to get metric qps on Service ns/web: x";
     let summary = format!("failed to get object metric value: {why}");
     refuses(object(json!({"type": "Value", "value": "1"})), no(), ["FailedGetObjectMetric", why, &summary]);
     let why = format!("unable to get external metric ns/jobs/{SELECTOR}: x");

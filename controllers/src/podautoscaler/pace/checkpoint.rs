@@ -94,6 +94,13 @@ impl History {
         }
         Some(history)
     }
+
+    /// Lowers the recommendations to at most `replicas`, so that they can delay a scale-down but cause no scale-up.
+    pub fn cap(&mut self, replicas: i32) {
+        for (_, count) in &mut self.recommended {
+            *count = replicas.min(*count);
+        }
+    }
 }
 
 #[cfg(test)]
