@@ -23,6 +23,7 @@ use pintle_rules::device_taints::selects;
 use pintle_rules::promoted::DeviceTaintRule;
 use serde_json::json;
 
+use crate::resource_claim::plan::claims_of;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, evict, is_not_found, pods};
 
 const IN_PROGRESS: &str = "EvictionInProgress";
@@ -40,11 +41,6 @@ fn pool(driver: &str, name: &str) -> String {
     format!("{driver}/{name}")
 }
 
-fn tainted_pool(slice: &ResourceSlice) -> Option<String> {
-    let mut taints = slice.spec.devices.iter().flatten().flat_map(|device| device.taints.iter().flatten());
-    taints.any(|taint| taint.effect == plan::NO_EXECUTE).then(|| pool(&slice.spec.driver, &slice.spec.pool.name))
-}
-
 fn created(meta: &ObjectMeta) -> Timestamp {
     meta.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0)
 }
@@ -57,15 +53,6 @@ fn applies_to(rule: &DeviceTaintRule, claim: &ResourceClaim) -> bool {
 fn by_rule(claim: &ResourceClaim, rule: &DeviceTaintRule, taint: &DeviceTaint) -> Option<Timestamp> {
     let selected = plan::devices(claim).iter().filter(|one| selects(rule, &one.driver, &one.pool, &one.device));
     selected.filter_map(|device| plan::eviction_time(device, taint, created(&rule.metadata))).min()
-}
-
-/// The ResourceClaims that a pod names, or that were generated for it. Empty until the pod is scheduled.
-fn claims_of(pod: &Pod) -> Vec<Key> {
-    let Some(spec) = pod.spec.as_ref().filter(|spec| spec.node_name.is_some()) else { return Vec::new() };
-    let named = spec.resource_claims.iter().flatten().filter_map(|claim| claim.resource_claim_name.as_ref());
-    let statuses = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
-    let names = named.chain(statuses.filter_map(|claim| claim.resource_claim_name.as_ref()));
-    names.map(|name| Key::new(pod.metadata.namespace.clone().unwrap_or_default(), name)).collect()
 }
 
 impl Caches {
@@ -134,7 +121,8 @@ impl Controller for Evictions {
         intake.mapped(&self.caches.pods, claims_of);
         let caches = Arc::clone(&self.caches);
         intake.mapped(&self.caches.slices, move |slice| {
-            let claims = tainted_pool(slice).map(|pool| caches.claims_by_pool.get(&pool)).unwrap_or_default();
+            // A slice without taints matters too: its deletion can make a tainted slice the pool's newest.
+            let claims = caches.claims_by_pool.get(&pool(&slice.spec.driver, &slice.spec.pool.name));
             claims.into_iter().map(|claim| Key::of(&claim.metadata))
         });
         let caches = Arc::clone(&self.caches);
@@ -222,6 +210,7 @@ impl Controller for RuleStatus {
 
 #[cfg(test)]
 mod tests {
+    use pintle_client::WorkQueue;
     use serde_json::from_value;
 
     use super::*;
@@ -255,5 +244,35 @@ mod tests {
             json!({"metadata": {"name": "t"}, "spec": {"driver": "gpu", "pool": {"name": "p", "generation": 2}}});
         caches.slices.apply(from_value(newer).expect("a slice"));
         assert_eq!(caches.eviction_time(&caches.claims.list()[0]), None, "the tainted slice is outdated");
+    }
+
+    /// How many claims `change` enqueues, given one allocated claim.
+    fn enqueued_by(change: impl FnOnce(&Caches)) -> usize {
+        let context = fake_api::context();
+        let caches = Arc::new(Caches::new(&context));
+        let allocation = json!({"devices": {"results": [{"driver": "gpu", "pool": "p", "device": "d"}]}});
+        let claim = json!({"metadata": {"namespace": "ns", "name": "c"}, "status": {"allocation": allocation}});
+        caches.claims.apply(from_value(claim).expect("a claim"));
+        let slice = json!({"metadata": {"name": "s"}, "spec": {"driver": "gpu", "pool": {"name": "p"}}});
+        caches.slices.apply(from_value(slice).expect("a slice"));
+
+        let intake = Intake::default();
+        Evictions::new(&context, Arc::clone(&caches)).watch(&intake);
+        let queue: WorkQueue<Key> = WorkQueue::new();
+        let _open = intake.open(queue.clone());
+        change(&caches);
+        queue.len()
+    }
+
+    #[tokio::test]
+    async fn deletion_of_an_untainted_slice_enqueues_the_claims_of_its_pool() {
+        assert_eq!(enqueued_by(|caches| caches.slices.remove(ResourceSlice::clone(&caches.slices.list()[0]))), 1);
+    }
+
+    #[tokio::test]
+    async fn bound_pod_enqueues_its_extended_resource_claim() {
+        let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": {"nodeName": "n"}, "status": status});
+        assert_eq!(enqueued_by(|caches| caches.pods.apply(from_value(pod).expect("a pod"))), 1);
     }
 }

@@ -86,10 +86,10 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "replaceable selection
          limits
          runtime
-         clusterroleaggregation csr deployment device_taints endpoints garbage_collector gateways history job
+         clusterroleaggregation csr deployment endpoints garbage_collector gateways history job
          namespace node_ipam pod_certificate_cleaner podautoscaler replicaset resource_claim root_ca service_account_token serviceaccount
          servicecidrs storage_migration token_cleaner trust_bundle volume_protection
-         cronjob daemonset disruption endpointslice keys node_lifecycle replicationcontroller resource_quota
+         cronjob daemonset device_taints disruption endpointslice keys node_lifecycle replicationcontroller resource_quota
          legacy_token_cleaner node_ttl statefulset ttl_after_finished
          cluster_dns endpointslicemirroring ingresses load_balancer network_policies persistent_volumes pod_gc
          volume_attachments
