@@ -35,17 +35,18 @@ impl EphemeralClaims {
         let key = Key::of(&claim.metadata);
         let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), &key.namespace);
         let known = match self.claims.get(&key) {
-            Some(known) => Some((*known).clone()),
+            Some(known) => (*known).clone(),
             None => match stored.create(&PostParams::default(), &claim).await {
                 Ok(_) => return Ok(()),
                 Err(error) if is_already_exists(&error) => {
-                    stored.get_opt(&key.name).await.map_err(api(format!("read claim {key}")))?
+                    // NotFound is retried too, because the deletion of another's PVC does not enqueue this pod.
+                    stored.get(&key.name).await.map_err(api(format!("read claim {key}")))?
                 }
                 Err(error) if is_terminating(&error) => return Ok(()),
                 Err(error) => return Err(api(format!("create claim {key}"))(error)),
             },
         };
-        if known.is_some_and(|known| !is_made_for(&known, pod)) {
+        if !is_made_for(&known, pod) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
             let text = format!("PVC {key} was not created for pod {}/{name} (pod is not owner)", key.namespace);
             return Err(ReconcileError::Invalid(text));
@@ -110,6 +111,7 @@ impl Controller for EphemeralClaims {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::fake_api::{self, FakeApi, failure, not_found};
     use serde_json::json;
 
     #[test]
@@ -124,5 +126,19 @@ mod tests {
         assert!(is_made_for(&made[0], &pod) && made[0].metadata.labels.is_some());
         let other: Pod = serde_json::from_value(json!({"metadata": {"uid": "other"}})).expect("a pod");
         assert!(!is_made_for(&made[0], &other));
+    }
+
+    #[tokio::test]
+    async fn creation_is_retried_if_the_pvc_that_had_the_name_is_gone() {
+        let controller = EphemeralClaims::new(&fake_api::context());
+        let volume = json!({"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}});
+        let pod = json!({"metadata": {"namespace": "a", "name": "p", "uid": "u"}, "spec": {"volumes": [volume]}});
+        controller.pods.apply(serde_json::from_value(pod).expect("a pod"));
+        let api = FakeApi::new(|request, _| {
+            let is_create = request.starts_with("POST ");
+            if is_create { failure(409, "AlreadyExists") } else { not_found("p-v") }
+        });
+
+        assert!(controller.reconcile(&Key::new("a", "p"), &api.lead).await.is_err());
     }
 }

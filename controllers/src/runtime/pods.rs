@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pintle_base::clock;
@@ -31,6 +31,17 @@ pub fn phase(pod: &Pod) -> &str {
 /// True if the pod has ended for good.
 pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
+}
+
+/// True if no container of the pod runs or will run.
+pub(crate) fn is_terminated(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    let is_stopped = |container: &ContainerStatus| {
+        container.state.as_ref().is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
+    };
+    is_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && lists.flatten().flatten().all(is_stopped))
 }
 
 /// True if the pod counts towards the wanted number.

@@ -13,6 +13,7 @@ use pintle_rules::claims::{self, claims_of};
 
 use super::disk;
 use super::plan::{self, Need, NodeVolumes};
+use crate::runtime::pods::is_terminated;
 use crate::runtime::{Intake, dependencies};
 
 pub(super) struct Caches {
@@ -191,7 +192,7 @@ fn node_of(pod: &Pod) -> Option<String> {
     let has_disk = spec.volumes.iter().flatten().any(|volume| {
         volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() || disk::of_inline(volume).is_some()
     });
-    if !has_disk || plan::is_terminated(pod) {
+    if !has_disk || is_terminated(pod) {
         return None;
     }
     spec.node_name.clone().filter(|name| !name.is_empty())

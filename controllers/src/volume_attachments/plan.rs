@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{AttachedVolume, ContainerStatus, Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt;
 use pintle_client::attachments::parse_unique_name;
@@ -12,7 +12,6 @@ use pintle_client::attachments::parse_unique_name;
 use super::disk;
 #[doc(hidden)]
 pub use crate::compat::volume_attachments_plan::*;
-use crate::runtime::pods::is_finished;
 
 /// How long a node that is not Ready may keep an unneeded volume mounted. Upstream's value.
 pub(crate) const FORCE_DETACH_AFTER: Duration = Duration::from_secs(360);
@@ -96,17 +95,6 @@ pub(crate) fn is_exclusive(volume: &PersistentVolume) -> bool {
 pub(crate) fn is_generated_name(name: &str) -> bool {
     let digest = name.strip_prefix("csi-").unwrap_or_default();
     digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// True if no container of the pod runs or will run.
-pub(super) fn is_terminated(pod: &Pod) -> bool {
-    let lists = pod.status.iter().flat_map(|status| {
-        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
-    });
-    let is_stopped = |container: &ContainerStatus| {
-        container.state.as_ref().is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
-    };
-    is_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && lists.flatten().flatten().all(is_stopped))
 }
 
 /// Tells `pod` that another node has its volume. Only the `users` in its own namespace are named.

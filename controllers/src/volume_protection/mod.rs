@@ -68,13 +68,17 @@ impl Controller for Claims {
     }
 }
 
-/// A pod never mounts another's PVC that merely has the name of its ephemeral volume.
 fn protects(pod: &Pod, claim: &PersistentVolumeClaim, key: &Key) -> bool {
+    plan::uses(pod, key) && may_mount(pod, claim, key)
+}
+
+/// A pod never mounts another's PVC that merely has the name of its ephemeral volume.
+fn may_mount(pod: &Pod, claim: &PersistentVolumeClaim, key: &Key) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let is_named = volumes
         .filter_map(|volume| volume.persistent_volume_claim.as_ref())
         .any(|source| source.claim_name == key.name);
-    plan::uses(pod, key) && (is_named || pintle_rules::claims::is_made_for(claim, pod))
+    is_named || pintle_rules::claims::is_made_for(claim, pod)
 }
 
 fn namespaced<K: Reflected + kube::Resource<Scope = NamespaceResourceScope>>(lead: &Lead, key: &Key) -> Api<K> {
@@ -181,5 +185,26 @@ mod tests {
             controller.reconcile(&Key::new("ns", name), &api.lead).await.expect("reconciled");
         }
         assert_eq!(api.take_writes(), ["PATCH /api/v1/namespaces/ns/persistentvolumeclaims/unused"]);
+    }
+
+    #[tokio::test]
+    async fn pvc_stays_unused_for_terminated_pods_and_ephemeral_volumes_of_its_name() {
+        let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "p-v"}});
+        let ephemeral = json!({"name": "v", "ephemeral": {}});
+        let cases = [(&named, None, 1), (&named, Some("2026-01-01T00:00:00Z"), 0), (&ephemeral, None, 0)];
+        for (volume, deleted, writes) in cases {
+            let context = fake_api::context();
+            let controller = UnusedClaims::new(&context);
+            let claim = json!({"metadata": {"namespace": "ns", "name": "p-v"},
+                "status": {"phase": "Bound", "conditions": [{"type": "Unused", "status": "True"}]}});
+            context.reflectors.of::<PersistentVolumeClaim>().apply(serde_json::from_value(claim).expect("a PVC"));
+            let pod = json!({"metadata": {"namespace": "ns", "name": "p", "deletionTimestamp": deleted},
+                "spec": {"volumes": [volume]}});
+            context.reflectors.of::<Pod>().apply(serde_json::from_value(pod).expect("a pod"));
+
+            let api = FakeApi::new(|_, _| fake_api::ok());
+            controller.reconcile(&Key::new("ns", "p-v"), &api.lead).await.expect("reconciled");
+            assert_eq!(api.take_writes().len(), writes, "{volume} {deleted:?}");
+        }
     }
 }

@@ -14,7 +14,7 @@ use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError,
 pub(crate) struct UnusedClaims {
     claims: SharedReflector<PersistentVolumeClaim>,
     pods: SharedReflector<Pod>,
-    /// The unfinished pods, by the keys of their PVCs.
+    /// The pods that have not terminated, by the keys of their PVCs.
     users: Index<Pod>,
 }
 
@@ -22,8 +22,8 @@ impl UnusedClaims {
     pub(crate) fn new(context: &Context) -> Self {
         let all: SharedReflector<Pod> = context.reflectors.of();
         let users = Index::new(&all, |pod| {
-            let is_finished = pods::is_finished(pod);
-            claims_of(pod).into_keys().filter(move |_| !is_finished).map(|claim| claim.to_string())
+            let is_terminated = pods::is_terminated(pod);
+            claims_of(pod).into_keys().filter(move |_| !is_terminated).map(|claim| claim.to_string())
         });
         Self { claims: context.reflectors.of(), pods: all, users }
     }
@@ -47,9 +47,11 @@ impl Controller for UnusedClaims {
         let Some(known) = bound.filter(|_| claim.metadata.deletion_timestamp.is_none()) else {
             return Ok(Outcome::Done);
         };
-        let (status, reason, message) = match self.users.count(&key.to_string()) {
-            0 => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
-            _ => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        let is_used = self.users.get(&key.to_string()).iter().any(|pod| super::may_mount(pod, &claim, key));
+        let (status, reason, message) = if is_used {
+            ("False", "PodUsingPVC", "A pod is currently referencing this PVC")
+        } else {
+            ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
         };
         if known.conditions.iter().flatten().any(|condition| condition.type_ == "Unused" && condition.status == status)
         {
