@@ -178,7 +178,8 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
                 }
                 let wait = state.release_due(clock::now());
                 if let Some(key) = state.take() {
-                    let more = state.len() > 0;
+                    // This waiter may be the only one that knows of the next timer.
+                    let more = state.len() > 0 || wait.is_some();
                     drop(state);
                     if more {
                         self.inner.changed.notify_one(); // `notify_one` keeps one permit: pass the rest on
@@ -434,5 +435,29 @@ mod tests {
         queue.add_after("soon", Duration::from_secs(1));
         assert_eq!(queue.next().await, Some("soon"));
         assert!(clock::timeout(Duration::from_secs(86_400), queue.next()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timer_fires_while_the_worker_that_knew_of_it_is_busy() {
+        let queue = WorkQueue::new();
+        let workers = queue.drain(3, |key| {
+            let queue = queue.clone();
+            async move {
+                if key == "last" {
+                    queue.close();
+                }
+                clock::sleep(Duration::from_secs(100)).await;
+            }
+        });
+        let add = async {
+            // Each timer wakes one worker. Both of those get busy, and the third has seen no timer.
+            queue.add_after("first", Duration::from_secs(1));
+            queue.add_after("last", Duration::from_secs(2));
+            queue.inner.state.lock().add("slow");
+        };
+
+        let started = clock::now();
+        futures::future::join(workers, add).await;
+        assert_eq!(started.elapsed(), Duration::from_secs(102));
     }
 }
