@@ -2,7 +2,7 @@
 //!
 //! Flow: [`Recorder::record`] → bounded channel → one task that counts repeats, rate-limits noisy objects and writes.
 //! Always holds: recording never blocks or fails. Events are best effort, so the newest are dropped when the writer
-//! cannot keep up.
+//! cannot keep up. A write is retried while the API is unreachable or overloaded.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -36,7 +36,10 @@ impl EventType {
     }
 }
 
+#[derive(Clone)]
 struct Note {
+    /// Makes the Event's name unique, and stays the same in a retry.
+    id: u64,
     about: ObjectReference,
     kind: EventType,
     reason: String,
@@ -78,7 +81,7 @@ impl Recorder {
         }
 
         let message = shorten(message.into());
-        let note = Note { about, kind, reason: reason.to_owned(), message, at: time_now() };
+        let note = Note { id: rng::u64(), about, kind, reason: reason.to_owned(), message, at: time_now() };
         if self.notes.try_send(note).is_err() {
             tracing::debug!(reason, "event dropped");
         }
@@ -168,9 +171,22 @@ impl Writer {
             if !self.budgets.take(budget_key(&note.about, note.kind), clock::now()) {
                 continue;
             }
-            if let Err(error) = self.write(note).await {
+            if let Err(error) = self.write_with_retries(note).await {
                 tracing::debug!(error = %Chain(&error), "event not written");
             }
+        }
+    }
+
+    /// Failovers and outages cause the Events that matter most, and are also when writes fail.
+    async fn write_with_retries(&mut self, note: Note) -> Result<(), kube::Error> {
+        let mut delay = limits::EVENT_RETRY_FIRST;
+        loop {
+            match self.write(note.clone()).await {
+                Err(error) if is_transient(&error) && delay <= limits::EVENT_RETRY_MAX => (),
+                result => return result,
+            }
+            clock::sleep(delay).await;
+            delay *= 2;
         }
     }
 
@@ -205,7 +221,7 @@ impl Writer {
             note.about.namespace.clone().filter(|ns| !ns.is_empty()).unwrap_or_else(|| "default".to_owned());
         let object: String =
             note.about.name.as_deref().unwrap_or("unknown").chars().take(limits::EVENT_NAME_PREFIX).collect();
-        let name = format!("{}.{:016x}", object.trim_end_matches(['.', '-']), rng::u64());
+        let name = format!("{}.{:016x}", object.trim_end_matches(['.', '-']), note.id);
         let event = Event {
             metadata: ObjectMeta {
                 name: Some(name.clone()),
@@ -228,7 +244,12 @@ impl Writer {
             ..Event::default()
         };
         let api: Api<Event> = Api::namespaced(self.client.clone(), &namespace);
-        api.create(&PostParams::default(), &event).await?;
+        match api.create(&PostParams::default(), &event).await {
+            // An earlier attempt has stored it.
+            Err(kube::Error::Api(status)) if status.code == 409 => (),
+            Err(error) => return Err(error),
+            Ok(_) => (),
+        }
         self.remember(series, Written { namespace, name, count: 1 });
         Ok(())
     }
@@ -243,6 +264,14 @@ impl Writer {
         {
             self.series.remove(&oldest);
         }
+    }
+}
+
+/// True for errors that affect every Event. A webhook's failure (500) may concern only one, which must not delay others.
+fn is_transient(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => matches!(status.code, 429 | 503 | 504),
+        other => matches!(other, kube::Error::Service(_) | kube::Error::HyperError(_)),
     }
 }
 
@@ -348,5 +377,30 @@ mod tests {
     fn long_messages_are_cut_at_a_character() {
         assert_eq!(shorten("ä".repeat(600)).len(), 1024);
         assert_eq!(shorten("a".to_owned() + &"ä".repeat(600)).len(), 1023);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn event_is_retried_under_its_name_only_after_transient_errors() {
+        for (code, attempts) in [(503_u16, 8), (403, 1), (500, 1)] {
+            let (sent, mut seen) = mpsc::channel(100);
+            let service = tower::service_fn(move |request: Request<Body>| {
+                let sent = sent.clone();
+                async move {
+                    sent.send(request.into_body().collect().await?.to_bytes()).await?;
+                    let status = Bytes::from(json!({"code": code}).to_string());
+                    Ok::<_, tower::BoxError>(Response::builder().status(code).body(Full::new(status))?)
+                }
+            });
+            let group = task::Group::new("test");
+            let recorder = Recorder::start(kube::Client::new(service, "default"), "tester", "", &group);
+
+            recorder.warning(about("a"), "Failed", "one");
+            clock::sleep(Duration::from_secs(3600)).await;
+
+            let mut bodies = Vec::new();
+            assert_eq!(seen.recv_many(&mut bodies, 100).await, attempts, "{code}");
+            assert!(bodies.iter().all(|body| *body == bodies[0]));
+            group.stop(Duration::from_secs(1)).await.expect("stops");
+        }
     }
 }

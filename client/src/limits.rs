@@ -94,6 +94,10 @@ pub const RETRY_MAX: Duration = Duration::from_secs(1000);
 /// Events waiting to be written. Beyond that the newest are dropped: events are best effort, never state.
 pub const EVENTS_WAITING: usize = 1000;
 
+/// The first and the last delay before an Event is written again. They double, and so cover an outage of a minute.
+pub(crate) const EVENT_RETRY_FIRST: Duration = Duration::from_millis(500);
+pub(crate) const EVENT_RETRY_MAX: Duration = Duration::from_secs(32);
+
 /// Event series remembered for counting. Each is some 500 bytes.
 pub const EVENT_SERIES: usize = 4096;
 
