@@ -6,12 +6,14 @@
 //! Invariants: a PV is created after its directory and deleted after it. A directory is removed only if the PV's
 //! reclaim policy says so and no PVC is bound to it, both as read from the API.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams, Preconditions};
+use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_client::nodes::has_kubelet;
 use pintle_client::object::reference;
@@ -71,6 +73,8 @@ pub struct Provisioner {
     volumes: SharedReflector<PersistentVolume>,
     classes: SharedReflector<StorageClass>,
     nodes: SharedReflector<Node>,
+    /// The PVs that have a directory but could not be created, by their PVC and their name.
+    unsaved: Mutex<BTreeMap<Key, BTreeMap<String, PersistentVolume>>>,
     recorder: Recorder,
 }
 
@@ -78,7 +82,14 @@ impl Provisioner {
     pub fn new(context: &Context) -> Self {
         let reflectors = &context.reflectors;
         let (claims, classes, nodes) = (reflectors.of(), reflectors.of(), reflectors.of());
-        Self { claims, volumes: reflectors.of(), classes, nodes, recorder: context.recorder(PROVISIONER) }
+        Self {
+            claims,
+            volumes: reflectors.of(),
+            classes,
+            nodes,
+            unsaved: Mutex::default(),
+            recorder: context.recorder(PROVISIONER),
+        }
     }
 
     /// The name and the node of the volume that `claim` is a clone of.
@@ -153,14 +164,57 @@ impl Provisioner {
         };
         let volume = volume(claim, &class, &node, &name, path);
         let volume = serde_json::from_value(volume).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
-        match Api::<PersistentVolume>::all(lead.client.clone()).create(&PostParams::default(), &volume).await {
-            Err(error) if !is_already_exists(&error) => Err(api(format!("create volume {name}"))(error)),
+        self.save(&Key::of(&claim.metadata), &name, volume, lead).await?;
+
+        let text = format!("Successfully provisioned volume {name}");
+        record(&self.recorder, claim, PendingEvent::normal("ProvisioningSucceeded", text));
+        Ok(Outcome::Done)
+    }
+
+    /// Creates a PV for the PVC at `key`, and remembers it until that succeeds.
+    async fn save(&self, key: &Key, name: &str, volume: PersistentVolume, lead: &Lead) -> Result<(), ReconcileError> {
+        let stored: Api<PersistentVolume> = Api::all(lead.client.clone());
+        match stored.create(&PostParams::default(), &volume).await {
+            Err(error) if !is_already_exists(&error) => {
+                self.unsaved.lock().entry(key.clone()).or_default().insert(name.to_owned(), volume);
+                Err(api(format!("create volume {name}"))(error))
+            }
             _ => {
-                let text = format!("Successfully provisioned volume {name}");
-                record(&self.recorder, claim, PendingEvent::normal("ProvisioningSucceeded", text));
-                Ok(Outcome::Done)
+                self.forget_unsaved(key, name);
+                Ok(())
             }
         }
+    }
+
+    fn forget_unsaved(&self, key: &Key, name: &str) {
+        let mut unsaved = self.unsaved.lock();
+        let Some(volumes) = unsaved.get_mut(key) else { return };
+        volumes.remove(name);
+        if volumes.is_empty() {
+            unsaved.remove(key);
+        }
+    }
+
+    /// Creates the PVs that `claim` no longer waits for. They are then released, so that their directories are reclaimed.
+    async fn save_abandoned(
+        &self,
+        key: &Key,
+        claim: Option<&PersistentVolumeClaim>,
+        lead: &Lead,
+    ) -> Result<(), ReconcileError> {
+        let unsaved = self.unsaved.lock().get(key).cloned().unwrap_or_default();
+        let mut result = Ok(());
+        for (name, volume) in unsaved {
+            let owner = claim.filter(|claim| claims::is_reserved_for(&volume, claim));
+            let is_awaited = owner.is_some_and(|owner| claims::volume_name(owner).is_none());
+            if owner.and_then(claims::volume_name) == Some(name.as_str()) {
+                // A write with an unknown outcome has stored it.
+                self.forget_unsaved(key, &name);
+            } else if !is_awaited {
+                result = result.and(self.save(key, &name, volume, lead).await);
+            }
+        }
+        result
     }
 }
 
@@ -241,18 +295,24 @@ impl Controller for Provisioner {
         self.claims.keys()
     }
 
+    fn begin(&self) {
+        // Under another leader, such a PV may have been created, used and retained.
+        self.unsaved.lock().clear();
+    }
+
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let claim = self.claims.get(key).filter(|claim| {
             claims::annotation(&claim.metadata, claims::PROVISIONER[0]) == Some(PROVISIONER)
                 && claim.metadata.deletion_timestamp.is_none()
         });
-        let Some(claim) = claim else { return Ok(Outcome::Done) };
-        match claims::is_bound(&claim) {
-            true => grow(&claim, lead).await?,
-            false if claims::volume_name(&claim).is_none() => return self.provision(&claim, lead).await,
-            false => (),
-        }
-        Ok(Outcome::Done)
+        let saved = self.save_abandoned(key, claim.as_deref(), lead).await;
+
+        let outcome = match claim {
+            Some(claim) if claims::is_bound(&claim) => grow(&claim, lead).await.map(|()| Outcome::Done),
+            Some(claim) if claims::volume_name(&claim).is_none() => self.provision(&claim, lead).await,
+            _ => Ok(Outcome::Done),
+        };
+        saved.and(outcome)
     }
 }
 

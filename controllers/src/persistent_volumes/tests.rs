@@ -206,3 +206,30 @@ fn reserved_volume_of_another_mode_is_reported() {
     volume.spec.get_or_insert_default().volume_mode = Some("Block".to_owned());
     assert!(mode_mismatch(&volume, &claim).is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn directory_gets_its_pv_although_the_pvc_is_deleted_after_a_denied_write() {
+    const CREATE: &str = "POST /api/v1/persistentvolumes";
+    let context = fake_api::context();
+    let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    context.reflectors.of::<Node>().apply(serde_json::from_value(node).expect("a node"));
+    let class = json!({"metadata": {"name": "class"}, "provisioner": local::PROVISIONER});
+    context.reflectors.of::<StorageClass>().apply(serde_json::from_value(class).expect("a class"));
+    let claim: PersistentVolumeClaim = serde_json::from_value(local_claim()).expect("a PVC");
+    context.reflectors.of::<PersistentVolumeClaim>().apply(claim.clone());
+    let controller = local::Provisioner::new(&context);
+    let key = Key::new("ns", "data");
+
+    let denying = FakeApi::new(|request, _| match request {
+        CREATE => fake_api::failure(403, "Forbidden"),
+        _ => (200, json!({"path": "/data"})),
+    });
+    assert!(controller.reconcile(&key, &denying.lead).await.is_err());
+
+    context.reflectors.of::<PersistentVolumeClaim>().remove(claim);
+    let api = FakeApi::new(|_, _| ok());
+    for _ in 0..2 {
+        controller.reconcile(&key, &api.lead).await.expect("reconciled");
+    }
+    assert_eq!(api.take_writes(), [CREATE]);
+}
