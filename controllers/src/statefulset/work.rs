@@ -11,7 +11,9 @@ use pintle_client::object::{controller_of, reference};
 use super::plan::{Act, Plan, Step};
 use super::{StatefulSets, claims, identity, status};
 use crate::limits;
-use crate::runtime::{Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, message, pods};
+use crate::runtime::{
+    Lead, ReconcileError, api, is_already_exists, is_conflict, is_not_found, is_terminating, message, pods,
+};
 
 impl StatefulSets {
     /// Takes the steps one by one, or, if they do not depend on each other, in batches that double as long as none
@@ -169,7 +171,17 @@ impl StatefulSets {
         }
         let sets: Api<StatefulSet> = Api::namespaced(lead.client.clone(), &key.namespace);
         let changed = StatefulSet { status: Some(new), ..set.clone() };
-        match sets.replace_status(&key.name, &PostParams::default(), &changed).await {
+        let mut result = sets.replace_status(&key.name, &PostParams::default(), &changed).await;
+        // If the template has just changed, no later plan could tell that this rollout has completed.
+        if result.as_ref().is_err_and(is_conflict)
+            && let Ok(stored) = sets.get(&key.name).await
+            && stored.metadata.uid == set.metadata.uid
+            && stored.status == set.status
+        {
+            let changed = StatefulSet { status: changed.status, ..stored };
+            result = sets.replace_status(&key.name, &PostParams::default(), &changed).await;
+        }
+        match result {
             Ok(written) => self.written.note(&written.metadata),
             Err(error) if is_not_found(&error) => (),
             Err(error) => return Err(api("write the status")(error)),
@@ -312,5 +324,23 @@ mod tests {
         let controller = StatefulSets::new(&fake_api::context());
         assert!(controller.execute(&Key::new("ns", "web"), &set, &plan, &server.lead).await.is_err());
         assert_eq!(server.take_writes().len(), 2);
+    }
+
+    #[tokio::test]
+    async fn status_is_written_although_the_spec_has_changed_meanwhile() {
+        let object =
+            |uid: &str, version: &str| json!({"metadata": {"name": "web", "uid": uid, "resourceVersion": version}});
+        let cached: StatefulSet = serde_json::from_value(object("set", "1")).expect("set");
+        let controller = StatefulSets::new(&fake_api::context());
+
+        for (stored_uid, is_written) in [("set", true), ("recreated", false)] {
+            let server = FakeApi::new(move |_, body| match body["metadata"]["resourceVersion"].as_str() {
+                Some("1") => failure(409, "Conflict"),
+                _ => (200, object(stored_uid, "2")),
+            });
+            let key = Key::new("ns", "web");
+            let result = controller.publish(&key, &cached, StatefulSetStatus::default(), &server.lead).await;
+            assert_eq!(result.is_ok(), is_written);
+        }
     }
 }
