@@ -49,7 +49,7 @@ impl Query {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// Upstream's reading of booleans: present and neither `false` nor `0` is true.
+    /// As upstream, present and neither `false` nor `0` is true. `f` is false too, as it is in releases.
     pub fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0" | "False" | "FALSE" | "f" | "F"))
     }
