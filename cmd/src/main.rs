@@ -25,6 +25,7 @@ mod node_network;
 mod plan;
 mod restart;
 mod restore;
+mod runtime;
 mod server;
 mod status;
 mod store;
@@ -58,15 +59,6 @@ pub static ALLOCATOR_SETTINGS: &[u8; 23] = b"background_thread:true\0";
 
 /// Differs between any two builds with different sources; see `build.rs`.
 const VERSION: &str = env!("PINTLE_VERSION");
-
-/// The number of task polls between two checks for I/O events.
-const EVENT_INTERVAL: u32 = 8;
-/// The number of task polls between two checks of Tokio's global queue. That queue holds the tasks that Raft has woken
-/// and those that overflowed a thread's local queue of 256. By default a busy thread gives them a tenth of its time or
-/// less, which stalls some connections for many seconds.
-const SHARED_QUEUE_INTERVAL: u32 = 2;
-/// The longest time for which one blocked thread can stop the sockets and timers of an idle server.
-const WORKER_WAKEUP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A Kubernetes-compatible control plane in one binary, with its own replicated store.
 ///
@@ -318,7 +310,7 @@ fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option
         return FAILURE;
     }
     let mut outcome = Ok(());
-    let ran = block_on(async {
+    let ran = runtime::block_on(async {
         outcome = run.await;
         Ok(())
     });
@@ -373,8 +365,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Server(args) => {
             let format = cli.log_format.to_possible_value().map(|format| format!("--log-format={}", format.get_name()));
             let server = server::run(*args, format.into_iter().chain([format!("--log-level={filter}")]).collect());
-            let runtime = server_runtime(std::thread::available_parallelism().map_or(1, usize::from));
-            block_on_runtime(runtime, with_worker_wakeups(Box::pin(server)))
+            runtime::block_on_server(server)
         }
         Command::Collector => pintle_collector::run_child().context("the process for metrics and logs"),
         Command::Version { output } => version(output),
@@ -382,7 +373,7 @@ fn run(cli: Cli) -> Result<()> {
             println!("{}", exit::TABLE);
             Ok(())
         }
-        command => block_on(dispatch(command)),
+        command => runtime::block_on(dispatch(command)),
     }
 }
 
@@ -398,7 +389,7 @@ fn etcd(program: &str, flags: &[OsString]) -> Result<()> {
         }
         store::Etcd::Serve { config, log, no_effect } => {
             prepare(&log.level, log.format, &log.outputs)?;
-            block_on(store::serve(*config, no_effect))
+            runtime::block_on(store::serve(*config, no_effect))
         }
     }
 }
@@ -409,44 +400,6 @@ fn prepare(filter: &str, format: telemetry::Format, outputs: &[telemetry::Output
         tracing::debug!("the TLS provider was already chosen");
     }
     Ok(())
-}
-
-/// A server needs a second thread to report a controller's endless loop, and to serve the API meanwhile.
-fn server_runtime(cpus: usize) -> tokio::runtime::Builder {
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if cpus == 1 {
-        runtime.worker_threads(2);
-    }
-    runtime
-}
-
-/// Runs `command`, and wakes an idle worker thread periodically. Only one idle worker of Tokio polls sockets and timers.
-/// If that one enters an endless loop, the others sleep until a thread outside the runtime wakes them.
-async fn with_worker_wakeups(command: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Handle::current();
-    let (_running, ended) = std::sync::mpsc::channel::<()>();
-    let wake = move || {
-        while ended.recv_timeout(WORKER_WAKEUP_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            runtime.spawn(async {});
-        }
-    };
-    std::thread::Builder::new().name("worker-wakeups".to_owned()).spawn(wake).context("start a thread")?;
-    command.await
-}
-
-fn block_on(command: impl Future<Output = Result<()>>) -> Result<()> {
-    block_on_runtime(tokio::runtime::Builder::new_multi_thread(), command)
-}
-
-fn block_on_runtime(mut runtime: tokio::runtime::Builder, command: impl Future<Output = Result<()>>) -> Result<()> {
-    // With Tokio's default event interval of 61, busy connections with long polls delayed all others by a tenth of a
-    // second each time.
-    runtime.event_interval(EVENT_INTERVAL).global_queue_interval(SHARED_QUEUE_INTERVAL);
-    let runtime = runtime.enable_all().build().context("start the runtime")?;
-    let result = runtime.block_on(command);
-    // A blocked thread (a DNS lookup, a read) must not delay the exit.
-    runtime.shutdown_timeout(std::time::Duration::from_millis(500));
-    result
 }
 
 async fn dispatch(command: Command) -> Result<()> {
@@ -509,30 +462,6 @@ fn version(output: output::Format) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use clap::{Arg, FromArgMatches};
-
-    #[test]
-    fn timers_fire_while_a_worker_thread_is_blocked() {
-        use std::time::Duration;
-
-        let command = async {
-            let (unblock, unblocked) = std::sync::mpsc::channel::<()>();
-            let blocked = tokio::spawn(async move {
-                // The worker that polls the timers runs the rest.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                unblocked.recv_timeout(Duration::from_secs(60))
-            });
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            unblock.send(())?;
-            blocked.await??;
-            anyhow::Ok(())
-        };
-        super::block_on_runtime(super::server_runtime(1), super::with_worker_wakeups(command)).expect("unblocked");
-    }
-
-    #[test]
-    fn server_with_one_cpu_has_a_second_thread() {
-        assert_eq!(super::server_runtime(1).build().expect("a runtime").metrics().num_workers(), 2);
-    }
 
     /// Returns the words that set `arg` to some value that its parser accepts.
     fn example(arg: &Arg) -> Option<String> {
