@@ -220,7 +220,8 @@ fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
         let put = || store.etcdctl(&[ALICE, "put", "a/1", "x"]).stderr;
         let errors = std::thread::scope(|scope| {
             let clients = [(); 6].map(|()| scope.spawn(put));
-            store.etcdctl(&[ROOT, "put", "a/2", "x"]).ok();
+            // The login waits behind six password hashes, which can take longer than the default of two seconds.
+            store.etcdctl(&[ROOT, "--dial-timeout=20s", "put", "a/2", "x"]).ok();
             clients.map(|client| client.join().expect("a client ends"))
         });
         store.etcdctl(&[ROOT, "put", "a/2", "x"]).ok();
