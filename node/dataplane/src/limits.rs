@@ -2,11 +2,17 @@
 
 use std::time::Duration;
 
-/// Concurrent DNS queries over UDP. Further queries are dropped, and resolvers retry.
+/// Concurrent DNS queries over UDP that wait for no upstream resolver. Further ones are dropped, and clients retry.
 pub const DNS_IN_FLIGHT: usize = 512;
+/// DNS queries over UDP that wait for an upstream resolver, each with a socket. Further ones get SERVFAIL.
+pub(crate) const DNS_FORWARDED: usize = 512;
+/// Under each of these two limits, one client may hold this many times what is free: half when it is alone.
+pub(crate) const DNS_QUERY_SHARE: usize = 1;
+/// ExternalName Services that one DNS query follows. A longer chain is taken for a loop, and gets SERVFAIL.
+pub(crate) const DNS_ALIASES: usize = 8;
 /// Concurrent DNS connections over TCP.
 pub const DNS_CONNECTIONS: usize = 128;
-/// One client may use 1/N of each of these limits, so a pod that floods its node's DNS cannot starve the others.
+/// One client may use 1/N of the DNS connections, so a pod that floods its node's DNS cannot starve the others.
 pub const DNS_SHARE: usize = 8;
 /// Idle timeout of a DNS connection.
 pub const DNS_IDLE: Duration = Duration::from_secs(10);
@@ -15,7 +21,7 @@ pub const DNS_UPSTREAM: Duration = Duration::from_secs(2);
 /// Maximum backoff between health checks of an unresponsive upstream resolver.
 pub const DNS_UPSTREAM_PAUSE: Duration = Duration::from_secs(10);
 /// Queries that wait for upstream resolvers of which none works. Further ones fail at once, so that they do not use up
-/// a client's share, which cluster names need too.
+/// a client's share, which the names of other resolvers need too.
 pub(crate) const DNS_WAITING_IN_OUTAGE: usize = 16;
 /// Cached upstream responses. Each is at most [`DNS_CACHED_BYTES`] long, so the cache is at most 16 MiB.
 pub const DNS_CACHE: usize = 4096;

@@ -62,6 +62,18 @@ impl Permits {
     }
 }
 
+impl Permit {
+    /// Exchanges this permit for one of `pool`. Returns false, and changes nothing, if that has none for the client.
+    pub fn move_to(&mut self, pool: &Permits) -> bool {
+        if Arc::ptr_eq(&self.taken, &pool.taken) {
+            return true;
+        }
+        let Some(permit) = pool.take(self.client) else { return false };
+        *self = permit;
+        true
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut taken = self.taken.lock();

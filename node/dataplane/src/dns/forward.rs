@@ -25,7 +25,8 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::cache::{Cache, CacheKey};
-use crate::limits;
+use crate::permits::{Permit, Permits};
+use crate::{limits, metrics};
 
 /// A type that clients rarely ask for, so that few queries are compared with the probes.
 const PROBE_TYPE: RecordType = RecordType::HINFO;
@@ -38,11 +39,32 @@ pub struct Forward {
     upstreams: RwLock<Vec<Arc<Resolver>>>,
     /// The response that equal queries wait for. Bounded by the server's limits on queries and connections.
     in_flight: Mutex<HashMap<FlightKey, Arc<OnceCell<Option<Vec<u8>>>>>>,
+    /// A query that waits for a resolver exchanges its permit for one of these, so that it holds up no cluster name.
+    waiting: Permits,
     waiting_in_outage: Semaphore,
     cache: Mutex<Cache>,
     /// Timeout of one exchange with a resolver.
     timeout: Duration,
     group: Group,
+}
+
+/// How a query arrived.
+pub enum Transport {
+    /// With the permit that the query holds until its response is sent.
+    Udp(Permit),
+    /// The connection holds a permit, and has one query at a time.
+    Tcp,
+}
+
+impl Transport {
+    pub fn is_tcp(&self) -> bool {
+        matches!(self, Self::Tcp)
+    }
+
+    #[cfg(test)]
+    pub fn udp() -> Self {
+        Self::Udp(Permits::new(1, 1).take(Ipv4Addr::LOCALHOST.into()).expect("a permit"))
+    }
 }
 
 /// Omits EDNS options, because each forwarder of a loop may change them.
@@ -105,6 +127,7 @@ impl Forward {
             stubs: domains,
             upstreams: RwLock::new(upstreams.iter().map(resolver).collect()),
             in_flight: Mutex::default(),
+            waiting: Permits::elastic(limits::DNS_FORWARDED, limits::DNS_QUERY_SHARE),
             waiting_in_outage: Semaphore::new(limits::DNS_WAITING_IN_OUTAGE),
             cache: Mutex::default(),
             timeout: limits::DNS_UPSTREAM,
@@ -154,8 +177,14 @@ impl Forward {
     }
 
     /// Returns the first upstream response to `query`, or a SERVFAIL built from `reply`.
-    pub async fn forward(&self, query: &Message, reply: &Message, tcp: bool, max_size: usize) -> Option<Vec<u8>> {
-        match self.answer(query, tcp).await {
+    pub async fn forward(
+        &self,
+        query: &Message,
+        reply: &Message,
+        transport: &mut Transport,
+        max_size: usize,
+    ) -> Option<Vec<u8>> {
+        match self.answer(query, transport.is_tcp(), transport).await {
             Some(answer) if answer.len() <= max_size => Some(answer),
             // Too long for this client, which should retry over TCP.
             Some(_) => {
@@ -171,14 +200,25 @@ impl Forward {
         }
     }
 
-    /// Returns the records of `name`; none if the lookup fails.
-    pub async fn resolve(&self, name: &Name, kind: RecordType) -> Vec<Record> {
+    /// Returns all records of `name`, which are none if it does not exist. Returns `None` if the lookup fails.
+    pub async fn resolve(&self, name: &Name, kind: RecordType, transport: &mut Transport) -> Option<Vec<Record>> {
         let query = question(name.clone(), kind);
-        let answer = self.answer(&query, false).await;
-        answer.and_then(|answer| Message::from_vec(&answer).ok()).map(|answer| answer.answers).unwrap_or_default()
+        let mut response = Message::from_vec(&self.answer(&query, false, transport).await?).ok()?;
+        if response.metadata.truncation {
+            match self.answer(&query, true, transport).await {
+                Some(whole) => response = Message::from_vec(&whole).ok()?,
+                None if response.answers.is_empty() => return None,
+                // Not every resolver serves TCP, and some of the addresses are enough to connect.
+                None => (),
+            }
+        }
+
+        let is_definite = matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
+        is_definite.then_some(response.answers)
     }
 
-    async fn answer(&self, query: &Message, tcp: bool) -> Option<Vec<u8>> {
+    /// `tcp` says how the resolvers are asked.
+    async fn answer(&self, query: &Message, tcp: bool, transport: &mut Transport) -> Option<Vec<u8>> {
         let cache_key = CacheKey::of(query);
         if let Some(cached) = cache_key.as_ref().and_then(|key| self.cache.lock().get(key)) {
             return adapt(cached, query);
@@ -188,6 +228,12 @@ impl Forward {
         if question.query_type() == PROBE_TYPE
             && self.all_resolvers().iter().any(|resolver| resolver.detect_loop(question.name()))
         {
+            return None;
+        }
+        if let Transport::Udp(permit) = transport
+            && !permit.move_to(&self.waiting)
+        {
+            metrics::count_dropped_dns_query();
             return None;
         }
         let _permit =
@@ -306,7 +352,16 @@ fn adapt(mut response: Message, query: &Message) -> Option<Vec<u8>> {
         Some(edns) if query.edns.is_some() => edns.options_mut().options.clear(),
         edns => *edns = None,
     }
+    shuffle_addresses(&mut response.answers);
     response.to_vec().ok()
+}
+
+/// Puts addresses in random order, because most clients connect to the first. The CNAMEs that lead to them stay in
+/// front, where the C library expects them.
+pub fn shuffle_addresses(records: &mut [Record]) {
+    for addresses in records.split_mut(|record| !matches!(record.data, RData::A(_) | RData::AAAA(_))) {
+        rng::shuffle(addresses);
+    }
 }
 
 /// Whether a response has the address that Debian's /etc/hosts gives the machine's own name. A local resolver serves
@@ -494,7 +549,7 @@ mod tests {
     async fn found(forward: &Forward, name: &str) -> Option<u8> {
         let query = question(Name::from_ascii(name).expect("name"), RecordType::A);
         let reply = Message::response(query.metadata.id, OpCode::Query);
-        let bytes = forward.forward(&query, &reply, false, 512).await.expect("answer");
+        let bytes = forward.forward(&query, &reply, &mut Transport::udp(), 512).await.expect("answer");
         let message = Message::from_vec(&bytes).expect("message");
         assert_eq!(message.metadata.id, query.metadata.id);
         match message.answers.first().map(|record| &record.data) {
@@ -564,6 +619,26 @@ mod tests {
         group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
+    #[tokio::test]
+    async fn waiting_queries_free_their_permits_and_hold_up_no_cached_name() {
+        let group = Group::new("dns-test");
+        let (silent, _socket) = bind().await;
+        let stubs = [("silent.example".to_owned(), vec![silent])];
+        let forward = Forward { waiting: Permits::new(1, 1), ..Forward::new(&[resolver(1).await.0], &stubs, &group) };
+        assert_eq!(found(&forward, "cached.example.").await, Some(1));
+
+        let queries = Permits::new(1, 1);
+        let take = || queries.take(Ipv4Addr::LOCALHOST.into());
+        let mut transport = Transport::Udp(take().expect("a permit"));
+        let name = Name::from_ascii("a.silent.example.").expect("name");
+        let mut waiting = std::pin::pin!(forward.resolve(&name, RecordType::A, &mut transport));
+        assert!(futures::FutureExt::now_or_never(&mut waiting).is_none());
+
+        assert!(take().is_some(), "a cluster name gets a permit");
+        assert_eq!(found(&forward, "cached.example.").await, Some(1));
+        assert_eq!(found(&forward, "other.example.").await, None, "waiting queries are limited");
+    }
+
     async fn until_reported(forward: &Forward, problem: &String) {
         let wait = async {
             while !forward.problems().contains(problem) {
@@ -613,7 +688,7 @@ mod tests {
                 let socket = Arc::clone(&socket);
                 tokio::spawn(async move {
                     let reply = Message::response(query.metadata.id, OpCode::Query);
-                    let response = forward.forward(&query, &reply, false, 512).await.expect("response");
+                    let response = forward.forward(&query, &reply, &mut Transport::udp(), 512).await.expect("response");
                     socket.send_to(&response, from).await.expect("send");
                 });
             }

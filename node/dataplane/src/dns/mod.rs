@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, RecordType};
+use hickory_proto::rr::{DNSClass, Record, RecordType};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::RwLock;
@@ -37,7 +37,7 @@ use crate::isolation::Isolation;
 use crate::permits::Permits;
 use crate::sockets::SocketErrors;
 use crate::{limits, metrics};
-use forward::Forward;
+use forward::{Forward, Transport};
 use zone::{Answer, Zone};
 
 /// The DNS server's address, cluster domain and upstream resolvers.
@@ -109,7 +109,7 @@ impl Handle {
             view: RwLock::new(None),
             service_suffix: self.0.service_suffix.clone(),
             forward: Arc::clone(&self.0.forward),
-            queries: Permits::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
+            queries: Permits::elastic(limits::DNS_IN_FLIGHT, limits::DNS_QUERY_SHARE),
             socket_errors: self.0.socket_errors.clone(),
             second: OnceLock::new(),
         });
@@ -183,7 +183,7 @@ fn serve(
         socket_errors: SocketErrors::default(),
         second: OnceLock::new(),
         forward: Arc::new(Forward::new(&settings.upstreams, &settings.stubs, group)),
-        queries: Permits::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
+        queries: Permits::elastic(limits::DNS_IN_FLIGHT, limits::DNS_QUERY_SHARE),
     });
     let address = SocketAddr::from((own, settings.port));
     let followed = Arc::clone(&server);
@@ -285,8 +285,8 @@ impl Server {
             };
             let (server, socket, query) = (Arc::clone(&self), Arc::clone(&socket), buffer[..count].to_vec());
             group.spawn_until_stopped("dns-query", async move {
-                let _permit = permit;
-                if let Some(answer) = server.answer(&query, false).await
+                let mut transport = Transport::Udp(permit);
+                if let Some(answer) = server.answer(&query, &mut transport).await
                     && let Err(error) = socket.send_to(&answer, from).await
                 {
                     tracing::debug!(%error, "DNS response not sent");
@@ -332,7 +332,7 @@ impl Server {
             };
             let mut query = vec![0; usize::from(size)];
             clock::timeout(limits::DNS_IDLE, stream.read_exact(&mut query)).await??;
-            let Some(answer) = self.answer(&query, true).await else { return Ok(()) };
+            let Some(answer) = self.answer(&query, &mut Transport::Tcp).await else { return Ok(()) };
             let Ok(size) = u16::try_from(answer.len()) else { return Ok(()) };
             let answer = [&size.to_be_bytes(), answer.as_slice()].concat();
             clock::timeout(limits::DNS_IDLE, stream.write_all(&answer)).await??;
@@ -340,8 +340,8 @@ impl Server {
     }
 
     /// Returns the encoded response, or `None` if the message must be ignored.
-    async fn answer(&self, bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
-        let response = match catch_async(self.resolve(bytes, tcp)).await {
+    async fn answer(&self, bytes: &[u8], transport: &mut Transport) -> Option<Vec<u8>> {
+        let response = match catch_async(self.resolve(bytes, transport)).await {
             Ok(response) => response?,
             Err(panic) => {
                 tracing::error!(%panic, "a DNS query caused a panic");
@@ -354,13 +354,13 @@ impl Server {
         Some(response)
     }
 
-    async fn resolve(&self, bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
+    async fn resolve(&self, bytes: &[u8], transport: &mut Transport) -> Option<Vec<u8>> {
         let query = match Message::from_vec(bytes) {
             Ok(query) if query.metadata.message_type == MessageType::Query => query,
             Ok(_) => return None, // never respond to a response
             Err(_) => return malformed(bytes),
         };
-        let max_size = match (&query.edns, tcp) {
+        let max_size = match (&query.edns, transport.is_tcp()) {
             (_, true) => usize::from(u16::MAX),
             (Some(edns), false) => usize::from(edns.max_payload()).clamp(limits::DNS_UDP_PLAIN, limits::DNS_UDP_EDNS),
             (None, false) => limits::DNS_UDP_PLAIN,
@@ -387,7 +387,7 @@ impl Server {
             return reply.to_vec().ok();
         }
         let view = self.view.read().clone();
-        let Some(view) = view else { return self.forward.forward(&query, &reply, tcp, max_size).await };
+        let Some(view) = view else { return self.forward.forward(&query, &reply, transport, max_size).await };
         match view.zone.answer(question.name(), question.query_type()) {
             Answer::NoData(_) | Answer::NoName(_) if !view.complete => {
                 reply.metadata.response_code = ResponseCode::ServFail;
@@ -400,19 +400,24 @@ impl Server {
             // musl gives up at the first failure. Services must resolve without the host's resolvers.
             Answer::Elsewhere if question.name().to_lowercase().to_ascii().contains(&self.service_suffix) => {
                 if !self.forward.is_down(question.name()) {
-                    let response = self.forward.forward(&query, &reply, tcp, max_size).await?;
+                    let response = self.forward.forward(&query, &reply, transport, max_size).await?;
                     if !forward::is_failure(&response) {
                         return Some(response);
                     }
                 }
                 reply.metadata.response_code = ResponseCode::NXDomain;
             }
-            Answer::Elsewhere => return self.forward.forward(&query, &reply, tcp, max_size).await,
+            Answer::Elsewhere => return self.forward.forward(&query, &reply, transport, max_size).await,
             Answer::Records { answers, additionals } => {
-                reply.metadata.authoritative = true;
-                reply.answers = answers;
-                reply.additionals = additionals;
-                self.follow_alias(&view.zone, &mut reply).await;
+                match self.follow_aliases(&view, answers, question.query_type(), transport).await {
+                    Some(mut answers) => {
+                        forward::shuffle_addresses(&mut answers);
+                        reply.metadata.authoritative = true;
+                        reply.answers = answers;
+                        reply.additionals = additionals;
+                    }
+                    None => reply.metadata.response_code = ResponseCode::ServFail,
+                }
             }
             Answer::NoData(soa) => {
                 reply.metadata.authoritative = true;
@@ -427,15 +432,28 @@ impl Server {
         fit(reply, max_size)
     }
 
-    /// Appends the address records of an ExternalName's target, if it resolves.
-    async fn follow_alias(&self, zone: &Zone, reply: &mut Message) {
-        let Some(question) = reply.queries.first().cloned() else { return };
-        let Some(target) = zone::alias_of(&reply.answers, question.query_type()) else { return };
-        match zone.answer(&target, question.query_type()) {
-            Answer::Records { answers, .. } => reply.answers.extend(answers),
-            Answer::Elsewhere => reply.answers.extend(self.forward.resolve(&target, question.query_type()).await),
-            Answer::NoData(_) | Answer::NoName(_) => (),
+    /// Returns `records`, followed by those of the target if they are an ExternalName's. Returns `None` if the target's
+    /// records are unknown: a client would take the CNAME alone as proof that there are none.
+    async fn follow_aliases(
+        &self,
+        view: &View,
+        mut records: Vec<Record>,
+        kind: RecordType,
+        transport: &mut Transport,
+    ) -> Option<Vec<Record>> {
+        // Each alias adds one record.
+        for followed in 0..=limits::DNS_ALIASES {
+            let Some(target) = zone::alias_of(records.get(followed..)?, kind) else { return Some(records) };
+            match view.zone.answer(&target, kind) {
+                Answer::Records { answers, .. } => records.extend(answers),
+                Answer::NoData(_) | Answer::NoName(_) => return view.complete.then_some(records),
+                Answer::Elsewhere => {
+                    records.extend(self.forward.resolve(&target, kind, transport).await?);
+                    return Some(records);
+                }
+            }
         }
+        None
     }
 }
 
@@ -558,7 +576,7 @@ mod tests {
 
     /// Returns the response code and the number of answers for `name`.
     async fn code(server: &Server, name: &str) -> (ResponseCode, usize) {
-        let bytes = server.answer(&query(name, RecordType::A), false).await.expect("answer");
+        let bytes = server.answer(&query(name, RecordType::A), &mut Transport::udp()).await.expect("answer");
         let message = Message::from_vec(&bytes).expect("message");
         (message.metadata.response_code, message.answers.len())
     }
@@ -618,6 +636,67 @@ mod tests {
         let server = serve(&settings(0, vec![]), own, SharedReflector::detached(), SharedReflector::detached(), &group);
         assert_eq!(code(&server, "web.default.svc.cluster.local.corp.example.").await, (ResponseCode::NXDomain, 0));
         assert_eq!(code(&server, "www.corp.example.").await, (ResponseCode::ServFail, 0));
+        group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
+
+    #[tokio::test]
+    async fn first_address_of_a_headless_service_varies() {
+        let (address, group) = running(vec![]).await;
+        let mut firsts = std::collections::BTreeSet::new();
+        for _ in 0..10 {
+            let reply = ask(address, &query("all.default.svc.cluster.local.", RecordType::A)).await;
+            firsts.insert(reply.answers[0].data.to_string());
+        }
+        assert!(firsts.len() > 1, "{firsts:?}");
+        group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
+
+    /// Serves ExternalName Services in the namespace `a`, given as name and target.
+    async fn with_aliases(aliases: &[(&str, &str)], settings: &Settings, group: &Group) -> Arc<Server> {
+        let service = |(name, target): &(&str, &str)| {
+            let spec = json!({ "type": "ExternalName", "externalName": target });
+            let service = json!({ "metadata": { "name": name, "namespace": "a" }, "spec": spec });
+            serde_json::from_value::<Service>(service).expect("service")
+        };
+        let services = SharedReflector::<Service>::detached();
+        services.replace(aliases.iter().map(service).collect::<Vec<_>>());
+        let slices = SharedReflector::<EndpointSlice>::detached();
+        slices.replace(Vec::new());
+
+        let server = serve(settings, Ipv4Addr::LOCALHOST.into(), services, slices, group);
+        until(&server, &format!("no.a.svc.{}.", settings.domain), (ResponseCode::NXDomain, 0)).await;
+        server
+    }
+
+    #[tokio::test]
+    async fn external_names_follow_chains_and_fail_if_the_target_is_unknown() {
+        let group = Group::new("dns-test");
+        let aliases = [
+            ("first", "second.a.svc.cluster.local"),
+            ("second", "10-244-0-9.a.pod.cluster.local"),
+            ("dangling", "no.a.svc.cluster.local"),
+            ("loop", "loop.a.svc.cluster.local"),
+            ("outage", "www.example"),
+        ];
+        let server = with_aliases(&aliases, &settings(0, vec![]), &group).await;
+        assert_eq!(code(&server, "first.a.svc.cluster.local.").await, (ResponseCode::NoError, 3));
+        assert_eq!(code(&server, "dangling.a.svc.cluster.local.").await, (ResponseCode::NoError, 1));
+        assert_eq!(code(&server, "loop.a.svc.cluster.local.").await, (ResponseCode::ServFail, 0));
+        assert_eq!(code(&server, "outage.a.svc.cluster.local.").await, (ResponseCode::ServFail, 0));
+        group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
+
+    #[tokio::test]
+    async fn truncated_target_of_an_external_name_is_resolved_over_tcp() {
+        let (upstream, group) = running(vec![]).await;
+        ask(upstream, &query("all.default.svc.cluster.local.", RecordType::A)).await;
+        connect(upstream).await;
+        let settings = Settings { domain: "other.local".into(), ..settings(0, vec![upstream]) };
+        let server = with_aliases(&[("big", "all.default.svc.cluster.local")], &settings, &group).await;
+
+        let bytes = server.answer(&query("big.a.svc.other.local.", RecordType::A), &mut Transport::Tcp).await;
+        let answers = Message::from_vec(&bytes.expect("answer")).expect("message").answers;
+        assert_eq!((answers[0].record_type(), answers.len()), (RecordType::CNAME, 201));
         group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
