@@ -190,6 +190,9 @@ impl Agent {
             let host = self.host_resolver.clone();
             let follow = resolvers::follow(Arc::clone(options), server, has_second_port, host, self.recorder.clone());
             self.group.spawn_until_stopped("resolvers", follow);
+        } else if self.runtime().is_real() {
+            let follow = resolvers::follow_for_pods(Arc::clone(options), self.host_resolver.clone());
+            self.group.spawn_until_stopped("resolvers", follow);
         }
     }
 

@@ -99,9 +99,7 @@ pub(super) async fn follow(
         clock::sleep(limits::HOST_POLL).await;
         let mut problems = Vec::new();
 
-        let shared = Arc::clone(&options);
-        let read = tokio::task::spawn_blocking(move || Resolvers::read(&shared)).await;
-        match read.unwrap_or_else(|error| Err(error.into())) {
+        match reread(Arc::clone(&options)).await {
             Ok(resolvers) => {
                 if resolvers.upstreams.is_empty() {
                     problems.push(format!(
@@ -146,6 +144,29 @@ pub(super) async fn follow(
     }
 }
 
+/// As [`follow`], for an agent that serves no cluster DNS.
+pub(super) async fn follow_for_pods(options: Arc<NodeOptions>, host: watch::Sender<HostResolver>) {
+    let mut has_warned = false;
+    loop {
+        clock::sleep(limits::HOST_POLL).await;
+        match reread(Arc::clone(&options)).await {
+            Ok(resolvers) => {
+                host.send_replace(resolvers.host);
+                has_warned = false;
+            }
+            Err(_) if has_warned => (),
+            Err(error) => {
+                tracing::warn!(file = %options.resolv_conf.display(), %error, "cannot read the host's resolvers");
+                has_warned = true;
+            }
+        }
+    }
+}
+
+async fn reread(options: Arc<NodeOptions>) -> io::Result<Resolvers> {
+    tokio::task::spawn_blocking(move || Resolvers::read(&options)).await?
+}
+
 #[cfg(test)]
 mod tests {
     use nix::sched::{CloneFlags, unshare};
@@ -168,6 +189,22 @@ mod tests {
         assert_eq!(upstreams("nameserver fe80::1%lo\nnameserver fe80::2%7"), "[[fe80::1%1]:53, [fe80::2%7]:53]");
         assert_eq!(upstreams("nameserver 10.96.0.10\nnameserver 10.96.0.0\nnameserver x"), "[]");
         assert_eq!(upstreams(""), "[127.0.0.1:53]");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_pods_get_the_current_resolvers_without_cluster_dns() {
+        let dir = tempfile::tempdir().expect("directory");
+        let file = dir.path().join("resolv.conf");
+        let mut options = NodeOptions::new("w1", dir.path().into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
+        options.resolv_conf.clone_from(&file);
+        let (sender, mut host) = watch::channel(HostResolver::default());
+        tokio::spawn(follow_for_pods(Arc::new(options), sender));
+
+        for server in ["192.0.2.1", "192.0.2.2"] {
+            fs::write(&file, format!("nameserver {server}")).expect("write");
+            let changed = host.wait_for(|host| host.servers == [server]);
+            assert!(clock::timeout(limits::HOST_POLL * 30, changed).await.expect(server).is_ok());
+        }
     }
 
     #[test]
