@@ -58,6 +58,19 @@ pub async fn gateway_to(address: IpAddr) -> Result<Option<IpAddr>, Error> {
     .await
 }
 
+/// Internal. Whether `address` is reached through a gateway of any family. An IPv4 route may have an IPv6 next hop.
+///
+/// # Errors
+/// `ENETUNREACH` if there is no route.
+#[doc(hidden)]
+pub async fn has_gateway_to(address: IpAddr) -> Result<bool, Error> {
+    socket::run(format!("look up the route to {address}"), move |socket| {
+        let entry = Entry::parse(&socket.get(RTM_GETROUTE, &to(address.into()))?)?;
+        Ok(entry.gateway.is_some() || entry.has_via)
+    })
+    .await
+}
+
 /// Internal. Returns the MTU of the route to `address`, or else that of its interface. Sends no packet.
 ///
 /// # Errors
@@ -166,6 +179,8 @@ struct Entry {
     destination: Option<IpAddr>,
     prefix_len: u8,
     gateway: Option<IpAddr>,
+    /// Whether the next hop is of another family (`RTA_VIA`).
+    has_via: bool,
     index: u32,
     mtu: Option<u32>,
 }
@@ -183,6 +198,7 @@ impl Entry {
             match attribute {
                 RouteAttribute::Destination(address) => entry.destination = ip(address),
                 RouteAttribute::Gateway(address) => entry.gateway = ip(address),
+                RouteAttribute::Via(_) => entry.has_via = true,
                 RouteAttribute::Oif(index) => entry.index = index,
                 RouteAttribute::Metrics(metrics) => {
                     entry.mtu = metrics.iter().find_map(|metric| match metric {

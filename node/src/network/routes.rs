@@ -160,15 +160,27 @@ async fn add_route(cidr: IpNet, node: Peer, end: Option<End>, always: bool) -> R
 
 /// Also false if there is no route to the node at all, because a direct one may come back.
 async fn is_behind_router(node: IpAddr) -> bool {
-    matches!(route::gateway_to(node).await, Ok(Some(_)))
+    route::has_gateway_to(node).await.unwrap_or(false)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nft::testing::{alone, sh};
     use serde_json::{Value, json};
 
     const CLUSTER: &str = "10.244.0.0/16";
+
+    #[test]
+    fn ipv6_next_hop_of_an_ipv4_route_counts_as_a_router() {
+        alone(|| async {
+            sh("ip link add lan up type bridge; ip address add 10.0.0.1/24 dev lan").await;
+            sh("ip route add 10.9.0.0/24 via inet6 fe80::1 dev lan").await;
+            assert!(is_behind_router(IpAddr::from([10, 9, 0, 2])).await);
+            assert!(!is_behind_router(IpAddr::from([10, 0, 0, 2])).await, "a neighbour");
+            assert!(!is_behind_router(IpAddr::from([10, 8, 0, 2])).await, "no route");
+        });
+    }
 
     #[test]
     fn a_range_that_is_not_the_nodes_own_gets_no_route() {
