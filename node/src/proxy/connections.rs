@@ -1,8 +1,8 @@
 //! Finds stale UDP conntrack entries. UDP has no close, so a client that keeps its source port would be sent to a
 //! removed endpoint for ever.
 //!
-//! While the proxy runs, it knows which endpoints were removed ([`stale`]). Entries from before its start are found by
-//! comparing the conntrack table with the model ([`stale_flows`]).
+//! While the proxy runs, it knows which endpoints were removed ([`stale`]). Entries from before its start, or from
+//! before a frontend existed, are found by comparing the conntrack table with the model ([`stale_flows`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,6 +11,7 @@ use pintle_api::family::Family;
 
 use super::model::{Front, Model, Protocol};
 use crate::network::conntrack::{self, Flow, Stale};
+use crate::network::local_addresses;
 
 fn udp(front: &Front) -> Option<(Option<IpAddr>, u16)> {
     match front {
@@ -20,7 +21,22 @@ fn udp(front: &Front) -> Option<(Option<IpAddr>, u16)> {
     }
 }
 
-/// Returns the entries that become stale when the model changes from `before` to `after`.
+/// Returns all entries that are stale once the rules of `after` have replaced those of `before`.
+pub async fn after_change(family: Family, before: &Model, after: &Model) -> Vec<Stale> {
+    // A client that sent before a frontend had rules is tracked without DNAT, and each packet renews that entry.
+    let mut added = Model::new();
+    for (front, route) in after {
+        if udp(front).is_some() && !before.contains_key(front) {
+            added.insert(*front, route.clone());
+        }
+    }
+
+    let mut found = left_over(family, &added).await;
+    found.extend(stale(before, after));
+    found
+}
+
+/// Returns the entries of the frontends in `before` that become stale when the model changes to `after`.
 pub fn stale(before: &Model, after: &Model) -> Vec<Stale> {
     let mut stale = Vec::new();
     for (front, route) in before {
@@ -37,14 +53,17 @@ pub fn stale(before: &Model, after: &Model) -> Vec<Stale> {
 
 /// Returns the flows in `listing` (from `conntrack -L -p udp`) that lead to endpoints missing from `model`.
 ///
-/// A remote server may use the same number as a node port, so for node ports only translated flows count.
-pub fn stale_flows(listing: &str, model: &Model) -> BTreeSet<Stale> {
+/// A remote server may use the same number as a node port, so there an untranslated flow counts only if it goes to one
+/// of the `local` addresses.
+pub fn stale_flows(listing: &str, model: &Model, local: &BTreeSet<IpAddr>) -> BTreeSet<Stale> {
     let fronts: BTreeMap<_, _> = model.iter().filter_map(|(front, route)| Some((udp(front)?, route))).collect();
     let stale = |line: &str| {
         let flow = Flow::parse(line)?;
+        let is_for_this_node = flow.reply_source.address != flow.to || local.contains(&flow.to);
         let (address, route) = match fronts.get(&(Some(flow.to), flow.port)) {
             Some(route) => (Some(flow.to), route),
-            None => (None, fronts.get(&(None, flow.port)).filter(|_| flow.reply_source.address != flow.to)?),
+            None if is_for_this_node => (None, fronts.get(&(None, flow.port))?),
+            None => return None,
         };
         let found = Stale { address, port: flow.port, endpoint: Some(flow.reply_source.address) };
         (!route.serving.contains(&flow.reply_source)).then_some(found)
@@ -52,12 +71,24 @@ pub fn stale_flows(listing: &str, model: &Model) -> BTreeSet<Stale> {
     listing.lines().filter_map(stale).collect()
 }
 
-/// Returns the stale entries left by earlier agents, or by rules that another process changed.
+/// Returns the stale entries from before the rules of `model` were loaded.
 pub async fn left_over(family: Family, model: &Model) -> Vec<Stale> {
     if !model.keys().any(|front| udp(front).is_some()) {
         return Vec::new();
     }
-    stale_flows(&conntrack::list(family).await, model).into_iter().collect()
+    let listing = conntrack::list(family).await;
+    stale_flows(&listing, model, &node_port_addresses()).into_iter().collect()
+}
+
+/// Returns the addresses at which node ports are served.
+fn node_port_addresses() -> BTreeSet<IpAddr> {
+    match local_addresses() {
+        Ok(all) => all.into_iter().map(|(_, address)| address).filter(|address| !address.is_loopback()).collect(),
+        Err(error) => {
+            tracing::warn!(%error, "local addresses not listed; running UDP clients may not reach a new node port");
+            BTreeSet::new()
+        }
+    }
 }
 
 #[cfg(test)]
@@ -107,11 +138,12 @@ mod tests {
             (Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Udp, 53), route(&[1])),
             (Front::Node(Protocol::Udp, 30053), route(&[1])),
         ]);
+        let local = BTreeSet::from([IpAddr::from([192, 0, 2, 1])]);
         let stale = |to: &str, port: u16, from: &str, reply_port: u16| {
             let line = format!(
                 "udp      17 29 src=192.0.2.9 dst={to} sport=40000 dport={port} [UNREPLIED] src={from} dst=192.0.2.9 sport={reply_port} dport=40000 mark=0 use=1\n"
             );
-            let found = stale_flows(&format!("nonsense\nsrc= dst=\n{line}"), &model);
+            let found = stale_flows(&format!("nonsense\nsrc= dst=\n{line}"), &model, &local);
             found
                 .into_iter()
                 .next()
@@ -124,6 +156,7 @@ mod tests {
         assert_eq!(stale("10.96.0.6", 53, "10.244.0.2", 53), None);
         assert_eq!(stale("192.0.2.1", 30053, "10.244.0.1", 53), None);
         assert_eq!(stale("192.0.2.1", 30053, "10.244.0.2", 53), Some((false, "10.244.0.2".into())));
+        assert_eq!(stale("192.0.2.1", 30053, "192.0.2.1", 30053), Some((false, "192.0.2.1".into())), "untranslated");
         assert_eq!(stale("203.0.113.1", 30053, "203.0.113.1", 30053), None, "a server elsewhere");
     }
 }

@@ -181,7 +181,7 @@ impl Proxy {
             self.warn_of_hashed_affinities(&wanted);
         }
         let stale = match &self.table {
-            Table::Loaded(_, loaded) => connections::stale(loaded, &wanted),
+            Table::Loaded(_, loaded) => connections::after_change(self.family, loaded, &wanted).await,
             Table::Unknown | Table::Adopted => connections::left_over(self.family, &wanted).await,
         };
         conntrack::forget(self.family, &stale).await;

@@ -195,6 +195,28 @@ fn udp_connections_of_a_lost_endpoint_are_forgotten_also_on_node_ports() {
     });
 }
 
+#[test]
+fn new_udp_service_clears_the_untranslated_entries_of_running_clients() {
+    alone(|| async {
+        sh("ip link add lan up type bridge; ip address add 192.0.2.1/24 dev lan").await;
+        let world = World::new();
+        world.services.replace(Vec::new());
+        world.slices.replace(vec![slice(&["10.244.7.2"])]);
+        world.start();
+        until_listed("loaded", |text| text.contains("chain dispatch")).await;
+        for (to, port) in [("10.96.0.5", 53), ("192.0.2.1", 30053), ("192.0.2.2", 30053)] {
+            sh(&format!("conntrack -I -p udp -s 192.0.2.9 -d {to} --sport 1000 --dport {port} -t 600")).await;
+        }
+
+        world.services.apply(service(60));
+        for cleared in ["dst=10.96.0.5 ", "dst=192.0.2.1 "] {
+            eventually(async || !sh("conntrack -L -p udp").await.contains(cleared)).await;
+        }
+        assert!(sh("conntrack -L -p udp").await.contains("dst=192.0.2.2 "), "a flow to another machine stays");
+        world.stop().await;
+    });
+}
+
 /// A machine outside the cluster, and pods, on a thread with a network namespace of its own.
 struct Clients(std::sync::mpsc::Sender<(&'static str, std::sync::mpsc::Sender<String>)>);
 
