@@ -1,4 +1,6 @@
 //! The CNI configuration of this node: a bridge, addresses from the node's range, bandwidth limits.
+//!
+//! Add-ons such as service meshes chain their plugins by appending them to the file. Those entries are kept.
 
 use std::fs;
 use std::io;
@@ -13,6 +15,8 @@ const FILE: &str = "10-pintle.conflist";
 pub const NETWORK: &str = "pintle";
 /// The directories in which upstream's archive, Debian and Fedora install CNI plugins.
 const PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
+/// The plugins whose entries the agent manages. Older releases used portmap, whose work the agent now does itself.
+const OWN_PLUGINS: [&str; 3] = ["bridge", "bandwidth", "portmap"];
 
 /// The data directory of the host-local plugin.
 pub fn addresses_dir(data_dir: &Path) -> PathBuf {
@@ -26,9 +30,9 @@ fn has_bandwidth_plugin(dirs: &[impl AsRef<Path>]) -> bool {
     usable.peek().is_some() && usable.all(|dir| dir.join("bandwidth").is_file())
 }
 
-/// The configuration's text. Address records are kept below the node's own data directory: several nodes may share a
-/// file system.
-fn configuration(data_dir: &Path, bridge: &str, cidr: &str, mtu: u32, bandwidth: bool) -> String {
+/// The configuration that replaces `previous`. Address records are kept below the node's own data directory: several
+/// nodes may share a file system.
+fn configuration(data_dir: &Path, bridge: &str, cidr: &str, mtu: u32, bandwidth: bool, previous: &Value) -> Value {
     let ranges: Vec<_> = family::parts(cidr).map(|block| json!([{ "subnet": block }])).collect();
     let everywhere = |block| json!({ "dst": Family::of_text(block).choose("0.0.0.0/0", "::/0") });
     let routes: Vec<_> = family::parts(cidr).map(everywhere).collect();
@@ -39,12 +43,28 @@ fn configuration(data_dir: &Path, bridge: &str, cidr: &str, mtu: u32, bandwidth:
         "ipam": { "type": "host-local", "dataDir": addresses_dir(data_dir), "ranges": ranges, "routes": routes },
     })];
     plugins.extend(bandwidth.then(|| json!({ "type": "bandwidth", "capabilities": { "bandwidth": true } })));
-    format!("{:#}\n", json!({ "cniVersion": "0.4.0", "name": NETWORK, "plugins": plugins }))
+    plugins.extend(chained_plugins(previous));
+    json!({ "cniVersion": "0.4.0", "name": NETWORK, "plugins": plugins })
+}
+
+/// Returns the entries that others added, in their order.
+fn chained_plugins(conf: &Value) -> Vec<Value> {
+    let mut plugins = conf["plugins"].as_array().cloned().unwrap_or_default();
+    plugins.retain(|plugin| plugin["type"].as_str().is_some_and(|name| !OWN_PLUGINS.contains(&name)));
+    plugins
+}
+
+/// Reads the configuration; null if it is missing or not JSON.
+fn read(conf_dir: &Path) -> io::Result<Value> {
+    match fs::read(conf_dir.join(FILE)) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Value::Null),
+        Err(error) => Err(error),
+    }
 }
 
 fn written(conf_dir: &Path) -> Value {
-    let text = fs::read_to_string(conf_dir.join(FILE)).unwrap_or_default();
-    serde_json::from_str(&text).unwrap_or_default()
+    read(conf_dir).unwrap_or_default()
 }
 
 /// The MTU in the written configuration.
@@ -78,14 +98,21 @@ pub fn write(conf_dir: &Path, data_dir: &Path, bridge: &str, cidr: &str, mtu: u3
     if !bandwidth {
         tracing::warn!(dirs = ?PLUGIN_DIRS, "no CNI bandwidth plugin: bandwidth annotations of pods have no effect");
     }
-    let text = configuration(data_dir, bridge, cidr, mtu, bandwidth);
-    let path = conf_dir.join(FILE);
-    if fs::read_to_string(&path).is_ok_and(|now| now == text) {
+
+    let previous = read(conf_dir)?;
+    let conf = configuration(data_dir, bridge, cidr, mtu, bandwidth, &previous);
+    // Values are compared, because an add-on's installer reformats the file, and reacts to every write.
+    if conf == previous {
         return Ok(());
+    }
+
+    let path = conf_dir.join(FILE);
+    if previous.is_null() && path.exists() {
+        tracing::warn!(?path, "replacing a damaged CNI configuration; restart add-ons that chain a plugin to it");
     }
     fs::create_dir_all(conf_dir)?;
     let partial = partial(conf_dir);
-    fs::write(&partial, text)?;
+    fs::write(&partial, format!("{conf:#}\n"))?;
     fs::rename(partial, path)
 }
 
@@ -112,10 +139,40 @@ mod tests {
             assert_eq!(has_bandwidth_plugin(&dirs), used, "after {plugin} in {dir}");
         }
         for used in [false, true] {
-            assert_eq!(
-                configuration(Path::new("/data"), "br0", "10.244.3.0/24", 1500, used).contains("bandwidth"),
-                used
-            );
+            let conf = configuration(Path::new("/data"), "br0", "10.244.3.0/24", 1500, used, &Value::Null);
+            assert_eq!(conf.to_string().contains("bandwidth"), used);
+        }
+    }
+
+    #[test]
+    fn chained_plugins_survive_restarts_and_mtu_changes() {
+        let dir = tempfile::tempdir().expect("directory");
+        let path = dir.path().join(FILE);
+        let configure = |mtu| write(dir.path(), Path::new("/data"), "br0", "10.244.3.0/24", mtu).expect("write");
+        configure(1500);
+        let mut conf = written(dir.path());
+        let chained = [json!({ "type": "mesh", "log_level": "info" }), json!({ "type": "tuning" })];
+        conf["plugins"].as_array_mut().expect("plugins").extend(chained);
+        let installed = conf.to_string();
+        fs::write(&path, &installed).expect("write");
+
+        configure(1500);
+        assert_eq!(fs::read_to_string(&path).expect("read"), installed, "the file is not rewritten");
+        configure(1400);
+        conf["plugins"][0]["mtu"] = json!(1400);
+        assert_eq!(written(dir.path()), conf);
+    }
+
+    #[test]
+    fn portmap_of_an_older_release_and_malformed_content_are_dropped() {
+        let dir = tempfile::tempdir().expect("directory");
+        let configure = || write(dir.path(), Path::new("/data"), "br0", "10.244.3.0/24", 1500).expect("write");
+        configure();
+        let fresh = written(dir.path());
+        for text in [r#"{"plugins": [{"type": "bridge"}, {"type": "portmap"}, {}, 7]}"#, r#"{"plugins": ["#, "[]"] {
+            fs::write(dir.path().join(FILE), text).expect("write");
+            configure();
+            assert_eq!(written(dir.path()), fresh, "{text}");
         }
     }
 }
