@@ -157,6 +157,15 @@ pub(crate) fn pod_limits(pod: &Pod) -> Amounts {
     limits
 }
 
+/// The total of the limits that the containers have, with the pod's overhead. A container without a limit adds nothing.
+pub(crate) fn declared_limits(pod: &Pod) -> Amounts {
+    let mut limits = total(pod, Amounts::limits);
+    let mut overhead = overhead(pod);
+    overhead.0.retain(|name, _| limits.positive(name).is_some());
+    limits.add(&overhead);
+    limits
+}
+
 /// The limits of a container; where it has none, those in the pod's `spec.resources`.
 pub(crate) fn container_limits(pod: &Pod, container: &Container) -> Amounts {
     let mut limits = Amounts::pod_level_limits(pod);

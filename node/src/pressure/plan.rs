@@ -156,7 +156,7 @@ pub fn excess(candidate: &Candidate<'_>) -> Option<String> {
             return Some(format!("Usage of EmptyDir volume \"{volume}\" exceeds the limit \"{written}\". "));
         }
     }
-    let whole = members::apps(pod).filter_map(|container| limit(&container)).fold(0, u64::saturating_add);
+    let whole = units(&resources::declared_limits(pod), Resource::Disk);
     if whole > 0 && candidate.taken(Resource::Disk) > whole {
         let whole = bytes(whole);
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {whole}. "));
@@ -193,6 +193,22 @@ mod tests {
         let container = json!({ "name": "c", "resources": { "limits": { "ephemeral-storage": "7Ei" } } });
         let pod: Pod = serde_json::from_value(json!({ "spec": { "containers": vec![container; 3] } })).expect("pod");
         assert_eq!(excess(&taking(&pod, 0)), None);
+    }
+
+    #[test]
+    fn pod_storage_limit_counts_sidecars_and_init_containers() {
+        let limits = |amount: &str| json!({ "limits": { "ephemeral-storage": amount } });
+        for (policy, mebibytes) in [(Some("Always"), 105_u64), (None, 100)] {
+            let pod: Pod = serde_json::from_value(json!({ "spec": {
+                "initContainers": [{ "name": "i", "restartPolicy": policy, "resources": limits("100Mi") }],
+                "containers": [{ "name": "c", "resources": limits("5Mi") }, { "name": "unlimited" }],
+            } }))
+            .expect("pod");
+            let using = |files| excess(&Candidate { space: Space { files, ..Space::default() }, ..taking(&pod, 0) });
+
+            assert_eq!(using(mebibytes << 20), None);
+            assert!(using((mebibytes << 20) + 1).is_some());
+        }
     }
 
     #[test]
