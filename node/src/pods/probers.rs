@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, Probe};
 use parking_lot::Mutex;
@@ -118,6 +119,7 @@ impl Probers {
         let stops = Stops { liveness_and_startup: all.child_token(), all };
         let ip = observed.sandbox().and_then(|sandbox| sandbox.ips.first().cloned());
         let ip = ip.or_else(|| self.context.host_ips.first().cloned()).unwrap_or_default();
+        let age = if known.is_some() { age_of(current) } else { Duration::ZERO };
         for (kind, probe) in probes {
             let Some(probe) = probe.clone() else { continue };
             let target = Target {
@@ -133,6 +135,7 @@ impl Probers {
                 found: Arc::clone(&self.found),
                 wake: Arc::clone(&self.wake),
                 started: started.clone(),
+                age,
                 kind,
                 probe,
                 target,
@@ -159,6 +162,23 @@ fn adopted(pod: &Pod, id: &str) -> Option<(bool, bool)> {
     Some((found.started == Some(true), found.ready))
 }
 
+/// Returns how long the container has run, or zero if that is unknown.
+fn age_of(container: &ObservedContainer) -> Duration {
+    match u64::try_from(container.started_at) {
+        Ok(0) | Err(_) => Duration::ZERO,
+        Ok(nanos) => clock::wall().duration_since(UNIX_EPOCH + Duration::from_nanos(nanos)).unwrap_or_default(),
+    }
+}
+
+/// Returns the delay before a probe's first attempt. `None` for a startup probe that has already passed, because it
+/// need not pass a second time.
+fn first_delay(kind: Kind, initial_delay: Duration, age: Duration, has_started: bool) -> Option<Duration> {
+    if kind == Kind::Startup && has_started {
+        return None;
+    }
+    Some(initial_delay.saturating_sub(age))
+}
+
 struct Task {
     context: Arc<Context>,
     pod: Arc<Pod>,
@@ -168,6 +188,8 @@ struct Task {
     wake: Arc<Notify>,
     /// Fires when the startup probe has passed, so that the other probes begin at once and not a period later.
     started: CancellationToken,
+    /// How long the container had run when this agent adopted it.
+    age: Duration,
     kind: Kind,
     probe: Probe,
     target: Target,
@@ -177,7 +199,8 @@ impl Task {
     async fn run(self) {
         let pace = Timing::of(&self.probe);
         let mut counter = Counter::new(pace);
-        clock::sleep(pace.delay).await;
+        let Some(delay) = first_delay(self.kind, pace.delay, self.age, self.started.is_cancelled()) else { return };
+        clock::sleep(delay).await;
         if self.adopted_agent_restart() {
             clock::sleep(rng::jitter(pace.period / 4, 1.0)).await; // not all probes of a node at once
         }
@@ -245,5 +268,18 @@ impl Task {
             self.wake.notify_one();
         }
         over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agent_restart_repeats_neither_startup_probe_nor_initial_delay() {
+        let seconds = Duration::from_secs;
+        assert_eq!(first_delay(Kind::Startup, seconds(60), seconds(480), true), None);
+        assert_eq!(first_delay(Kind::Startup, seconds(60), seconds(20), false), Some(seconds(40)));
+        assert_eq!(first_delay(Kind::Liveness, seconds(60), seconds(480), true), Some(Duration::ZERO));
     }
 }

@@ -279,7 +279,7 @@ pub async fn http_request(
     headers: &[HTTPHeader],
 ) -> Result<HttpResponse, String> {
     let (mut port, mut https) = (port, https);
-    let mut path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    let mut path = request_target(path);
     for _ in 0..limits::PROBE_REDIRECTS {
         let response = get_once(host, port, &path, https, headers).await?;
         let location = response.location.as_ref().filter(|_| (300..400).contains(&response.status));
@@ -296,6 +296,35 @@ pub async fn http_request(
         path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     }
     Err(format!("stopped after {} redirects", limits::PROBE_REDIRECTS))
+}
+
+/// Turns the `path` of a probe or hook into a request target. As in the kubelet, it is read as a URL with an optional
+/// query, or as a literal path if it has an invalid escape.
+fn request_target(text: &str) -> String {
+    let text = text.strip_prefix('/').unwrap_or(text);
+    let url = text.split_once('#').map_or(text, |(url, _fragment)| url);
+    let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if path.split('%').skip(1).all(is_escape) {
+        format!("/{}{}", percent_encode(path, b"\\^`{|}"), percent_encode(query, b""))
+    } else {
+        format!("/{}", percent_encode(text, b"\\^`{|}%?#"))
+    }
+}
+
+/// Escapes the bytes that no part of a URL may contain, and those in `reserved`.
+fn percent_encode(text: &str, reserved: &[u8]) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_graphic() && !b"\"<>".contains(&byte) && !reserved.contains(&byte) {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push('%');
+            encoded.push_str(&hex::encode_upper([byte]));
+        }
+    }
+    encoded
 }
 
 async fn get_once(
@@ -375,6 +404,20 @@ mod tests {
         let results: Vec<_> =
             [true, true, false, true, false, false].into_iter().map(|success| counter.take(success)).collect();
         assert_eq!(results, [None, Some(true), None, None, None, Some(false)]);
+    }
+
+    #[test]
+    fn http_paths_are_escaped() {
+        for (path, want) in [
+            ("", "/"),
+            ("/a b/", "/a%20b/"),
+            ("a%20b", "/a%20b"),
+            ("/é?q={a b}&r=5%#top", "/%C3%A9?q={a%20b}&r=5%"),
+            ("/100%?q", "/100%25%3Fq"),
+        ] {
+            assert_eq!(request_target(path), want);
+            assert!(want.parse::<http::Uri>().is_ok(), "{want}");
+        }
     }
 
     #[test]
