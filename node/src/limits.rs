@@ -59,6 +59,9 @@ pub const RESIZE_RETRY: Duration = Duration::from_secs(10);
 pub const BACKOFF_FIRST: Duration = Duration::from_secs(10);
 /// Ceiling of the crash-loop and image-pull backoff.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// How often a container that waits for a Secret, a ConfigMap or an imported image checks for it. Someone who supplies
+/// it expects the pod to start.
+pub(crate) const START_RECHECK: Duration = Duration::from_secs(10);
 /// A container that ran this long starts again without backoff.
 pub const BACKOFF_FORGET: Duration = Duration::from_secs(600);
 /// Bytes of a termination message file that are read (upstream's bound).

@@ -47,6 +47,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(500);
 /// Sync interval while an init container runs. The whole pod waits for its exit, and the runtime is relisted only once
 /// a second.
 const INIT_SYNC_INTERVAL: Duration = Duration::from_millis(100);
+/// How long after an init container's start that interval applies. One that takes longer may wait for hours.
+const INIT_SYNC_WINDOW: Duration = Duration::from_secs(3);
 /// How long the API may show another status than was sent before it is sent again.
 const RESTORE_AFTER: Duration = Duration::from_secs(2);
 
@@ -92,6 +94,8 @@ pub struct Worker {
     /// The pod's resource version at which a status overwritten by others was last restored.
     restored: Option<String>,
     termination_messages: BTreeMap<String, String>,
+    /// The id of the image whose arrival last ended a pull backoff, by container name.
+    arrived_images: BTreeMap<String, String>,
     /// When the CSI volumes were last refreshed.
     refreshed: clock::Instant,
     /// The pod with its allocated resources, from which projected files are refreshed.
@@ -151,6 +155,7 @@ impl Worker {
             reported: None,
             restored: None,
             termination_messages: BTreeMap::new(),
+            arrived_images: BTreeMap::new(),
             refreshed: clock::now(),
             others,
             parting: None,
@@ -238,7 +243,8 @@ impl Worker {
         let pod = self.with_saved_status(&wanted.pod);
         let observed = self.observe(&pod).await?;
         let pod = &self.sized(&pod, &observed).await?;
-        self.latest.send_replace(Arc::clone(pod));
+        let before = self.latest.send_replace(Arc::clone(pod));
+        self.memory.forget_replaced_images(&before, pod);
         if let Some(status) = self.parting.clone().filter(|_| !observed.anything_runs()) {
             Box::pin(self.clean_up(wanted, &observed, status)).await?;
             return Ok(Next::End);
@@ -250,6 +256,7 @@ impl Worker {
             self.probers.stop_liveness_and_startup();
         }
         self.memory.probed = self.probers.found();
+        self.notice_arrived_images(pod).await;
         let plan = plan::plan(pod, &observed, &self.memory, nanos());
         self.read_termination_messages(pod, &observed).await;
         // Before the pod's end is reported, because its claims are then deallocated.
@@ -452,7 +459,11 @@ impl Worker {
                 Action::StopSandbox { id } => self.context.runtime.stop_sandbox(&id).await?,
                 Action::Remove { id } => self.remove(pod, observed, &id).await?,
                 Action::Resize { id, name } => self.resize(pod, &id, &name).await,
-                Action::Stop { id, why, .. } => stop::one(&self.context, pod, observed, &id, &why).await?,
+                Action::Stop { id, why, .. } => {
+                    let context = Arc::clone(&self.context);
+                    let stopping = Box::pin(stop::one(&context, pod, observed, &id, &why));
+                    self.report_probes_during(pod, observed, stopping).await?;
+                }
                 Action::RunSandbox { attempt } => {
                     // A pod that seemed finished by an outdated checkpoint gets its resources again.
                     self.context.terminated.forget(&self.id.uid);
@@ -511,6 +522,30 @@ impl Worker {
         }
     }
 
+    /// Awaits a slow action on one container. The readiness of the others must reach their Services meanwhile.
+    ///
+    /// The runtime is not observed again, because a container must not count as running before its postStart hook ends.
+    async fn report_probes_during<F: Future + Unpin>(
+        &mut self,
+        pod: &Pod,
+        observed: &Observed,
+        mut action: F,
+    ) -> F::Output {
+        let wake = Arc::clone(&self.wake);
+        loop {
+            tokio::select! {
+                result = &mut action => return result,
+                () = wake.notified() => {
+                    let probed = self.probers.found();
+                    if probed != self.memory.probed {
+                        self.memory.probed = probed;
+                        self.report(pod, observed);
+                    }
+                }
+            }
+        }
+    }
+
     async fn resize(&mut self, pod: &Pod, id: &str, name: &str) {
         let Some(container) = members::find(pod, name) else { return };
         let size = resources::linux(pod, &container, self.context.facts.memory);
@@ -541,8 +576,10 @@ impl Worker {
         let Some(container) = members::find(pod, name) else { return true };
         let context = Arc::clone(&self.context);
         let ended = observed.current(name).filter(|current| current.exited()).map(|current| current.finished_at);
-        let preparing = start::prepare(&context, pod, &container, &self.dirs, observed, attempt);
-        let result = match until_deleted(&mut self.wanted, preparing).await {
+        let dirs = self.dirs.clone();
+        let mut wanted = self.wanted.clone();
+        let preparing = Box::pin(start::prepare(&context, pod, &container, &dirs, observed, attempt));
+        let result = match until_deleted(&mut wanted, self.report_probes_during(pod, observed, preparing)).await {
             None => return false,
             Some(Ok(None)) => return true,
             Some(Ok(Some(prepared))) => start::launch(&context, pod, &container, prepared).await,
@@ -562,8 +599,8 @@ impl Worker {
             Ok(id) => {
                 self.note(name, Ok(()), first);
                 self.memory.given.insert(id.clone(), Given::of(pod, &container));
-                let hook = start::post_start(&context, pod, &container, observed, id);
-                until_deleted(&mut self.wanted, hook).await.is_some()
+                let hook = Box::pin(start::post_start(&context, pod, &container, observed, id));
+                until_deleted(&mut wanted, self.report_probes_during(pod, observed, hook)).await.is_some()
             }
             Err(trouble) => {
                 self.note(name, Err(trouble), first);
@@ -596,12 +633,31 @@ impl Worker {
     /// Turns a reported `ErrImagePull` into `ImagePullBackOff`. Returns true if anything changed.
     fn settle(&mut self) -> bool {
         let mut news = false;
-        for trouble in self.memory.trouble.values_mut().filter(|trouble| trouble.reason == "ErrImagePull") {
-            trouble.reason = "ImagePullBackOff";
+        for trouble in self.memory.trouble.values_mut().filter(|trouble| trouble.reason == plan::PULL_FAILED) {
+            trouble.reason = plan::PULL_BACKOFF;
             trouble.message = format!("Back-off pulling image: ErrImagePull: {}", trouble.message);
             news = true;
         }
         news
+    }
+
+    /// Ends the pull backoff of containers whose image has meanwhile been imported, or pulled for another pod.
+    async fn notice_arrived_images(&mut self, pod: &Pod) {
+        for (name, trouble) in &mut self.memory.trouble {
+            let Some(container) = members::find(pod, name) else { continue };
+            if trouble.reason != plan::PULL_BACKOFF || container.image_pull_policy.as_deref() == Some("Always") {
+                continue;
+            }
+
+            // The next pull reports an error of the runtime.
+            let image = container.image.as_deref().unwrap_or_default();
+            let Ok(Some(found)) = self.context.runtime.image(image).await else { continue };
+            // Only once, because a pod without the image's credentials must still pull it.
+            if self.arrived_images.get(name) != Some(&found.id) {
+                self.arrived_images.insert(name.clone(), found.id);
+                trouble.until = 0;
+            }
+        }
     }
 
     fn longest_wait(&self, pod: &Pod, observed: &Observed, plan: &Plan) -> Duration {
@@ -615,7 +671,10 @@ impl Worker {
         if self.memory.pending.is_some() || self.memory.resize_error.is_some() {
             limit = limit.min(limits::RESIZE_RETRY);
         }
-        if initializing(pod, observed) {
+        if plan.wake.is_some() && self.memory.trouble.values().any(|trouble| trouble.reason == plan::PULL_BACKOFF) {
+            limit = limit.min(limits::START_RECHECK);
+        }
+        if has_young_init_container(pod, observed, now) {
             limit = limit.min(INIT_SYNC_INTERVAL);
         }
         limit
@@ -822,11 +881,12 @@ fn keep_times(status: &mut PodStatus, reported: &PodStatus) {
     }
 }
 
-/// Whether a regular (non-sidecar) init container is running.
-fn initializing(pod: &Pod, observed: &Observed) -> bool {
+/// Whether a regular (non-sidecar) init container is running, and started within [`INIT_SYNC_WINDOW`].
+fn has_young_init_container(pod: &Pod, observed: &Observed, now: i64) -> bool {
     members::init(pod)
         .filter(|container| container.role == Role::Init)
-        .any(|container| observed.current(&container.name).is_some_and(ObservedContainer::running))
+        .filter_map(|container| observed.current(&container.name))
+        .any(|current| current.running() && Duration::from_nanos(now.abs_diff(current.started_at)) < INIT_SYNC_WINDOW)
 }
 
 /// The end of `activeDeadlineSeconds`, nanoseconds since the epoch.
@@ -858,4 +918,25 @@ fn last_bytes(path: &std::path::Path, limit: u64) -> Option<String> {
     let mut bytes = Vec::new();
     file.take(limit).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::pods::observed::ObservedSandbox;
+
+    #[test]
+    fn long_running_init_container_is_not_polled() {
+        let spec = json!({ "initContainers": [{ "name": "i" }], "containers": [] });
+        let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("pod");
+        let observed = Observed {
+            sandboxes: vec![ObservedSandbox { ready: true, ..ObservedSandbox::default() }],
+            containers: vec![ObservedContainer { name: "i".into(), state: State::Running, ..Default::default() }],
+        };
+
+        assert!(has_young_init_container(&pod, &observed, 1_000_000_000));
+        assert!(!has_young_init_container(&pod, &observed, 10_000_000_000));
+    }
 }

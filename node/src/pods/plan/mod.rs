@@ -14,6 +14,7 @@ use super::restart_all::{self, RestartAll};
 use crate::limits;
 use crate::pod_spec::is_over;
 use crate::pod_spec::members::{self, Member, Role};
+use crate::pod_spec::resources;
 
 /// One step of a plan. Steps run in order, and the pod is synced again afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub enum Action {
     DropSandbox {
         id: String,
     },
-    /// Stops a sandbox but keeps it, because its container records show which containers have finished.
+    /// Stops a sandbox but keeps it, because its container records are still needed.
     StopSandbox {
         id: String,
     },
@@ -118,6 +119,11 @@ pub struct StartFailure {
     pub delay: i64,
 }
 
+/// The waiting reason right after a failed pull.
+pub(super) const PULL_FAILED: &str = "ErrImagePull";
+/// The waiting reason from then until the next pull.
+pub(super) const PULL_BACKOFF: &str = "ImagePullBackOff";
+
 const FIRST: i64 = limits::BACKOFF_FIRST.as_nanos() as i64;
 const MAX: i64 = limits::BACKOFF_MAX.as_nanos() as i64;
 const FORGET: i64 = limits::BACKOFF_FORGET.as_nanos() as i64;
@@ -141,12 +147,32 @@ impl Memory {
 
     /// Records a failed start, and doubles the backoff.
     pub fn failed(&mut self, name: &str, reason: &'static str, message: String, first: i64, now: i64) {
-        let delay = self
-            .trouble
-            .get(name)
-            .filter(|trouble| trouble.reason == reason)
-            .map_or(first, |trouble| (trouble.delay * 2).min(MAX));
+        let has_same_cause = |earlier: &&StartFailure| {
+            earlier.reason == reason || (earlier.reason == PULL_BACKOFF && reason == PULL_FAILED)
+        };
+        let earlier = self.trouble.get(name).filter(has_same_cause);
+        let delay = earlier.map_or(first, |earlier| (earlier.delay * 2).min(max_delay(reason)));
         self.trouble.insert(name.to_owned(), StartFailure { reason, message, until: now.saturating_add(delay), delay });
+    }
+
+    /// Ends the backoff of each container whose image has changed, so that a correction takes effect at once.
+    pub(super) fn forget_replaced_images(&mut self, before: &Pod, pod: &Pod) {
+        for (old, new) in resources::containers(before).zip(resources::containers(pod)) {
+            if old.image != new.image {
+                self.trouble.remove(&new.name);
+                self.crashes.remove(&new.name);
+            }
+        }
+    }
+}
+
+/// Returns the ceiling of the backoff after a failed start, in nanoseconds.
+fn max_delay(reason: &str) -> i64 {
+    match reason {
+        // Registries have rate limits, and a command that cannot be run is a crash loop.
+        PULL_FAILED | "RunContainerError" => MAX,
+        "CreateContainerConfigError" | "ErrImageNeverPull" => limits::START_RECHECK.as_nanos() as i64,
+        _ => limits::RESYNC.as_nanos() as i64,
     }
 }
 
@@ -262,7 +288,9 @@ pub fn outcome(pod: &Pod, observed: &Observed) -> Option<bool> {
         members::apps(pod).map(|app| (app.clone(), fate(pod, observed, &app))).collect();
     let began = fates.iter().any(|(_, fate)| *fate != Fate::NeverRan);
     let failed = |init: Member<'_>| matches!(fate(pod, observed, &init), Fate::Ended(code) if code != 0 && !restarts(pod, &init, code));
-    if !began && members::init(pod).any(failed) {
+    // Init containers run again in a new sandbox, so one can also fail after the app containers have run.
+    let is_decisive = |init: &Member<'_>| !began || observed.latest(&init.name).is_some_and(ObservedContainer::exited);
+    if members::init(pod).filter(is_decisive).any(failed) {
         return Some(false);
     }
     // With `Never`, no second sandbox is created once a container has run, so containers that never started count as
@@ -351,11 +379,14 @@ fn holds_for_restart(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, 
 /// The key for start failures of the sandbox itself. No container can have this name.
 pub const SANDBOX: &str = "";
 
-/// Whether the sandbox holds the only record that a container has finished.
+/// Whether the sandbox holds the only record that a container has finished, or one from which a container's restart
+/// count, `lastState` and previous log come.
 fn holds_records(pod: &Pod, observed: &Observed, sandbox: &str) -> bool {
-    members::apps(pod).any(|container| {
-        is_settled(pod, observed, &container)
-            && observed.latest(&container.name).is_some_and(|latest| latest.sandbox_id == sandbox)
+    members::init(pod).chain(members::apps(pod)).any(|container| {
+        let Some(latest) = observed.latest(&container.name) else { return false };
+        let has_ended = latest.exited() || is_settled(pod, observed, &container);
+        (has_ended && latest.sandbox_id == sandbox)
+            || observed.before(latest).is_some_and(|previous| previous.sandbox_id == sandbox)
     })
 }
 
@@ -365,14 +396,20 @@ fn renew_sandbox(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, plan
         plan.actions.push(Action::StopPod);
         return;
     }
+
+    let backoff_end = memory.trouble.get(SANDBOX).map(|trouble| trouble.until).filter(|until| *until > now);
     for old in &observed.sandboxes {
-        let id = old.id.clone();
-        let needed = holds_records(pod, observed, &id);
-        plan.actions.push(if needed { Action::StopSandbox { id } } else { Action::DropSandbox { id } });
+        if !holds_records(pod, observed, &old.id) {
+            plan.actions.push(Action::DropSandbox { id: old.id.clone() });
+        } else if backoff_end.is_none() {
+            // A stopped sandbox looks like a dead one, so during the backoff this action would repeat without a pause.
+            plan.actions.push(Action::StopSandbox { id: old.id.clone() });
+        }
     }
-    match memory.trouble.get(SANDBOX) {
-        Some(trouble) if trouble.until > now => plan.wake_at(trouble.until),
-        _ => {
+
+    match backoff_end {
+        Some(until) => plan.wake_at(until),
+        None => {
             let attempt = observed.sandboxes.iter().map(|old| old.attempt.saturating_add(1)).max().unwrap_or(0);
             plan.actions.push(Action::RunSandbox { attempt });
         }
@@ -486,10 +523,16 @@ pub fn next_attempt(pod: &Pod, observed: &Observed, name: &str) -> u32 {
         .map(|container| container.attempt.saturating_add(1))
         .max();
     let by_api = reported(pod)
-        .filter(|status| status.name == name && status.container_id.as_deref().is_some_and(|id| !id.is_empty()))
+        .filter(|status| status.name == name && was_created(status))
         .map(|status| u32::try_from(status.restart_count).unwrap_or(0).saturating_add(1))
         .max();
     by_runtime.max(by_api).unwrap_or(0)
+}
+
+/// Whether the container has ever existed. One that waits after the loss of its record has only a last state.
+fn was_created(status: &ContainerStatus) -> bool {
+    status.container_id.as_deref().is_some_and(|id| !id.is_empty())
+        || status.last_state.as_ref().is_some_and(|state| state.terminated.is_some())
 }
 
 /// Identifies the parts of a container's spec that may change in place and demand a new container: name and image.

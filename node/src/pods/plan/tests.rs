@@ -79,7 +79,7 @@ fn lost(containers: &[&str]) -> Observed {
 #[test]
 fn a_dead_sandbox_is_replaced_by_the_next_one() {
     check(two(), &lost(&["a running"]), "stop pod");
-    check(two(), &lost(&["a exited 137"]), "drop s, sandbox 1");
+    check(two(), &lost(&["a exited 137"]), "halt s, sandbox 1");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn containers_that_are_over_stay_over_when_their_sandbox_is_lost() {
         ("OnFailure", &["a exited 0", "b exited 137"], "halt s, sandbox 1", None),
         ("OnFailure", &["a exited 0", "b exited 0"], "", Some(true)),
         ("OnFailure", &["a exited 0"], "halt s, sandbox 1", None),
-        ("Always", &["a exited 0", "b exited 0"], "drop s, sandbox 1", None),
+        ("Always", &["a exited 0", "b exited 0"], "halt s, sandbox 1", None),
     ];
     for (policy, containers, want, end) in table {
         let (pod, observed) = (pod(spec(policy)), lost(containers));
@@ -310,4 +310,63 @@ fn a_restart_rule_can_name_the_exit_codes_that_do_not_restart() {
     let spec = json!({ "containers": [{ "name": "a", "restartPolicy": "Never", "restartPolicyRules": rule }] });
     check(spec.clone(), &observed(&["a exited 42"]), "stop pod");
     check(spec, &observed(&["a exited 1"]), "start a 1");
+}
+
+#[test]
+fn backoff_ceiling_depends_on_the_cause() {
+    let last_delay = |reason: &'static str, reported: &'static str| {
+        let mut memory = Memory::default();
+        for _ in 0..12 {
+            memory.failed("a", reason, String::new(), SECOND, 0);
+            memory.trouble.get_mut("a").expect("failure").reason = reported;
+        }
+        memory.trouble["a"].delay / SECOND
+    };
+    assert_eq!(last_delay(PULL_FAILED, PULL_BACKOFF), 300);
+    assert_eq!(last_delay("CreateContainerConfigError", "CreateContainerConfigError"), 10);
+    assert_eq!(last_delay("ContainerCreating", "ContainerCreating"), 60);
+}
+
+#[test]
+fn changed_image_ends_the_backoff_of_its_container() {
+    let with = |image: &str| pod(json!({ "containers": [{ "name": "a", "image": image }, { "name": "b" }] }));
+    let mut memory = Memory::default();
+    for name in ["a", "b"] {
+        memory.failed(name, PULL_FAILED, String::new(), MAX, 0);
+    }
+
+    memory.forget_replaced_images(&with("typo"), &with("right"));
+    assert_eq!(shown(&plan(&with("right"), &observed(&[]), &memory, 0)), "start a 0, wake @300");
+}
+
+/// The observed state with `old` in a dead sandbox, and `new`, oldest first, in its replacement.
+fn replaced(old: &[&str], new: &[&str]) -> Observed {
+    let mut observed = lost(old);
+    observed.sandboxes.insert(0, ObservedSandbox { id: "t".into(), ..sandbox() });
+    for (text, attempt) in new.iter().zip(1..) {
+        observed.containers.insert(0, ObservedContainer { sandbox_id: "t".into(), ..container(text, attempt) });
+    }
+    observed
+}
+
+#[test]
+fn dead_sandbox_stays_while_it_holds_the_previous_container() {
+    let spec = json!({ "containers": [{ "name": "a" }] });
+    check(spec.clone(), &replaced(&["a exited 255"], &[]), "start a 1");
+    check(spec.clone(), &replaced(&["a exited 255"], &["a running"]), "");
+    check(spec, &replaced(&["a exited 255"], &["a exited 1", "a running"]), "drop s, remove a0");
+}
+
+#[test]
+fn dead_sandbox_is_left_alone_during_the_backoff() {
+    let mut memory = Memory::default();
+    memory.failed(SANDBOX, "ContainerCreating", String::new(), SECOND, 0);
+    assert_eq!(shown(&plan(&pod(two()), &lost(&["a exited 255"]), &memory, 0)), "wake @1");
+}
+
+#[test]
+fn init_container_can_fail_the_pod_in_a_second_sandbox() {
+    let spec =
+        json!({ "initContainers": [{ "name": "i", "restartPolicy": "Never" }], "containers": [{ "name": "a" }] });
+    assert_eq!(outcome(&pod(spec), &replaced(&["i exited 0", "a exited 255"], &["i exited 1"])), Some(false));
 }

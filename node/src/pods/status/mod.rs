@@ -265,7 +265,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
             return status;
         }
         status.state = Some(waiting(container, pod, facts));
-        // The sandbox was replaced, so the earlier container's status becomes the last state.
+        // The runtime has lost the earlier container, so its status becomes the last state.
         status.last_state = old.and_then(past_of);
         return status;
     };
@@ -281,9 +281,10 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         status.resources = Some(facts.memory.given.get(&latest.id).map_or(wanted, |given| given.own.clone()));
     }
     let previous = facts.observed.before(latest).map(|previous| terminated(previous, facts));
-    status.last_state = previous
-        .map(ended_state)
-        .or_else(|| old.filter(|old| old.container_id == status.container_id).and_then(|old| old.last_state.clone()));
+    status.last_state = previous.map(ended_state).or_else(|| {
+        let old = old?;
+        if old.container_id == status.container_id { old.last_state.clone() } else { past_of(old) }
+    });
     match latest.state {
         State::Running => {
             status.started = Some(plan::started(container, facts.memory, &latest.id));
@@ -304,8 +305,18 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
     status
 }
 
+/// Returns the last state for the successor of a container that the runtime no longer has.
 fn past_of(old: &ContainerStatus) -> Option<ContainerState> {
     let state = old.state.as_ref()?;
+    if let Some(running) = &state.running {
+        return Some(ended_state(ContainerStateTerminated {
+            exit_code: plan::UNSEEN_END,
+            reason: Some("ContainerStatusUnknown".to_owned()),
+            message: Some("The container was running, but the runtime no longer has a record of it".to_owned()),
+            started_at: running.started_at.clone(),
+            ..ContainerStateTerminated::default()
+        }));
+    }
     if state.terminated.is_some() { Some(state.clone()) } else { old.last_state.clone() }
 }
 

@@ -250,3 +250,17 @@ fn a_pod_is_ready_only_while_the_conditions_of_its_readiness_gates_are_true() {
     assert_eq!(closed["message"], "the status of pod readiness gate \"lb\" is not \"True\", but False");
     assert_eq!(gated("other", "True")["reason"], "ReadinessGatesNotReady");
 }
+
+#[test]
+fn lost_container_keeps_its_restart_count_and_becomes_the_last_state() {
+    let mut pod = pod(json!({ "containers": [{ "name": "a" }] }));
+    let memory = Memory::default();
+    let running = |attempt| vec![ObservedContainer { attempt, ..container("a", State::Running, 0) }];
+    for containers in [running(4), vec![], vec![]] {
+        pod.status = serde_json::from_value(observe(&pod, true, containers, &memory)).expect("status");
+    }
+    assert_eq!(plan::next_attempt(&pod, &Observed::default(), "a"), 5);
+
+    let status = observe(&pod, true, running(5), &memory);
+    assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["reason"], "ContainerStatusUnknown");
+}
