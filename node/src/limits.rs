@@ -229,6 +229,8 @@ pub const DEVICE_CALL: Duration = Duration::from_secs(30);
 pub const VOLUME_IN_USE_WAIT: Duration = Duration::from_secs(5);
 /// Longest wait for a certificate to be signed.
 pub const JOIN_CERTIFICATE: Duration = Duration::from_secs(120);
+/// Largest response to a node that requests its certificate. A signed CertificateSigningRequest has a few KiB.
+pub(crate) const CSR_RESPONSE_BYTES: usize = 1 << 20;
 /// Images reported in the Node object (upstream's bound).
 pub const IMAGES_REPORTED: usize = 50;
 /// Entries and bytes of an image that we build.

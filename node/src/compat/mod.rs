@@ -160,7 +160,7 @@ pub mod limits {
     pub const EVENTS_WAITING: usize = 256;
     #[deprecated(note = "has no effect: the event recorder of `pintle_client` bounds its own event series")]
     pub const EVENTS_REMEMBERED: usize = 1024;
-    #[deprecated(note = "has no effect: the size of responses is not limited while a node joins")]
+    #[deprecated(note = "has no effect: the limit on responses to a joining node is internal")]
     pub const JOIN_BODY: usize = 1 << 20;
     #[deprecated(note = "has no effect")]
     pub const IMAGE_PULL: Duration = Duration::from_secs(600);

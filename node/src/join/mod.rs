@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use http_body_util::Limited;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -232,10 +233,22 @@ async fn certificate(client: &kube::Client, node_name: &str) -> Result<(Vec<u8>,
         },
         status: None,
     };
-    let api: Api<CertificateSigningRequest> = Api::all(client.clone());
+    let api: Api<CertificateSigningRequest> = Api::all(with_response_limit(client.clone()));
     let made = api.create(&PostParams::default(), &request).await.map_err(JoinError::Request)?;
     let certificate = wait_signed(&api, made.metadata.name.as_deref().unwrap_or_default()).await?;
     Ok((certificate, key.serialize_pem()))
+}
+
+/// Returns a client whose requests fail if the response exceeds [`limits::CSR_RESPONSE_BYTES`].
+fn with_response_limit(client: kube::Client) -> kube::Client {
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let client = client.clone();
+        async move {
+            let response = client.send(request).await?;
+            Ok::<_, kube::Error>(response.map(|body| Limited::new(body, limits::CSR_RESPONSE_BYTES)))
+        }
+    });
+    kube::Client::new(service, "default")
 }
 
 async fn wait_signed(api: &Api<CertificateSigningRequest>, name: &str) -> Result<Vec<u8>, JoinError> {
@@ -329,6 +342,19 @@ async fn renew_once(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn oversized_response_fails_the_certificate_request() {
+        for (padding, is_accepted) in [(0, true), (limits::CSR_RESPONSE_BYTES, false)] {
+            let service = tower::service_fn(move |_: http::Request<kube::client::Body>| async move {
+                let signed = r#"{"metadata": {"name": "a"}, "spec": {}, "status": {"certificate": "YQ=="}}"#;
+                let body = kube::client::Body::from((" ".repeat(padding) + signed).into_bytes());
+                Ok::<_, io::Error>(http::Response::new(body))
+            });
+            let error = certificate(&kube::Client::new(service, "default"), "w1").await.err();
+            assert_eq!(error.is_none(), is_accepted, "{error:?}");
+        }
+    }
 
     #[test]
     fn a_token_that_is_refused_is_final_and_one_without_permissions_yet_is_not() {
