@@ -118,7 +118,7 @@ pub const PROXY_VERIFY_MAX: Duration = Duration::from_secs(60);
 pub const PROXY_LISTING: u64 = 16 << 20;
 /// nftables sets for Services. Further Service ports get a rule for each endpoint, and session affinity by a hash.
 pub(crate) const PROXY_SETS: usize = 1000;
-/// Bytes of the UDP conntrack listing that are examined after a start: about 100,000 entries. The rest time out.
+/// Bytes of the UDP conntrack listing that are examined at a time: about 100,000 entries. The rest time out.
 pub const PROXY_CONNECTIONS: u64 = 16 << 20;
 /// Candidate nodes for a load balancer address, in failover order. Each pings those before it.
 pub const BALANCER_CANDIDATES: usize = 4;
@@ -219,7 +219,7 @@ pub(crate) const CLONE_ABANDONED: Duration = Duration::from_secs(300);
 pub const VOLUME_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a pod waits for a notification that its volume is attached, before it checks again.
 pub const ATTACHMENT_WAIT: Duration = Duration::from_secs(5);
-/// Time after which a pod reports that it is waiting for a CSI call.
+/// Time after which a pod reports that it is waiting for a CSI call, or for a volume's file system.
 pub const DRIVER_SLOW: Duration = Duration::from_secs(10);
 /// Maximum number of devices per plugin.
 pub const DEVICES: usize = 4096;

@@ -1,6 +1,7 @@
 //! PVCs and volumes with real containers: data outlives pods, is deleted with its PVC, and a PVC that cannot be bound
 //! says why.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -21,6 +22,71 @@ fn data_stays_with_its_claim() {
     what_cannot_be_had_says_why(&cluster);
     an_image_volume_follows_its_pull_policy(&cluster);
     a_stopped_cluster_keeps_the_administrators_disk(&cluster);
+}
+
+#[test]
+fn hung_file_system_blocks_only_the_pods_that_use_it() {
+    if let Err(reason) = can_run_containers() {
+        return skip(reason);
+    }
+    if !Path::new("/dev/fuse").exists() {
+        return skip("/dev/fuse is missing");
+    }
+    let cluster = Cluster::up("hung-mount", &["--port", "0", "--servers", "1", "--agents", "1"]);
+    let volume = cluster.path("volume");
+    let hung = HungMount::at(volume.join("hung"));
+    let create = |name: &str, sub_path: &str| {
+        let mount = json!({"name": "v", "mountPath": "/v", "subPath": sub_path});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{"name": "c", "image": "pintle.local/busybox:1", "command": ["sleep", "100000"],
+                "volumeMounts": [mount]}],
+            "volumes": [{"name": "v", "hostPath": {"path": volume}}]}});
+        cluster.kubectl_with(&["apply", "-f", "-"], &pod.to_string()).ok();
+    };
+    let events = |reason: &str| {
+        let list = json(&cluster, &["events", &format!("--field-selector=reason={reason}")]);
+        list["items"].as_array().expect("items").len()
+    };
+
+    for name in ["a", "b", "c", "d"] {
+        create(name, "hung/app");
+    }
+    cluster.until("each pod says why it waits", 120, || (events("SlowMount") >= 4).then_some(()));
+    create("other", "healthy");
+    runs(&cluster, "other");
+
+    cluster.kubectl(&["delete", "pod", "a", "--wait=false"]).ok();
+    cluster.until("the deleted pod says why it stays", 120, || (events("FailedUnmount") > 0).then_some(()));
+
+    drop(hung);
+    cluster.kubectl(&["wait", "--for=delete", "--timeout=120s", "pod/a"]).ok();
+    runs(&cluster, "b");
+}
+
+/// A FUSE mount without a server. Each access waits until this is dropped.
+struct HungMount {
+    path: PathBuf,
+    _device: File,
+}
+
+impl HungMount {
+    fn at(path: PathBuf) -> Self {
+        std::fs::create_dir_all(&path).expect("mkdir");
+        let device = File::options().read(true).write(true).open("/dev/fuse").expect("open /dev/fuse");
+
+        let mut mount = Command::new("mount");
+        mount.args(["-i", "-t", "fuse", "-o", "fd=0,rootmode=40000,user_id=0,group_id=0", "hung"]).arg(&path);
+        assert!(mount.stdin(device.try_clone().expect("dup")).status().expect("run mount").success());
+        Self { path, _device: device }
+    }
+}
+
+impl Drop for HungMount {
+    fn drop(&mut self) {
+        // Looking the path up would hang too.
+        ran(Command::new("umount").args(["--lazy", "--no-canonicalize", "-i"]).arg(&self.path));
+    }
 }
 
 fn step(name: &str) {

@@ -179,11 +179,9 @@ pub async fn prepare<'a>(
     let mut sub_paths = None;
     let mounts = if context.runtime.is_real() {
         let by_runtime = by_runtime(context, pod, container, dirs, &loaded, &handler).await?;
-        if container.volume_mounts.iter().flatten().any(volume_setup::has_sub_path) {
-            sub_paths = Some(dirs.lock_sub_paths().await);
-        }
-        let mounts = volumes::mounts(dirs, pod, container, &environment, &by_runtime)
-            .map_err(|error| config_error(Chain(&error).to_string()))?;
+        let resolving = volume_setup::resolve_mounts(context, pod, dirs, container, environment.clone(), by_runtime);
+        let (mounts, lock) = resolving.await.map_err(config_error)?;
+        sub_paths = container.volume_mounts.iter().flatten().any(volume_setup::has_sub_path).then_some(lock);
         files(context, pod, container, dirs, sandbox, mounts, &termination).map_err(config_error)?
     } else {
         Vec::new()

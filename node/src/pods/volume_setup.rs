@@ -11,14 +11,15 @@ use pintle_base::error::Chain;
 use pintle_base::task::catch_async;
 use pintle_client::object::reference;
 use pintle_rules::claims::claim_of;
-use tokio::sync::watch;
+use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::csi_volumes::{self, Unready};
 use super::references::Loaded;
 use super::{Context, certificates, start};
+use crate::pod_spec::env::Variables;
 use crate::pod_spec::{is_over, members};
 use crate::volumes::payload::{Known, payload_with};
-use crate::volumes::{self, PodDirs, Stage, VolumeError};
+use crate::volumes::{self, ByRuntime, PodDirs, ReadyMount, Stage, VolumeError};
 use crate::{limits, metrics};
 
 /// Makes all volumes ready for a new sandbox.
@@ -56,6 +57,44 @@ pub async fn publish_missing(
         }
     }
     Ok(())
+}
+
+/// Resolves a container's mounts and binds its sub-paths. Also returns the [lock](PodDirs::lock_sub_paths) of those.
+///
+/// The volumes' file systems may hang, so this runs on a thread of its own. That thread keeps the lock even if the
+/// caller is cancelled, so the pod's files are not removed while it may still mount something.
+pub(super) async fn resolve_mounts(
+    context: &Context,
+    pod: &Arc<Pod>,
+    dirs: &PodDirs,
+    container: &Container,
+    environment: Variables,
+    by_runtime: ByRuntime,
+) -> Result<(Vec<ReadyMount>, OwnedMutexGuard<()>), String> {
+    let lock = dirs.lock_sub_paths().await;
+    let mut resolving = {
+        let dirs = dirs.clone();
+        let pod = Arc::clone(pod);
+        let container = container.clone();
+        tokio::task::spawn_blocking(move || {
+            let mounts = volumes::mounts(&dirs, &pod, &container, &environment, &by_runtime);
+            mounts.map(|mounts| (mounts, lock)).map_err(|error| Chain(&error).to_string())
+        })
+    };
+
+    let joined = match clock::timeout(limits::DRIVER_SLOW, &mut resolving).await {
+        Ok(joined) => joined,
+        Err(_) => {
+            let text = format!(
+                "the volumes of container {:?} have not responded for {} s; check their file systems on the node",
+                container.name,
+                limits::DRIVER_SLOW.as_secs()
+            );
+            context.recorder.warning(reference(pod.as_ref()), "SlowMount", text);
+            resolving.await
+        }
+    };
+    joined.map_err(|error| error.to_string())?
 }
 
 /// Republishes and expands the CSI volumes that need it.

@@ -815,6 +815,11 @@ impl Worker {
     }
 
     async fn remove_files(&self, remove: fn(&PodDirs) -> io::Result<()>) -> Result<(), SyncError> {
+        // A start that was cancelled may still be binding a sub-path.
+        if clock::timeout(limits::DRIVER_SLOW, self.dirs.lock_sub_paths()).await.is_err() {
+            return Err(SyncError::Files(io::Error::other("a volume's file system does not respond")));
+        }
+
         let dirs = self.dirs.clone();
         let removal = tokio::task::spawn_blocking(move || remove(&dirs));
         removal.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(SyncError::Files)
