@@ -49,7 +49,7 @@ pub async fn list(family: Family) -> String {
     match program::read_all("conntrack", &args, None, limits::PROGRAM, limits::PROXY_CONNECTIONS).await {
         Ok(listing) => listing,
         Err(error) => {
-            tracing::debug!(error = %Chain(&error), "connections not listed, old ones time out");
+            tracing::warn!(error = %Chain(&error), "conntrack entries not listed; UDP clients may keep a stale one");
             String::new()
         }
     }
