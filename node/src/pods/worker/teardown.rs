@@ -1,0 +1,160 @@
+//! Releases the resources of a terminated pod, and removes everything of a deleted one.
+
+use std::io;
+
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use pintle_base::clock;
+
+use super::{SyncError, Worker};
+use crate::pod_spec::is_over;
+use crate::pods::observed::{Observed, State};
+use crate::pods::terminated::Release;
+use crate::pods::{Wanted, config, final_status, log_files};
+use crate::volumes::{PodDirs, exclusive};
+use crate::{limits, tree};
+
+impl Worker {
+    /// Releases the resources of a pod that has stopped for good. Its object may exist for much longer.
+    pub(super) async fn release(&mut self, pod: &Pod, observed: &Observed) -> Result<(), SyncError> {
+        // A container of which the runtime has lost track may still use its volumes.
+        if !self.released {
+            for container in &observed.containers {
+                if container.state == State::Unknown {
+                    self.context.runtime.stop_sandbox(&container.sandbox_id).await?;
+                }
+            }
+        }
+
+        let requested = self.context.terminated.register(&self.id.uid, &self.wake);
+        let freed = self.free_disk(pod, observed, requested).await;
+        self.context.terminated.attempted(&self.id.uid, requested);
+
+        self.release_allocations().await.and(freed)
+    }
+
+    async fn free_disk(&mut self, pod: &Pod, observed: &Observed, requested: Release) -> Result<(), SyncError> {
+        let is_evicted = self.reported.as_ref().is_some_and(|status| status.reason.as_deref() == Some("Evicted"));
+        let has_failed = self.reported.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Failed"));
+        let level = if is_evicted {
+            requested.max(Release::Containers)
+        } else if has_failed || is_over(pod) {
+            requested
+        } else {
+            // The containers stay until the API has the result, because a full disk may have no room for their statuses.
+            Release::Volumes
+        };
+        if level <= self.freed || !self.context.runtime.is_real() {
+            return Ok(());
+        }
+
+        let mut result = self.remove_files(PodDirs::remove_volumes).await;
+        if level >= Release::Logs {
+            result = result.and(self.remove_logs(pod).await.map_err(SyncError::Traces));
+        }
+        // Last, because the runtime needs some free space to record a removal.
+        if level >= Release::Containers {
+            self.removed_containers = Some(observed.containers.clone());
+            result = result.and(self.remove_files(|dirs| tree::remove(&dirs.termination_files())).await);
+            if !observed.containers.is_empty() {
+                match self.save_status().await {
+                    Err(error) if is_over(pod) => tracing::warn!(%error, "the pod's final status is only in the API"),
+                    saved => saved.map_err(SyncError::FinalStatus)?,
+                }
+            }
+            for container in &observed.containers {
+                self.context.runtime.remove_container(&container.id).await?;
+            }
+        }
+
+        result?;
+        self.freed = level;
+        Ok(())
+    }
+
+    async fn save_status(&mut self) -> io::Result<()> {
+        let (None, Some(status)) = (&self.saved_status, self.reported.clone()) else { return Ok(()) };
+        let dirs = self.dirs.clone();
+        tokio::task::spawn_blocking(move || final_status::save(&dirs, &status)).await??;
+        self.saved_status.clone_from(&self.reported);
+        Ok(())
+    }
+
+    /// Releases what other pods may be waiting for, also on other nodes.
+    async fn release_allocations(&mut self) -> Result<(), SyncError> {
+        self.forget_credentials();
+        if self.released || !self.context.runtime.is_real() {
+            return Ok(());
+        }
+
+        self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
+        self.context.drivers.release(&self.dirs).await?;
+        self.remove_files(exclusive::release).await?;
+        self.context.cgroups.remove_pod(&self.id.uid).await.map_err(SyncError::Traces)?;
+        self.released = true;
+        Ok(())
+    }
+
+    pub(super) fn forget_credentials(&self) {
+        self.context.tokens.forget(&self.id.uid);
+        self.context.certificates.forget(&self.id.uid);
+    }
+
+    async fn remove_files(&self, remove: fn(&PodDirs) -> io::Result<()>) -> Result<(), SyncError> {
+        // A start that was cancelled may still be binding a sub-path.
+        if clock::timeout(limits::DRIVER_SLOW, self.dirs.lock_sub_paths()).await.is_err() {
+            return Err(SyncError::Files(io::Error::other("a volume's file system does not respond")));
+        }
+
+        let dirs = self.dirs.clone();
+        let removal = tokio::task::spawn_blocking(move || remove(&dirs));
+        removal.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(SyncError::Files)
+    }
+
+    /// Removes everything of the pod from this node, then confirms its deletion to the API.
+    pub(super) async fn clean_up(
+        &mut self,
+        wanted: &Wanted,
+        observed: &Observed,
+        status: PodStatus,
+    ) -> Result<(), SyncError> {
+        // Save the status first: a retry would no longer observe what is removed below.
+        self.parting = Some(status.clone());
+        for sandbox in &observed.sandboxes {
+            self.context.runtime.stop_sandbox(&sandbox.id).await?;
+            self.context.runtime.remove_sandbox(&sandbox.id).await?;
+        }
+
+        if self.context.runtime.is_real() {
+            self.context.terminated.register(&self.id.uid, &self.wake);
+            let volumes = self.remove_files(PodDirs::remove_volumes).await;
+            let logs = self.remove_logs(&wanted.pod).await.map_err(SyncError::Traces);
+            self.context.terminated.attempted(&self.id.uid, Release::Logs);
+
+            self.release_allocations().await.and(volumes).and(logs)?;
+            self.remove_files(PodDirs::remove).await?;
+        }
+
+        if !wanted.gone {
+            self.context.statuses.finish(self.id.clone(), status).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn retain_logs(&self, leaving: &std::path::Path) {
+        if let Some(logs) = self.context.retained_logs.get() {
+            logs.catch_up(leaving.to_owned()).await;
+        }
+    }
+
+    async fn remove_logs(&self, pod: &Pod) -> io::Result<()> {
+        let logs = config::log_directory(&self.context.facts, pod);
+        self.retain_logs(&logs).await;
+        // Earlier versions kept all logs below the data directory.
+        let earlier = logs.file_name().map(|name| self.context.data_dir.join("logs").join(name));
+        let (pod, links) = (pod.clone(), self.context.facts.log_links.clone());
+        let removal = tokio::task::spawn_blocking(move || {
+            earlier.into_iter().chain([logs]).try_for_each(|logs| log_files::remove_all(links.as_deref(), &pod, &logs))
+        });
+        removal.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+}
