@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use http::{Method, Uri};
-use percent_encoding::{percent_decode_str, percent_encode_byte};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use pintle_api::codec::parse_duration;
 use pintle_api::kinds::Kinds;
 use pintle_api::selector::Fields;
@@ -170,17 +170,26 @@ pub(crate) fn clean(path: &str) -> String {
 
 /// Returns a resolved path as a URL has it, in two parts: this server's own, and what follows the `proxy` subresource.
 pub(crate) fn escaped_path(info: &RequestInfo) -> (String, &str) {
+    const ESCAPED: &AsciiSet = &CONTROLS
+        .add(b' ')
+        .add(b'"')
+        .add(b'#')
+        .add(b'%')
+        .add(b'<')
+        .add(b'>')
+        .add(b'?')
+        .add(b'[')
+        .add(b'\\')
+        .add(b']')
+        .add(b'^')
+        .add(b'`')
+        .add(b'{')
+        .add(b'|')
+        .add(b'}');
+
     let end = if info.subresource == "proxy" { proxied(&info.path) } else { None };
     let (own, backend) = info.path.split_at(end.unwrap_or(info.path.len()));
-    let mut escaped = String::with_capacity(own.len());
-    for byte in own.bytes() {
-        if byte.is_ascii_alphanumeric() || b"/-._~!$&'()*+,;=:@".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(percent_encode_byte(byte));
-        }
-    }
-    (escaped, backend)
+    (utf8_percent_encode(own, ESCAPED).to_string(), backend)
 }
 
 /// Replaces the path of `uri` with the resolved one. Mounts, peers and aggregated API servers route by the URI, and must

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use k8s_openapi::api::core::v1::{Container, HTTPHeader, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use pintle_base::clock;
 use pintle_dataplane::tls;
 use tokio::net::TcpStream;
@@ -301,30 +302,20 @@ pub async fn http_request(
 /// Turns the `path` of a probe or hook into a request target. As in the kubelet, it is read as a URL with an optional
 /// query, or as a literal path if it has an invalid escape.
 fn request_target(text: &str) -> String {
+    const QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>');
+    const PATH: &AsciiSet = &QUERY.add(b'\\').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
+    const LITERAL_PATH: &AsciiSet = &PATH.add(b'%').add(b'?').add(b'#');
+
     let text = text.strip_prefix('/').unwrap_or(text);
     let url = text.split_once('#').map_or(text, |(url, _fragment)| url);
     let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
 
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if path.split('%').skip(1).all(is_escape) {
-        format!("/{}{}", percent_encode(path, b"\\^`{|}"), percent_encode(query, b""))
+        format!("/{}{}", utf8_percent_encode(path, PATH), utf8_percent_encode(query, QUERY))
     } else {
-        format!("/{}", percent_encode(text, b"\\^`{|}%?#"))
+        format!("/{}", utf8_percent_encode(text, LITERAL_PATH))
     }
-}
-
-/// Escapes the bytes that no part of a URL may contain, and those in `reserved`.
-fn percent_encode(text: &str, reserved: &[u8]) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_graphic() && !b"\"<>".contains(&byte) && !reserved.contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push('%');
-            encoded.push_str(&hex::encode_upper([byte]));
-        }
-    }
-    encoded
 }
 
 async fn get_once(
