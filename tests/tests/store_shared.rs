@@ -209,7 +209,9 @@ fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
 #[test]
 fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
     let mut store = Store::new(1).steady();
-    store.start_all();
+    // Seven clients log in at once, and password hashing is not what is tested.
+    store.start(0, &["--bcrypt-cost=4"]);
+    store.until_all_ready();
     enable_auth_with_users(&store);
     // Listing quotas needs permission.
     assert!(client(&store, &[0], &[ALICE, "quota", "list"]).fails().contains("permission denied"));
@@ -220,8 +222,7 @@ fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
         let put = || store.etcdctl(&[ALICE, "put", "a/1", "x"]).stderr;
         let errors = std::thread::scope(|scope| {
             let clients = [(); 6].map(|()| scope.spawn(put));
-            // The login waits behind six password hashes, which can take longer than the default of two seconds.
-            store.etcdctl(&[ROOT, "--dial-timeout=20s", "put", "a/2", "x"]).ok();
+            store.etcdctl(&[ROOT, "put", "a/2", "x"]).ok();
             clients.map(|client| client.join().expect("a client ends"))
         });
         store.etcdctl(&[ROOT, "put", "a/2", "x"]).ok();

@@ -67,6 +67,6 @@ fn bootstrap_skips_denied_objects_and_bindings_of_other_roles() {
         assert!(full_round(server.ctx(), "", term).await.is_err());
         assert!(get(&server, SERVICE).await.is_some());
 
-        let _ = group.stop(DEADLINE).await;
+        group.stop(DEADLINE).await.expect("stops");
     });
 }
