@@ -11,6 +11,7 @@
 
 mod agent;
 pub mod balancers;
+mod blocking;
 mod cgroups;
 mod checkpoint;
 pub mod cleanup;
@@ -124,8 +125,7 @@ pub fn run_beside_kubelet(
     group: &Group,
 ) -> BoxFuture<'_, Result<(), AgentError>> {
     Box::pin(async move {
-        make_data_dir(&options.data_dir)
-            .map_err(|source| AgentError::DataDir { path: options.data_dir.clone(), source })?;
+        prepare_data_dir(&options).await?;
         agent::beside_kubelet::run(options, connection, group).await;
         Ok(())
     })
@@ -133,8 +133,7 @@ pub fn run_beside_kubelet(
 
 async fn run_on(options: NodeOptions, chosen: Chosen, group: &Group) -> Result<(), AgentError> {
     let options = Arc::new(options);
-    make_data_dir(&options.data_dir)
-        .map_err(|source| AgentError::DataDir { path: options.data_dir.clone(), source })?;
+    prepare_data_dir(&options).await?;
     let token = group.token();
     let identity = tokio::select! {
         identity = join_with_retry(&options, group) => identity?,
@@ -148,6 +147,11 @@ async fn run_on(options: NodeOptions, chosen: Chosen, group: &Group) -> Result<(
     }
     token.cancelled().await;
     Ok(())
+}
+
+async fn prepare_data_dir(options: &NodeOptions) -> Result<(), AgentError> {
+    let path = options.data_dir.clone();
+    blocking::run(move || make_data_dir(&path).map_err(|source| AgentError::DataDir { path, source })).await
 }
 
 /// Creates the data directory with mode 0700, because the pod files below it have modes that suit container users. The

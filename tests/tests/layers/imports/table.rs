@@ -97,7 +97,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "credential_providers evictions metrics readiness retained_logs run_dir tree
+        "blocking
+         credential_providers evictions metrics readiness retained_logs run_dir tree
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
          devices dra images manifests nft options
