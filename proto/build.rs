@@ -6,6 +6,9 @@ use std::{env, fs, io};
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
+/// The packages that are not part of the public Rust API, so that their messages can grow.
+const INTERNAL: [&str; 2] = ["dra.v1", "v1"];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
     let mut files = Vec::new();
@@ -22,8 +25,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let modules: String = packages
         .iter()
         .map(|package| {
+            let attributes = if INTERNAL.contains(&package.as_str()) { "/// Internal.\n#[doc(hidden)]\n" } else { "" };
             format!(
-                "pub mod {} {{\n    include!(concat!(env!(\"OUT_DIR\"), \"/{package}.rs\"));\n}}\n",
+                "{attributes}pub mod {} {{\n    include!(concat!(env!(\"OUT_DIR\"), \"/{package}.rs\"));\n}}\n",
                 module(package)
             )
         })
@@ -56,6 +60,7 @@ fn module(package: &str) -> String {
     match package {
         "runtime.v1" => "cri_v1".to_owned(),
         "grpc.health.v1" => "health_v1".to_owned(),
+        "v1" => "pod_resources".to_owned(),
         "v1beta1" => "device_plugins".to_owned(),
         other => other.trim_start_matches("pintle.").replace('.', "_"),
     }

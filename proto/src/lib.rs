@@ -3,8 +3,8 @@
 //!
 //! One module per package: `etcdserverpb`, `mvccpb`, `authpb`, `v3lockpb`, `v3electionpb` (etcd v3), `raft_v1` (between
 //! servers), `store_v1` (parts of log commands), `node_v1` (agent session), `cri_v1` (container runtimes), `csi_v1` and
-//! `pluginregistration` (storage drivers), `device_plugins`. `bytes` fields are [`bytes::Bytes`] throughout, so that
-//! decoding never copies values.
+//! `pluginregistration` (storage drivers), `device_plugins`, `dra_v1` and `pod_resources` (devices). `bytes` fields are
+//! [`bytes::Bytes`] throughout, so that decoding never copies values.
 
 #![allow(clippy::all, rustdoc::all, missing_docs)]
 
