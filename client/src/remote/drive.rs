@@ -115,8 +115,7 @@ impl Driver {
         self.beat = beat;
         let id = self.next_id;
         self.next_id += 1;
-        let (abandon, abandoned) = oneshot::channel();
-        let mut ended = self.spawn_protocol(protocol, activity.clone(), abandoned);
+        let mut ended = self.spawn_protocol(protocol);
         tracing::info!(%endpoint, "connected to server");
         let live = Live { id, endpoint: endpoint.clone(), sender };
         self.state.send_modify(|state| state.live = Some(live));
@@ -149,8 +148,10 @@ impl Driver {
         if silence {
             self.timeouts.silence();
             activity.cut(); // nothing more will arrive: fail the pending requests now
+        } else if !self.commands.is_closed() {
+            // Not after the last handle is dropped: its streams have no next connection to move to.
+            self.cut_after_drain(activity);
         }
-        drop(abandon); // tells the protocol task to drain
         self.state.send_modify(|state| {
             state.live = None;
             state.last_failure = Arc::from(format!("{endpoint}: {why}"));
@@ -162,28 +163,24 @@ impl Driver {
     }
 
     /// Drives the connection's protocol in a separate task. The receiver gets the reason why it ended.
-    fn spawn_protocol(
-        &self,
-        protocol: Protocol,
-        activity: Activity,
-        abandoned: oneshot::Receiver<()>,
-    ) -> oneshot::Receiver<End> {
+    fn spawn_protocol(&self, protocol: Protocol) -> oneshot::Receiver<End> {
         let (end, ended) = oneshot::channel();
         self.group.spawn_until_stopped("connection-protocol", async move {
-            let mut protocol = protocol;
-            let result = tokio::select! {
-                result = &mut protocol => result,
-                _ = abandoned => match clock::timeout(limits::DRAIN, protocol).await {
-                    Ok(result) => result,
-                    Err(_) => return activity.cut(), // open streams would keep the connection alive forever
-                },
-            };
-            let _ = end.send(match result {
+            let _ = end.send(match protocol.await {
                 Ok(()) => End::left("closed by the server"),
                 Err(error) => End { why: Chain(&error).to_string(), silence: error.is_timeout() },
             });
         });
         ended
+    }
+
+    /// Ends the streams of an abandoned connection, so that watches move to the next one. The end of [`Protocol`] only
+    /// means that no more requests are sent: the HTTP/2 library serves open streams in a task of its own.
+    fn cut_after_drain(&self, activity: Activity) {
+        self.group.spawn_until_stopped("connection-drain", async move {
+            clock::sleep(limits::DRAIN).await;
+            activity.cut();
+        });
     }
 
     /// Executes a command. Returns the reason if connection `id` must be abandoned.

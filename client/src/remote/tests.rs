@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use http_body_util::Full;
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -47,7 +48,7 @@ impl Authority {
     }
 }
 
-/// A server that responds with its name. Its connections die with it.
+/// A server that responds with its name, and at `/watch` with a body that never ends. Its connections die with it.
 struct Server {
     address: SocketAddr,
     group: task::Group,
@@ -64,9 +65,13 @@ impl Server {
                 connections.spawn_until_stopped("serve", async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let response = service_fn(move |request: Request<Incoming>| async move {
+                        if request.uri().path() == "/watch" {
+                            let frames = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
+                            return Ok(Response::new(BodyExt::boxed(StreamBody::new(frames))));
+                        }
                         let bearer = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
                         let text = format!("{name} {} {}", request.uri().path(), bearer.unwrap_or("-"));
-                        Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(text))))
+                        Ok::<_, Infallible>(Response::new(BodyExt::boxed(Full::new(Bytes::from(text)))))
                     });
                     let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                     let _ = builder.serve_connection(TokioIo::new(stream), response).await;
@@ -130,6 +135,25 @@ async fn a_dropped_connection_stops_dialing() {
     clock::timeout(DEADLINE, driver_ends).await.expect("the driver ends");
     group.stop(DEADLINE).await.expect("client stops");
     server.kill().await;
+}
+
+#[tokio::test]
+async fn watches_of_an_abandoned_connection_end_after_the_drain() {
+    let (authority, group) = (Authority::new(), task::Group::new("client"));
+    let (a, b) = (Server::start("a", &authority).await, Server::start("b", &authority).await);
+    let options = Options::new(vec![a.address.into()], authority.client_config());
+    let connection = Connection::start(options, &group).expect("starts");
+    let request = Request::get("/watch").body(Full::new(Bytes::new())).expect("request");
+    let watch = clock::timeout(DEADLINE, connection.clone().oneshot(request)).await.expect("in time");
+    let body = watch.expect("a response").into_body();
+
+    let abandoned = clock::now();
+    connection.set_endpoints(vec![b.address.into()]).await;
+    let end = clock::timeout(DEADLINE, body.collect()).await.expect("the watch ends");
+    assert!(end.is_err(), "a cut body must not look complete");
+    assert!(abandoned.elapsed() >= limits::DRAIN);
+    assert_eq!(ask_again(&connection).await, "b /where -");
+    group.stop(DEADLINE).await.expect("client stops");
 }
 
 /// Passes everything on to `target` until it is frozen; then keeps the connections, and is silent.
