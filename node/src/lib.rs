@@ -140,7 +140,8 @@ async fn run_on(options: NodeOptions, chosen: Chosen, group: &Group) -> Result<(
         () = token.cancelled() => return Ok(()),
     };
     let connection = connect(&options, &identity, group)?;
-    let agent = Agent::new(options, identity, connection, chosen, group);
+    let group = group.clone();
+    let agent = blocking::run(move || Agent::new(options, identity, connection, chosen, &group)).await;
     tokio::select! {
         () = agent.run() => (),
         () = token.cancelled() => (),

@@ -17,6 +17,7 @@ use pintle_client::{Connection, Key, SharedReflector};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::blocking;
 use crate::join::rotation::{COMPLETED, REQUESTED};
 use crate::join::{self, Identity, JoinError};
 use crate::options::NodeOptions;
@@ -103,9 +104,9 @@ impl Credentials {
     }
 
     async fn renew(&self, request: &str, identity: &mut Identity, context: &Context) -> Result<(), RenewalError> {
-        let data_dir = &self.options.data_dir;
+        let data_dir = self.options.data_dir.clone();
         // A scheduled renewal has stored what it obtained.
-        let stored = Identity::load(data_dir)?.unwrap_or_else(|| identity.clone());
+        let stored = blocking::run(move || Identity::load(&data_dir)).await?.unwrap_or_else(|| identity.clone());
         let current = join::rotation::follow_ca(&self.options, &stored, &self.client).await?;
         // A new connection ends all exec and log streams.
         if !current.is_same(identity) {

@@ -13,6 +13,7 @@ mod servers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
@@ -22,7 +23,7 @@ use pintle_base::task::Group;
 use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Connection, Recorder, SharedReflector};
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use self::credentials::Credentials;
 use self::networking::Network;
@@ -46,7 +47,7 @@ use crate::retained_logs::RetainedLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
-use crate::{cgroups, csi, devices, manifests, psi, streams, volumes};
+use crate::{blocking, cgroups, csi, devices, manifests, psi, streams, volumes};
 
 /// The runtime in use.
 #[derive(Clone)]
@@ -104,6 +105,7 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Blocks, because it reads the machine and the data directory.
     pub fn new(
         options: Arc<NodeOptions>,
         identity: Identity,
@@ -149,7 +151,8 @@ impl Agent {
 
     /// Starts everything; returns when the agent stops.
     pub async fn run(self) {
-        let mut restored = self.checkpoint.restore();
+        let checkpoint = self.checkpoint.clone();
+        let mut restored = blocking::run(move || checkpoint.restore()).await;
         let views = self.views(&mut restored);
         let mut network = self.prepare_network();
         let context = self.start_credentials(&views);
@@ -157,7 +160,7 @@ impl Agent {
         let follow = servers::follow(views.slices.clone(), Arc::clone(&self.options), self.connection.clone());
         self.group.spawn_until_stopped("servers", follow);
         self.start_network(&views, &mut network).await;
-        self.start_plugins(&views.nodes);
+        self.start_plugins(&views.nodes).await;
         context.send_replace(Some(self.start_pods(&views, restored.config_maps, restored.secrets, &network).await));
         self.follow_range(&views.nodes, network).await;
     }
@@ -257,29 +260,19 @@ impl Agent {
     }
 
     /// Starts CSI and device plugin support. Plugins run in pods, and are discovered when they register.
-    fn start_plugins(&self, nodes: &SharedReflector<Node>) {
+    async fn start_plugins(&self, nodes: &SharedReflector<Node>) {
         if !self.runtime().is_real() {
             return;
         }
-        let data_dir = &self.options.data_dir;
-        if let Err(error) = volumes::local::retire_partial(data_dir) {
+        let data_dir = self.options.data_dir.clone();
+        if let Err(error) = blocking::run(move || volumes::local::retire_partial(&data_dir)).await {
             tracing::warn!(%error, "incomplete clones of local volumes stay until the agent restarts");
         }
-        match volumes::share(data_dir) {
-            Ok(false) => (),
-            Ok(true) => {
-                let (data_dir, stop) = (data_dir.clone(), self.group.token());
-                self.group.spawn("mounts", async move {
-                    stop.cancelled().await;
-                    if let Err(error) = volumes::unshare(&data_dir) {
-                        tracing::warn!(%error, data_dir = %data_dir.display(), "the data directory stays a mount");
-                    }
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, data_dir = %data_dir.display(), "storage drivers cannot mount volumes for pods");
-            }
-        }
+        // A task of its own, so that a stop during the mount still undoes it.
+        let (attempted, attempt) = oneshot::channel();
+        self.group.spawn("mounts", share_data_dir(self.options.data_dir.clone(), attempted, self.group.clone()));
+        let _ = attempt.await;
+
         self.group.spawn_until_stopped("device-plugins", devices::serve(Arc::clone(&self.devices)));
         let publisher = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
         self.group.spawn_until_stopped("csi-node", publisher);
@@ -300,14 +293,23 @@ impl Agent {
         self.group.spawn_until_stopped("failure-events", pintle_client::failures::record_events(recorder.clone()));
         let guard = self.start_policies(views);
         let (services, setup) = (views.services.clone(), self.node_setup(views.nodes.clone(), guard));
-        let mut context = Context::new(self.client.clone(), statuses, recorder, services, self.runtime(), setup);
+        let client = self.client.clone();
+        let runtime = self.runtime();
+        let readiness = self.readiness.clone();
+        let pids_limit = options.pod_pids_limit;
+        let huge_pages = self.machine.huge_pages.clone();
+        let mut context = blocking::run(move || {
+            let mut context = Context::new(client, statuses, recorder, services, runtime, setup);
+            context.cgroups.configure(pids_limit, huge_pages.into_keys(), readiness);
+            context
+        })
+        .await;
+
         context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.options);
         context.host_dns.current = Some(self.host_resolver.subscribe());
         context.host_dns.forwarder = self.dns_forwarder();
         context.static_pods.clone_from(&options.static_pods);
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
-        let page_sizes = self.machine.huge_pages.keys().copied();
-        context.cgroups.configure(self.options.pod_pids_limit, page_sizes, self.readiness.clone());
         context.references.restore(Kind::ConfigMap, config_maps);
         context.references.restore(Kind::Secret, secrets.secrets);
         context.tokens.restore(secrets.tokens);
@@ -406,6 +408,25 @@ impl Agent {
             guard,
             pressed: self.pressed.clone(),
         }
+    }
+}
+
+/// Makes the data directory a shared mount until `group` stops.
+async fn share_data_dir(data_dir: PathBuf, attempted: oneshot::Sender<()>, group: Group) {
+    let path = data_dir.clone();
+    let has_mounted = blocking::run(move || volumes::share(&path)).await.unwrap_or_else(|error| {
+        tracing::warn!(%error, data_dir = %data_dir.display(), "storage drivers cannot mount volumes for pods");
+        false
+    });
+    let _ = attempted.send(());
+    if !has_mounted {
+        return;
+    }
+
+    group.stopping().await;
+    let path = data_dir.clone();
+    if let Err(error) = blocking::run(move || volumes::unshare(&path)).await {
+        tracing::warn!(%error, data_dir = %data_dir.display(), "the data directory stays a mount");
     }
 }
 

@@ -18,8 +18,7 @@ use pintle_dataplane::{dns, ingress};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
-use super::resolvers::{self, Resolvers};
-use super::{Agent, Views};
+use super::{Agent, Views, resolvers};
 use crate::network::{COMPONENT as POD_NETWORK, HostPorts, firewall, kernel, leftovers};
 use crate::options::SHARED_DNS_PORT;
 use crate::pods::Context;
@@ -70,7 +69,7 @@ impl Agent {
         network.cidr = network::pod_cidr(&views.nodes, &self.options.node_name, "").await;
         self.take_range(&network.cidr, network).await;
         self.start_machine_tasks().await;
-        self.start_routes_and_dns(views, network);
+        self.start_routes_and_dns(views, network).await;
         self.start_proxy(views, network);
     }
 
@@ -144,7 +143,7 @@ impl Agent {
         self.group.spawn_until_stopped("cni-addresses", stale.release(self.runtime()));
     }
 
-    fn start_routes_and_dns(&self, views: &Views, network: &mut Network) {
+    async fn start_routes_and_dns(&self, views: &Views, network: &mut Network) {
         let options = &self.options;
         if self.runtime().is_real() && options.network.routes && options.network.own {
             let options = Arc::clone(options);
@@ -155,7 +154,7 @@ impl Agent {
         }
 
         // `resolvers::follow` reports an error.
-        let initial = Resolvers::read(options).unwrap_or_default();
+        let initial = resolvers::reread(Arc::clone(options)).await.unwrap_or_default();
         self.host_resolver.send_replace(initial.host);
         if options.network.dns {
             let settings = dns::Settings {

@@ -163,7 +163,7 @@ pub(super) async fn follow_for_pods(options: Arc<NodeOptions>, host: watch::Send
     }
 }
 
-async fn reread(options: Arc<NodeOptions>) -> io::Result<Resolvers> {
+pub(super) async fn reread(options: Arc<NodeOptions>) -> io::Result<Resolvers> {
     tokio::task::spawn_blocking(move || Resolvers::read(&options)).await?
 }
 

@@ -147,6 +147,11 @@ impl Identity {
         let write = || {
             let dir = dir(data_dir);
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+            // A cancelled renewal may still be writing, through the same temporary files.
+            let lock = fs::File::open(&dir)?;
+            if let Err(error) = lock.lock() {
+                tracing::debug!(%error, "writing the certificate files without a lock");
+            }
             durable::replace_private(&dir.join(CA), &self.ca)?;
             let mut pair = self.certificate.clone();
             if !pair.ends_with(b"\n") {

@@ -35,7 +35,7 @@ pub use identity::Identity;
 #[doc(hidden)]
 pub use crate::compat::join::*;
 use crate::options::{NodeOptions, Trust};
-use crate::{limits, metrics};
+use crate::{blocking, limits, metrics};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const EXPIRED: &str = "the node's certificate has expired; its pods keep running. Run `pintle renew` on a server";
@@ -123,8 +123,8 @@ pub fn endpoints(servers: &[String]) -> Result<Vec<Endpoint>, JoinError> {
 #[doc(hidden)]
 pub async fn load_or_bootstrap(options: &NodeOptions, group: &Group) -> Result<Identity, JoinError> {
     let asked = user(&options.node_name);
-    if let Some(found) = Identity::load(&options.data_dir)? {
-        check_cluster(options, &found)?;
+    let owned = options.clone();
+    if let Some(found) = blocking::run(move || load_for_cluster(&owned)).await? {
         if found.user()? != asked {
             return Err(JoinError::OtherNode { found: found.user()?, asked });
         }
@@ -134,6 +134,19 @@ pub async fn load_or_bootstrap(options: &NodeOptions, group: &Group) -> Result<I
         return Ok(found);
     }
     bootstrap_identity(options, group).await
+}
+
+/// The stored identity, which must belong to the configured cluster. Blocks.
+fn load_for_cluster(options: &NodeOptions) -> Result<Option<Identity>, JoinError> {
+    let Some(found) = Identity::load(&options.data_dir)? else { return Ok(None) };
+    check_cluster(options, &found)?;
+    Ok(Some(found))
+}
+
+async fn persist(identity: &Identity, options: &NodeOptions) -> Result<(), JoinError> {
+    let identity = identity.clone();
+    let data_dir = options.data_dir.clone();
+    blocking::run(move || identity.store(&data_dir)).await
 }
 
 fn user(node_name: &str) -> String {
@@ -176,7 +189,7 @@ pub async fn bootstrap_identity(options: &NodeOptions, group: &Group) -> Result<
     let trust = options.trust.clone().ok_or(JoinError::NoTrust)?;
     let (config, given) = match trust {
         Trust::CaFile(path) => {
-            let pem = ca_file(&path)?;
+            let pem = blocking::run(move || ca_file(&path)).await?;
             (tls::client_config(&pem, None).map_err(JoinError::Tls)?, Given::Pem(pem))
         }
         Trust::CaHash(hash) => {
@@ -204,7 +217,7 @@ pub async fn bootstrap_identity(options: &NodeOptions, group: &Group) -> Result<
         Given::Pin(pin) => identity::to_pem(pin.found().ok_or(JoinError::CaNotShown)?),
     };
     let made = Identity::new(ca, certificate, key);
-    made.store(&options.data_dir)?;
+    persist(&made, options).await?;
     tracing::info!(node = %options.node_name, "joined the cluster");
     Ok(made)
 }
@@ -335,7 +348,7 @@ async fn renew_once(
     };
     let fresh = Identity::new(held.ca().to_vec(), certificate, key);
     let config = fresh.client_config()?;
-    fresh.store(&options.data_dir)?;
+    persist(&fresh, options).await?;
     Ok((fresh, config))
 }
 

@@ -1,6 +1,7 @@
 //! A node's part in `pintle rotate`.
 
-use super::{Identity, JoinError, certificate};
+use super::{Identity, JoinError, certificate, persist};
+use crate::blocking;
 use crate::options::NodeOptions;
 
 /// Annotation of a Node. A new value asks its agent to fetch the CA bundle, to get a certificate from the first CA in
@@ -29,8 +30,10 @@ pub(crate) async fn follow_ca(
         return Err(JoinError::Certificate("it is not signed by the servers' current CA".to_owned()));
     }
     if !current.is_same(held) {
-        held.remember_ca(&options.data_dir)?;
-        current.store(&options.data_dir)?;
+        let former = held.clone();
+        let data_dir = options.data_dir.clone();
+        blocking::run(move || former.remember_ca(&data_dir)).await?;
+        persist(&current, options).await?;
     }
     Ok(current)
 }
