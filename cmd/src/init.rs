@@ -53,6 +53,9 @@ pub fn run(args: InitArgs) -> Result<()> {
     let config = if written { ServerConfig::read(&path)? } else { config_from_args(&args, &directory)? };
     let me = config.myself()?;
     let Written { new_authority, new_kubeconfig, .. } = write_files(&directory, &config)?;
+    if !written && !args.servers.is_empty() {
+        crate::address::mark_fixed(&directory)?;
+    }
     print_file_status(!new_authority, &config.pki_dir);
     print_file_status(written, &path);
     if written && differs(&args, &config)? {

@@ -112,6 +112,11 @@ impl NewServerArgs {
         }
     }
 
+    /// Keeps an address from `--address` from being replaced automatically.
+    pub(crate) fn record_address_choice(&self) -> Result<()> {
+        if self.address.is_some() { crate::address::mark_fixed(&std::path::absolute(&self.directory)?) } else { Ok(()) }
+    }
+
     pub(crate) fn data_dir(&self) -> Result<PathBuf> {
         std::path::absolute(self.data_dir.clone().unwrap_or(ServerConfig::default().data_dir))
             .context("find --data-dir")
@@ -138,6 +143,7 @@ pub(crate) async fn run(args: JoinArgs) -> Result<()> {
     })?;
     let join = Join::prepare(&args.server, ServerToken::parse(&token)?, &args.machine, args.witness).await?;
     let config = join.finish().await?;
+    args.machine.record_address_choice()?;
     println!("{} is a member of the cluster, and votes once it runs and has caught up.\n\nnext:", config.name);
     init::print_start(&std::path::absolute(&args.machine.directory)?);
     println!("  pintle member list");

@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
+mod address;
 mod admin;
 mod agent;
 mod alerts;
@@ -224,10 +225,10 @@ fn run_program() -> ExitCode {
 }
 
 fn exit_code(result: Result<()>) -> ExitCode {
+    restart::if_requested(result.as_ref().err());
     match result {
         Ok(()) => SUCCESS,
         Err(error) => {
-            restart::if_requested(&error);
             // Keep stderr locked until the process exits, so that threads that are still running cannot log after the
             // final error.
             let mut stderr = ManuallyDrop::new(std::io::stderr().lock());

@@ -30,6 +30,10 @@ pub async fn ready(handle: Handle) {
 
 /// Reports that the server is stopping, which takes up to ten seconds.
 pub fn stopping() {
+    // systemd would wait for an exit, and kill the restarted server after its stop timeout.
+    if crate::restart::is_planned() {
+        return;
+    }
     notify(&[NotifyState::Stopping, NotifyState::Status("ends open requests")]);
 }
 

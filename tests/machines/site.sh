@@ -7,7 +7,8 @@ SITE_STEPS=(
     the_site_is_served_on_port_443
     another_program_keeps_port_80
     no_service_takes_the_ssh_port
-    a_new_address_keeps_the_data
+    a_new_address_is_followed
+    a_new_address_is_followed_after_a_reboot
     uninstall_keeps_the_administrators_mount
 )
 
@@ -59,17 +60,34 @@ no_service_takes_the_ssh_port() {
     kubectl delete service ssh
 }
 
-# Follows the steps that `pintle status` prints.
-a_new_address_keeps_the_data() {
-    on 1 'sed -i s,192.168.77.1/,192.168.77.9/, /etc/systemd/network/m1.network; networkctl reload'
-    eventually 180 fails_with '192.168.77.1 is not an address of this machine.*pintle renew' on 1 pintle status
-    fails_with 'replace 192.168.77.1 with 192.168.77.9' on 1 pintle install --address 192.168.77.9
+is_at() {
+    eventually 600 prints "1/1 nodes Ready. API at https://$1:6443" on 1 pintle status
+    on 1 grep "$1:6443" /etc/pintle/admin.kubeconfig
+    eventually 300 prints "^$1\$" field node/m1 '.status.addresses[0].address'
+    eventually 300 prints "^$1\$" field endpointslice/kubernetes '.endpoints[*].addresses[*]'
+    eventually 300 prints "^$1\$" field pod/db-0 .status.hostIP
+    eventually 900 site_responds_at "$1"
+}
 
-    on 1 'set -e; sed -i s/192.168.77.1/192.168.77.9/g /etc/pintle/server.yaml /etc/pintle/agent.yaml
-        systemctl restart pintle-server pintle-agent'
-    eventually 300 on 1 pintle renew --for 0
-    eventually 300 on 1 pintle status
-    eventually 300 site_responds_at 192.168.77.9
+a_new_address_is_followed() {
+    local containers='.items[*].status.containerStatuses[*].containerID'
+    local services='systemctl show -p MainPID -p ActiveState pintle-server pintle-agent'
+    field pods "$containers" > "$work/containers"
+    on 1 "$services" > "$work/services"
+
+    on 1 'sed -i s,192.168.77.1/,192.168.77.9/, /etc/systemd/network/m1.network; networkctl reload'
+    is_at 192.168.77.9
+    field pods "$containers" | diff "$work/containers" -
+    on 1 "$services" | diff "$work/services" -
+}
+
+a_new_address_is_followed_after_a_reboot() {
+    on 1 'sed -i s,192.168.77.9/,192.168.77.8/, /etc/systemd/network/m1.network
+        echo "/srv/disk /var/lib/pintle-agent/local-volumes none bind" >> /etc/fstab'
+    on 1 systemctl reboot --no-block || true
+    wait_until_off 1
+    LAN_TAP=tap1 boot 1
+    is_at 192.168.77.8
 }
 
 uninstall_keeps_the_administrators_mount() {

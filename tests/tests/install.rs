@@ -98,6 +98,26 @@ impl Machine {
         let config = format!("{{runtime: simulated, node-ip: {address}, servers: [\"{server}:6443\"]}}");
         self.run(&format!("mkdir -p /etc/pintle; echo '{config}' > /etc/pintle/agent.yaml")).ok();
     }
+
+    /// Makes this an installation of a release that did not record who chose the address.
+    fn forget_address_choice(&self) {
+        self.run("grep 'follow: false' /etc/pintle/address.yaml; rm /etc/pintle/address.yaml").ok();
+        eventually("the address record", || self.run("grep 'follow: true' /etc/pintle/address.yaml").code == 0);
+    }
+
+    fn set_address(&self, interface: &str, address: &str) {
+        let device = format!("dev {interface}");
+        self.run(&format!("ip -4 address flush {device}; ip address add {address}/24 {device}")).ok();
+        self.run(&format!("ip route replace default {device}")).ok();
+    }
+
+    /// The server logs `reason` for staying at 192.168.77.1, and `pintle status` has the steps.
+    fn keeps_its_address(&self, reason: &str) {
+        eventually(reason, || self.run(&format!("grep '{reason}' /run/pintle-server.log")).code == 0);
+        self.run("grep 192.168.77.1:2380 /etc/pintle/server.yaml").ok();
+        let status = self.run("pintle status").stdout;
+        assert!(status.contains("192.168.77.1 is not an address of this machine"), "{status}");
+    }
 }
 
 impl Drop for Machine {
@@ -240,6 +260,67 @@ fn a_second_server_joins_with_a_token_and_the_first_one_leaves() {
     second.run("pintle member remove a").ok();
     first.run("pintle uninstall").ok();
     eventually("the second server alone", || second.run("pintle status").stdout.starts_with("1/1 servers up, b leads"));
+}
+
+#[test]
+fn single_machine_follows_a_new_address_while_running_and_after_a_reboot() {
+    let Some(machine) = machine("one") else { return };
+    machine.run("pintle install --role server").ok();
+    machine.simulate_containers("192.168.77.1", "192.168.77.1");
+    machine.run("pintle install").ok();
+    machine.forget_address_choice();
+    eventually("a pod", || machine.run("kubectl run web --image web").code == 0);
+    let is_at = |address: &str| {
+        let published = "pintle status > /dev/null
+            kubectl get node/one pod/web endpointslice/kubernetes -o \
+                'jsonpath={.items[0].status.addresses[0].address} {..hostIP} {..endpoints[*].addresses[*]}'";
+        let kubeconfig = format!("grep {address}:6443 /etc/pintle/admin.kubeconfig");
+        eventually("the kubeconfig", || machine.run(&kubeconfig).code == 0);
+        eventually(address, || machine.run(published).stdout == [address; 3].join(" "));
+        assert!(machine.run("pintle member list -o json").ok().contains(&format!("{address}:2380")));
+    };
+    is_at("192.168.77.1");
+
+    machine.set_address("eth0", "192.168.77.9");
+    is_at("192.168.77.9");
+    assert!(machine.run("pintle status").ok().contains("has changed from 192.168.77.1 to 192.168.77.9"));
+
+    machine.run("systemctl disable pintle-agent; systemctl disable pintle-server").ok();
+    machine.set_address("eth0", "192.168.88.7");
+    machine.run("systemctl enable pintle-agent; systemctl enable pintle-server").ok();
+    is_at("192.168.88.7");
+}
+
+#[test]
+fn node_follows_a_new_address_and_a_chosen_address_stays() {
+    let Some(server) = machine("one") else { return };
+    let node = server.neighbour("two");
+    let printed = server.run("pintle install --role server --address 192.168.77.1").ok();
+    node.simulate_containers("192.168.77.2", "192.168.77.1");
+    node.run(printed.lines().find(|line| line.contains("install --join")).expect("printed")).ok();
+    node.forget_address_choice();
+
+    node.set_address("eth1", "192.168.77.8");
+    let address = "kubectl get node two -o 'jsonpath={.status.addresses[0].address}'";
+    eventually("the Node's new address", || server.run(address).stdout == "192.168.77.8");
+
+    server.set_address("eth0", "192.168.77.9");
+    server.keeps_its_address("follow: false");
+}
+
+#[test]
+fn server_of_several_says_how_to_change_its_address() {
+    let Some(server) = machine("a") else { return };
+    server.run("pintle install --role server --server a=192.168.77.1 --server b=192.168.77.2").ok();
+    let other = server.neighbour("b");
+    let copy = server.home.path().join("pki").display().to_string();
+    server.run(&format!("cp -a /etc/pintle/pki {copy}")).ok();
+    other.run(&format!("mkdir /etc/pintle; cp -a {copy} /etc/pintle/")).ok();
+    other.run("pintle install --role server --server a=192.168.77.1 --server b=192.168.77.2").ok();
+    server.forget_address_choice();
+
+    server.set_address("eth0", "192.168.77.9");
+    server.keeps_its_address("several servers.*replace 192.168.77.1 with 192.168.77.9");
 }
 
 fn expired_certificates_are_replaced(server: &Machine, node: &Machine, join: &str) {

@@ -32,11 +32,15 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cni_dir::CONFLIST;
 use self::registration::CloudProvider;
+use crate::address::{self, Installed, Role};
 use crate::networks::{self, NodeAddresses};
 use crate::units::{self, Amount};
 
 /// Runs the agent until it receives a stop signal. Its containers keep running.
 pub async fn run(args: AgentArgs) -> Result<()> {
+    crate::restart::reap_children();
+    // An address from a flag is the operator's choice.
+    let installed = if args.node_ip.is_some() { None } else { args.config.as_deref().and_then(Installed::detect) };
     let config = AgentConfig::load(args)?;
     let (options, group) = (options(&config)?, Group::new("agent"));
     let options = with_pod_settings(&config, options)?;
@@ -51,6 +55,13 @@ pub async fn run(args: AgentArgs) -> Result<()> {
             shutdown.prepare().await;
         }
     })?;
+    if let Some(installed) = installed {
+        installed.watch(options.node_ip, Role::Agent, &group)?;
+        address::wait_for_due_change(options.node_ip, &group).await;
+        if group.token().is_cancelled() {
+            return Ok(());
+        }
+    }
     group.spawn_until_stopped("resident", resident::shed_after_start());
     let nodes = node_names(&config.name, config.nodes).into_iter().map(|name| {
         let mut options = options.clone();

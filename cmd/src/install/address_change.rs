@@ -7,7 +7,8 @@ use super::{AGENT_CONFIG, Installation, SERVER_CONFIG, config_path};
 /// The problem and its solution, if the configuration names an address that is not among `own`.
 pub(super) fn problem(installed: &Installation, own: &[IpAddr]) -> Option<String> {
     let of_server = installed.server.as_ref().and_then(|server| server.myself().ok()?.ip().ok());
-    let of_agent = installed.agent.as_ref().and_then(|agent| agent.node_ip).map(|addresses| addresses.first);
+    let of_agent = installed.agent.as_ref().and_then(|agent| agent.node_ip);
+    let of_agent = of_agent.into_iter().flat_map(|addresses| std::iter::once(addresses.first).chain(addresses.ipv6));
     let lost =
         of_server.into_iter().chain(of_agent).find(|address| !address.is_loopback() && !own.contains(address))?;
 
@@ -16,7 +17,7 @@ pub(super) fn problem(installed: &Installation, own: &[IpAddr]) -> Option<String
 }
 
 /// How to change the address of an installed machine. docs/operate/members.md has the same steps.
-pub(super) fn steps(is_server: bool, old: &str, new: &str) -> String {
+pub(crate) fn steps(is_server: bool, old: &str, new: &str) -> String {
     let agent_file = config_path(AGENT_CONFIG);
     if !is_server {
         return format!(

@@ -5,7 +5,7 @@
 //! existing file is never replaced, and every step can be repeated. Running the command again therefore changes
 //! nothing, or finishes an interrupted installation.
 
-mod address_change;
+pub(crate) mod address_change;
 pub(crate) mod check;
 mod client;
 mod cluster_networks;
@@ -32,8 +32,8 @@ use crate::agent::AgentConfig;
 use crate::init::SERVICE_DIRECTORY;
 use crate::server::ServerConfig;
 
-const SERVER_CONFIG: &str = "server.yaml";
-const AGENT_CONFIG: &str = "agent.yaml";
+pub(crate) const SERVER_CONFIG: &str = "server.yaml";
+pub(crate) const AGENT_CONFIG: &str = "agent.yaml";
 /// The token in the join command that `pintle install` prints.
 const JOIN_TOKEN: &str = "join-token";
 const MANIFESTS: &str = "manifests";

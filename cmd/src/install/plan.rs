@@ -40,7 +40,7 @@ pub(super) struct MachineArgs {
     #[arg(long)]
     name: Option<String>,
     /// IP address at which other machines reach this one; for dual stack, add an IPv6 address after a comma
-    /// [default: the source address of the default route]
+    /// [default: the source address of the default route, which is followed if it changes]
     #[arg(long, value_name = "ADDRESS")]
     address: Option<NodeAddresses>,
     /// An initial server, including this one; repeat for each, with the same list on all servers [default: only this
@@ -109,6 +109,11 @@ impl MachineArgs {
             }
         };
         Ok(Plan { server, agent, new_agent_file })
+    }
+
+    /// Whether a flag chooses this machine's address.
+    pub(super) fn names_address(&self) -> bool {
+        self.address.is_some() || !self.servers.is_empty()
     }
 
     fn role(&self, installed: &Installation) -> Result<Role> {

@@ -41,6 +41,7 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
         (None, None) => return Err(exit::with(Exit::NotFound, "nothing is installed; run: pintle install".to_owned())),
     };
     println!("{summary}");
+    let mut is_address_lost = false;
     // Only as the cause of other problems: behind NAT, a working machine does not have its address either.
     if !problems.is_empty()
         && let Ok(interfaces) = pintle_cluster::api_address::interfaces()
@@ -48,6 +49,7 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
         let own: Vec<_> = interfaces.iter().map(|(_, network)| network.addr()).collect();
         if let Some(problem) = address_change::problem(installed, &own) {
             problems.insert(0, problem);
+            is_address_lost = true;
         }
     }
     if let Some(details) = details {
@@ -55,6 +57,9 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
         problems.extend(report::all_problems(&details));
     }
     problems.iter().for_each(|problem| println!("  {problem}"));
+    if let Some(notice) = crate::address::notice(installed.server.is_some(), is_address_lost) {
+        println!("  note: {notice}");
+    }
     report::print_findings(&findings);
     match problems.is_empty() && findings.problems.is_empty() {
         true => Ok(()),

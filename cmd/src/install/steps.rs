@@ -80,7 +80,11 @@ pub(crate) async fn run(mut args: InstallArgs) -> Result<()> {
     if let (Some(server), None) = (&plan.server, &join) {
         server.check()?;
     }
+    // The installer writes `agent.yaml` after the certificate, so a file without one is the operator's.
+    let has_prepared_file = plan.new_agent_file.is_none()
+        && node.as_ref().is_some_and(|node| matches!(Identity::load(&node.data_dir), Ok(None)));
     let installer = Installer {
+        is_address_fixed: args.machine.names_address() || has_prepared_file,
         progress: Progress::new(Output::Text),
         group: Group::new("install"),
         timeout: Duration::from_secs(args.wait),
@@ -130,6 +134,8 @@ fn node_options(token: Option<String>, plan: &Plan) -> Result<Option<NodeOptions
 }
 
 struct Installer {
+    /// Whether the operator has chosen the address.
+    is_address_fixed: bool,
     progress: Progress,
     group: Group,
     timeout: Duration,
@@ -153,10 +159,15 @@ impl Installer {
         Ok(())
     }
 
+    fn record_address_choice(&self) -> Result<()> {
+        if self.is_address_fixed { crate::address::mark_fixed(Path::new(SERVICE_DIRECTORY)) } else { Ok(()) }
+    }
+
     /// Returns false if the server has to wait for other initial servers that are not installed yet.
     async fn server(&self, config: &ServerConfig) -> Result<bool> {
         let step = self.progress.begin("server");
         let authority = init::write_files(Path::new(SERVICE_DIRECTORY), config)?.authority;
+        self.record_address_choice()?;
         if let Some(directory) = config.manifests_dir.as_ref().filter(|directory| !directory.exists()) {
             pki::private_directory(directory)?;
         }
@@ -197,6 +208,7 @@ impl Installer {
             pki::private_directory(Path::new(SERVICE_DIRECTORY))?;
             pki::write_private(&config_path(AGENT_CONFIG), file)?;
         }
+        self.record_address_choice()?;
         self.progress.done(step, &format!("system:node:{}", options.node_name));
 
         if let RuntimeChoice::Cri { socket } = &options.runtime {

@@ -97,7 +97,7 @@ fn delete_data(installed: &Installation) -> Result<Vec<PathBuf>> {
     }
     let shared = config_path(pintle_cluster::bundle::FILES_DIR);
     delete_directory(&shared).with_context(|| format!("delete {}", shared.display()))?;
-    for name in [JOIN_TOKEN, ADMIN_KUBECONFIG, AGENT_CONFIG, SERVER_CONFIG, "server.yaml.old"] {
+    for name in [JOIN_TOKEN, ADMIN_KUBECONFIG, AGENT_CONFIG, SERVER_CONFIG, "server.yaml.old", crate::address::RECORD] {
         let path = config_path(name);
         ignoring(fs::remove_file(&path), &[]).with_context(|| format!("delete {}", path.display()))?;
     }

@@ -129,6 +129,7 @@ impl<'a> Destination<'a> {
             }
             if self.config_file.is_none() {
                 init::write_files(&directory, &config)?;
+                self.machine.record_address_choice()?;
             }
             Ok(())
         })?;

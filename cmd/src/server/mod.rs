@@ -51,6 +51,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::address::{Installed, Role};
 use crate::{VERSION, backup, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
@@ -131,12 +132,18 @@ impl ServerArgs {
 }
 
 pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
+    let installed = Installed::detect(&args.config);
     let config = Arc::new(args.config()?);
     let repair = Repair::new(&config.data_dir, crate::restart::inherited());
-    repair.supervise(Box::pin(run_member(config, log_flags, &repair))).await
+    repair.supervise(Box::pin(run_member(config, installed, log_flags, &repair))).await
 }
 
-async fn run_member(config: Arc<ServerConfig>, log_flags: Vec<String>, repair: &Repair) -> Result<()> {
+async fn run_member(
+    config: Arc<ServerConfig>,
+    installed: Option<Installed>,
+    log_flags: Vec<String>,
+    repair: &Repair,
+) -> Result<()> {
     let me = config.myself()?.clone();
     config.check()?;
     let settings = Arc::new(config.cluster_settings()?);
@@ -166,6 +173,9 @@ async fn run_member(config: Arc<ServerConfig>, log_flags: Vec<String>, repair: &
     };
     store.watch_disk(&raft, &server);
     repair.watch(&store, &raft, &server);
+    if let (Some(installed), Ok(address)) = (installed, me.ip()) {
+        installed.watch(address, Role::Server(Arc::clone(&config), Box::new(raft.clone())), &server)?;
+    }
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let health = Monitor::start(&me.name, &store, &raft, &server);
