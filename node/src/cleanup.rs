@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use pintle_proto::cri_v1::PodSandbox;
@@ -19,7 +20,7 @@ use crate::pod_spec::resources::Amounts;
 use crate::pods::sandbox_metadata::{Creator, creator};
 use crate::runtime::{CriRuntime, Runtime, RuntimeError, label};
 use crate::volumes::PodDirs;
-use crate::{limits, tree, volumes};
+use crate::{blocking, limits, tree, volumes};
 
 /// Why pods, or parts of them, remain. Calling [`remove_pods`] again continues the work.
 #[derive(Debug, thiserror::Error)]
@@ -63,17 +64,20 @@ pub enum CleanupError {
 pub async fn remove_agent_pods(options: &NodeOptions) -> Result<(), CleanupError> {
     let RuntimeChoice::Cri { socket } = &options.runtime else { return Ok(()) };
     let runtime = CriRuntime::new(socket);
-    let cgroups = Cgroups::new(&options.cgroup_root, &Amounts::default(), None);
-    let mut uids: BTreeSet<String> = entries(&options.data_dir.join("pods"))?.iter().map(|path| name(path)).collect();
-    let logs = [entries(&options.log_dir)?, entries(&options.data_dir.join("logs"))?].concat();
+    let cgroup_root = options.cgroup_root.clone();
+    let cgroups = Arc::new(blocking::run(move || Cgroups::new(&cgroup_root, &Amounts::default(), None)).await);
+    let mut uids: BTreeSet<String> = list(options.data_dir.join("pods")).await?.iter().map(|path| name(path)).collect();
+    let logs = [list(options.log_dir.clone()).await?, list(options.data_dir.join("logs")).await?].concat();
     // A pod has its log directory from before its first sandbox until after its last.
     let has_logs = |uid: &str| logs.iter().any(|directory| uid_of_logs(directory) == uid);
     let mut sandboxes = match runtime.sandboxes(None).await {
         Ok(sandboxes) => sandboxes,
-        Err(source) if uids.iter().any(|uid| has_logs(uid) || cgroups.find_pod(uid).is_some()) => {
-            return Err(CleanupError::RuntimeDown { socket: socket.clone(), source });
+        Err(source) => {
+            if uids.iter().any(|uid| has_logs(uid)) || any_has_cgroup(Arc::clone(&cgroups), uids.clone()).await {
+                return Err(CleanupError::RuntimeDown { socket: socket.clone(), source });
+            }
+            Vec::new()
         }
-        Err(_) => Vec::new(),
     };
     sandboxes.retain(|sandbox| match creator(sandbox) {
         Creator::Pintle => true,
@@ -87,15 +91,20 @@ pub async fn remove_agent_pods(options: &NodeOptions) -> Result<(), CleanupError
     for uid in &uids {
         cgroups.remove_pod(uid).await.map_err(CleanupError::Cgroups)?;
     }
-    if options.data_dir.exists() || !uids.is_empty() {
+    if tokio::fs::metadata(&options.data_dir).await.is_ok() || !uids.is_empty() {
         cgroups.remove_shared().await.map_err(CleanupError::Cgroups)?;
     }
     let logs: Vec<PathBuf> = logs.into_iter().filter(|directory| uids.contains(&uid_of_logs(directory))).collect();
-    remove_logs(&logs, options.log_links.as_deref())?;
+    let links = options.log_links.clone();
+    blocking::run(move || remove_logs(&logs, links.as_deref())).await?;
 
     let data_dir = options.data_dir.clone();
     let unmounted = tokio::task::spawn_blocking(move || volumes::unmount_all(&data_dir)).await;
     unmounted.unwrap_or_else(|error| Err(error.into())).map_err(failed("unmount the volumes below", &options.data_dir))
+}
+
+async fn any_has_cgroup(cgroups: Arc<Cgroups>, uids: BTreeSet<String>) -> bool {
+    blocking::run(move || uids.iter().any(|uid| cgroups.find_pod(uid).is_some())).await
 }
 
 /// Tries all, and returns the first error. The runtime removes the containers of a sandbox with it.
@@ -133,6 +142,10 @@ fn uid_of_logs(directory: &Path) -> String {
 
 fn name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+async fn list(directory: PathBuf) -> Result<Vec<PathBuf>, CleanupError> {
+    blocking::run(move || entries(&directory)).await
 }
 
 /// The entries of a directory that may be missing.

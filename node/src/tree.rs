@@ -1,7 +1,7 @@
 //! Internal. Walks and removes directory trees that pods can write.
 //!
 //! Invariants: a tree of any depth needs no recursion, and only a few dozen file descriptors; no symlink is followed and
-//! no mount is entered, even if a pod changes the tree meanwhile; an entry that fails does not stop the walk.
+//! no mount is entered, even if a pod changes the tree meanwhile; an entry that fails does not stop [`walk`].
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;
@@ -23,6 +23,21 @@ pub(crate) struct Entry<'a> {
     /// An `O_PATH` descriptor.
     pub file: &'a OwnedFd,
     pub stat: &'a Stat,
+    /// The directories from the root to the parent.
+    ancestors: &'a [Level],
+}
+
+impl Entry<'_> {
+    /// The number of components of [`Self::relative_path`].
+    pub fn depth(&self) -> usize {
+        self.ancestors.len()
+    }
+
+    /// The path from the root. It is not safe to open, because a pod can replace its components.
+    pub fn relative_path(&self) -> PathBuf {
+        let names = self.ancestors.iter().map(|level| level.name.as_c_str()).chain([self.name]);
+        names.map(|name| OsStr::from_bytes(name.to_bytes())).collect()
+    }
 }
 
 /// What a walk has left out.
@@ -33,6 +48,8 @@ pub(crate) struct Skipped {
     mount_point: Option<PathBuf>,
     /// The first error.
     pub error: Option<io::Error>,
+    /// Its code, if it is from a system call.
+    pub errno: Option<Errno>,
 }
 
 /// Internal. Removes a file, a symlink, or a directory with its content. A missing path is not an error.
@@ -42,20 +59,31 @@ pub(crate) struct Skipped {
 /// else has been removed then.
 pub fn remove(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+    remove_within(path.parent().unwrap_or(&path), &path)
+}
+
+/// Like [`remove`], but also passes no mount point or symlink on the way from `base`, an ancestor of `path`.
+pub(crate) fn remove_within(base: &Path, path: &Path) -> io::Result<()> {
+    let between = path.parent().and_then(|parent| parent.strip_prefix(base).ok());
+    let (Some(between), Some(name)) = (between, path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{} cannot be removed", path.display())));
     };
-    let name = CString::new(name.as_bytes())?;
-    let parent = match fs::open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
-        Err(Errno::NOENT) => return Ok(()),
-        opened => opened?,
-    };
-    let (file, stat) = match open_entry(parent.as_fd(), &name) {
-        Err(Errno::NOENT) => return Ok(()),
-        Err(Errno::XDEV) => return Err(still_mounted(&path)),
-        opened => opened?,
-    };
 
+    let mut parent = match fs::open(base, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
+        Err(Errno::NOENT) => return Ok(()),
+        opened => opened?,
+    };
+    let mut reached = base.to_owned();
+    for part in between {
+        reached.push(part);
+        let Some((below, _)) = open_for_removal(&parent, &CString::new(part.as_bytes())?, &reached)? else {
+            return Ok(());
+        };
+        parent = below;
+    }
+
+    let name = CString::new(name.as_bytes())?;
+    let Some((file, stat)) = open_for_removal(&parent, &name, path)? else { return Ok(()) };
     if is_directory(&stat) {
         let skipped = walk(&file, &mut unlink);
         if let Some(mount_point) = skipped.mount_point {
@@ -65,7 +93,16 @@ pub fn remove(path: &Path) -> io::Result<()> {
             return Err(error);
         }
     }
-    unlink(&Entry { parent: &parent, name: &name, file: &file, stat: &stat })
+    unlink(&Entry { parent: &parent, name: &name, file: &file, stat: &stat, ancestors: &[] })
+}
+
+/// Returns `None` if the entry is missing. `path` is for the message.
+fn open_for_removal(parent: &OwnedFd, name: &CStr, path: &Path) -> io::Result<Option<(OwnedFd, Stat)>> {
+    match open_entry(parent.as_fd(), name) {
+        Err(Errno::NOENT) => Ok(None),
+        Err(Errno::XDEV) => Err(still_mounted(path)),
+        opened => Ok(Some(opened?)),
+    }
 }
 
 fn unlink(entry: &Entry<'_>) -> io::Result<()> {
@@ -84,11 +121,16 @@ fn still_mounted(path: &Path) -> io::Error {
 /// Visits everything below the directory `root`, each directory after its content. Entries that move during the walk
 /// may be missed.
 pub(crate) fn walk(root: &OwnedFd, visit: &mut dyn FnMut(&Entry<'_>) -> io::Result<()>) -> Skipped {
-    let mut walk = Walk { visit, levels: Vec::new(), skipped: Skipped::default() };
-    if let Err(error) = walk.run(root) {
-        walk.skipped.error.get_or_insert(error);
+    Walk { visit, levels: Vec::new(), skipped: Skipped::default(), may_skip: true }.complete(root)
+}
+
+/// Like [`walk`], but stops at the first error or mount point.
+pub(crate) fn try_walk(root: &OwnedFd, visit: &mut dyn FnMut(&Entry<'_>) -> io::Result<()>) -> io::Result<()> {
+    let skipped = Walk { visit, levels: Vec::new(), skipped: Skipped::default(), may_skip: false }.complete(root);
+    if let Some(path) = skipped.mount_point {
+        return Err(io::Error::other(format!("{path:?} is a mount point; unmount it")));
     }
-    walk.skipped
+    skipped.error.map_or(Ok(()), Err)
 }
 
 struct Walk<'a> {
@@ -96,6 +138,7 @@ struct Walk<'a> {
     /// The directories from the root to the current one.
     levels: Vec<Level>,
     skipped: Skipped,
+    may_skip: bool,
 }
 
 struct Level {
@@ -108,10 +151,23 @@ struct Level {
 }
 
 impl Walk<'_> {
+    fn complete(mut self, root: &OwnedFd) -> Skipped {
+        if let Err(error) = self.run(root) {
+            self.record_error(c".", &error);
+        }
+        self.skipped
+    }
+
+    fn must_stop(&self) -> bool {
+        !self.may_skip && (self.skipped.error.is_some() || self.skipped.mount_point.is_some())
+    }
+
     fn run(&mut self, root: &OwnedFd) -> io::Result<()> {
         self.enter(root.try_clone()?, CString::default(), &fs::fstat(root)?);
 
-        while let Some(current) = self.current() {
+        while !self.must_stop()
+            && let Some(current) = self.current()
+        {
             let Some(name) = self.levels.last_mut().and_then(|level| level.pending.pop()) else {
                 self.leave(&current)?;
                 continue;
@@ -142,6 +198,9 @@ impl Walk<'_> {
     fn list(&mut self, directory: &OwnedFd) -> Result<(), Errno> {
         let readable = fs::openat(directory, c".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         for entry in Dir::new(readable)? {
+            if self.must_stop() {
+                break;
+            }
             let entry = entry?;
             let name = entry.file_name();
             if name == c"." || name == c".." {
@@ -161,7 +220,7 @@ impl Walk<'_> {
     fn visit_unless_directory(&mut self, parent: &OwnedFd, name: &CStr) -> Option<(OwnedFd, Stat)> {
         match open_entry(parent.as_fd(), name) {
             Ok((file, stat)) if is_directory(&stat) => return Some((file, stat)),
-            Ok((file, stat)) => self.visit(&Entry { parent, name, file: &file, stat: &stat }),
+            Ok((file, stat)) => self.visit(parent, name, &file, &stat),
             Err(Errno::NOENT) => (),
             Err(Errno::XDEV) => {
                 let path = self.path_of(name);
@@ -181,7 +240,7 @@ impl Walk<'_> {
         if self.levels.len() == depth
             && let Some(parent) = self.current()
         {
-            self.visit(&Entry { parent: &parent, name: &finished.name, file: current, stat: &fs::fstat(current)? });
+            self.visit(&parent, &finished.name, current, &fs::fstat(current)?);
         }
         Ok(())
     }
@@ -219,14 +278,16 @@ impl Walk<'_> {
         }
     }
 
-    fn visit(&mut self, entry: &Entry<'_>) {
-        if let Err(error) = (self.visit)(entry) {
-            self.record_error(entry.name, &error);
+    fn visit(&mut self, parent: &OwnedFd, name: &CStr, file: &OwnedFd, stat: &Stat) {
+        let visited = (self.visit)(&Entry { parent, name, file, stat, ancestors: &self.levels });
+        if let Err(error) = visited {
+            self.record_error(name, &error);
         }
     }
 
     fn record_error(&mut self, name: &CStr, error: &io::Error) {
         if self.skipped.error.is_none() {
+            self.skipped.errno = Errno::from_io_error(error);
             self.skipped.error = Some(io::Error::new(error.kind(), format!("{:?}: {error}", self.path_of(name))));
         }
     }
@@ -254,7 +315,7 @@ pub(crate) fn is_directory(stat: &Stat) -> bool {
 }
 
 /// Opens a directory entry itself, with `O_PATH`. Fails with `EXDEV` if it is a mount point, also of a bind mount.
-pub(crate) fn open_entry(parent: BorrowedFd<'_>, name: &CStr) -> Result<(OwnedFd, Stat), Errno> {
+fn open_entry(parent: BorrowedFd<'_>, name: &CStr) -> Result<(OwnedFd, Stat), Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = match fs::openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
         // Linux before 5.6, or a seccomp filter.

@@ -23,8 +23,8 @@ use super::Drivers;
 use super::driver::{Driver, DriverError, MountParams};
 use super::records::{self, Record};
 use super::source::Source;
-use crate::limits;
 use crate::volumes::{PodDirs, has_selinux_labels, is_mounted, link_volume, ownership};
+use crate::{blocking, limits};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
@@ -40,11 +40,6 @@ pub enum MountError {
 
 fn failed(what: &'static str) -> impl FnOnce(io::Error) -> MountError {
     move |source| MountError::Io { what, source }
-}
-
-/// Runs file system work on a blocking thread, because it may be slow or hang.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
 /// The `fsGroup` ownership change that the node applies after a driver has mounted a volume.
@@ -117,7 +112,7 @@ impl Drivers {
             target_path: self.paths.known(&spot.target),
         };
         let (directory, saved) = (spot.directory.clone(), record.clone());
-        blocking(move || records::write(&directory, &saved))
+        blocking::run(move || records::write(&directory, &saved))
             .await
             .map_err(failed("write the volume's mount record"))?;
         if given.is_attached {
@@ -132,19 +127,23 @@ impl Drivers {
             self.stage(&driver, source, &given, &spot.staging, record).await?;
         }
         let parent = spot.target.parent().map(Path::to_owned).unwrap_or_default();
-        blocking(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
+        blocking::run(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
         driver.publish(source, &given, &staging, &self.paths.known(&spot.target)).await?;
         let target = spot.target;
         let dirs = dirs.clone();
         let name = name.to_owned();
+        let device_link = source.is_block.then(|| dirs.csi_device(&source.name));
         let has_writable_files = !source.read_only && !source.is_block;
         let ownership = ownership.filter(|_| !driver.gives_to_groups());
-        let finished = blocking(move || {
+        let finished = blocking::run(move || {
             if let Some(Ownership { group, unless_right }) = ownership {
                 ownership::give(&target, group, unless_right)?;
             }
             if has_writable_files && has_selinux_labels(&target)? {
                 dirs.allow_relabel(&name)?;
+            }
+            if let Some(link) = device_link {
+                link_volume(&link, &target)?;
             }
             link_volume(&dirs.volume(&name), &target)
         });
@@ -163,7 +162,7 @@ impl Drivers {
         let (directory, known) =
             (records::staging(&self.data_dir, &source.driver, &source.handle), self.paths.known(path));
         let (paths, record) = ((path.to_owned(), directory.clone()), Record { target_path: known.clone(), ..record });
-        let made = blocking(move || {
+        let made = blocking::run(move || {
             let is_first = records::read(&paths.1).is_none();
             fs::create_dir_all(paths.0).and_then(|()| records::write(&paths.1, &record)).map(|()| is_first)
         });
@@ -172,7 +171,7 @@ impl Drivers {
         // The driver may refuse to unstage a volume it never staged, which would then stay attached for ever.
         if is_first && staged.as_ref().is_err_and(DriverError::is_final) {
             let path = path.to_owned();
-            if let Err(error) = blocking(move || clear(&path).and_then(|()| records::remove(&directory))).await {
+            if let Err(error) = blocking::run(move || clear(&path).and_then(|()| records::remove(&directory))).await {
                 tracing::warn!(%error, volume = source.handle, "cannot clean up after a failed NodeStageVolume; the volume will be unstaged");
             }
         }
@@ -201,7 +200,7 @@ impl Drivers {
         driver.expand(source, secrets, bytes, &staging, &self.paths.known(&spot.target)).await.map(|()| true)
     }
 
-    /// Returns the pods that have CSI volumes mounted, including deleted pods.
+    /// Returns the pods that have CSI volumes mounted, including deleted pods. Blocks.
     pub fn served(&self) -> impl Iterator<Item = PodDirs> {
         let pods = records::of_pods(&self.data_dir).into_iter().filter_map(|(directory, _)| {
             let pod = directory.ancestors().nth(3)?.file_name()?.to_str()?.to_owned();
@@ -215,35 +214,55 @@ impl Drivers {
     /// # Errors
     /// [`MountError`]; a retry handles the remaining volumes.
     pub async fn release(&self, dirs: &PodDirs) -> Result<(), MountError> {
-        let mounted = records::of_pod(dirs.root());
+        let mounted = self.published(dirs).await;
         if mounted.is_empty() {
             return Ok(());
         }
         let own = dirs.clone();
         // A subPath bind mount keeps its volume busy.
-        blocking(move || own.unbind_subpaths()).await.map_err(failed("unmount paths within volumes"))?;
-        for (directory, record) in mounted {
-            let driver = self.get(&record.driver_name)?;
-            let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
-            let _turn = turn.lock().await;
-            let target = self.paths.here(Path::new(&record.target_path));
-            match driver.unpublish(&record.volume_handle, &record.target_path).await {
-                Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
-                other => other?,
+        blocking::run(move || own.unbind_subpaths()).await.map_err(failed("unmount paths within volumes"))?;
+
+        let mut result = Ok(());
+        for name in mounted {
+            let released = self.release_volume(dirs, &name).await;
+            result = result.and(released);
+        }
+        result
+    }
+
+    /// Returns the names of a pod's CSI volumes: for a PVC, that of its PersistentVolume.
+    pub(crate) async fn published(&self, dirs: &PodDirs) -> Vec<String> {
+        let pod = dirs.root().to_owned();
+        let mounted = blocking::run(move || records::of_pod(&pod)).await;
+        mounted.iter().filter_map(|(directory, _)| Some(directory.file_name()?.to_str()?.to_owned())).collect()
+    }
+
+    /// Unpublishes one of the [`Self::published`] volumes. The caller has unmounted its subPaths.
+    pub(crate) async fn release_volume(&self, dirs: &PodDirs, name: &str) -> Result<(), MountError> {
+        let directory = records::volume_dir(dirs.root(), name);
+        let recorded = directory.clone();
+        let Some(record) = blocking::run(move || records::read(&recorded)).await else { return Ok(()) };
+
+        let driver = self.get(&record.driver_name)?;
+        let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
+        let _turn = turn.lock().await;
+        let target = self.paths.here(Path::new(&record.target_path));
+        match driver.unpublish(&record.volume_handle, &record.target_path).await {
+            Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
+            other => other?,
+        }
+        let removed = blocking::run(move || {
+            clear(&target)?;
+            if let Some(parent) = target.parent().filter(|parent| *parent != directory) {
+                let _ = fs::remove_dir(parent); // a block device's directory, which other pods may still use
             }
-            let removed = blocking(move || {
-                clear(&target)?;
-                if let Some(parent) = target.parent().filter(|parent| *parent != directory) {
-                    let _ = fs::remove_dir(parent); // a block device's directory, which other pods may still use
-                }
-                records::remove(&directory)
-            });
-            removed.await.map_err(failed("remove the volume's directory"))?;
-            if let Err(error) = self.unstage(&driver, &record).await {
-                // The volume is unpublished, so the pod need not wait.
-                stays_staged(&record, &error);
-                driver.left_staged.notify_one();
-            }
+            records::remove(&directory)
+        });
+        removed.await.map_err(failed("remove the volume's directory"))?;
+        if let Err(error) = self.unstage(&driver, &record).await {
+            // The volume is unpublished, so the pod need not wait.
+            stays_staged(&record, &error);
+            driver.left_staged.notify_one();
         }
         Ok(())
     }
@@ -251,16 +270,14 @@ impl Drivers {
     /// Unstages a volume if no pod on this node uses it any more. The caller holds the volume's lock.
     async fn unstage(&self, driver: &Driver, volume: &Record) -> Result<(), MountError> {
         let data_dir = self.data_dir.clone();
-        let (used, staged) = blocking(move || Ok((records::of_pods(&data_dir), records::staged(&data_dir))))
-            .await
-            .map_err(failed("look for other users of the volume"))?;
+        let (used, staged) = blocking::run(move || (records::of_pods(&data_dir), records::staged(&data_dir))).await;
         if used.iter().any(|(_, other)| other.is_same_volume(volume)) {
             return Ok(());
         }
         for (directory, staged) in staged.into_iter().filter(|(_, staged)| staged.is_same_volume(volume)) {
             driver.unstage(&staged.volume_handle, &staged.target_path).await?;
             let path = self.paths.here(Path::new(&staged.target_path));
-            let removed = blocking(move || clear(&path).and_then(|()| records::remove(&directory)));
+            let removed = blocking::run(move || clear(&path).and_then(|()| records::remove(&directory)));
             removed.await.map_err(failed("remove the directory in which the volume was staged"))?;
         }
         let volume = unique_name(&volume.driver_name, &volume.volume_handle);
@@ -275,7 +292,8 @@ impl Drivers {
         let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
         loop {
             let mut is_done = true;
-            let staged = records::staged(&self.data_dir).into_iter().map(|(_, volume)| volume);
+            let data_dir = self.data_dir.clone();
+            let staged = blocking::run(move || records::staged(&data_dir)).await.into_iter().map(|(_, volume)| volume);
             for volume in staged.filter(|volume| volume.driver_name == name) {
                 let turn = self.turn(&unique_name(&volume.driver_name, &volume.volume_handle));
                 let _turn = turn.lock().await;

@@ -31,7 +31,7 @@ pub use crate::pressure_signals::{Settings, Soft};
 use crate::runtime::{RuntimeError, label};
 use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;
-use crate::{limits, metrics};
+use crate::{blocking, limits, metrics};
 use disks::{Counted, Devices};
 use images::Images;
 use plan::Candidate;
@@ -124,12 +124,12 @@ impl EvictionManager {
         if self.image_fs.is_none() {
             self.image_fs = self.context.runtime.image_store().await?;
         }
-        let mut observations = self.read();
+        let mut observations = self.read_signals().await;
         self.update_conditions(&observations);
         if self.last_image_gc.is_none_or(|at| at.elapsed() >= limits::IMAGE_GC_INTERVAL) {
             self.last_image_gc = Some(clock::now());
             self.collect_images(&observations).await?;
-            observations = self.read();
+            observations = self.read_signals().await;
         }
         let Some(mut short) = self.shortages(&observations).first().copied() else {
             self.short_since = None;
@@ -147,12 +147,12 @@ impl EvictionManager {
             );
         }
         if self.evict_orphans(&short).await {
-            let observations = self.read();
+            let observations = self.read_signals().await;
             let Some(remaining) = self.shortages(&observations).first().copied() else { return Ok(()) };
             short = remaining;
         }
         if short.signal.resource() == Resource::Disk {
-            self.counted = self.files_on_short_disks();
+            self.counted = self.files_on_short_disks().await;
             if self.evicted.keys().any(|uid| self.context.terminated.is_releasing(uid)) {
                 return Ok(());
             }
@@ -183,10 +183,14 @@ impl EvictionManager {
         true
     }
 
-    fn files_on_short_disks(&mut self) -> Counted {
-        let observations = self.read();
+    async fn files_on_short_disks(&mut self) -> Counted {
+        let observations = self.read_signals().await;
         let signals: Vec<Signal> = self.shortages(&observations).iter().map(|short| short.signal).collect();
-        let devices = Devices::read(self.image_fs.as_deref(), &self.context.data_dir, &self.context.facts.log_dir);
+
+        let context = Arc::clone(&self.context);
+        let image_fs = self.image_fs.clone();
+        let devices =
+            blocking::run(move || Devices::read(image_fs.as_deref(), &context.data_dir, &context.facts.log_dir)).await;
         devices.affected_by(&signals)
     }
 
@@ -203,7 +207,7 @@ impl EvictionManager {
             }
         }
 
-        if self.counted.layers && self.settings.images.0 < 100 && self.shortage_of(signal).is_some() {
+        if self.counted.layers && self.settings.images.0 < 100 && self.shortage_of(signal).await.is_some() {
             let pods = self.pods.list();
             let pods: Vec<&Pod> = pods.iter().map(|pod| &**pod).collect();
             let freed = self.images.collect(&*self.context.runtime, &pods, u64::MAX).await?;
@@ -212,14 +216,14 @@ impl EvictionManager {
             }
         }
 
-        if self.counted.logs && self.shortage_of(signal).is_some() {
+        if self.counted.logs && self.shortage_of(signal).await.is_some() {
             let uids = self.context.terminated.request(Release::Logs);
             if !uids.is_empty() {
                 tracing::warn!(pods = uids.len(), "the disk is full: removing the logs of terminated pods");
                 self.wait_for_release(&uids, limits::EVICTION_WAIT).await;
             }
         }
-        Ok(self.shortage_of(signal))
+        Ok(self.shortage_of(signal).await)
     }
 
     /// Waits until the workers of terminated pods take requests. After the agent's start, they need a first sync.
@@ -242,8 +246,8 @@ impl EvictionManager {
     }
 
     /// Returns the shortage of a disk signal, unless it will end when the runtime deletes the removed layers.
-    fn shortage_of(&mut self, signal: Signal) -> Option<Shortage> {
-        let observations = self.read();
+    async fn shortage_of(&mut self, signal: Signal) -> Option<Shortage> {
+        let observations = self.read_signals().await;
         let short = self.shortages(&observations).into_iter().find(|short| short.signal == signal)?;
         if !self.counted.layers {
             return Some(short);
@@ -292,8 +296,10 @@ impl EvictionManager {
         found
     }
 
-    fn read(&self) -> Observations {
-        pressure_signals::read(&self.context.data_dir, self.image_fs.as_deref())
+    async fn read_signals(&self) -> Observations {
+        let data_dir = self.context.data_dir.clone();
+        let image_fs = self.image_fs.clone();
+        blocking::run(move || pressure_signals::read(&data_dir, image_fs.as_deref())).await
     }
 
     /// Sets the Node's pressure conditions. They stay set for a while, so that pods do not return at once.

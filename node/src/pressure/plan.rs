@@ -161,6 +161,14 @@ pub fn excess(candidate: &Candidate<'_>) -> Option<String> {
         let whole = bytes(whole);
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {whole}. "));
     }
+    // Otherwise a pod could hide files from its limits.
+    for (volume, error) in &candidate.space.unmeasured {
+        if whole > 0 || volume_limits(pod).any(|(limited, ..)| limited == volume) {
+            return Some(format!(
+                "Usage of EmptyDir volume \"{volume}\" cannot be measured, so it counts as over the limit: {error}. "
+            ));
+        }
+    }
     members::all(pod).find_map(|container| {
         let most = limit(&container).filter(|most| candidate.by(&container.name, Resource::Disk) > *most)?;
         let (name, most) = (&container.name, bytes(most));
@@ -271,6 +279,18 @@ mod tests {
         let whole = "Pod ephemeral local storage usage exceeds the total limit of containers 4Mi. ";
         assert_eq!(with(0, 3 << 20, 2 << 20), Some(whole.to_owned()));
         assert!(is_limited(&limited));
+    }
+
+    #[test]
+    fn unmeasured_volume_exceeds_the_limits_that_apply_to_it() {
+        let is_evicted = |volume: &str, resources: Value| {
+            let pod = pod("a", 0, resources);
+            let space = Space { unmeasured: [(volume.to_owned(), "I/O error".to_owned())].into(), ..Space::default() };
+            excess(&Candidate { space, ..taking(&pod, 0) }).is_some()
+        };
+        assert!(is_evicted("tmp", json!({})));
+        assert!(is_evicted("unlimited", json!({ "limits": { "ephemeral-storage": "4Mi" } })));
+        assert!(!is_evicted("unlimited", json!({})));
     }
 
     #[test]

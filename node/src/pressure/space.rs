@@ -7,6 +7,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{Mode, OFlags, Stat, fstat, open};
+use rustix::io::Errno;
 
 use super::disks::Counted;
 use crate::tree;
@@ -23,6 +24,8 @@ pub struct Space {
     pub files: u64,
     /// The inodes of all these.
     pub inodes: u64,
+    /// Why volumes could not be measured completely, by name.
+    pub unmeasured: BTreeMap<String, String>,
 }
 
 impl Space {
@@ -37,25 +40,36 @@ pub(super) fn of(pod: &Pod, dirs: &PodDirs, logs: &Path, counted: Counted) -> Sp
     let mut taken = |root: &Path, is_counted: bool| {
         let usage = if is_counted { measure(root) } else { TreeUsage::default() };
         inodes += usage.inodes;
-        usage.bytes
+        usage
     };
 
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let on_disk = volumes.filter(|volume| {
         volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
     });
-    let volumes =
-        on_disk.map(|volume| (volume.name.clone(), taken(&dirs.volume(&volume.name), counted.volumes))).collect();
+    let mut volumes = BTreeMap::new();
+    let mut unmeasured = BTreeMap::new();
+    for volume in on_disk {
+        let usage = taken(&dirs.found(&volume.name), counted.volumes);
+        volumes.insert(volume.name.clone(), usage.bytes);
+        if let Some(error) = usage.error {
+            unmeasured.insert(volume.name.clone(), error);
+        }
+    }
+
     let names = crate::pod_spec::members::all(pod).map(|container| container.name.clone());
-    let logs = names.map(|name| (name.clone(), taken(&logs.join(name), counted.logs))).collect();
-    let files = taken(&dirs.hosts(), counted.volumes) + taken(&dirs.termination_files(), counted.volumes);
-    Space { volumes, logs, files, inodes }
+    let logs = names.map(|name| (name.clone(), taken(&logs.join(name), counted.logs).bytes)).collect();
+    let files = [dirs.hosts(), dirs.earlier_hosts(), dirs.termination_files()];
+    let files = files.iter().map(|path| taken(path, counted.volumes).bytes).sum();
+    Space { volumes, logs, files, inodes, unmeasured }
 }
 
 #[derive(Default)]
 struct TreeUsage {
     bytes: u64,
     inodes: u64,
+    /// Why a part of the tree is unreadable.
+    error: Option<String>,
 }
 
 impl TreeUsage {
@@ -65,7 +79,7 @@ impl TreeUsage {
     }
 }
 
-/// Measures `root` and the files below it. Unreadable files do not count.
+/// Measures `root` and the files below it.
 fn measure(root: &Path) -> TreeUsage {
     let mut usage = TreeUsage::default();
     let Ok(file) = open(root, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) else { return usage };
@@ -85,6 +99,10 @@ fn measure(root: &Path) -> TreeUsage {
     });
     if let Some(error) = skipped.error {
         tracing::warn!(%error, directory = %root.display(), "the disk usage of a pod is incomplete");
+        // The agent's own shortage says nothing about this tree, and would get every pod with a limit evicted.
+        if !matches!(skipped.errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM)) {
+            usage.error = Some(error.to_string());
+        }
     }
     usage
 }
@@ -117,7 +135,9 @@ mod tests {
     fn deeply_nested_files_and_the_hosts_file_count() {
         let dir = tempfile::tempdir().expect("directory");
         let dirs = PodDirs::new(dir.path(), "u1").expect("plain");
-        tree::tests::nest(&dirs.volume("v"), 200).write_all(&vec![1; 2 << 20]).expect("write");
+        let volume = dirs.root().join("volumes/kubernetes.io~empty-dir/v");
+        crate::volumes::link_volume(&dirs.volume("v"), &volume).expect("link");
+        tree::tests::nest(&volume, 200).write_all(&vec![1; 2 << 20]).expect("write");
         fs::write(dirs.hosts(), vec![1; 2 << 20]).expect("write");
 
         let pod = serde_json::json!({ "spec": { "containers": [], "volumes": [{ "name": "v", "emptyDir": {} }] } });

@@ -1,6 +1,5 @@
 //! One sample of the CPU and memory counters of the node and its containers.
 
-use std::fs;
 use std::time::UNIX_EPOCH;
 
 use pintle_base::clock::{self, Instant};
@@ -53,8 +52,8 @@ impl Sample {
         containers.sort_by(|a, b| (&a.namespace, &a.pod, &a.name).cmp(&(&b.namespace, &b.pod, &b.name)));
         let (mut node, mut available) = (Counters { at: nanos(), ..Counters::default() }, 0);
         if runtime.is_real() {
-            node.cpu = cpu_time(&fs::read_to_string("/proc/stat").unwrap_or_default());
-            let (total, left) = memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
+            node.cpu = cpu_time(&tokio::fs::read_to_string("/proc/stat").await.unwrap_or_default());
+            let (total, left) = memory(&tokio::fs::read_to_string("/proc/meminfo").await.unwrap_or_default());
             (node.working_set, available) = (total.saturating_sub(left), left);
             (node.usage, node.rss) = (node.working_set, node.working_set);
         }

@@ -50,18 +50,7 @@ fn is_inside(path: &str) -> bool {
 }
 
 fn holds(dir: &Path, payload: &Payload, group: Option<u32>) -> bool {
-    let mut count = 0;
-    let mut waiting = vec![dir.to_path_buf()];
-    while let Some(next) = waiting.pop() {
-        let Ok(children) = fs::read_dir(&next) else { return false };
-        for child in children.flatten() {
-            match child.file_type() {
-                Ok(kind) if kind.is_dir() => waiting.push(child.path()),
-                _ => count += 1,
-            }
-        }
-    }
-    count == payload.files.len()
+    count_files(dir).is_ok_and(|count| count == payload.files.len())
         && payload.files.iter().all(|(path, file)| {
             let path = dir.join(path);
             let is_same = |meta: fs::Metadata| {
@@ -71,6 +60,15 @@ fn holds(dir: &Path, payload: &Payload, group: Option<u32>) -> bool {
             };
             fs::metadata(&path).is_ok_and(is_same) && fs::read(&path).is_ok_and(|data| data == file.data)
         })
+}
+
+fn count_files(dir: &Path) -> io::Result<usize> {
+    let mut count = 0;
+    tree::try_walk(&fs::File::open(dir)?.into(), &mut |entry| {
+        count += usize::from(!tree::is_directory(entry.stat));
+        Ok(())
+    })?;
+    Ok(count)
 }
 
 /// The pod's group may read what the owner may: a file of mode 0400 is of no use to a user who has only the group.

@@ -3,75 +3,85 @@
 //! Invariant: no symlink is followed, and no mount is entered. A running pod can replace any entry of the source at any
 //! time, so each is opened relative to its directory, and judged by the descriptor.
 
-use std::collections::HashMap;
-use std::ffi::{CStr, OsStr};
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::fd::AsFd;
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{
-    self, AtFlags, Dir, FileType, Gid, Mode, OFlags, SeekFrom, Stat, Timespec, Timestamps, Uid, XattrFlags,
-};
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, SeekFrom, Stat, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
 use crate::limits;
-use crate::tree::open_entry;
+use crate::tree::{Entry, try_walk};
 
 /// The kernel's limit for an extended attribute, and for the list of their names.
 const XATTR_BYTES: usize = 64 << 10;
 
 /// Copies `source` to `target`, which must not exist, and syncs it. `keep_going` is called between two entries.
 pub(super) fn tree(source: &Path, target: &Path, keep_going: &dyn Fn() -> bool) -> io::Result<()> {
-    let source = File::from(fs::open(source, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
-    Copier { links: HashMap::new(), keep_going, buffer: vec![0; XATTR_BYTES] }.directory(&source, target, 0)?;
-    Ok(fs::syncfs(File::open(target)?)?)
+    let source = fs::open(source, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+    fs::mkdir(target, Mode::RWXU)?;
+
+    let mut copier =
+        Copier { root: target, unfinished: BTreeSet::new(), links: HashMap::new(), buffer: vec![0; XATTR_BYTES] };
+    try_walk(&source, &mut |entry| {
+        if !keep_going() {
+            return Err(io::Error::other("the PVC was deleted, or no server responds"));
+        }
+        match copier.entry(entry) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()), // a pod has deleted it meanwhile
+            copied => copied,
+        }
+    })?;
+    // These have left their place in the source meanwhile.
+    for directory in &copier.unfinished {
+        crate::tree::remove(directory)?;
+    }
+
+    let copy = File::open(target)?;
+    copier.attributes(&File::from(source), &copy)?;
+    Ok(fs::syncfs(copy)?)
 }
 
 struct Copier<'a> {
+    root: &'a Path,
+    /// The directories that lack their attributes, because the walk visits their content first.
+    unfinished: BTreeSet<PathBuf>,
     /// The first copy of each file that has several names, by inode.
     links: HashMap<u64, PathBuf>,
-    keep_going: &'a dyn Fn() -> bool,
     buffer: Vec<u8>,
 }
 
 impl Copier<'_> {
-    fn directory(&mut self, source: &File, target: &Path, depth: usize) -> io::Result<()> {
-        if depth > limits::CLONE_DEPTH {
+    fn entry(&mut self, entry: &Entry<'_>) -> io::Result<()> {
+        let stat = entry.stat;
+        let kind = FileType::from_raw_mode(stat.st_mode);
+        let directories = if kind == FileType::Directory { entry.depth() } else { entry.depth() - 1 };
+        if directories > limits::CLONE_DEPTH {
             return Err(io::Error::other(format!("directories are nested more than {} deep", limits::CLONE_DEPTH)));
         }
-        fs::mkdir(target, Mode::RWXU)?;
-        for entry in Dir::read_from(source)? {
-            let entry = entry?;
-            if !(self.keep_going)() {
-                return Err(io::Error::other("the PVC was deleted, or no server responds"));
-            }
-            let name = entry.file_name();
-            if name == c"." || name == c".." {
-                continue;
-            }
-            match self.entry(source, name, &target.join(OsStr::from_bytes(name.to_bytes())), depth) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => (), // a pod has deleted it meanwhile
-                copied => copied?,
+
+        let relative = entry.relative_path();
+        let mut directory = self.root.to_owned();
+        for name in relative.iter().take(directories) {
+            directory.push(name);
+            // This fails on any existing entry, so no symlink in the copy is followed.
+            if self.unfinished.insert(directory.clone()) {
+                fs::mkdir(&directory, Mode::RWXU)?;
             }
         }
-        self.attributes(source, &File::open(target)?)
-    }
 
-    fn entry(&mut self, parent: &File, name: &CStr, target: &Path, depth: usize) -> io::Result<()> {
-        // Opening a device or a FIFO has effects, which `O_PATH` has not.
-        let (handle, stat) = match open_entry(parent.as_fd(), name) {
-            Err(Errno::XDEV) => {
-                return Err(io::Error::other(format!("{name:?} in the source is a mount point; unmount it")));
+        let target = &self.root.join(relative);
+        // Opening a device or a FIFO has effects, so the walk uses `O_PATH`.
+        let open = || File::open(format!("/proc/self/fd/{}", entry.file.as_raw_fd()));
+        match kind {
+            FileType::Directory => {
+                self.unfinished.remove(target);
+                return self.attributes(&open()?, &File::open(target)?);
             }
-            opened => opened?,
-        };
-        let open = || File::open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&handle)));
-        match FileType::from_raw_mode(stat.st_mode) {
-            FileType::Directory => return self.directory(&open()?, target, depth + 1),
-            FileType::RegularFile => return self.file(&open()?, &stat, target),
-            FileType::Symlink => fs::symlink(fs::readlinkat(&handle, c"", Vec::new())?, target)?,
+            FileType::RegularFile => return self.file(&open()?, stat, target),
+            FileType::Symlink => fs::symlink(fs::readlinkat(entry.file, c"", Vec::new())?, target)?,
             FileType::Fifo => {
                 fs::mknodat(fs::CWD, target, FileType::Fifo, Mode::empty(), 0)?;
                 fs::chmod(target, Mode::from_raw_mode(stat.st_mode))?;
@@ -79,9 +89,9 @@ impl Copier<'_> {
             // A socket has no meaning without its process, and a device is no data.
             _ => return Ok(()),
         }
-        let (user, group) = owner(&stat);
+        let (user, group) = owner(stat);
         fs::chownat(fs::CWD, target, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
-        Ok(fs::utimensat(fs::CWD, target, &times(&stat), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(fs::utimensat(fs::CWD, target, &times(stat), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     fn file(&mut self, source: &File, stat: &Stat, target: &Path) -> io::Result<()> {
@@ -169,6 +179,19 @@ mod tests {
         sparse.read_exact_at(&mut middle, 1 << 32).expect("read");
         let sparse = sparse.metadata().expect("there");
         assert!(&middle == b"middle" && sparse.len() == 1 << 33 && sparse.blocks() < 10_000, "{sparse:?}");
+    }
+
+    #[test]
+    fn abandoned_copy_stops_at_once() {
+        let data = tempfile::tempdir().expect("directory");
+        crate::tree::tests::nest(&data.path().join("source"), 5);
+        let calls = std::cell::Cell::new(0);
+        let keep_going = || {
+            calls.set(calls.get() + 1);
+            false
+        };
+        tree(&data.path().join("source"), &data.path().join("copy"), &keep_going).expect_err("abandoned");
+        assert_eq!(calls.get(), 1);
     }
 
     #[test]

@@ -10,13 +10,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::layout::{CSI_VOLUMES, DEVICES, FLAT_SUBPATHS, SUBPATHS, VOLUMES};
 use super::mount_table::MountTable;
-use super::unmount::unmount_below;
 use crate::plugins::KubeletPaths;
 use crate::tree;
-
-/// The entry of a pod's `volumes` directory in which CSI drivers mount.
-const CSI_VOLUMES: &str = "kubernetes.io~csi";
 
 /// Directories of one pod below the agent's data directory.
 #[derive(Clone, Debug)]
@@ -69,12 +66,12 @@ impl PodDirs {
         self.root.file_name().map(|uid| uid.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
-    /// Returns the path of a volume. For CSI volumes and block devices it is a symlink ([`Self::found`]).
+    /// Returns the path of a volume. It is a symlink ([`Self::found`]), unless an earlier release created the volume.
     pub fn volume(&self, name: &str) -> PathBuf {
-        self.root.join("volumes").join(name)
+        self.root.join(VOLUMES).join(name)
     }
 
-    /// Returns the path of a volume, with its symlink resolved.
+    /// Returns the path of a volume, with its symlink resolved. Blocks.
     pub fn found(&self, name: &str) -> PathBuf {
         let path = self.volume(name);
         fs::read_link(&path).unwrap_or(path)
@@ -86,6 +83,11 @@ impl PodDirs {
     }
 
     pub fn hosts(&self) -> PathBuf {
+        self.root.join("etc-hosts")
+    }
+
+    /// The hosts file of containers that an earlier release started.
+    pub(crate) fn earlier_hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
 
@@ -122,44 +124,87 @@ impl PodDirs {
     /// # Errors
     /// Also if something stays mounted.
     pub fn unbind_subpaths(&self) -> io::Result<()> {
-        unmount_below(&self.subpaths())
-    }
-
-    fn subpaths(&self) -> PathBuf {
-        self.root.join("subpaths")
-    }
-
-    pub(super) fn subpath(&self, container: &str, index: usize) -> PathBuf {
-        self.subpaths().join(container).join(index.to_string())
+        self.unmount_own(&self.root.join(SUBPATHS)).and(self.unmount_own(&self.root.join(FLAT_SUBPATHS)))
     }
 
     /// Unmounts and removes everything of the pod. What is still busy is tried again at the next start of the agent.
     pub fn remove(&self) -> io::Result<()> {
         let _lock = self.lock();
-        unmount_below(&self.root)?;
-        tree::remove(&self.root)
+        self.unmount_own(&self.root)?;
+
+        // The mount points go before their records, because a slow NFS mount can still complete.
+        self.unmount_and_delete(vec![self.root.join(SUBPATHS), self.root.join(VOLUMES)])?;
+        self.unmount_and_delete(vec![self.root.clone()])
     }
 
     /// Unmounts and removes the volumes of a terminated pod, except those of CSI drivers. Tries all, and returns the
     /// first error.
     pub(crate) fn remove_volumes(&self) -> io::Result<()> {
         let _lock = self.lock();
-        let entries = match fs::read_dir(self.root.join("volumes")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            other => other?.collect::<io::Result<Vec<_>>>()?,
-        };
-        let mut paths = vec![self.subpaths(), self.hosts()];
-        paths.extend(entries.iter().filter(|entry| entry.file_name() != CSI_VOLUMES).map(fs::DirEntry::path));
+        let mut paths = vec![self.hosts(), self.earlier_hosts()];
+        paths.extend([SUBPATHS, FLAT_SUBPATHS, DEVICES].map(|name| self.root.join(name)));
+        paths.extend(self.list_directory(VOLUMES)?.iter().map(fs::DirEntry::path));
+        paths.retain(|path| !path.ends_with(CSI_VOLUMES));
+        self.unmount_and_delete(paths)
+    }
+
+    /// Returns the names of the volumes that [`Self::remove_volume`] removes, as in the pod's spec. Touches no mount.
+    pub(crate) fn volumes_on_disk(&self) -> io::Result<Vec<String>> {
+        let flat = self.flat_volumes()?;
+        let mut names = Vec::new();
+        for entry in self.list_directory(VOLUMES)? {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if flat.contains(&entry.path()) || self.linked_unless_csi(&name).is_some() {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
+    /// Unmounts and removes one volume, unless it is missing or belongs to a CSI driver. Takes no lock.
+    pub(crate) fn remove_volume(&self, name: &str) -> io::Result<()> {
+        let path = self.volume(name);
+        if !self.flat_volumes()?.contains(&path) {
+            let Some(linked) = self.linked_unless_csi(name) else { return Ok(()) };
+            self.unmount_and_delete(vec![linked])?;
+        }
+        self.unmount_and_delete(vec![path])
+    }
+
+    fn linked_unless_csi(&self, name: &str) -> Option<PathBuf> {
+        self.linked_volume(name).filter(|path| !path.starts_with(self.root.join(CSI_VOLUMES)))
+    }
+
+    /// Tries all paths, and returns the first error.
+    fn unmount_and_delete(&self, mut paths: Vec<PathBuf>) -> io::Result<()> {
+        // The administrator may have mounted a disk there, but not below.
+        let all_pods = self.root.parent().unwrap_or(&self.root);
 
         // Disk space is freed first, because an unmount can hang. This pass fails on mounts.
-        paths.retain(|path| tree::remove(path).is_err());
+        paths.retain(|path| tree::remove_within(all_pods, path).is_err());
 
         let mut result = Ok(());
         for path in paths {
-            result = result.and(unmount_below(&path).and_then(|()| tree::remove(&path)));
+            let unmounted = self.unmount_own(&path);
+            result = result.and(unmounted.and_then(|()| tree::remove_within(all_pods, &path).map_err(explain_busy)));
         }
         result
     }
+
+    /// Lists a subdirectory of the pod's directory, which may be missing.
+    pub(super) fn list_directory(&self, name: &str) -> io::Result<Vec<fs::DirEntry>> {
+        match fs::read_dir(self.root.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            other => other?.collect(),
+        }
+    }
+}
+
+fn explain_busy(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::ResourceBusy {
+        return error;
+    }
+    io::Error::new(error.kind(), format!("the pod's directory has a mount that the agent did not make: {error}"))
 }
 
 /// Whether `path` is a mount point. Creates the directory if it is missing.

@@ -94,7 +94,7 @@ fn disks_below_a_volume_survive_container_restarts_and_the_pod() {
             let late = host.disk("srv/sub/late");
             assert!(host.pod("a").volume("v").join("early/file").exists() && sub_path.join("late/file").exists());
 
-            host.disk("data/pods/a/subpaths/c/0/by-pod");
+            host.disk("data/pods/a/volume-subpaths/pv/c/0/by-pod");
             assert_eq!(host.directory("srv/sub/by-pod").join("file").exists(), propagation == "Bidirectional");
 
             host.container_mount("a", &pod);
@@ -211,5 +211,53 @@ fn only_writable_local_claims_are_relabelled() {
             host.claim(&uid, kind, &pod);
             assert_eq!(host.container_mount(&uid, &pod).relabel, want, "{uid}");
         }
+    });
+}
+
+#[test]
+fn fs_group_respects_a_mount_of_an_earlier_release() {
+    on_host(|host| {
+        host.bind("srv", "data/pods/old/volumes/v");
+        assert!(host.claim("new", "local", &pod(false, Some(7), json!({}))).is_some());
+        assert!(is_mounted(&host.directory("data/pods/new/volumes/kubernetes.io~local-volume/pv")).expect("table"));
+    });
+}
+
+#[test]
+fn foreign_mount_keeps_its_files_and_is_named() {
+    for point in ["a", "a/volumes", "a/volumes/kubernetes.io~empty-dir/v", "a/volumes/kubernetes.io~empty-dir/v/in"] {
+        on_host(move |host| {
+            let point = format!("data/pods/{point}");
+            let file = host.disk(&point);
+            host.claim("a", "local", &pod(false, None, json!({})));
+            let own = host.pod("a").found("v");
+
+            for remove in [PodDirs::remove_volumes, PodDirs::remove] {
+                let error = remove(&host.pod("a")).expect_err("a foreign mount").to_string();
+                assert!(error.contains("did not make") && error.contains(&point), "{error}");
+            }
+            assert!(!is_mounted(&own).expect("table"), "{point}");
+            unmount_all(&host.directory("data")).expect("unmounted");
+            assert!(file.exists(), "{point}");
+
+            umount2(&host.directory(&point), MntFlags::MNT_DETACH).expect("unmounted");
+            host.pod("a").remove().expect("removed");
+        });
+    }
+}
+
+#[test]
+fn mounts_in_a_bidirectional_empty_dir_end_with_the_pod() {
+    on_host(|host| {
+        let volume: Volume = serde_json::from_value(json!({ "name": "v", "emptyDir": {} })).expect("volume");
+        let mut pod = pod(false, None, json!({ "mountPropagation": "Bidirectional" }));
+        set_up(&host.pod("a"), &pod, &volume, None, Stage::Start).expect("set up");
+        pod.spec.as_mut().expect("spec").volumes = Some(vec![volume]);
+        host.container_mount("a", &pod);
+        let file = host.disk("srv");
+        host.bind("srv", "data/pods/a/volumes/kubernetes.io~empty-dir/v/by-pod");
+
+        host.pod("a").remove().expect("removed");
+        assert!(file.exists() && !host.pod("a").root().exists());
     });
 }

@@ -4,7 +4,8 @@
 //! [`dirs`] has a pod's directories. [`payload`] computes the files of a projected volume, [`memory`] keeps secrets on
 //! a tmpfs, and [`atomic`] updates the files atomically. [`subpath`] opens subPaths safely. [`mounted`] mounts
 //! PersistentVolumes and NFS; [`local`] manages the directories of local volumes, which outlive their pods.
-//! [`unmount`] removes mounts without affecting those of the machine.
+//! [`layout`] gives volumes the kubelet's paths. [`mount_records`] knows which mounts are the agent's, and [`unmount`]
+//! removes them without affecting those of the machine.
 
 mod atomic;
 pub(crate) mod clones;
@@ -16,8 +17,10 @@ mod extreme_tests;
 #[cfg(test)]
 mod host_tests;
 mod huge_pages;
+mod layout;
 pub mod local;
 mod memory;
+mod mount_records;
 mod mount_table;
 pub mod mounted;
 mod nested;
@@ -132,26 +135,40 @@ pub fn set_up(
     payload: Option<&Payload>,
     stage: Stage,
 ) -> Result<(), VolumeError> {
-    let (target, group) = (dirs.volume(&volume.name), group_of(pod));
+    if let Some(source) = &volume.host_path {
+        return host_path(dirs, &volume.name, source);
+    }
+    let unsupported = || VolumeError::Unsupported { volume: volume.name.clone() };
+    let relative = layout::of_inline(volume).ok_or_else(unsupported)?;
+    let target = dirs.place_volume(&volume.name, &relative).map_err(failed(&volume.name, "make directory"))?;
+    if needs_mount(volume) {
+        dirs.record_mount(&target).map_err(failed(&volume.name, "record its mount"))?;
+    }
+
     if let Some(payload) = payload {
         if memory::is_secret(volume) {
             memory::ensure(&target, stage).map_err(failed(&volume.name, "make directory in memory"))?;
         } else {
             fs::create_dir_all(&target).map_err(failed(&volume.name, "make directory"))?;
         }
-        return atomic::write(&target, payload, group).map_err(failed(&volume.name, "write files"));
+        return atomic::write(&target, payload, group_of(pod)).map_err(failed(&volume.name, "write files"));
     }
     if let Some(source) = &volume.empty_dir {
         empty_dir(&volume.name, &target, source, pod, stage)
-    } else if let Some(source) = &volume.host_path {
-        host_path(dirs, &volume.name, source)
     } else if let Some(source) = &volume.nfs {
         mounted::nfs(&volume.name, source, &[], &target)
     } else if volume.image.is_some() {
-        Ok(()) // the image comes with the first container that mounts it
+        // The image comes with the first container that mounts it.
+        fs::create_dir_all(&target).map_err(failed(&volume.name, "make directory"))
     } else {
-        Err(VolumeError::Unsupported { volume: volume.name.clone() })
+        Err(unsupported())
     }
+}
+
+/// Whether an inline volume is a file system of its own.
+fn needs_mount(volume: &Volume) -> bool {
+    let medium = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref()).unwrap_or_default();
+    !medium.is_empty() || memory::is_secret(volume) || volume.nfs.is_some() || volume.image.is_some()
 }
 
 /// Returns the pod's `fsGroup`.
@@ -283,12 +300,22 @@ pub fn mounts(
         if is_projected(volume) && sub_path.is_none() {
             projected.push((mounts.len(), &volume.name));
         }
+
+        // What such a container mounts in an emptyDir, as FUSE sidecars do, belongs to the pod and ends with it.
+        let is_bidirectional = propagation == MountPropagation::PropagationBidirectional as i32;
+        if is_bidirectional
+            && volume.empty_dir.is_some()
+            && let Some(directory) = dirs.linked_volume(&volume.name)
+        {
+            dirs.record_mount(&directory).map_err(failed(&volume.name, "record its mount"))?;
+        }
+
         let host_path =
             match sub_path {
                 None => source,
                 Some(path) => {
-                    let target = dirs.subpath(&container.name, index);
-                    let is_bidirectional = propagation == MountPropagation::PropagationBidirectional as i32;
+                    let target = dirs.subpath_target(&volume.name, &container.name, index);
+                    dirs.record_mount(&target).map_err(failed(&volume.name, "record the mount of its subPath"))?;
                     subpath::bind(&source, &path, &target, is_bidirectional)
                         .map_err(|source| VolumeError::SubPath { container: container.name.clone(), path, source })?;
                     target

@@ -15,6 +15,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
 
+use super::layout::{self, DEVICES, VOLUMES};
 use super::mount_table::MountTable;
 use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, ownership, unmount, uses};
 use crate::{limits, program};
@@ -31,15 +32,16 @@ pub(crate) fn mount_claimed(
     name: &str,
     volume: &PersistentVolume,
 ) -> Result<Option<String>, VolumeError> {
-    let target = dirs.volume(name);
     let unsupported = || VolumeError::Unsupported { volume: name.to_owned() };
     let spec = volume.spec.as_ref().ok_or_else(unsupported)?;
     if spec.volume_mode.as_deref() == Some("Block") {
         let source = spec.local.as_ref().ok_or_else(unsupported)?;
-        return device(name, &dirs.on_host(&source.path), &target).map(|()| None);
+        let relative = layout::of_claimed(pod, name, volume, DEVICES, "local-volume");
+        return device(dirs, name, &dirs.on_host(&source.path), &relative).map(|()| None);
     }
     let options = spec.mount_options.as_deref().unwrap_or_default();
     if let Some(source) = &spec.nfs {
+        let target = prepare_mount_point(dirs, name, &layout::of_claimed(pod, name, volume, VOLUMES, "nfs"))?;
         return nfs(name, source, options, &target).map(|()| None);
     }
     let (path, is_local) = match (&spec.local, &spec.host_path) {
@@ -63,6 +65,9 @@ pub(crate) fn mount_claimed(
     if is_managed {
         dirs.allow_relabel(name).map_err(failed(name, "make directory"))?;
     }
+
+    let kind = if is_local { "local-volume" } else { "host-path" };
+    let target = prepare_mount_point(dirs, name, &layout::of_claimed(pod, name, volume, VOLUMES, kind))?;
 
     let mut warning = None;
     if !is_mount_point(&target).map_err(failed(name, "inspect directory"))? {
@@ -95,6 +100,12 @@ pub(crate) fn mount_claimed(
     Ok(warning)
 }
 
+fn prepare_mount_point(dirs: &PodDirs, name: &str, relative: &Path) -> Result<PathBuf, VolumeError> {
+    let target = dirs.place_volume(name, relative).map_err(failed(name, "make directory"))?;
+    dirs.record_mount(&target).map_err(failed(name, "record its mount"))?;
+    Ok(target)
+}
+
 fn is_read_only(pod: &Pod, name: &str, options: &[String]) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.any(|volume| volume.name == name && super::is_read_only(volume))
@@ -117,10 +128,11 @@ fn is_used_by_another_pod(dirs: &PodDirs, source: &Path) -> io::Result<bool> {
     let table = MountTable::read()?;
     let Some(source) = table.locate(source) else { return Ok(false) };
 
-    // A volume is mounted at `<pod>/volumes/<name>`.
-    let mut pods =
-        table.iter().filter(|mount| mount.source == source).filter_map(|mount| mount.point.ancestors().nth(2));
-    Ok(pods.any(|pod| pod != own && pod.parent() == own.parent()))
+    let is_volume_of_another_pod = |point: &Path| {
+        let pod = point.ancestors().find(|pod| pod.parent() == own.parent());
+        pod.is_some_and(|pod| pod != own && point.strip_prefix(pod).is_ok_and(layout::is_volume))
+    };
+    Ok(table.iter().any(|mount| mount.source == source && is_volume_of_another_pod(&mount.point)))
 }
 
 /// Returns the kubelet's warning if the volume belongs to another group.
@@ -173,12 +185,13 @@ fn bind_flags(options: &[String], current: FsFlags) -> MsFlags {
 }
 
 /// Links the pod's volume to a block device.
-fn device(name: &str, path: &Path, target: &Path) -> Result<(), VolumeError> {
+fn device(dirs: &PodDirs, name: &str, path: &Path, relative: &Path) -> Result<(), VolumeError> {
     if !fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device()) {
         let path = path.to_string_lossy().into_owned();
         return Err(VolumeError::HostPath { volume: name.to_owned(), path, wanted: "a block device" });
     }
-    super::link_volume(target, path).map_err(failed(name, "find its device"))
+    let target = dirs.place_volume(name, relative).map_err(failed(name, "make directory"))?;
+    super::link_volume(&target, path).map_err(failed(name, "find its device"))
 }
 
 /// Mounts an NFS export with the host's `mount`. Blocks, and must run on a blocking thread of a tokio runtime.

@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::mount_table::{Mount, MountTable};
-use super::shared;
+use super::{PodDirs, shared};
 
 /// Makes a new bind mount receive mounts and unmounts from its source, but send none back.
 pub(super) fn stop_propagation_to_source(target: &Path) -> io::Result<()> {
@@ -25,8 +25,8 @@ fn set_propagation(target: &Path, kind: MsFlags) -> nix::Result<()> {
     mount(None::<&str>, target, None::<&str>, kind | MsFlags::MS_REC, None::<&str>)
 }
 
-/// Internal. Unmounts what an agent and its CSI drivers have mounted, and deletes nothing. The administrator's disks
-/// stay: those at `data_dir`, at its subdirectories, and below `local-volumes`.
+/// Internal. Unmounts what an agent and its CSI drivers have mounted, and deletes nothing. The administrator's mounts
+/// stay, except below `plugins`.
 ///
 /// # Errors
 /// If something stays mounted.
@@ -35,14 +35,14 @@ pub fn unmount_all(data_dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
-    for directory in ["pods", "plugins"] {
-        let entries = match fs::read_dir(data_dir.join(directory)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            other => other?,
-        };
-        for entry in entries {
-            unmount_below(&entry?.path())?;
-        }
+    for dirs in PodDirs::all(&data_dir)? {
+        dirs.unmount_own(dirs.root())?;
+    }
+
+    // Drivers choose their own paths there.
+    match fs::read_dir(data_dir.join("plugins")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+        entries => entries?.try_for_each(|entry| unmount_below(&entry?.path()))?,
     }
 
     if shared::is_bound_to_itself(&MountTable::read()?, &data_dir) {
