@@ -35,6 +35,8 @@ pub mod acme;
 pub mod cluster_dns;
 pub mod clusterroleaggregation;
 mod compat;
+#[doc(hidden)]
+pub mod control_plane;
 pub mod cronjob;
 pub mod csr;
 pub mod daemonset;

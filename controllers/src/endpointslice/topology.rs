@@ -13,11 +13,10 @@ use pintle_api::quantity::Quantity;
 
 use super::plan::Groups;
 use super::zone;
+use crate::control_plane;
 
 /// In order of precedence.
 const ANNOTATIONS: [&str; 2] = ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
-/// Nodes with these labels are not expected to send traffic.
-const CONTROL_PLANE: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
 /// The most traffic that an endpoint may get, relative to an even spread.
 const MAX_LOAD: f64 = 1.2;
 
@@ -39,8 +38,7 @@ pub(super) fn is_enabled(service: &Service) -> bool {
 pub(super) fn weight(node: &Node) -> Option<(&str, i64)> {
     let status = node.status.as_ref()?;
     let is_ready = status.conditions.iter().flatten().any(|one| one.type_ == "Ready" && one.status == "True");
-    let mut labels = node.metadata.labels.iter().flatten();
-    if !is_ready || labels.any(|(key, _)| CONTROL_PLANE.contains(&key.as_str())) {
+    if !is_ready || control_plane::is_dedicated(node) {
         return None;
     }
 
@@ -160,6 +158,15 @@ mod tests {
         check("ab", "ab", "ab");
         check("ab", "aaaa", "bbaa");
         check("abbb", "aabb", "babb");
+    }
+
+    #[test]
+    fn control_plane_node_counts_only_if_its_server_labelled_it() {
+        let mut node = Arc::unwrap_or_clone(node('a'));
+        node.metadata.labels.get_or_insert_default().insert(control_plane::LABEL.to_owned(), String::new());
+        assert_eq!(weight(&node), None);
+        node.metadata.annotations.get_or_insert_default().insert(control_plane::MARKER.to_owned(), String::new());
+        assert_eq!(weight(&node), Some(("a", 2000)));
     }
 
     #[test]

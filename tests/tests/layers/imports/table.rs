@@ -86,7 +86,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "replaceable selection
          limits
          runtime
-         clusterroleaggregation csr deployment endpoints garbage_collector gateways history job
+         clusterroleaggregation control_plane csr deployment endpoints garbage_collector gateways history job
          namespace node_ipam pod_certificate_cleaner podautoscaler replicaset resource_claim root_ca service_account_token serviceaccount
          servicecidrs storage_migration token_cleaner trust_bundle volume_protection
          cronjob daemonset device_taints disruption endpointslice keys node_lifecycle replicationcontroller resource_quota
@@ -109,7 +109,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          psi volumes
          csi usage
          pods
-         pressure
+         pod_resources pressure
          checkpoint cleanup machine
          streams
          agent",
