@@ -9,6 +9,8 @@ use pintle_base::testing::skip;
 use pintle_proto::device_plugins as api;
 use pintle_proto::device_plugins::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use pintle_proto::device_plugins::registration_client::RegistrationClient;
+use pintle_proto::pod_resources;
+use pintle_proto::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
 use pintle_tests::{Cluster, can_run_containers};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
@@ -99,6 +101,20 @@ async fn register(directory: &Path) -> Result<(), Status> {
     RegistrationClient::new(channel).register(request).await.map(drop)
 }
 
+/// Asks the pod-resources socket for the ids of the devices of `pod`, and for those of all allocatable devices.
+async fn reported_devices(directory: &Path, pod: &str) -> Result<[String; 2], Box<dyn std::error::Error>> {
+    let (_open, socket) = short(directory, "kubelet.sock");
+    let mut client = PodResourcesListerClient::connect(format!("unix://{}", socket.display())).await?;
+    let request = pod_resources::GetPodResourcesRequest { pod_name: pod.into(), pod_namespace: "default".into() };
+    let found = client.get(request).await?.into_inner().pod_resources.expect("a pod");
+    let listed = client.list(pod_resources::ListPodResourcesRequest {}).await?.into_inner();
+    assert!(listed.pod_resources.contains(&found), "{listed:?}");
+
+    let all = client.get_allocatable_resources(pod_resources::AllocatableResourcesRequest {}).await?.into_inner();
+    let lists = [&found.containers[0].devices, &all.devices];
+    Ok(lists.map(|devices| devices.iter().map(|device| device.device_ids.concat()).collect()))
+}
+
 #[test]
 fn a_device_has_one_user_at_a_time() {
     if let Err(reason) = can_run_containers() {
@@ -174,4 +190,11 @@ fn a_device_has_one_user_at_a_time() {
     println!("step: a device that fails is counted no more");
     devices.send_replace(vec![("a", false), ("b", true), ("c", false)]);
     cluster.until("one is left", 60, || (amounts() == ["3", "1"]).then_some(()));
+
+    println!("step: the pod-resources socket reports allocations from before and after the restart");
+    let reported = |pod: &str| runtime.block_on(reported_devices(&cluster.path("w1/data/pod-resources"), pod));
+    for pod in ["one", "three"] {
+        assert_eq!(reported(pod).expect("reported"), [has(pod), "b".to_owned()]);
+    }
+    assert!(reported("two").is_err_and(|error| error.to_string().contains("pod two in namespace default not found")));
 }

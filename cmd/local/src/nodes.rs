@@ -18,6 +18,7 @@ use pintle_common::builtin_images;
 use pintle_common::config::Runtime;
 use pintle_common::host::find;
 use pintle_common::pki::Authority;
+use pintle_node::plugins::var_log;
 use pintle_node::pressure_signals::Thresholds;
 
 use super::process::{Process, Program};
@@ -68,9 +69,22 @@ pub async fn start(
         config.runtime_endpoint = Some(paths.socket());
         config.cni_conf_dir = Some(paths.cni_conf_dir.clone());
         // Keep the logs in the cluster's directory, so that they are removed with it.
-        config.log_dir = Some(config.data_dir.join("logs"));
+        config.log_dir = Some(prepare_logs(&config.data_dir)?);
     }
     up::start_agent(layout, agent, &(templates.agent)(config)?, binary)
+}
+
+/// Returns the node's `log-dir`, which its pods see as `/var/log/pods`.
+fn prepare_logs(data_dir: &Path) -> Result<PathBuf> {
+    // The containers of a node that an earlier release created may still write here.
+    let earlier = data_dir.join("logs");
+    if earlier.exists() {
+        return Ok(earlier);
+    }
+    for directory in [var_log::LOG_DIR, var_log::LINK_DIR].map(|name| data_dir.join(name)) {
+        fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    }
+    Ok(data_dir.join(var_log::LOG_DIR))
 }
 
 /// Whether every node of the agent has its certificate, so that it needs no token.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::{Mutex, MutexGuard};
 use pintle_base::durable;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
 use prost::Message;
@@ -130,6 +131,12 @@ impl DeviceAllocator {
         Some((ContainerAllocateResponse::decode(&*response).ok()?, given.ids.clone()))
     }
 
+    /// The resource and the id of each device that a container has.
+    pub(super) fn assigned(&self, uid: &str, container: &str) -> Vec<(String, String)> {
+        let own = self.kept.given.iter().filter(|given| given.uid == uid && given.container == container);
+        own.flat_map(|given| given.ids.iter().map(move |id| (given.resource.clone(), id.clone()))).collect()
+    }
+
     pub fn free(&self, wish: &DeviceRequest<'_>, resource: &str, healthy: &BTreeSet<String>) -> Free {
         let of_resource = || self.kept.given.iter().filter(|given| given.resource == resource);
         let is_before = |given: &&Given| given.uid == wish.uid && wish.before.contains(&*given.container);
@@ -182,6 +189,35 @@ impl DeviceAllocator {
     }
 }
 
+/// An allocator whose readers never wait for the disk.
+pub(super) struct SharedAllocator {
+    current: Mutex<DeviceAllocator>,
+    writer: Mutex<()>,
+}
+
+impl SharedAllocator {
+    pub(super) fn new(allocator: DeviceAllocator) -> Self {
+        Self { current: Mutex::new(allocator), writer: Mutex::default() }
+    }
+
+    /// For reading only.
+    pub(super) fn current(&self) -> MutexGuard<'_, DeviceAllocator> {
+        self.current.lock()
+    }
+
+    /// Changes a copy, which readers see once it is on disk. Blocks.
+    pub(super) fn commit(&self, change: impl FnOnce(&mut DeviceAllocator) -> io::Result<()>) -> io::Result<()> {
+        let _writer = self.writer.lock();
+        let mut copy = {
+            let current = self.current();
+            DeviceAllocator { directory: current.directory.clone(), kept: current.kept.clone() }
+        };
+        change(&mut copy)?;
+        *self.current.lock() = copy;
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,6 +248,19 @@ mod tests {
         assert_eq!((free(&allocator, "r"), free(&allocator, "other")), (1, 2));
         allocator.release("u1").expect("released");
         assert_eq!(free(&DeviceAllocator::open(data.path()), "r"), 2);
+    }
+
+    #[test]
+    fn readers_see_the_old_allocations_while_the_checkpoint_is_written() {
+        let data = tempfile::tempdir().expect("directory");
+        let shared = SharedAllocator::new(DeviceAllocator::open(data.path()));
+        let written = shared.commit(|allocator| {
+            allocator.know("r")?;
+            assert!(shared.current.try_lock().is_some_and(|current| !current.knows("r")));
+            Ok(())
+        });
+        written.expect("written");
+        assert!(shared.current().knows("r"));
     }
 
     #[test]

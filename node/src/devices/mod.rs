@@ -10,10 +10,7 @@
 pub mod allocator;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,36 +23,60 @@ use pintle_base::task::Group;
 use pintle_proto::device_plugins as api;
 use pintle_proto::device_plugins::device_plugin_client::DevicePluginClient;
 use pintle_proto::device_plugins::registration_server::{Registration, RegistrationServer};
-use tokio::net::UnixListener;
 use tokio::sync::watch;
-use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use self::allocator::{DeviceAllocator, DeviceRequest};
-use crate::limits;
+use self::allocator::{DeviceAllocator, DeviceRequest, SharedAllocator};
 use crate::plugins::registry::{PluginHandler, PluginInfo};
-use crate::plugins::{KubeletPaths, channel};
+use crate::plugins::{KubeletPaths, channel, server};
+use crate::{blocking, limits};
 
 #[doc(hidden)]
 pub use crate::compat::devices::*;
 
 const DIRECTORY: &str = "device-plugins";
-const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
 
 /// The total and healthy device counts of each resource.
 pub type Counts = BTreeMap<String, (usize, usize)>;
 
+/// One device of a plugin.
+pub(crate) struct Instance {
+    pub resource: String,
+    pub id: String,
+    /// Empty if the plugin reports none, or has not registered with this process yet.
+    pub numa_nodes: Vec<i64>,
+}
+
+/// What a plugin reports about a device.
+struct Reported {
+    is_healthy: bool,
+    numa_nodes: Vec<i64>,
+}
+
+impl Reported {
+    fn of(device: &api::Device) -> Self {
+        let numa_nodes = device.topology.iter().flat_map(|topology| &topology.nodes).map(|node| node.id).collect();
+        Self { is_healthy: device.health == "Healthy", numa_nodes }
+    }
+}
+
 struct Plugin {
     client: DevicePluginClient<Channel>,
     options: api::DevicePluginOptions,
-    /// Whether each device is healthy, by id.
-    devices: BTreeMap<String, bool>,
+    /// By id.
+    devices: BTreeMap<String, Reported>,
     /// Incremented on each registration, so that updates from an earlier one are ignored.
     term: u64,
     /// Serialises allocations from this plugin.
     turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Plugin {
+    fn healthy(&self) -> impl Iterator<Item = (&String, &Reported)> {
+        self.devices.iter().filter(|(_, device)| device.is_healthy)
+    }
 }
 
 /// The devices of one node.
@@ -63,7 +84,7 @@ pub struct Devices {
     paths: KubeletPaths,
     directory: PathBuf,
     plugins: Mutex<BTreeMap<String, Plugin>>,
-    allocator: Mutex<DeviceAllocator>,
+    allocator: Arc<SharedAllocator>,
     counts: watch::Sender<Counts>,
     group: Group,
 }
@@ -82,9 +103,10 @@ pub enum DeviceError {
 }
 
 impl Devices {
+    /// Blocks while it reads the checkpoint.
     pub fn new(data_dir: &Path, group: Group) -> Arc<Self> {
         let directory = data_dir.join(DIRECTORY);
-        let allocator = Mutex::new(DeviceAllocator::open(&directory));
+        let allocator = Arc::new(SharedAllocator::new(DeviceAllocator::open(&directory)));
         let (plugins, counts) = (Mutex::default(), watch::Sender::default());
         Arc::new(Self { paths: KubeletPaths::new(data_dir), directory, plugins, allocator, counts, group })
     }
@@ -95,13 +117,40 @@ impl Devices {
 
     /// Whether a plugin has ever served `resource` here.
     pub fn knows(&self, resource: &str) -> bool {
-        self.allocator.lock().knows(resource)
+        self.allocator.current().knows(resource)
+    }
+
+    /// The healthy devices, whether allocated or not.
+    pub(crate) fn healthy(&self) -> Vec<Instance> {
+        let mut all = Vec::new();
+        for (resource, plugin) in self.plugins.lock().iter() {
+            for (id, device) in plugin.healthy() {
+                all.push(Instance {
+                    resource: resource.clone(),
+                    id: id.clone(),
+                    numa_nodes: device.numa_nodes.clone(),
+                });
+            }
+        }
+        all
+    }
+
+    /// The devices that are allocated to a container of the pod `uid`.
+    pub(crate) fn assigned(&self, uid: &str, container: &str) -> Vec<Instance> {
+        let assigned = self.allocator.current().assigned(uid, container);
+        let plugins = self.plugins.lock();
+        let instance = |(resource, id): (String, String)| {
+            let reported = plugins.get(&resource).and_then(|plugin| plugin.devices.get(&id));
+            let numa_nodes = reported.map(|device| device.numa_nodes.clone()).unwrap_or_default();
+            Instance { resource, id, numa_nodes }
+        };
+        assigned.into_iter().map(instance).collect()
     }
 
     fn count(&self) {
         let plugins = self.plugins.lock();
         let all = plugins.iter().map(|(resource, plugin)| {
-            let healthy = plugin.devices.values().filter(|healthy| **healthy).count();
+            let healthy = plugin.healthy().count();
             (resource.clone(), (plugin.devices.len(), healthy))
         });
         let all = all.collect();
@@ -118,7 +167,9 @@ impl Devices {
             clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.get_device_plugin_options(api::Empty {})).await;
         let options = options.map_err(|_| "it does not respond".to_owned())?;
         let options = options.map_err(|status| status.message().to_owned())?.into_inner();
-        self.allocator.lock().know(resource).map_err(|error| error.to_string())?;
+        let (shared, name) = (Arc::clone(&self.allocator), resource.to_owned());
+        let written = blocking::run(move || shared.commit(|allocator| allocator.know(&name))).await;
+        written.map_err(|error| error.to_string())?;
         let term = {
             let mut plugins = self.plugins.lock();
             let before = plugins.remove(resource);
@@ -144,7 +195,8 @@ impl Devices {
                             Ok(Some(list)) => {
                                 backoff.reset();
                                 let devices = list.devices.into_iter().take(limits::DEVICES);
-                                let devices = devices.map(|device| (device.id, device.health == "Healthy")).collect();
+                                let devices =
+                                    devices.map(|device| (device.id.clone(), Reported::of(&device))).collect();
                                 if !self.set(&resource, term, |known| *known = devices) {
                                     return;
                                 }
@@ -159,8 +211,8 @@ impl Devices {
             // The devices stay in the capacity, but cannot be allocated.
             let mut is_news = false;
             let is_current = self.set(&resource, term, |known| {
-                is_news = known.values().any(|healthy| *healthy);
-                known.values_mut().for_each(|healthy| *healthy = false);
+                is_news = known.values().any(|device| device.is_healthy);
+                known.values_mut().for_each(|device| device.is_healthy = false);
             });
             if !is_current {
                 return;
@@ -173,7 +225,7 @@ impl Devices {
     }
 
     /// Updates the plugin's devices. Returns false if it has registered again since `term`.
-    fn set(&self, resource: &str, term: u64, change: impl FnOnce(&mut BTreeMap<String, bool>)) -> bool {
+    fn set(&self, resource: &str, term: u64, change: impl FnOnce(&mut BTreeMap<String, Reported>)) -> bool {
         {
             let mut plugins = self.plugins.lock();
             let Some(plugin) = plugins.get_mut(resource).filter(|plugin| plugin.term == term) else { return false };
@@ -190,43 +242,11 @@ impl Devices {
     pub async fn give(&self, wish: &DeviceRequest<'_>) -> Result<api::ContainerAllocateResponse, DeviceError> {
         let mut needed = api::ContainerAllocateResponse::default();
         for (resource, wanted) in &wish.amounts {
-            let turn = self.plugins.lock().get(resource).map(|plugin| Arc::clone(&plugin.turn)).unwrap_or_default();
-            let _turn = turn.lock().await;
-            let plugin = self.plugins.lock().get(resource).map(|plugin| {
-                let healthy: BTreeSet<String> =
-                    plugin.devices.iter().filter(|(_, healthy)| **healthy).map(|(id, _)| id.clone()).collect();
-                (plugin.client.clone(), plugin.options, healthy)
-            });
-            let before = self.allocator.lock().allocation(wish, resource);
-            let (response, before_start) = match (before, plugin) {
-                (Some((response, ids)), plugin) => {
-                    (response, plugin.map(|(client, options, _)| (client, options, ids)))
-                }
-                (None, None) if self.allocator.lock().knows(resource) => {
-                    return Err(DeviceError::Silent { resource: resource.clone() });
-                }
-                // No plugin manages this resource: an administrator added it to the Node.
-                (None, None) => continue,
-                (None, Some((mut client, options, healthy))) => {
-                    let free = self.allocator.lock().free(wish, resource, &healthy);
-                    if free.count() < *wanted {
-                        let (resource, wanted, free) = (resource.clone(), *wanted, free.count());
-                        return Err(DeviceError::Short { resource, wanted, free });
-                    }
-                    let preferred = match options.get_preferred_allocation_available {
-                        true => prefer(&mut client, &free, *wanted).await,
-                        false => Vec::new(),
-                    };
-                    let ids = free.choose(*wanted, &preferred);
-                    let request = api::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
-                    let request = api::AllocateRequest { container_requests: vec![request] };
-                    let response = call_plugin(resource, client.allocate(request)).await?;
-                    let response = response.container_responses.into_iter().next().unwrap_or_default();
-                    self.allocator.lock().record(wish, resource, ids.clone(), &response)?;
-                    (response, Some((client, options, ids)))
-                }
-            };
-            if let Some((mut client, _, ids)) = before_start.filter(|(_, options, _)| options.pre_start_required) {
+            let Some((response, ids)) = self.allocate(wish, resource, *wanted).await? else { continue };
+            let plugin = self.plugins.lock().get(resource).map(|plugin| (plugin.client.clone(), plugin.options));
+            if let Some((mut client, options)) = plugin
+                && options.pre_start_required
+            {
                 let request = api::PreStartContainerRequest { devices_ids: ids.into_iter().collect() };
                 call_plugin(resource, client.pre_start_container(request)).await?;
             }
@@ -242,12 +262,76 @@ impl Devices {
         Ok(needed)
     }
 
-    /// Releases the devices of a pod whose containers are gone.
+    /// Internal. Allocates a container's devices before its sandbox exists: CNI plugins such as Multus look them up.
+    ///
+    /// # Errors
+    /// [`DeviceError`]; the call can be retried.
+    #[doc(hidden)]
+    pub async fn reserve(&self, wish: &DeviceRequest<'_>) -> Result<(), DeviceError> {
+        for (resource, wanted) in &wish.amounts {
+            self.allocate(wish, resource, *wanted).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the Allocate response and the device ids. `None` if no plugin manages the resource: an administrator
+    /// added it to the Node.
+    async fn allocate(
+        &self,
+        wish: &DeviceRequest<'_>,
+        resource: &str,
+        wanted: usize,
+    ) -> Result<Option<(api::ContainerAllocateResponse, BTreeSet<String>)>, DeviceError> {
+        let turn = self.plugins.lock().get(resource).map(|plugin| Arc::clone(&plugin.turn)).unwrap_or_default();
+        let turn = turn.lock_owned().await;
+        let earlier = self.allocator.current().allocation(wish, resource);
+        if earlier.is_some() {
+            return Ok(earlier);
+        }
+
+        let plugin = self.plugins.lock().get(resource).map(|plugin| {
+            let healthy: BTreeSet<String> = plugin.healthy().map(|(id, _)| id.clone()).collect();
+            (plugin.client.clone(), plugin.options, healthy)
+        });
+        let Some((mut client, options, healthy)) = plugin else {
+            return if self.knows(resource) {
+                Err(DeviceError::Silent { resource: resource.to_owned() })
+            } else {
+                Ok(None)
+            };
+        };
+        let free = self.allocator.current().free(wish, resource, &healthy);
+        if free.count() < wanted {
+            return Err(DeviceError::Short { resource: resource.to_owned(), wanted, free: free.count() });
+        }
+
+        let has_preference = options.get_preferred_allocation_available;
+        let preferred = if has_preference { prefer(&mut client, &free, wanted).await } else { Vec::new() };
+        let ids = free.choose(wanted, &preferred);
+        let request = api::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
+        let request = api::AllocateRequest { container_requests: vec![request] };
+        let response = call_plugin(resource, client.allocate(request)).await?;
+        let response = response.container_responses.into_iter().next().unwrap_or_default();
+
+        let shared = Arc::clone(&self.allocator);
+        let [uid, container, resource] = [wish.uid, wish.container, resource].map(str::to_owned);
+        blocking::run(move || {
+            // The write goes on if the caller is dropped, and the devices look free until it ends.
+            let _turn = turn;
+            let user =
+                DeviceRequest { uid: &uid, container: &container, before: BTreeSet::new(), amounts: BTreeMap::new() };
+            shared.commit(|allocator| allocator.record(&user, &resource, ids.clone(), &response))?;
+            Ok(Some((response, ids)))
+        })
+        .await
+    }
+
+    /// Releases the devices of a pod whose containers are gone. Blocks while it writes the checkpoint.
     ///
     /// # Errors
     /// Any I/O error; the devices stay allocated then.
     pub fn release(&self, uid: &str) -> io::Result<()> {
-        self.allocator.lock().release(uid)
+        self.allocator.commit(|allocator| allocator.release(uid))
     }
 }
 
@@ -299,33 +383,11 @@ impl Registration for RegistrationService {
 
 /// Serves `kubelet.sock` until the agent stops. Running plugins notice that their sockets are gone, and register again.
 pub async fn serve(devices: Arc<Devices>) {
-    let listener = match listen(&devices.directory) {
-        Ok(listener) => listener,
-        Err(error) => {
-            return tracing::warn!(%error, directory = %devices.directory.display(), "device plugins cannot register");
-        }
-    };
+    let connections = server::connections(&devices.directory).await;
     let server = tonic::transport::Server::builder().add_service(RegistrationServer::new(RegistrationService(devices)));
-    if let Err(error) = server.serve_with_incoming(UnixListenerStream::new(listener)).await {
+    if let Err(error) = server.serve_with_incoming(connections).await {
         tracing::warn!(error = %Chain(&error), "device plugins cannot register any more");
     }
-}
-
-fn listen(directory: &Path) -> io::Result<UnixListener> {
-    fs::create_dir_all(directory)?;
-    // As the kubelet does: plugins watch either its socket or their own.
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_type()?.is_socket() || entry.file_name() == SOCKET {
-            match fs::remove_file(entry.path()) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => (),
-            }
-        }
-    }
-    // A socket address is limited to about 100 bytes, and the path may be longer.
-    let opened = fs::File::open(directory)?;
-    UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET}", opened.as_raw_fd()))
 }
 
 /// Handles device plugins that register through `plugins_registry`, as CSI drivers do.
@@ -345,19 +407,4 @@ impl PluginHandler for Registered {
     }
 
     async fn forget(&self, _: &str) {} // its ListAndWatch stream ends by itself
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_starting_agent_removes_the_sockets_of_plugins_and_keeps_other_files() {
-        let directory = tempfile::tempdir().expect("directory");
-        let _plugin = UnixListener::bind(directory.path().join("gpu.sock")).expect("bound");
-        fs::write(directory.path().join("checkpoint"), "{}").expect("written");
-        let _agent = listen(directory.path()).expect("listens");
-        let exists = |name| directory.path().join(name).exists();
-        assert_eq!(["gpu.sock", "checkpoint", SOCKET].map(exists), [false, true, true]);
-    }
 }

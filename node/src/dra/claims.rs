@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use pintle_proto::pod_resources::{CdiDevice, ClaimResource, DynamicResource};
 use serde::{Deserialize, Serialize};
 
 /// The checkpoint's content: claims by uid.
@@ -22,11 +23,16 @@ pub(super) struct Claim {
     pub is_current: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Device {
     /// The requests that it is for; empty means all.
     pub requests: Vec<String>,
     pub cdi_ids: Vec<String>,
+    /// The pool and the name are empty in the checkpoints of earlier releases.
+    pub pool: String,
+    pub name: String,
+    pub share_id: Option<String>,
 }
 
 /// A ResourceClaim that a pod references.
@@ -116,6 +122,29 @@ pub(super) fn cdi_ids(claims: &Claims, pod: &Pod, container: &Container) -> Opti
     Some(ids)
 }
 
+/// The claims that `container` uses. Like a kubelet, it lists all devices of a claim, whichever request is used.
+pub(super) fn dynamic_resources(claims: &Claims, pod: &Pod, container: &Container) -> Vec<DynamicResource> {
+    let uses = container.resources.as_ref().and_then(|resources| resources.claims.as_deref()).unwrap_or_default();
+    // Nothing is prepared for a pod while one of its claims is missing.
+    let references = references(pod).unwrap_or_default();
+    let used = references.iter().filter(|reference| uses.iter().any(|used| used.name == reference.alias));
+    used.filter_map(|reference| find(claims, pod, reference.name)).map(|(_, claim)| dynamic_resource(claim)).collect()
+}
+
+fn dynamic_resource(claim: &Claim) -> DynamicResource {
+    let mut claim_resources = Vec::new();
+    for (driver, devices) in &claim.drivers {
+        claim_resources.extend(devices.iter().flatten().map(|device| ClaimResource {
+            cdi_devices: device.cdi_ids.iter().map(|id| CdiDevice { name: id.clone() }).collect(),
+            driver_name: driver.clone(),
+            pool_name: device.pool.clone(),
+            device_name: device.name.clone(),
+            share_id: device.share_id.clone(),
+        }));
+    }
+    DynamicResource { claim_name: claim.name.clone(), claim_namespace: claim.namespace.clone(), claim_resources }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -133,6 +162,7 @@ mod tests {
         let device = |request: &str, id: &str| Device {
             requests: [request].into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect(),
             cdi_ids: vec![id.to_owned()],
+            ..Device::default()
         };
         let ids = |devices: Option<Vec<Device>>, uses: Value| {
             let (drivers, pod) = ([("d".to_owned(), devices)].into(), pod(uses));
@@ -145,6 +175,23 @@ mod tests {
         assert_eq!(ids(prepared(), json!([{"name": "gpu", "request": "a"}])).as_deref(), Some("x=1 x=3"));
         assert_eq!(ids(prepared(), json!([])).as_deref(), Some(""));
         assert_eq!(ids(None, json!([{"name": "gpu"}])), None);
+    }
+
+    #[test]
+    fn pod_resources_list_a_claim_once_also_from_an_older_checkpoint() {
+        let devices = json!([{"requests": ["a"], "cdi_ids": ["x=1"], "pool": "p", "name": "0"},
+            {"requests": ["b"], "cdi_ids": ["x=2"]}]);
+        let claim = json!({"namespace": "ns", "name": "shared", "pods": ["u"], "drivers": {"d": devices}});
+        let claims: Claims = serde_json::from_value(json!({"c1": claim})).expect("a checkpoint");
+        let listed = |uses: Value| -> Vec<String> {
+            let pod = pod(uses);
+            let listed = dynamic_resources(&claims, &pod, &pod.spec.as_ref().expect("spec").containers[0]);
+            let devices = listed.into_iter().flat_map(|claim| claim.claim_resources);
+            devices.map(|it| format!("{}/{} {}", it.pool_name, it.device_name, it.cdi_devices[0].name)).collect()
+        };
+        let both = json!([{"name": "gpu", "request": "a"}, {"name": "gpu", "request": "b"}]);
+        assert_eq!(listed(both), ["p/0 x=1", "/ x=2"]);
+        assert!(listed(json!([])).is_empty());
     }
 
     #[test]

@@ -21,13 +21,14 @@ use parking_lot::Mutex;
 use pintle_base::backoff::Backoff;
 use pintle_base::error::Chain;
 use pintle_base::{clock, durable};
-use pintle_proto::dra as api;
+use pintle_proto::dra_v1 as api;
+use pintle_proto::pod_resources::DynamicResource;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::claims::{Claim, Claims, Device, Reference};
 use self::plugin::Plugin;
-use crate::limits;
 use crate::plugins::registry::{PluginHandler, PluginInfo};
+use crate::{blocking, limits};
 
 const CHECKPOINT: &str = "dra-claims.json";
 
@@ -39,12 +40,15 @@ pub(crate) struct Dra {
     plugins: Mutex<BTreeMap<String, Plugin>>,
     /// The tasks that withdraw the ResourceSlices of drivers that have gone.
     withdrawals: Mutex<BTreeMap<String, AbortOnDropHandle<()>>>,
-    claims: Mutex<Claims>,
+    claims: Arc<Mutex<Claims>>,
+    /// Held until a change is on disk and in `claims`, even if its caller is dropped.
+    writer: Arc<tokio::sync::Mutex<()>>,
     /// By the claim's uid.
     locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Dra {
+    /// Blocks while it reads the checkpoint.
     pub(crate) fn new(client: kube::Client, data_dir: &Path, node_name: &str) -> Self {
         let checkpoint = data_dir.join(CHECKPOINT);
         let claims = match std::fs::read(&checkpoint).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
@@ -62,7 +66,8 @@ impl Dra {
             checkpoint,
             plugins,
             withdrawals,
-            claims: Mutex::new(claims),
+            claims: Arc::new(Mutex::new(claims)),
+            writer: Arc::default(),
             locks,
         }
     }
@@ -89,11 +94,17 @@ impl Dra {
         recorded().ok_or_else(|| "the container's ResourceClaims are not prepared".to_owned())
     }
 
+    /// The claims of a container, for the pod-resources API.
+    pub(crate) fn dynamic_resources(&self, pod: &Pod, container: &Container) -> Vec<DynamicResource> {
+        claims::dynamic_resources(&self.claims.lock(), pod, container)
+    }
+
     /// Has the claims unprepared that only this stopped pod used.
     ///
     /// # Errors
     /// A message for the pod's event. A retry handles the remaining claims.
     pub(crate) async fn release(&self, pod: &str) -> Result<(), String> {
+        self.await_writes().await;
         let used: Vec<String> = self
             .claims
             .lock()
@@ -103,17 +114,18 @@ impl Dra {
             .collect();
         for uid in used {
             let _lock = self.lock(&uid).lock_owned().await;
+            self.await_writes().await;
             let Some(mut claim) = self.claims.lock().get(&uid).cloned() else { continue };
             if claim.pods.iter().all(|user| user == pod) {
                 // If a call fails halfway, the next pod must have the claim prepared again.
                 claim.is_current = false;
-                self.store(&uid, claim.clone())?;
+                self.store(&uid, claim.clone()).await?;
                 for driver in claim.drivers.keys() {
                     self.plugin(driver)?.unprepare(&message(&uid, &claim)).await?;
                 }
             }
             claim.pods.remove(pod);
-            self.store(&uid, claim)?;
+            self.store(&uid, claim).await?;
         }
         Ok(())
     }
@@ -140,6 +152,7 @@ impl Dra {
 
     async fn prepare_claim(&self, pod: &str, uid: &str, resolved: Claim) -> Result<(), String> {
         let _lock = self.lock(uid).lock_owned().await;
+        self.await_writes().await;
         let mut claim = self.claims.lock().get(uid).cloned().unwrap_or(resolved);
         if let Some(old) = claims::predecessor(&self.claims.lock(), uid, &claim) {
             return Err(format!(
@@ -152,30 +165,46 @@ impl Dra {
         let plugins: Vec<_> =
             pending.map(|name| Ok((name.clone(), self.plugin(name)?))).collect::<Result<_, String>>()?;
         claim.pods.insert(pod.to_owned());
-        self.store(uid, claim.clone())?;
+        self.store(uid, claim.clone()).await?;
         for (name, plugin) in plugins {
             let devices = plugin.prepare(&message(uid, &claim)).await?.into_iter();
-            let devices =
-                devices.map(|device| Device { requests: device.request_names, cdi_ids: device.cdi_device_ids });
+            let devices = devices.map(|device| Device {
+                requests: device.request_names,
+                cdi_ids: device.cdi_device_ids,
+                pool: device.pool_name,
+                name: device.device_name,
+                share_id: device.share_id,
+            });
             claim.drivers.insert(name, Some(devices.collect()));
         }
         claim.is_current = true;
-        self.store(uid, claim)
+        self.store(uid, claim).await
     }
 
     /// Records a claim, or forgets it if no pod uses it. Nothing changes if the checkpoint cannot be written.
-    fn store(&self, uid: &str, claim: Claim) -> Result<(), String> {
-        let mut claims = self.claims.lock();
-        let mut changed = claims.clone();
+    async fn store(&self, uid: &str, claim: Claim) -> Result<(), String> {
+        let writer = Arc::clone(&self.writer).lock_owned().await;
+        let mut changed = self.claims.lock().clone();
         changed.insert(uid.to_owned(), claim);
         changed.retain(|_, claim| !claim.pods.is_empty());
-        if changed != *claims {
-            let written = serde_json::to_vec(&changed).map_err(io::Error::from);
-            let written = written.and_then(|text| durable::replace(&self.checkpoint, &text));
-            written.map_err(|error| format!("write the DRA checkpoint: {error}"))?;
-            *claims = changed;
+        if changed == *self.claims.lock() {
+            return Ok(());
         }
-        Ok(())
+
+        let claims = Arc::clone(&self.claims);
+        let checkpoint = self.checkpoint.clone();
+        let written = blocking::run(move || -> io::Result<()> {
+            let _writer = writer;
+            durable::replace(&checkpoint, &serde_json::to_vec(&changed)?)?;
+            *claims.lock() = changed;
+            Ok(())
+        });
+        written.await.map_err(|error| format!("write the DRA checkpoint: {error}"))
+    }
+
+    /// Waits until `claims` has the changes of callers that were dropped.
+    async fn await_writes(&self) {
+        drop(self.writer.lock().await);
     }
 
     fn plugin(&self, driver: &str) -> Result<Plugin, String> {

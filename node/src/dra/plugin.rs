@@ -2,7 +2,7 @@
 
 use http::uri::PathAndQuery;
 use pintle_base::clock;
-use pintle_proto::dra as api;
+use pintle_proto::dra_v1 as api;
 use tonic::transport::Channel;
 
 use crate::limits;

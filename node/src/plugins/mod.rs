@@ -3,7 +3,11 @@
 //!
 //! [`KubeletPaths`] maps the paths; [`registry`] discovers the plugins.
 
+mod authority;
 pub mod registry;
+pub(crate) mod server;
+#[doc(hidden)]
+pub mod var_log;
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -24,11 +28,19 @@ const KUBELET: &str = "/var/lib/kubelet";
 #[derive(Clone, Debug)]
 pub struct KubeletPaths {
     data_dir: PathBuf,
+    /// Stands in for `/var/log`.
+    var_log: Option<PathBuf>,
 }
 
 impl KubeletPaths {
     pub fn new(data_dir: &Path) -> Self {
-        Self { data_dir: data_dir.to_owned() }
+        Self { data_dir: data_dir.to_owned(), var_log: None }
+    }
+
+    /// Internal. Also maps `/var/log`, if `log_dir` gives this node one of its own.
+    #[doc(hidden)]
+    pub fn with_log_dir(self, log_dir: &Path) -> Self {
+        Self { var_log: var_log::root(log_dir).map(Path::to_owned), ..self }
     }
 
     /// Returns the directory that stands in for the kubelet's.
@@ -38,7 +50,10 @@ impl KubeletPaths {
 
     /// Translates a path from a pod or plugin to the path on this host.
     pub fn here(&self, known: &Path) -> PathBuf {
-        moved(known, Path::new(KUBELET), &self.data_dir)
+        match &self.var_log {
+            Some(root) if known.starts_with(var_log::VAR_LOG) => moved(known, Path::new(var_log::VAR_LOG), root),
+            _ => moved(known, Path::new(KUBELET), &self.data_dir),
+        }
     }
 
     /// Translates a path below the data directory to the one that plugins use.
@@ -72,7 +87,7 @@ async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a socket path"));
     };
-    let directory = std::fs::File::open(directory)?;
+    let directory = tokio::fs::File::open(directory).await?;
     UnixStream::connect(format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), name.to_string_lossy())).await
 }
 

@@ -20,7 +20,7 @@ use pintle_proto::pluginregistration::registration_client::RegistrationClient;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{KubeletPaths, channel};
-use crate::limits;
+use crate::{blocking, limits};
 
 #[doc(hidden)]
 pub use crate::compat::registry::*;
@@ -74,7 +74,7 @@ pub async fn run(paths: KubeletPaths, hosts: Vec<Arc<dyn PluginHandler>>) {
     let directory = root.join(DIRECTORY);
     // Plugin manifests expect all of these directories to exist.
     for directory in [&directory, &root.join("plugins"), &root.join("pods")] {
-        if let Err(error) = fs::create_dir_all(directory) {
+        if let Err(error) = tokio::fs::create_dir_all(directory).await {
             tracing::warn!(%error, directory = %directory.display(), "cannot create a plugin directory; plugins cannot register");
         }
     }
@@ -83,7 +83,8 @@ pub async fn run(paths: KubeletPaths, hosts: Vec<Arc<dyn PluginHandler>>) {
     let mut known: BTreeMap<PathBuf, Known> = BTreeMap::new();
     loop {
         ticker.tick().await;
-        let sockets = sockets(&directory);
+        let scanned = directory.clone();
+        let sockets = blocking::run(move || sockets(&scanned)).await;
         let gone = known.extract_if(.., |socket, _| !sockets.contains_key(socket));
         let gone: Vec<(usize, String)> = gone.filter_map(|(_, plugin)| plugin.taken.lock().take()).collect();
         for plugin in gone {
