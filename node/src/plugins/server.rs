@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, Stream, StreamExt};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use tokio::io::DuplexStream;
@@ -19,7 +19,7 @@ const SOCKET: &str = "kubelet.sock";
 
 /// Replaces all sockets in `directory` with `kubelet.sock`, and returns its connections. Retries until that succeeds,
 /// because a full disk may be emptied.
-pub(crate) async fn connections(directory: &Path) -> BoxStream<'static, io::Result<DuplexStream>> {
+pub(crate) async fn connections(directory: &Path) -> impl Stream<Item = io::Result<DuplexStream>> + Send + use<> {
     let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
     loop {
         let path = directory.to_owned();
