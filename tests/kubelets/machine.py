@@ -1,55 +1,74 @@
-"""A machine with an unmodified kubelet and kube-proxy, in namespaces on the network of a local cluster."""
+"""A machine in namespaces, with its own cgroups, containerd, /etc, /run, /srv, /var/lib and /var/log."""
 
+import contextlib
 import json
 import os
 import shlex
+import signal
 import subprocess
 from pathlib import Path
 
-from common import PINTLE, ROOT, Cluster, output, run
+from cgroup_tree import CgroupTree
+from common import PINTLE, ROOT, output, run
 from kubectl import until
 
-# Where containerd puts the containers of a kubelet that manages no cgroups.
-CGROUPS = ("k8s.io/*", "*/k8s.io/*")
 CONTAINERD = """version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
 [plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = "registry.k8s.io/pause:3.10.2"
+  sandbox_image = "{pause}"
   restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".registry]
   config_path = "/etc/containerd/certs.d"
 [plugins."io.containerd.grpc.v1.cri".cni]
   bin_dir = "{cni}"
 """
-# The kubelet shares this machine's cgroups and disk with the agents, and must not touch their pods.
+# The kubelet of `join` shares the host's disk, which may well be full.
 KUBELET = {
     "cgroupDriver": "cgroupfs", "cgroupsPerQOS": False, "enforceNodeAllocatable": [], "failCgroupV1": False, "failSwapOn": False,
     "imageGCHighThresholdPercent": 100, "evictionHard": {"memory.available": "1Mi"}, "resolvConf": "/etc/resolv.conf",
 }
 
 
-def cgroups() -> set[Path]:
-    return {path for pattern in CGROUPS for path in Path("/sys/fs/cgroup").glob(pattern) if path.is_dir()}
-
-
 class Machine:
-    def __init__(self, name: str, cluster: Cluster, binaries: Path) -> None:
-        self.name, self.binaries, self.directory = name, binaries, cluster.directory.with_name(name)
-        self.foreign_cgroups = cgroups()
+    """`address` is in a /24 whose first address belongs to `bridge`. `binaries` come first in the machine's PATH."""
+
+    def __init__(self, name: str, directory: Path, bridge: str, address: str, binaries: list[Path], disk_mib: int = 0) -> None:
+        self.name = name
+        self.directory = directory
+        self.bridge = bridge
+        self.address = address
+        self.binaries = binaries
+        self.link = f"{bridge}{name}"
+        self.cgroups = CgroupTree(f"pintle-machine-{os.getpid()}-{self.link}")
         self.directory.mkdir()
-        namespaces = ["unshare", "--uts", "--pid", "--kill-child", "--mount-proc", str(ROOT / "scripts/lib/isolated")]
-        self.process = subprocess.Popen([*namespaces, ROOT / "tests/kubelets/machine.sh", name, self.directory], stdout=subprocess.PIPE)
+        if disk_mib:
+            run("mkfs.ext4", "-q", "-m0", "-O", "^has_journal", directory / "disk.img", f"{disk_mib}M", stdout=subprocess.DEVNULL)
+        self.boot()
+
+    def boot(self) -> None:
+        self.cgroups.create()
+        # The machine must not outlive a test that is killed. The signal comes when the calling thread ends.
+        unshare = "setpriv --pdeathsig KILL unshare --uts --ipc --net --cgroup --pid --kill-child --mount-proc".split()
+        init = [ROOT / "tests/kubelets/machine.sh", self.name, self.directory]
+        self.process = subprocess.Popen([*self.cgroups.joined("."), *unshare, *map(str, init)], stdout=subprocess.PIPE)
         if not self.process.stdout or not self.process.stdout.readline():
+            self.stop()
             raise RuntimeError("the machine did not start")
         self.pid = output("pgrep", "--parent", str(self.process.pid)).strip()
-        network = cluster.state()["network"]
-        self.address, link = f"10.199.{network['octet']}.50", f"{network['bridge']}{name}"
-        run("ip", "link", "add", link, "up", "master", network["bridge"], "type", "veth", "peer", "name", "eth0", "netns", self.pid)
-        for line in (f"address add {self.address}/24 dev eth0", "link set eth0 up", f"route add default via 10.199.{network['octet']}.1"):
-            run(*self.inside("ip", *line.split()))
+        self.cgroups.vacate_roots()
+
+        run("ip", "link", "add", self.link, "up", "master", self.bridge, "type", "veth", "peer", "name", "eth0", "netns", self.pid)
+        gateway = self.address.rpartition(".")[0] + ".1"
+        self.shell(f"ip address add {self.address}/24 dev eth0; ip link set eth0 up; ip route add default via {gateway}")
 
     def inside(self, *command: str | Path) -> list[str]:
-        path = f"PATH={self.binaries}:{os.environ['PATH']}"
-        return ["nsenter", f"--target={self.pid}", "--net", "--mount", "--uts", "--pid", "env", path, *map(str, command)]
+        path = ":".join([*map(str, self.binaries), os.environ["PATH"]])
+        nsenter = ["nsenter", f"--target={self.pid}", "--net", "--mount", "--uts", "--ipc", "--pid", "--cgroup"]
+        return [*self.cgroups.joined(), *nsenter, "env", "-i", f"PATH={path}", *map(str, command)]
+
+    def shell(self, script: str) -> str:
+        """Returns the output of a script, which must succeed."""
+        return output(*self.inside("sh", "-ec", script), timeout=120).strip()
 
     def path(self, inside: str) -> Path:
         return Path(f"/proc/{self.pid}/root{inside}")
@@ -63,10 +82,13 @@ class Machine:
         with open(self.directory / f"{Path(command[0]).name}.log", "ab") as log:
             return subprocess.Popen(self.inside(*command), stdout=log, stderr=log)
 
-    def start_containerd(self, images: Path) -> None:
+    def start_containerd(self, pause: str = "registry.k8s.io/pause:3.10.2") -> "Daemon":
         cni = next(path for path in ("/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni") if Path(path, "bridge").exists())
-        self.start("containerd", "--config", self.write("/etc/containerd/config.toml", CONTAINERD.format(cni=cni)))
+        daemon = Daemon(self, "containerd", "--config", self.write("/etc/containerd/config.toml", CONTAINERD.format(cni=cni, pause=pause)))
         until("containerd listens", self.path("/run/containerd/containerd.sock").exists)
+        return daemon
+
+    def import_images(self, images: Path) -> None:
         for archive in sorted(images.glob("*.image.tar")):
             run(*self.inside("ctr", "--namespace=k8s.io", "images", "import", archive), stdout=subprocess.DEVNULL)
 
@@ -100,9 +122,56 @@ class Machine:
 
     def stop(self) -> None:
         """Kills process 1, and with it everything on the machine."""
+        # The kernel would remove the link too late for the next boot.
+        subprocess.run(["ip", "link", "delete", self.link], stderr=subprocess.DEVNULL)
         self.process.kill()
         self.process.wait()
-        until("the machine's processes end", lambda: not Path(f"/proc/{self.pid}/root/proc").exists())
-        for cgroup in cgroups() - self.foreign_cgroups:
-            until(f"{cgroup} is empty", lambda: not (cgroup / "cgroup.procs").read_text())
-            cgroup.rmdir()
+        self.cgroups.remove()
+
+
+class Daemon:
+    """A program on a machine. Signals do not reach its children, and nothing restarts it by itself."""
+
+    def __init__(self, machine: Machine, *command: str | Path) -> None:
+        self.machine = machine
+        self.command = command
+        self.nsenter = machine.start(*command)
+
+    @property
+    def is_running(self) -> bool:
+        return self.nsenter.poll() is None
+
+    @property
+    def pid(self) -> int:
+        """The process ID on the host."""
+        def child() -> bytes:
+            if not self.is_running:
+                raise ProcessLookupError(f"{self.command[0]} has ended")
+            return subprocess.run(["pgrep", "--parent", str(self.nsenter.pid)], stdout=subprocess.PIPE).stdout
+
+        return int(until(f"{self.command[0]} starts", child))
+
+    def start(self) -> None:
+        if not self.is_running:
+            self.nsenter = self.machine.start(*self.command)
+
+    def kill(self, how: signal.Signals = signal.SIGKILL) -> None:
+        def has_ended() -> bool:
+            # nsenter stops when its child does.
+            self.nsenter.send_signal(signal.SIGCONT)
+            return not self.is_running
+
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self.pid, how)
+        until(f"{self.command[0]} ends", has_ended)
+
+    def restart(self) -> None:
+        self.kill()
+        self.start()
+
+    def pause(self) -> None:
+        os.kill(self.pid, signal.SIGSTOP)
+
+    def resume(self) -> None:
+        os.kill(self.pid, signal.SIGCONT)
+        self.nsenter.send_signal(signal.SIGCONT)
