@@ -4,13 +4,18 @@ use std::time::Duration;
 
 /// Concurrent DNS queries over UDP that wait for no upstream resolver. Further ones are dropped, and clients retry.
 pub const DNS_IN_FLIGHT: usize = 512;
-/// DNS queries over UDP that wait for an upstream resolver, each with a socket. Further ones get SERVFAIL.
+/// DNS queries that wait for an upstream resolver, each with a socket. Further ones get SERVFAIL.
 pub(crate) const DNS_FORWARDED: usize = 512;
 /// Under each of these two limits, one client may hold this many times what is free: half when it is alone.
 pub(crate) const DNS_QUERY_SHARE: usize = 1;
 /// ExternalName Services that one DNS query follows. A longer chain is taken for a loop, and gets SERVFAIL.
 pub(crate) const DNS_ALIASES: usize = 8;
-/// Concurrent DNS connections over TCP.
+/// Longest DNS query, which bounds the memory of those that wait. Real ones have a few hundred bytes at most.
+pub(crate) const DNS_QUERY_BYTES: usize = 4096;
+/// DNS connections that have needed an upstream resolver; one client may hold half. On further ones, such queries get
+/// SERVFAIL.
+pub(crate) const DNS_FORWARDED_CONNECTIONS: usize = 128;
+/// Concurrent DNS connections over TCP that have needed no upstream resolver.
 pub const DNS_CONNECTIONS: usize = 128;
 /// One client may use 1/N of the DNS connections, so a pod that floods its node's DNS cannot starve the others.
 pub const DNS_SHARE: usize = 8;

@@ -63,6 +63,10 @@ impl Permits {
 }
 
 impl Permit {
+    pub(crate) fn client(&self) -> IpAddr {
+        self.client
+    }
+
     /// Exchanges this permit for one of `pool`. Returns false, and changes nothing, if that has none for the client.
     pub fn move_to(&mut self, pool: &Permits) -> bool {
         if Arc::ptr_eq(&self.taken, &pool.taken) {

@@ -41,6 +41,8 @@ pub struct Forward {
     in_flight: Mutex<HashMap<FlightKey, Arc<OnceCell<Option<Vec<u8>>>>>>,
     /// A query that waits for a resolver exchanges its permit for one of these, so that it holds up no cluster name.
     waiting: Permits,
+    /// The same for its TCP connection, until that is closed.
+    connections: Permits,
     waiting_in_outage: Semaphore,
     cache: Mutex<Cache>,
     /// Timeout of one exchange with a resolver.
@@ -52,13 +54,19 @@ pub struct Forward {
 pub enum Transport {
     /// With the permit that the query holds until its response is sent.
     Udp(Permit),
-    /// The connection holds a permit, and has one query at a time.
-    Tcp,
+    /// With the permit of the connection, and one of the query's own once it waits for a resolver.
+    Tcp { connection: Arc<Mutex<Permit>>, waiting: Option<Permit> },
 }
 
 impl Transport {
     pub fn is_tcp(&self) -> bool {
-        matches!(self, Self::Tcp)
+        matches!(self, Self::Tcp { .. })
+    }
+
+    #[cfg(test)]
+    pub fn tcp() -> Self {
+        let permit = Permits::new(1, 1).take(Ipv4Addr::LOCALHOST.into()).expect("a permit");
+        Self::Tcp { connection: Arc::new(Mutex::new(permit)), waiting: None }
     }
 
     #[cfg(test)]
@@ -128,6 +136,7 @@ impl Forward {
             upstreams: RwLock::new(upstreams.iter().map(resolver).collect()),
             in_flight: Mutex::default(),
             waiting: Permits::elastic(limits::DNS_FORWARDED, limits::DNS_QUERY_SHARE),
+            connections: Permits::elastic(limits::DNS_FORWARDED_CONNECTIONS, limits::DNS_QUERY_SHARE),
             waiting_in_outage: Semaphore::new(limits::DNS_WAITING_IN_OUTAGE),
             cache: Mutex::default(),
             timeout: limits::DNS_UPSTREAM,
@@ -230,9 +239,7 @@ impl Forward {
         {
             return None;
         }
-        if let Transport::Udp(permit) = transport
-            && !permit.move_to(&self.waiting)
-        {
+        if !self.admit_to_wait(transport) {
             metrics::count_dropped_dns_query();
             return None;
         }
@@ -266,6 +273,20 @@ impl Forward {
         Some(answer)
     }
 
+    /// Frees the permits that cluster names need. Returns false if the client has too much waiting already.
+    fn admit_to_wait(&self, transport: &mut Transport) -> bool {
+        match transport {
+            Transport::Udp(permit) => permit.move_to(&self.waiting),
+            Transport::Tcp { connection, waiting } => {
+                let mut connection = connection.lock();
+                if waiting.is_none() && connection.move_to(&self.connections) {
+                    *waiting = self.waiting.take(connection.client());
+                }
+                waiting.is_some()
+            }
+        }
+    }
+
     async fn exchange(&self, query: &Message, tcp: bool) -> Option<Vec<u8>> {
         let mut resolvers = self.resolvers_for(query.queries.first()?.name());
         resolvers.retain(|resolver| resolver.health() != Health::Looping);
@@ -286,8 +307,8 @@ impl Forward {
                 Ok(answer) => return Some(answer),
                 Err(error) => {
                     tracing::debug!(resolver = %resolver.address, %error, "resolver does not respond");
-                    // Not every resolver serves TCP.
-                    if !tcp {
+                    // Not every resolver serves TCP, so a refusal says nothing. After silence, the probe decides.
+                    if !tcp || matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable) {
                         self.mark_suspect(resolver);
                     }
                 }
@@ -637,6 +658,18 @@ mod tests {
         assert!(take().is_some(), "a cluster name gets a permit");
         assert_eq!(found(&forward, "cached.example.").await, Some(1));
         assert_eq!(found(&forward, "other.example.").await, None, "waiting queries are limited");
+    }
+
+    #[tokio::test]
+    async fn dead_resolver_is_detected_by_queries_over_tcp() {
+        let group = Group::new("dns-test");
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, pintle_base::ports::free().expect("a port")));
+        let _silent = tokio::net::TcpListener::bind(address).await.expect("bind");
+        let forward = Forward { timeout: Duration::from_millis(50), ..Forward::new(&[address], &[], &group) };
+
+        let query = question(Name::from_ascii("www.example.").expect("name"), RecordType::A);
+        assert_eq!(forward.answer(&query, true, &mut Transport::tcp()).await, None);
+        until_reported(&forward, &format!("resolver {address} does not respond")).await;
     }
 
     async fn until_reported(forward: &Forward, problem: &String) {

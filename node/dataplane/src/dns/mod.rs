@@ -11,6 +11,7 @@ pub mod zone;
 mod cache;
 mod forward;
 mod shared;
+mod tcp;
 
 pub use forward::lookup_srv;
 pub use shared::is_of_agents;
@@ -30,8 +31,7 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::task::{Group, catch_async, supervise};
 use pintle_client::SharedReflector;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, UdpSocket};
 
 use crate::isolation::Isolation;
 use crate::permits::Permits;
@@ -271,7 +271,7 @@ impl Server {
         };
         self.socket_errors.clear(address, "udp");
 
-        let mut buffer = vec![0; 4096];
+        let mut buffer = vec![0; limits::DNS_QUERY_BYTES];
         loop {
             let (count, from) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
@@ -313,29 +313,12 @@ impl Server {
                 continue;
             };
             let server = Arc::clone(&self);
+            let tasks = group.clone();
             group.spawn_until_stopped("dns-connection", async move {
-                let _permit = permit;
-                if let Err(error) = server.serve_connection(stream).await {
+                if let Err(error) = tcp::serve(server, stream, permit, tasks).await {
                     tracing::debug!(%error, "connection ended");
                 }
             });
-        }
-    }
-
-    async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
-        loop {
-            let size = match clock::timeout(limits::DNS_IDLE, stream.read_u16()).await {
-                Ok(Ok(size)) => size,
-                Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
-                Ok(Err(error)) => return Err(error),
-                Err(_) => return Ok(()),
-            };
-            let mut query = vec![0; usize::from(size)];
-            clock::timeout(limits::DNS_IDLE, stream.read_exact(&mut query)).await??;
-            let Some(answer) = self.answer(&query, &mut Transport::Tcp).await else { return Ok(()) };
-            let Ok(size) = u16::try_from(answer.len()) else { return Ok(()) };
-            let answer = [&size.to_be_bytes(), answer.as_slice()].concat();
-            clock::timeout(limits::DNS_IDLE, stream.write_all(&answer)).await??;
         }
     }
 
@@ -496,6 +479,8 @@ mod tests {
     use hickory_proto::rr::Name;
     use pintle_base::ports;
     use serde_json::json;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     fn settings(port: u16, upstreams: Vec<SocketAddr>) -> Settings {
         Settings { address: Ipv4Addr::LOCALHOST, port, domain: "cluster.local".into(), upstreams, stubs: Vec::new() }
@@ -571,6 +556,44 @@ mod tests {
         assert_eq!(Message::from_vec(&answer).expect("message").answers.len(), 200);
         let reply = ask(address, b"\x00\x08\x01\x00garbage").await;
         assert_eq!(reply.metadata.response_code, ResponseCode::FormErr);
+        group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
+
+    fn framed(name: &str) -> Vec<u8> {
+        let bytes = query(name, RecordType::A);
+        [(bytes.len() as u16).to_be_bytes().as_slice(), bytes.as_slice()].concat()
+    }
+
+    async fn receive(stream: &mut TcpStream) -> ResponseCode {
+        let size = clock::timeout(Duration::from_secs(60), stream.read_u16()).await.expect("in time").expect("size");
+        let mut answer = vec![0; usize::from(size)];
+        stream.read_exact(&mut answer).await.expect("answer");
+        Message::from_vec(&answer).expect("message").metadata.response_code
+    }
+
+    #[tokio::test]
+    async fn dead_resolver_holds_up_no_cluster_name_over_tcp() {
+        let service = "web.default.svc.cluster.local.";
+        let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let (address, group) = running(vec![silent.local_addr().expect("address")]).await;
+        ask(address, &query(service, RecordType::A)).await;
+
+        let mut pipelined = connect(address).await;
+        pipelined.write_all(&[framed("www.example."), framed(service)].concat()).await.expect("queries");
+        pipelined.shutdown().await.expect("half closed");
+        assert_eq!(receive(&mut pipelined).await, ResponseCode::NoError, "the second query overtakes the first");
+
+        // More connections than the client's share.
+        let mut streams = Vec::new();
+        for _ in 0..=limits::DNS_CONNECTIONS / limits::DNS_SHARE {
+            let mut stream = connect(address).await;
+            stream.write_all(&[framed("www.example."), framed(service)].concat()).await.expect("queries");
+            while receive(&mut stream).await != ResponseCode::NoError {}
+            streams.push(stream);
+        }
+
+        drop(silent);
+        assert_eq!(receive(&mut pipelined).await, ResponseCode::ServFail);
         group.stop(Duration::from_secs(60)).await.expect("stops");
     }
 
@@ -694,7 +717,7 @@ mod tests {
         let settings = Settings { domain: "other.local".into(), ..settings(0, vec![upstream]) };
         let server = with_aliases(&[("big", "all.default.svc.cluster.local")], &settings, &group).await;
 
-        let bytes = server.answer(&query("big.a.svc.other.local.", RecordType::A), &mut Transport::Tcp).await;
+        let bytes = server.answer(&query("big.a.svc.other.local.", RecordType::A), &mut Transport::tcp()).await;
         let answers = Message::from_vec(&bytes.expect("answer")).expect("message").answers;
         assert_eq!((answers[0].record_type(), answers.len()), (RecordType::CNAME, 201));
         group.stop(Duration::from_secs(60)).await.expect("stops");
