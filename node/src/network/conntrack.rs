@@ -3,10 +3,15 @@
 use std::net::IpAddr;
 
 use pintle_api::family::Family;
+use pintle_base::backoff::Backoff;
+use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_dataplane::endpoints::Back;
 
-use crate::{limits, program};
+use super::limits::CONNTRACK_RETRY;
+use super::local_addresses;
+use crate::limits;
+use crate::program::{self, ProgramError};
 
 /// A filter for stale UDP conntrack entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,27 +48,99 @@ impl Flow {
     }
 }
 
-/// The tracked UDP connections, a [`Flow`] in each line; empty if `conntrack` fails.
-pub async fn list(family: Family) -> String {
-    let args = ["-L", "-p", "udp", "-f", family.choose("ipv4", "ipv6")];
-    match program::read_all("conntrack", &args, None, limits::PROGRAM, limits::PROXY_CONNECTIONS).await {
-        Ok(listing) => listing,
-        Err(error) => {
-            tracing::warn!(error = %Chain(&error), "conntrack entries not listed; UDP clients may keep a stale one");
-            String::new()
-        }
+/// Runs `conntrack`, and schedules a retry if that fails. A retry must compare a new listing with the current rules,
+/// because an endpoint may have come back.
+pub struct Conntrack {
+    program: String,
+    retry_at: Option<Instant>,
+    backoff: Backoff,
+}
+
+impl Default for Conntrack {
+    fn default() -> Self {
+        let backoff = Backoff::new(limits::PROXY_VERIFY, CONNTRACK_RETRY);
+        Self { program: "conntrack".to_owned(), retry_at: None, backoff }
     }
 }
 
-pub async fn forget(family: Family, stale: &[Stale]) {
-    for stale in stale {
-        let args = forgetting(stale);
-        let args: Vec<&str> = args.iter().map(String::as_str).chain(["-f", family.choose("ipv4", "ipv6")]).collect();
-        match program::run("conntrack", &args, None, limits::PROGRAM).await {
-            Ok(_) => (),
-            // It exits with 1 when there was nothing to delete; where it is not installed, entries time out.
-            Err(error) => tracing::trace!(error = %Chain(&error), "no connection forgotten"),
+impl Conntrack {
+    /// Whether a failure may have left stale entries.
+    pub fn has_failed(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
+    /// Returns true, and clears the failure, if the caller must retry now.
+    pub fn start_retry(&mut self) -> bool {
+        if !self.has_failed() {
+            self.backoff.reset();
         }
+        self.retry_at.take_if(|at| *at <= clock::now()).is_some()
+    }
+
+    /// The tracked UDP connections, a [`Flow`] in each line; empty after a failure.
+    pub async fn list(&mut self, family: Family) -> String {
+        let began = clock::now();
+        let args = ["-L", "-p", "udp", "-f", family.choose("ipv4", "ipv6")];
+        let listed = program::read_all(&self.program, &args, None, limits::PROGRAM, limits::PROXY_CONNECTIONS).await;
+        match listed {
+            Ok(listing) => return listing,
+            Err(error) if error.is_missing() => {
+                tracing::warn!("conntrack is not installed; UDP clients may keep a stale entry");
+            }
+            Err(error) => self.schedule_retry(&error, began),
+        }
+        String::new()
+    }
+
+    /// The node's addresses, which tell its own flows from those to other machines; empty after a failure.
+    pub fn node_addresses(&mut self) -> Vec<IpAddr> {
+        match local_addresses() {
+            Ok(all) => all.into_iter().map(|(_, address)| address).collect(),
+            Err(error) => {
+                self.schedule_retry(&error, clock::now());
+                Vec::new()
+            }
+        }
+    }
+
+    /// Deletes the entries that match any of `stale`.
+    pub async fn forget(&mut self, family: Family, stale: &[Stale]) {
+        let began = clock::now();
+        let mut failure = None;
+        for stale in stale {
+            let args = forgetting(stale);
+            let args: Vec<&str> =
+                args.iter().map(String::as_str).chain(["-f", family.choose("ipv4", "ipv6")]).collect();
+            match program::run(&self.program, &args, None, limits::PROGRAM).await {
+                Ok(_) => (),
+                // The exit status is also 1 if nothing matched.
+                Err(ProgramError::Failed { output, .. }) if output.contains(" 0 flow entries have been deleted") => (),
+                Err(error) if error.is_missing() => return,
+                Err(error) => failure = Some(error),
+            }
+            if matches!(failure, Some(ProgramError::Deadline { .. })) {
+                break;
+            }
+        }
+        if let Some(error) = failure {
+            self.schedule_retry(&error, began);
+        }
+    }
+
+    fn schedule_retry(&mut self, error: &dyn std::error::Error, began: Instant) {
+        tracing::warn!(error = %Chain(error), "stale conntrack entries of UDP clients not deleted, will retry");
+        if !self.has_failed() {
+            // Changes of the rules wait for a retry, so one that hangs must be rare.
+            let pause = self.backoff.next_delay().max(began.elapsed() * limits::PROXY_VERIFY_SHARE);
+            self.retry_at = Some(clock::now() + pause);
+        }
+    }
+
+    /// Runs `program` from now on, and ends the backoff.
+    #[cfg(test)]
+    pub fn substitute(&mut self, program: &str) {
+        self.program = program.to_owned();
+        self.retry_at = self.retry_at.map(|_| clock::now());
     }
 }
 

@@ -1,17 +1,61 @@
-//! Finds stale UDP conntrack entries. UDP has no close, so a client that keeps its source port would be sent to a
+//! Deletes stale UDP conntrack entries. UDP has no close, so a client that keeps its source port would be sent to a
 //! removed endpoint for ever.
 //!
 //! While the proxy runs, it knows which endpoints were removed ([`stale`]). Entries from before its start, or from
-//! before a frontend existed, are found by comparing the conntrack table with the model ([`stale_flows`]).
+//! before a frontend existed, are found by comparing the conntrack table with the model ([`stale_flows`]). So are those
+//! that a failure of `conntrack` left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pintle_api::family::Family;
 
-use super::model::{Front, Model, Protocol};
-use crate::network::conntrack::{self, Flow, Stale};
-use crate::network::local_addresses;
+use super::model::{Front, Model, PortRoute, Protocol};
+use crate::network::conntrack::{Conntrack, Flow, Stale};
+use crate::network::limits::CONNTRACK_REMOVED_PORTS;
+
+/// Deletes the stale entries of one address family.
+#[derive(Default)]
+pub(super) struct Cleaner {
+    conntrack: Conntrack,
+    /// The frontends that were removed while `conntrack` failed, each without endpoints.
+    removed: Model,
+}
+
+impl Cleaner {
+    /// Deletes what is stale once the rules of `after` have replaced those of `before`, which is empty if they are
+    /// unknown. A later call retries what fails, also without a change.
+    pub async fn clean(&mut self, family: Family, before: &Model, after: &Model) {
+        let is_retry = self.conntrack.start_retry();
+        let mut to_compare = if is_retry { self.removed.clone() } else { Model::new() };
+        // A client that sent before a frontend had rules is tracked without DNAT, and each packet renews that entry.
+        for (front, route) in after {
+            if udp(front).is_some() && (is_retry || !before.contains_key(front)) {
+                to_compare.insert(*front, route.clone());
+            }
+        }
+
+        let mut found = stale(before, after);
+        if !to_compare.is_empty() {
+            let listing = self.conntrack.list(family).await;
+            // Node ports are not served on loopback.
+            let local: BTreeSet<IpAddr> =
+                self.conntrack.node_addresses().into_iter().filter(|address| !address.is_loopback()).collect();
+            found.extend(stale_flows(&listing, &to_compare, &local));
+        }
+        self.conntrack.forget(family, &found).await;
+
+        if !self.conntrack.has_failed() {
+            self.removed.clear();
+            return;
+        }
+        for (front, route) in before {
+            if udp(front).is_some() && !after.contains_key(front) && self.removed.len() < CONNTRACK_REMOVED_PORTS {
+                self.removed.insert(*front, PortRoute { serving: Vec::new(), ..route.clone() });
+            }
+        }
+    }
+}
 
 fn udp(front: &Front) -> Option<(Option<IpAddr>, u16)> {
     match front {
@@ -19,21 +63,6 @@ fn udp(front: &Front) -> Option<(Option<IpAddr>, u16)> {
         Front::Node(Protocol::Udp, port) => Some((None, *port)),
         _ => None,
     }
-}
-
-/// Returns all entries that are stale once the rules of `after` have replaced those of `before`.
-pub async fn after_change(family: Family, before: &Model, after: &Model) -> Vec<Stale> {
-    // A client that sent before a frontend had rules is tracked without DNAT, and each packet renews that entry.
-    let mut added = Model::new();
-    for (front, route) in after {
-        if udp(front).is_some() && !before.contains_key(front) {
-            added.insert(*front, route.clone());
-        }
-    }
-
-    let mut found = left_over(family, &added).await;
-    found.extend(stale(before, after));
-    found
 }
 
 /// Returns the entries of the frontends in `before` that become stale when the model changes to `after`.
@@ -71,30 +100,11 @@ pub fn stale_flows(listing: &str, model: &Model, local: &BTreeSet<IpAddr>) -> BT
     listing.lines().filter_map(stale).collect()
 }
 
-/// Returns the stale entries from before the rules of `model` were loaded.
-pub async fn left_over(family: Family, model: &Model) -> Vec<Stale> {
-    if !model.keys().any(|front| udp(front).is_some()) {
-        return Vec::new();
-    }
-    let listing = conntrack::list(family).await;
-    stale_flows(&listing, model, &node_port_addresses()).into_iter().collect()
-}
-
-/// Returns the addresses at which node ports are served.
-fn node_port_addresses() -> BTreeSet<IpAddr> {
-    match local_addresses() {
-        Ok(all) => all.into_iter().map(|(_, address)| address).filter(|address| !address.is_loopback()).collect(),
-        Err(error) => {
-            tracing::warn!(%error, "local addresses not listed; running UDP clients may not reach a new node port");
-            BTreeSet::new()
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::model::{Back, PortRoute};
+    use super::super::model::Back;
     use super::*;
+    use crate::nft::testing::{alone, sh};
 
     fn endpoint(last: u8) -> IpAddr {
         IpAddr::from([10, 244, 0, last])
@@ -158,5 +168,48 @@ mod tests {
         assert_eq!(stale("192.0.2.1", 30053, "10.244.0.2", 53), Some((false, "10.244.0.2".into())));
         assert_eq!(stale("192.0.2.1", 30053, "192.0.2.1", 30053), Some((false, "192.0.2.1".into())), "untranslated");
         assert_eq!(stale("203.0.113.1", 30053, "203.0.113.1", 30053), None, "a server elsewhere");
+    }
+
+    /// A flow leads to endpoint 1. The Service goes through `states` while `conntrack` fails, which then recovers.
+    async fn flow_survives(states: &[Option<&[u8]>]) -> bool {
+        sh("conntrack -F; conntrack -I -p udp -s 192.0.2.9 -d 10.96.0.5 --sport 1000 --dport 53 -t 600 \
+            -r 10.244.0.1 -q 192.0.2.9 --reply-port-src 53 --reply-port-dst 1000")
+        .await;
+        let front = Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Udp, 53);
+        let models: Vec<Model> =
+            states.iter().map(|state| Model::from_iter(state.map(|serving| (front, route(serving))))).collect();
+        let mut cleaner = Cleaner::default();
+        for change in models.windows(2) {
+            cleaner.conntrack.substitute("false");
+            cleaner.clean(Family::V4, &change[0], &change[1]).await;
+            assert!(cleaner.conntrack.has_failed());
+        }
+
+        cleaner.conntrack.substitute("conntrack");
+        let last = models.last().expect("a state");
+        cleaner.clean(Family::V4, last, last).await;
+        assert!(!cleaner.conntrack.has_failed() && cleaner.removed.is_empty());
+        sh("conntrack -L -p udp").await.contains("src=10.244.0.1 ")
+    }
+
+    #[test]
+    fn failed_conntrack_listing_or_deletion_is_retried() {
+        alone(|| async {
+            let first: Option<&[u8]> = Some(&[1]);
+            let second: Option<&[u8]> = Some(&[2]);
+            assert!(!flow_survives(&[None, second]).await, "a failed listing");
+            assert!(!flow_survives(&[first, second]).await, "a failed deletion");
+            assert!(!flow_survives(&[first, None, None]).await, "a deleted Service, and a failed retry");
+            assert!(flow_survives(&[first, None, first]).await, "the endpoint came back");
+        });
+    }
+
+    #[test]
+    fn deletion_that_matches_nothing_is_no_failure() {
+        alone(|| async {
+            let mut conntrack = Conntrack::default();
+            conntrack.forget(Family::V4, &[Stale { address: None, port: 53, endpoint: None }]).await;
+            assert!(!conntrack.has_failed());
+        });
     }
 }

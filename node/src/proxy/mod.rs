@@ -31,10 +31,11 @@ use pintle_client::SharedReflector;
 use pintle_dataplane::isolation::Isolation;
 use tokio::sync::watch;
 
-use crate::network::{Alarm, conntrack};
+use crate::network::Alarm;
 use crate::program::ProgramError;
 use crate::readiness::Readiness;
 use crate::{limits, nft};
+use connections::Cleaner;
 use health::Health;
 use host_monitor::HostMonitor;
 pub(crate) use host_monitor::HostViews;
@@ -79,6 +80,7 @@ pub(crate) async fn run_reporting(
             in_use,
             isolation: Isolation::new("service-proxy"),
             table: Table::Unknown,
+            cleaner: Cleaner::default(),
             hashed_affinities: 0,
         };
         futures::future::join3(proxy.run(alarm), server, publisher)
@@ -109,6 +111,7 @@ struct Proxy {
     in_use: watch::Sender<Option<String>>,
     isolation: Isolation,
     table: Table,
+    cleaner: Cleaner,
     /// See [`ruleset::hashed_affinities`].
     hashed_affinities: usize,
 }
@@ -180,11 +183,10 @@ impl Proxy {
             nft::load(text).await?;
             self.warn_of_hashed_affinities(&wanted);
         }
-        let stale = match &self.table {
-            Table::Loaded(_, loaded) => connections::after_change(self.family, loaded, &wanted).await,
-            Table::Unknown | Table::Adopted => connections::left_over(self.family, &wanted).await,
-        };
-        conntrack::forget(self.family, &stale).await;
+        match &self.table {
+            Table::Loaded(_, loaded) => self.cleaner.clean(self.family, loaded, &wanted).await,
+            Table::Unknown | Table::Adopted => self.cleaner.clean(self.family, &Model::new(), &wanted).await,
+        }
         self.table = Table::Loaded(Box::new(settings), wanted);
         self.publish_health(checks);
         Ok(())

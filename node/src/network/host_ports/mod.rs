@@ -7,7 +7,6 @@ pub(super) mod portmap;
 mod rules;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -21,7 +20,9 @@ use pintle_dataplane::endpoints::Protocol;
 use pintle_proto::cri_v1::PodSandboxState;
 use tokio::sync::{Notify, watch};
 
-use super::{Alarm, conntrack, local_addresses, networks};
+use super::conntrack::Conntrack;
+use super::limits::CONNTRACK_REMOVED_PORTS;
+use super::{Alarm, networks};
 use crate::options::NodeOptions;
 use crate::pod_spec::is_over;
 use crate::program::ProgramError;
@@ -87,7 +88,7 @@ impl HostPorts {
 
     async fn follow(&self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: &Readiness) {
         let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(readiness, "host ports"));
-        let mut tables = Tables { options, loaded: Vec::new(), is_current: false, has_portmap_rules: true };
+        let mut tables = Tables::new(options);
         let (mut known, mut verify_at) = (None, clock::now());
         loop {
             let pods = self.pods_by_uid();
@@ -126,7 +127,7 @@ impl HostPorts {
                 () = self.wake.notified() => (),
                 // Without a server, a sandbox that ends changes no pod.
                 () = clock::sleep(limits::RELIST), if !pods.is_empty() => (),
-                () = clock::sleep_until(verify_at), if known.is_some() && tables.has_portmap_rules => (),
+                () = clock::sleep_until(verify_at), if known.is_some() && tables.needs_retry() => (),
             }
         }
     }
@@ -194,9 +195,28 @@ struct Tables {
     is_current: bool,
     /// Whether the removal of an earlier release's rules is still due.
     has_portmap_rules: bool,
+    conntrack: Conntrack,
+    /// Removed UDP mappings that may still have conntrack entries.
+    removed: Vec<Mapping>,
 }
 
 impl Tables {
+    fn new(options: Arc<NodeOptions>) -> Self {
+        Self {
+            options,
+            loaded: Vec::new(),
+            is_current: false,
+            has_portmap_rules: true,
+            conntrack: Conntrack::default(),
+            removed: Vec::new(),
+        }
+    }
+
+    /// Whether [`Self::verify`] has work even without host ports.
+    fn needs_retry(&self) -> bool {
+        self.has_portmap_rules || self.conntrack.has_failed()
+    }
+
     async fn update(&mut self, wanted: Vec<Mapping>) -> Result<(), ProgramError> {
         if self.is_current && self.loaded == wanted {
             return Ok(());
@@ -204,19 +224,20 @@ impl Tables {
         let needs_localnet = wanted.iter().any(Mapping::is_on_loopback);
         // It must not be on without the table's rules that protect the loopback address.
         if !needs_localnet {
-            self.route_localnet(false);
+            self.route_localnet(false).await;
         }
         let text = nft::families().iter().map(|family| rules::transaction(*family, &wanted, &self.options));
         nft::load(text.collect()).await?;
-        self.route_localnet(needs_localnet);
+        self.route_localnet(needs_localnet).await;
         // After the load, so that the ports of running pods have no gap.
         self.remove_portmap_rules().await;
-        self.forget_connections(&wanted).await;
+        self.removed.extend(self.loaded.iter().filter(|one| one.protocol == Protocol::Udp && !wanted.contains(one)));
         (self.loaded, self.is_current) = (wanted, true);
+        self.forget_connections().await;
         Ok(())
     }
 
-    /// Detects changes that other processes made to the tables.
+    /// Detects changes that other processes made to the tables, and retries the cleanups that failed.
     async fn verify(&mut self) {
         if !self.is_current {
             return;
@@ -229,19 +250,22 @@ impl Tables {
                 self.is_current = false;
             }
         }
-        self.route_localnet(self.is_current && self.loaded.iter().any(Mapping::is_on_loopback));
+        self.route_localnet(self.is_current && self.loaded.iter().any(Mapping::is_on_loopback)).await;
         if self.is_current && self.has_portmap_rules {
             self.remove_portmap_rules().await;
+        }
+        if self.is_current && self.conntrack.start_retry() {
+            self.forget_connections().await;
         }
     }
 
     /// Lets packets from and to 127.0.0.1 cross the bridge, or not.
-    fn route_localnet(&self, on: bool) {
+    async fn route_localnet(&self, on: bool) {
         let path = format!("/proc/sys/net/ipv4/conf/{}/route_localnet", self.options.network.bridge);
         let value = if on { "1" } else { "0" };
         // The bridge appears with the first pod.
-        if fs::read_to_string(&path).is_ok_and(|now| now.trim() != value)
-            && let Err(error) = fs::write(&path, value)
+        if tokio::fs::read_to_string(&path).await.is_ok_and(|now| now.trim() != value)
+            && let Err(error) = tokio::fs::write(&path, value).await
         {
             tracing::warn!(%error, path, value, "sysctl for host ports on 127.0.0.1 not set");
         }
@@ -258,16 +282,22 @@ impl Tables {
         self.has_portmap_rules = !failures.is_empty();
     }
 
-    async fn forget_connections(&self, wanted: &[Mapping]) {
+    async fn forget_connections(&mut self) {
         for family in Family::ALL {
-            if !self.loaded.iter().chain(wanted).any(|one| one.protocol == Protocol::Udp && one.family() == family) {
+            let is_udp = |one: &Mapping| one.protocol == Protocol::Udp && one.family() == family;
+            if !self.loaded.iter().chain(&self.removed).any(is_udp) {
                 continue;
             }
-            let local = local_addresses().unwrap_or_default().into_iter().map(|(_, address)| address);
-            let local: Vec<IpAddr> =
-                local.filter(|address| self.options.dns_addresses().all(|dns| dns != *address)).collect();
-            let stale = rules::stale_flows(&conntrack::list(family).await, &self.loaded, wanted, &local);
-            conntrack::forget(family, &Vec::from_iter(stale)).await;
+            let mut local = self.conntrack.node_addresses();
+            local.retain(|address| self.options.dns_addresses().all(|dns| dns != *address));
+            let listing = self.conntrack.list(family).await;
+            let stale = rules::stale_flows(&listing, &self.removed, &self.loaded, &local);
+            self.conntrack.forget(family, &Vec::from_iter(stale)).await;
+        }
+        if self.conntrack.has_failed() {
+            self.removed.truncate(CONNTRACK_REMOVED_PORTS);
+        } else {
+            self.removed.clear();
         }
     }
 }

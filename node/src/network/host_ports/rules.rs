@@ -133,10 +133,12 @@ pub fn shape(family: Family, mappings: &[Mapping], options: &NodeOptions) -> Opt
 /// `listing` is the output of `conntrack -L`, and `local` are the node's addresses.
 pub fn stale_flows(listing: &str, before: &[Mapping], after: &[Mapping], local: &[IpAddr]) -> BTreeSet<Stale> {
     let stale = |flow: Flow| {
-        let target =
-            |mappings: &[Mapping]| Some(mappings.iter().find(|one| one.matches_udp(flow.to, flow.port))?.target);
+        let is_addressed = |one: &&Mapping| one.matches_udp(flow.to, flow.port);
         let actual = SocketAddr::new(flow.reply_source.address, flow.reply_source.port);
-        let is_stale = target(after).map_or(target(before) == Some(actual), |wanted| wanted != actual);
+        let is_stale = match after.iter().find(is_addressed) {
+            Some(wanted) => wanted.target != actual,
+            None => before.iter().filter(is_addressed).any(|former| former.target == actual),
+        };
         (is_stale && local.contains(&flow.to)).then_some(Stale {
             address: Some(flow.to),
             port: flow.port,

@@ -152,3 +152,27 @@ fn portmap_rules_of_an_earlier_release_are_removed_and_those_of_others_stay() {
         world.group.stop(DEADLINE).await.expect("stops");
     });
 }
+
+#[test]
+fn conntrack_entries_of_a_removed_host_port_are_deleted_after_a_failure() {
+    alone(|| async {
+        sh("ip link add lan up type bridge; ip address add 192.0.2.1/24 dev lan").await;
+        let options = NodeOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), RuntimeChoice::Simulated);
+        let mut tables = Tables::new(Arc::new(options));
+        let target = "10.244.0.2:53".parse().expect("address");
+        let mapping = Mapping { protocol: Protocol::Udp, host_ip: None, host_port: 5353, target };
+        tables.update(vec![mapping]).await.expect("loaded");
+        sh("conntrack -I -p udp -s 192.0.2.9 -d 192.0.2.1 --sport 1000 --dport 5353 -t 600 \
+            -r 10.244.0.2 -q 192.0.2.9 --reply-port-src 53 --reply-port-dst 1000")
+        .await;
+
+        tables.conntrack.substitute("false");
+        tables.update(Vec::new()).await.expect("the rules do not depend on conntrack");
+        assert!(tables.needs_retry());
+
+        tables.conntrack.substitute("conntrack");
+        tables.verify().await;
+        assert!(!sh("conntrack -L -p udp").await.contains("dport=5353"));
+        assert!(!tables.needs_retry());
+    });
+}
