@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use sha2::{Digest, Sha256};
 
+use crate::tree;
+
 /// Returns the directory for the secrets of the agent with this data directory: on a tmpfs, and private.
 pub(crate) fn default_run_dir(data_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_path_buf());
@@ -19,10 +21,7 @@ pub(crate) fn default_run_dir(data_dir: &Path) -> PathBuf {
 /// # Errors
 /// Any I/O error.
 pub fn forget_secrets(data_dir: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(default_run_dir(data_dir)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    tree::remove(&default_run_dir(data_dir))
 }
 
 pub(crate) fn is_memory(path: &Path) -> bool {

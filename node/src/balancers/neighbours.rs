@@ -35,7 +35,7 @@ pub async fn set_proxy_ndp(
         return Ok(());
     }
     for (part, name, value) in [("conf", "proxy_ndp", "1"), ("neigh", "proxy_delay", "0")] {
-        if let Err(error) = std::fs::write(format!("/proc/sys/net/ipv6/{part}/{interface}/{name}"), value) {
+        if let Err(error) = tokio::fs::write(format!("/proc/sys/net/ipv6/{part}/{interface}/{name}"), value).await {
             tracing::warn!(%error, interface, name, "neighbours may not find IPv6 addresses of load balancers");
         }
     }

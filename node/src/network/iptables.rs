@@ -2,13 +2,11 @@
 //!
 //! Both backends, nftables and legacy, can have rules at the same time, and a packet has to pass both.
 
-use std::fs;
-
 use pintle_api::family::Family;
 
-use crate::limits;
 use crate::nft::{self, ListedChain};
 use crate::program::{self, ProgramError};
+use crate::{blocking, limits};
 
 /// Seconds to wait for the lock of the legacy backend.
 const LOCK_WAIT: &str = "5";
@@ -28,8 +26,9 @@ impl Table {
     /// The kernel is queried first, because running iptables would load modules and create the table.
     pub async fn in_use(family: Family, name: &'static str, chains: &[ListedChain]) -> Vec<Self> {
         let in_nft = chains.iter().any(|chain| chain.family == nft::header(family) && chain.table == name);
-        let legacy = fs::read_to_string(format!("/proc/thread-self/net/{}_tables_names", nft::header(family)));
-        let in_legacy = legacy.is_ok_and(|names| names.lines().any(|line| line == name));
+        let legacy = format!("/proc/thread-self/net/{}_tables_names", nft::header(family));
+        let in_legacy =
+            tokio::fs::read_to_string(legacy).await.is_ok_and(|names| names.lines().any(|line| line == name));
         let mut tables = Vec::new();
         for (is_nft, is_used) in [(true, in_nft), (false, in_legacy)] {
             if is_used && let Some(program) = program_of(family, is_nft).await {
@@ -59,7 +58,8 @@ impl Table {
 async fn program_of(family: Family, is_nft: bool) -> Option<String> {
     let plain = family.choose("iptables", "ip6tables");
     let specific = format!("{plain}-{}", if is_nft { "nft" } else { "legacy" });
-    if program::is_installed(&specific) {
+    let name = specific.clone();
+    if blocking::run(move || program::is_installed(&name)).await {
         return Some(specific);
     }
     // Distributions with a single backend install it under the plain name only.

@@ -12,7 +12,7 @@ use pintle_base::clock;
 
 use crate::options::NodeOptions;
 use crate::readiness::Readiness;
-use crate::{limits, program};
+use crate::{blocking, limits, program};
 
 /// The key of this module in [`Readiness`].
 pub(crate) const COMPONENT: &str = "kernel network settings";
@@ -29,7 +29,7 @@ const CLOSE_WAIT_SECONDS: u32 = 3600;
 pub(crate) async fn run(options: Arc<NodeOptions>, readiness: Readiness) {
     let (kernel, mut has_warned) = (Kernel::default(), false);
     loop {
-        if let Err(error) = kernel.raise_close_wait()
+        if let Err(error) = kernel.offload(Kernel::raise_close_wait).await
             && !std::mem::replace(&mut has_warned, true)
         {
             tracing::warn!(%error, "half-closed connections time out; run `sysctl -w {CLOSE_WAIT}={CLOSE_WAIT_SECONDS}`");
@@ -45,6 +45,7 @@ pub(crate) fn problem(readiness: &Readiness) -> Option<String> {
 }
 
 /// Access to the kernel; tests substitute a directory and a script.
+#[derive(Clone)]
 pub(super) struct Kernel {
     sysctls: PathBuf,
     modprobe: String,
@@ -79,16 +80,14 @@ impl Kernel {
 
     /// Turns on the settings that are off. The node is NotReady while that fails.
     async fn check(&self, options: &NodeOptions, readiness: &Readiness) {
-        let mut results = vec![self.enable(FORWARD_IPV4)];
-        if options.node_ips().any(|address| address.is_ipv6()) && !self.is_on(FORWARD_IPV6) {
-            results.push(self.keep_advertised_routes(&options.network.bridge).and_then(|()| self.enable(FORWARD_IPV6)));
-        }
+        let has_ipv6 = options.node_ips().any(|address| address.is_ipv6());
+        let bridge = options.network.bridge.clone();
+        let mut results = self.offload(move |kernel| kernel.enable_forwarding(has_ipv6, &bridge)).await;
         if options.network.own {
             results.push(self.load_module().await);
         }
-        if self.has_module() {
-            results.extend(FILTER_BRIDGES.map(|name| self.enable(name)));
-        }
+        results.extend(self.offload(Self::filter_bridges).await);
+
         let problems = results.into_iter().filter_map(Result::err).collect::<Vec<_>>().join("; ");
         if problems.is_empty() {
             readiness.clear(COMPONENT);
@@ -96,6 +95,27 @@ impl Kernel {
             tracing::error!(problems, "the kernel is not set up for pod traffic");
             readiness.fail(COMPONENT, problems);
         }
+    }
+
+    /// Runs `work` on the blocking pool. Writing a network sysctl can wait for the kernel's lock of all interfaces.
+    async fn offload<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let kernel = self.clone();
+        blocking::run(move || work(&kernel)).await
+    }
+
+    fn enable_forwarding(&self, has_ipv6: bool, bridge: &str) -> Vec<Result<(), String>> {
+        let mut results = vec![self.enable(FORWARD_IPV4)];
+        if has_ipv6 && !self.is_on(FORWARD_IPV6) {
+            results.push(self.keep_advertised_routes(bridge).and_then(|()| self.enable(FORWARD_IPV6)));
+        }
+        results
+    }
+
+    fn filter_bridges(&self) -> Vec<Result<(), String>> {
+        if !self.has_module() {
+            return Vec::new();
+        }
+        FILTER_BRIDGES.iter().map(|name| self.enable(name)).collect()
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -121,11 +141,11 @@ impl Kernel {
     }
 
     async fn load_module(&self) -> Result<(), String> {
-        if self.has_module() {
+        if self.offload(Self::has_module).await {
             return Ok(());
         }
         let loaded = program::run(&self.modprobe, &["br_netfilter"], None, limits::PROGRAM).await;
-        if self.has_module() {
+        if self.offload(Self::has_module).await {
             tracing::info!("loaded the kernel module br_netfilter");
             return Ok(());
         }

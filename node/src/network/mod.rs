@@ -34,6 +34,7 @@ use pintle_base::error::Chain;
 use pintle_client::{Key, SharedReflector, addresses};
 use pintle_netlink::{self as netlink, address};
 
+use crate::blocking;
 #[doc(hidden)]
 pub use crate::compat::network::*;
 use crate::limits::ROUTES_VERIFY;
@@ -125,12 +126,21 @@ async fn try_bring_up(options: &NodeOptions, cidr: &str) -> Result<(), SetupErro
         }
     }
     let mtu = mtu::of_pods(options).await.unwrap_or(mtu::ETHERNET);
-    let NetworkOptions { cni_conf_dir, bridge, own, .. } = &options.network;
-    let configured = match own {
-        true => cni::write(cni_conf_dir, &options.data_dir, bridge, cidr, mtu),
-        false => cni::remove(cni_conf_dir),
-    };
+    let configured =
+        if options.network.own { write_cni_config(options, cidr, mtu).await } else { remove_cni_config(options).await };
     configured.map_err(SetupError::Configuration)
+}
+
+async fn write_cni_config(options: &NodeOptions, cidr: &str, mtu: u32) -> io::Result<()> {
+    let NetworkOptions { cni_conf_dir, bridge, .. } = options.network.clone();
+    let data_dir = options.data_dir.clone();
+    let cidr = cidr.to_owned();
+    blocking::run(move || cni::write(&cni_conf_dir, &data_dir, &bridge, &cidr, mtu)).await
+}
+
+async fn remove_cni_config(options: &NodeOptions) -> io::Result<()> {
+    let conf_dir = options.network.cni_conf_dir.clone();
+    blocking::run(move || cni::remove(&conf_dir)).await
 }
 
 /// The networks of a setting such as `cluster-cidr`.

@@ -10,7 +10,8 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_netlink::{address, link, route};
 
-use super::{cni, limits, tunnel};
+use super::{cni, limits, tunnel, write_cni_config};
+use crate::blocking;
 use crate::options::NodeOptions;
 
 /// The MTU if the network's is unknown.
@@ -36,12 +37,17 @@ pub(super) async fn of_pods(options: &NodeOptions) -> Option<u32> {
     }
     // The bridge silently drops jumbo frames for pods that started without them, so those wait for a reboot.
     if !found.is_empty() && matches!(link::get(&options.network.bridge).await, Ok(Some(_))) {
-        found.push(cni::written_mtu(&options.network.cni_conf_dir).unwrap_or(ETHERNET).max(ETHERNET));
+        found.push(in_cni_config(options).await.unwrap_or(ETHERNET).max(ETHERNET));
     }
 
     let smallest = found.into_iter().filter(|mtu| *mtu <= LARGEST).min()?;
     let has_ipv6 = Family::V6.part(&options.network.cluster_cidr).is_some();
     Some(if has_ipv6 { smallest.max(SMALLEST_FOR_IPV6) } else { smallest })
+}
+
+async fn in_cni_config(options: &NodeOptions) -> Option<u32> {
+    let conf_dir = options.network.cni_conf_dir.clone();
+    blocking::run(move || cni::written_mtu(&conf_dir)).await
 }
 
 async fn of_interface(own: IpAddr) -> Option<u32> {
@@ -51,12 +57,11 @@ async fn of_interface(own: IpAddr) -> Option<u32> {
 
 /// Applies changes of the MTU. Runs until dropped.
 pub(crate) async fn follow(options: &NodeOptions, cidr: &str) -> Infallible {
-    let network = &options.network;
     loop {
         if let Some(mtu) = of_pods(options).await
-            && cni::written_mtu(&network.cni_conf_dir).is_some_and(|written| written != mtu)
+            && in_cni_config(options).await.is_some_and(|written| written != mtu)
         {
-            match cni::write(&network.cni_conf_dir, &options.data_dir, &network.bridge, cidr, mtu) {
+            match write_cni_config(options, cidr, mtu).await {
                 Ok(()) => tracing::warn!(mtu, "the network's MTU changed; running pods keep theirs until recreated"),
                 Err(error) => tracing::warn!(%error, mtu, "new MTU not written to the CNI configuration, will retry"),
             }

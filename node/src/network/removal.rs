@@ -2,8 +2,6 @@
 //!
 //! Sysctls and kernel modules stay: other software may have come to rely on them.
 
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,10 +10,11 @@ use pintle_base::error::Chain;
 use pintle_netlink::{self as netlink, address, link, neighbour, route};
 
 use super::names::{BALANCERS_INTERFACE, BALANCERS_TABLE, POLICIES_TABLE, PROXY_TABLE};
-use super::{cni, firewall, host_ports, local_addresses, netlink_family, networks, routes, tunnel};
+use super::{cni, firewall, host_ports, local_addresses, netlink_family, networks, remove_cni_config, routes, tunnel};
 use crate::nft::{self, ListedChain};
 use crate::options::NodeOptions;
 use crate::program::ProgramError;
+use crate::{blocking, tree};
 
 /// All of pintle's nftables tables.
 pub(super) const TABLES: [&str; 5] = [PROXY_TABLE, POLICIES_TABLE, host_ports::TABLE, tunnel::TABLE, BALANCERS_TABLE];
@@ -49,7 +48,9 @@ pub async fn tear_down(options: &NodeOptions) -> Result<(), RemoveError> {
     let of = |interface: &str| -> Vec<IpAddr> {
         addresses.iter().filter(|(name, _)| name == interface).map(|(_, address)| *address).collect()
     };
-    let pods = [networks(&network.cluster_cidr), cni::written_ranges(&network.cni_conf_dir)].concat();
+    let conf_dir = network.cni_conf_dir.clone();
+    let written = blocking::run(move || cni::written_ranges(&conf_dir)).await;
+    let pods = [networks(&network.cluster_cidr), written].concat();
 
     // Addresses and interfaces go before the tables that protect them.
     errors.note("the NDP proxy entries of load balancers", remove_proxy_entries(&of(BALANCERS_INTERFACE)).await.err());
@@ -76,9 +77,9 @@ pub async fn tear_down(options: &NodeOptions) -> Result<(), RemoveError> {
         errors.note("the rules of host ports", host_ports::portmap::remove(&listed, &pods).await);
     }
 
-    errors.note("the CNI configuration", cni::remove(&network.cni_conf_dir).err());
-    let records = fs::remove_dir_all(cni::addresses_dir(&options.data_dir)).err();
-    errors.note("the records of pod addresses", records.filter(|error| error.kind() != io::ErrorKind::NotFound));
+    errors.note("the CNI configuration", remove_cni_config(options).await.err());
+    let records = cni::addresses_dir(&options.data_dir);
+    errors.note("the records of pod addresses", blocking::run(move || tree::remove(&records)).await.err());
     if errors.failures.is_empty() { Ok(()) } else { Err(errors) }
 }
 
@@ -87,7 +88,7 @@ pub(crate) async fn hand_over(options: Arc<NodeOptions>) {
     let mut errors = RemoveError::default();
     let listed = list_chains(&mut errors).await;
     // The table protects the loopback address from pods for as long as this is on. There may be no bridge.
-    let _ = fs::write(format!("/proc/sys/net/ipv4/conf/{}/route_localnet", options.network.bridge), "0");
+    let _ = tokio::fs::write(format!("/proc/sys/net/ipv4/conf/{}/route_localnet", options.network.bridge), "0").await;
     errors.note("the table of host ports", remove_tables(&listed, &[host_ports::TABLE]).await.err());
     errors.note("the iptables chains", firewall::remove(&listed).await);
     if !errors.failures.is_empty() {
@@ -198,7 +199,7 @@ mod tests {
             for _ in 0..2 {
                 tear_down(&options).await.expect("removed");
                 assert_eq!(sh(STATE).await, before);
-                assert_eq!(fs::read_dir(&options.network.cni_conf_dir).expect("list").count(), 0);
+                assert_eq!(std::fs::read_dir(&options.network.cni_conf_dir).expect("list").count(), 0);
             }
         });
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service};
@@ -145,7 +144,7 @@ impl HostMonitor {
 
 /// The ports on which systemd listens for a socket-activated sshd.
 async fn activated_ssh_ports() -> Vec<u16> {
-    if !Path::new("/run/systemd/system").exists() {
+    if tokio::fs::metadata("/run/systemd/system").await.is_err() {
         return Vec::new();
     }
     let arguments = ["show", "--property=Listen", "ssh.socket", "sshd.socket"];

@@ -2,8 +2,6 @@
 //!
 //! Invariants: an image that is present is never replaced; a failure is logged and leaves the pull to the runtime.
 
-use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +10,7 @@ use pintle_base::{clock, rng};
 use tokio::sync::Mutex;
 
 use super::{CriRuntime, Runtime, RuntimeError};
-use crate::{images, limits, program};
+use crate::{blocking, images, limits, program, tree};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -80,7 +78,10 @@ impl State {
         if let Some((_, name)) = self.name.as_ref().filter(|(known, _)| *known == pid) {
             return name.clone();
         }
-        let command_line = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
+        let command_line = match pid {
+            Some(pid) => tokio::fs::read_to_string(format!("/proc/{pid}/cmdline")).await.ok(),
+            None => None,
+        };
         let file = command_line.as_deref().and_then(config_file);
         let arguments: Vec<&str> =
             file.into_iter().flat_map(|file| ["--config", file]).chain(["config", "dump"]).collect();
@@ -105,15 +106,17 @@ async fn import_if_missing(runtime: &CriRuntime, name: &str) -> Result<(), Error
         return Err(format!("the runtime expects {name}, and no other image has that digest").into());
     }
     let directory = std::env::temp_dir().join(format!("pintle-pause-{}", rng::uuid()));
-    fs::DirBuilder::new().mode(0o700).create(&directory)?;
+    tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await?;
     let archive = directory.join("pause.tar");
     let import = async {
-        images::write_pause_as(&archive, name)?;
+        let path = archive.clone();
+        let name = name.to_owned();
+        blocking::run(move || images::write_pause_as(&path, &name)).await?;
         images::import(runtime.socket(), &archive).await?;
         Ok::<_, Error>(())
     };
     let imported = import.await;
-    fs::remove_dir_all(&directory).unwrap_or_default();
+    blocking::run(move || tree::remove(&directory)).await.unwrap_or_default();
     imported?;
     let listed = async {
         while runtime.image(name).await?.is_none() {

@@ -144,25 +144,27 @@ async fn retained_logs(cursor: Option<&str>, context: &Context) -> Reply {
 
 /// Makes or removes the directory of a local volume. Without `data_dir`, as on a simulated node, there is none.
 async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Reply {
-    let work: fn(PathBuf, &str) -> io::Result<Value> = match *method {
-        Method::PUT => |data_dir, name| Ok(json!({ "path": local::make(&data_dir, name)? })),
-        Method::DELETE => |data_dir, name| {
-            local::retire(&data_dir, name)?;
-            // Delete in the background, because the volume may be large.
-            std::thread::Builder::new().name("volume-remover".to_owned()).spawn(move || {
-                if let Err(error) = local::sweep(&data_dir) {
-                    tracing::warn!(%error, "the content of a removed volume is still there, the next start tries again");
-                }
-            })?;
-            Ok(json!({}))
-        },
-        Method::POST if data_dir.is_none() => |_, _| Ok(Value::Null),
-        _ => return refused(StatusCode::METHOD_NOT_ALLOWED),
-    };
-    let Some(data_dir) = data_dir else {
-        return json_response(StatusCode::OK, &json!({ "path": format!("/simulated/{name}") }));
-    };
-    volume_response(move || work(data_dir, &name)).await
+    match (method, data_dir) {
+        (&Method::PUT, Some(data_dir)) => {
+            volume_response(move || Ok(json!({ "path": local::make(&data_dir, &name)? }))).await
+        }
+        (&Method::DELETE, Some(data_dir)) => volume_response(move || remove_volume(data_dir, &name)).await,
+        (&Method::PUT | &Method::DELETE | &Method::POST, None) => {
+            json_response(StatusCode::OK, &json!({ "path": format!("/simulated/{name}") }))
+        }
+        _ => refused(StatusCode::METHOD_NOT_ALLOWED),
+    }
+}
+
+fn remove_volume(data_dir: PathBuf, name: &str) -> io::Result<Value> {
+    local::retire(&data_dir, name)?;
+    // Delete in the background, because the volume may be large.
+    std::thread::Builder::new().name("volume-remover".to_owned()).spawn(move || {
+        if let Err(error) = local::sweep(&data_dir) {
+            tracing::warn!(%error, "the content of a removed volume is still there, the next start tries again");
+        }
+    })?;
+    Ok(json!({}))
 }
 
 /// Starts or polls the copy of the volume `source`. The path in the response is null until the copy is complete.

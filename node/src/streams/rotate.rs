@@ -12,8 +12,8 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_proto::cri_v1::ContainerState;
 
-use crate::limits;
 use crate::runtime::Runtime;
+use crate::{blocking, limits};
 
 const PERIOD: Duration = Duration::from_secs(10);
 
@@ -26,19 +26,20 @@ pub async fn run(runtime: Arc<dyn Runtime>) {
         for container in containers.iter().filter(|one| one.state == ContainerState::ContainerRunning as i32) {
             let Ok(status) = runtime.container(&container.id).await else { continue };
             let path = PathBuf::from(status.log_path);
-            if !fs::metadata(&path).is_ok_and(|meta| meta.len() > limits::LOG_ROTATE_BYTES) {
+            if !tokio::fs::metadata(&path).await.is_ok_and(|meta| meta.len() > limits::LOG_ROTATE_BYTES) {
                 continue;
             }
             let stamp = clock::unix_millis().to_string();
-            if let Err(error) = fs::rename(&path, rotated(&path, &stamp)) {
+            let log = path.clone();
+            if let Err(error) = tokio::fs::rename(&path, rotated(&path, &stamp)).await {
                 tracing::warn!(path = %path.display(), %error, "log not rotated");
             } else if let Err(error) = runtime.reopen_log(&container.id).await {
                 tracing::warn!(path = %path.display(), error = %Chain(&error), "log not reopened after rotation");
                 // Otherwise the container would keep writing to the renamed file, which nobody reads.
-                if let Err(error) = restore(&path, &stamp) {
+                if let Err(error) = blocking::run(move || restore(&log, &stamp)).await {
                     tracing::warn!(path = %path.display(), %error, "log not renamed back");
                 }
-            } else if let Err(error) = prune(&path) {
+            } else if let Err(error) = blocking::run(move || prune(&log)).await {
                 tracing::warn!(path = %path.display(), %error, "old logs not removed");
             }
         }

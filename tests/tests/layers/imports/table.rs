@@ -97,8 +97,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "blocking
-         credential_providers evictions metrics readiness retained_logs run_dir tree
+        "blocking tree
+         credential_providers evictions metrics readiness retained_logs run_dir
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
          devices dra images manifests nft options
