@@ -16,6 +16,7 @@ use crate::cgroups::Cgroups;
 #[doc(hidden)]
 pub use crate::compat::cleanup::*;
 use crate::options::{NodeOptions, RuntimeChoice};
+use crate::plugins::var_log;
 use crate::pod_spec::resources::Amounts;
 use crate::pods::sandbox_metadata::{Creator, creator};
 use crate::runtime::{CriRuntime, Runtime, RuntimeError, label};
@@ -123,9 +124,13 @@ async fn remove_sandboxes(runtime: &CriRuntime, sandboxes: Vec<PodSandbox>) -> R
 }
 
 fn remove_logs(directories: &[PathBuf], links: Option<&Path>) -> Result<(), CleanupError> {
-    for link in links.map(entries).transpose()?.unwrap_or_default() {
-        if fs::read_link(&link).is_ok_and(|log| directories.iter().any(|directory| log.starts_with(directory))) {
-            fs::remove_file(&link).map_err(failed("remove", &link))?;
+    if let Some(links) = links {
+        let targets: Vec<PathBuf> =
+            directories.iter().map(|directory| var_log::link_target(links, directory)).collect();
+        for link in entries(links)? {
+            if fs::read_link(&link).is_ok_and(|log| targets.iter().any(|target| log.starts_with(target))) {
+                fs::remove_file(&link).map_err(failed("remove", &link))?;
+            }
         }
     }
     directories.iter().try_for_each(|directory| tree::remove(directory).map_err(failed("remove", directory)))

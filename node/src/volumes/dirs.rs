@@ -37,6 +37,12 @@ impl PodDirs {
         })
     }
 
+    /// Lets hostPath volumes below `/var/log` find the logs of a node that has a `/var/log` of its own.
+    pub(crate) fn with_log_dir(mut self, log_dir: &Path) -> Self {
+        self.paths = self.paths.with_log_dir(log_dir);
+        self
+    }
+
     /// The directories of all pods below `data_dir`.
     pub(crate) fn all(data_dir: &Path) -> io::Result<Vec<Self>> {
         let entries = match fs::read_dir(data_dir.join("pods")) {
