@@ -182,7 +182,7 @@ conformance: setup-run setup-tools setup-addons build ## Run the Kubernetes v1.3
 e2e: setup-run setup-tools setup-addons build ## Run the tests of Kubernetes' e2e suite beyond conformance (FOCUS=regex), and write docs/reference/e2e.md
 	scripts/e2e $(if $(FOCUS),--focus '$(FOCUS)')
 
-addons: setup-run setup-tools setup-addons build ## Run cert-manager, Flux, Flannel, metrics-server, kube-state-metrics and CloudNativePG; needs root and Go
+addons: setup-run setup-tools setup-addons build ## Run cert-manager, Flux, Flannel, metrics-server, kube-state-metrics, CloudNativePG and Velero; needs root and Go
 	tests/addons/run
 
 kubelets: setup-run setup-tools setup-addons build ## Join an unmodified kubelet with kubeadm, and run the suite's network and CLI tests on it; needs root and Go

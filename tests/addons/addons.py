@@ -12,6 +12,7 @@ from typing import Any
 
 import archives
 import modules
+import velero
 from common import TOOLS, log, output
 from kubectl import Kubectl, until
 
@@ -228,4 +229,5 @@ ALL = {
     "cert-manager": Addon(cert_manager_images, cert_manager),
     "flux": Addon(flux_images, flux),
     "cloudnative-pg": Addon(cloudnative_pg_images, cloudnative_pg),
+    "velero": Addon(velero.images, velero.check),
 }

@@ -40,12 +40,12 @@ def base() -> Path:
     return WORK / "debian.image.tar"
 
 
-def of(module: modules.Module, tag: str, files: dict[str, str], user: str = NONROOT) -> Path:
+def of(module: modules.Module, tag: str, files: dict[str, str], user: str = NONROOT, arguments: tuple[str, ...] = ()) -> Path:
     """Builds an image with the module's programs, which `files` gives by their path. The first is the entry point."""
     module.build()
     layer, name = debian(), tag.rsplit("/", 1)[1].replace(":", "-")
     maker = images.Maker(WORK)
-    maker.image(name, [tag], [layer, maker.layer(f"{name}-{module.version}", programs(module, files))], {"Entrypoint": [next(iter(files))], "User": user})
+    maker.image(name, [tag], [layer, maker.layer(f"{name}-{module.version}", programs(module, files))], {"Entrypoint": [next(iter(files)), *arguments], "User": user})
     return WORK / f"{name}.image.tar"
 
 

@@ -56,3 +56,5 @@ CLOUDNATIVE_PG = Module("github.com/cloudnative-pg/cloudnative-pg", "v1.30.2", {
 CERT_MANAGER = Module("github.com/cert-manager/cert-manager", "v1.11.5", {name: f"./cmd/{name}" for name in ("controller", "webhook", "cainjector")})
 FLUX_SOURCE = Module("github.com/fluxcd/source-controller", "v1.9.6", {"source-controller": "."}, ("api",), pinned=("github.com/fluxcd/pkg/artifact@v0.18.0",))
 FLUX_KUSTOMIZE = Module("github.com/fluxcd/kustomize-controller", "v1.9.6", {"kustomize-controller": "."}, ("api",))
+VELERO = Module("github.com/vmware-tanzu/velero", "v1.18.3", {name: f"./cmd/{name}" for name in ("velero", "velero-restore-helper")}, pinned=("k8s.io/cli-runtime@v0.33.4",))
+VELERO_AWS = Module("github.com/vmware-tanzu/velero-plugin-for-aws", "v1.14.3", {"velero-plugin-for-aws": "./velero-plugin-for-aws", "cp-plugin": "./hack/cp-plugin"})

@@ -29,6 +29,7 @@ mod ipv6_only;
 mod jepsen;
 mod jepsen_operations;
 mod kubectl;
+mod kubelet_files;
 mod layers;
 mod local_network;
 mod metrics;
