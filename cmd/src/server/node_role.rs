@@ -72,7 +72,7 @@ struct Server {
     boot_id: String,
     members: BTreeSet<String>,
     is_leader: bool,
-    /// Whether all servers run one version. An older leader would leave a labelled Node out of topology hints.
+    /// Whether all servers run one version. An upgrade that is abandoned halfway should leave no label.
     is_upgraded: bool,
 }
 
