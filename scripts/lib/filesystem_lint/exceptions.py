@@ -1,0 +1,11 @@
+"""The functions that may break a rule, each with its reason. An entry that is no longer needed fails the lint."""
+
+BLOCKING = {
+    "pintle_node::nft::families": "one lookup in /proc/sys, which waits for no device",
+}
+
+WALKING = {
+    "pintle_node::cgroups::hierarchy::remove_tree": "the files of a cgroup cannot be unlinked, and PATH_MAX bounds the depth",
+    "pintle_node::images::archive::entries_of": "reads a caller's directory to build an image; the agent never calls it",
+    "pintle_node::plugins::registry::sockets": "lists three levels at most, and changes nothing",
+}
