@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use futures::StreamExt;
 use pintle_proto::cri_v1::PodSandbox;
@@ -66,7 +65,7 @@ pub async fn remove_agent_pods(options: &NodeOptions) -> Result<(), CleanupError
     let RuntimeChoice::Cri { socket } = &options.runtime else { return Ok(()) };
     let runtime = CriRuntime::new(socket);
     let cgroup_root = options.cgroup_root.clone();
-    let cgroups = Arc::new(blocking::run(move || Cgroups::new(&cgroup_root, &Amounts::default(), None)).await);
+    let cgroups = blocking::run(move || Cgroups::new(&cgroup_root, &Amounts::default(), None)).await;
     let mut uids: BTreeSet<String> = list(options.data_dir.join("pods")).await?.iter().map(|path| name(path)).collect();
     let logs = [list(options.log_dir.clone()).await?, list(options.data_dir.join("logs")).await?].concat();
     // A pod has its log directory from before its first sandbox until after its last.
@@ -74,7 +73,7 @@ pub async fn remove_agent_pods(options: &NodeOptions) -> Result<(), CleanupError
     let mut sandboxes = match runtime.sandboxes(None).await {
         Ok(sandboxes) => sandboxes,
         Err(source) => {
-            if uids.iter().any(|uid| has_logs(uid)) || any_has_cgroup(Arc::clone(&cgroups), uids.clone()).await {
+            if uids.iter().any(|uid| has_logs(uid)) || any_has_cgroup(&cgroups, &uids).await {
                 return Err(CleanupError::RuntimeDown { socket: socket.clone(), source });
             }
             Vec::new()
@@ -104,8 +103,13 @@ pub async fn remove_agent_pods(options: &NodeOptions) -> Result<(), CleanupError
     unmounted.unwrap_or_else(|error| Err(error.into())).map_err(failed("unmount the volumes below", &options.data_dir))
 }
 
-async fn any_has_cgroup(cgroups: Arc<Cgroups>, uids: BTreeSet<String>) -> bool {
-    blocking::run(move || uids.iter().any(|uid| cgroups.find_pod(uid).is_some())).await
+async fn any_has_cgroup(cgroups: &Cgroups, uids: &BTreeSet<String>) -> bool {
+    for uid in uids {
+        if cgroups.pod_cgroup(uid).await.is_some() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Tries all, and returns the first error. The runtime removes the containers of a sandbox with it.

@@ -84,8 +84,13 @@ pub const REFERENCES_CACHED: usize = 2048;
 pub const REFERENCE_WAIT: Duration = Duration::from_secs(2);
 /// After such a timeout, cached values are used for this long without contacting a server.
 pub const REFERENCE_SILENCE: Duration = Duration::from_secs(10);
-/// Volumes of one pod that are refreshed at once, so that a slow one does not delay the others.
-pub(crate) const VOLUME_REFRESHES: usize = 8;
+/// Initial backoff of a volume's setup or teardown. Most failures are short-lived races.
+pub(crate) const VOLUME_RETRY: Duration = Duration::from_millis(500);
+/// Maximum backoff of a volume's teardown, for which the pod's deletion waits.
+pub(crate) const VOLUME_TEARDOWN_RETRY_MAX: Duration = Duration::from_secs(5);
+/// Concurrent operations on one pod's projected volumes and emptyDirs, and again on its other volumes except those of
+/// CSI drivers. Each can hold a thread.
+pub(crate) const VOLUME_OPERATIONS: usize = 8;
 /// Timeout for the service account tokens of one volume. The next refresh must come before a 10-minute token expires.
 pub(crate) const TOKEN_REQUEST: Duration = Duration::from_secs(30);
 /// Bytes of one projected volume; ConfigMap and Secret are bounded at 1 MiB each by the API server.

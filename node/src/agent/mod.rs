@@ -73,6 +73,9 @@ impl Chosen {
 /// The agent's caches of cluster objects.
 struct Views {
     pods: SharedReflector<Pod>,
+    unmirrored: manifests::Unmirrored,
+    /// `pods`, and the static pods without a mirror pod.
+    all_pods: SharedReflector<Pod>,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     nodes: SharedReflector<Node>,
@@ -153,7 +156,11 @@ impl Agent {
     pub async fn run(self) {
         let checkpoint = self.checkpoint.clone();
         let mut restored = blocking::run(move || checkpoint.restore()).await;
-        let views = self.views(&mut restored);
+        let unmirrored = manifests::Unmirrored::new(&self.options.data_dir);
+        if self.options.static_pods.is_some() {
+            unmirrored.restore_pods().await;
+        }
+        let views = self.views(&mut restored, unmirrored);
         let mut network = self.prepare_network();
         let context = self.start_credentials(&views);
         self.start_node(&views.nodes);
@@ -204,7 +211,7 @@ impl Agent {
     }
 
     /// Starts the caches. They are seeded from the checkpoint, and are checkpointed from their first confirmed list on.
-    fn views(&self, restored: &mut Restored) -> Views {
+    fn views(&self, restored: &mut Restored, unmirrored: manifests::Unmirrored) -> Views {
         let (options, own) = (&self.options, self.options.node_name.clone());
         // Watch all nodes only if routes need them: 500 simulated agents must not watch 500 nodes each.
         let all = self.runtime().is_real() && options.network.routes;
@@ -213,6 +220,8 @@ impl Agent {
         let is_own = move |node: &Node| node.metadata.name.as_deref() == Some(own.as_str());
         let nodes = self.view(kind::NODES, node, restored.nodes.take(), is_own);
         let pods = self.view(kind::PODS, here, restored.pods.take(), |_| true);
+        let all_pods =
+            if options.static_pods.is_some() { unmirrored.merged_with(&pods, &self.group) } else { pods.clone() };
         let policies = match self.enforces_policies() {
             true => {
                 let view = self.seeded_view(kind::POLICIES, Selection::all(), restored.policies.take());
@@ -228,13 +237,13 @@ impl Agent {
         if self.runtime().is_real() || options.network.dns || options.network.proxy {
             let services = self.view(kind::SERVICES, Selection::all(), restored.services.take(), |_| true);
             let slices = self.view(kind::SLICES, Selection::all(), restored.slices.take(), |_| true);
-            return Views { pods, services, slices, nodes, policies, ingresses };
+            return Views { pods, unmirrored, all_pods, services, slices, nodes, policies, ingresses };
         }
         // Nothing on this node uses them, so mark them as synced and empty.
         let (services, slices) = (SharedReflector::detached(), SharedReflector::detached());
         services.replace(Vec::new());
         slices.replace(Vec::new());
-        Views { pods, services, slices, nodes, policies, ingresses }
+        Views { pods, unmirrored, all_pods, services, slices, nodes, policies, ingresses }
     }
 
     fn view<K: Reflected + Serialize>(
@@ -309,6 +318,7 @@ impl Agent {
         context.host_dns.current = Some(self.host_resolver.subscribe());
         context.host_dns.forwarder = self.dns_forwarder();
         context.static_pods.clone_from(&options.static_pods);
+        context.unmirrored = views.unmirrored.clone();
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
         context.references.restore(Kind::ConfigMap, config_maps);
         context.references.restore(Kind::Secret, secrets.secrets);
@@ -326,7 +336,7 @@ impl Agent {
             self.pace.clone(),
         );
         self.group.spawn_until_stopped("session", sessions.run());
-        let shutdown = options.shutdown.clone().run(Arc::clone(&context), pods.clone());
+        let shutdown = options.shutdown.clone().run(Arc::clone(&context), views.all_pods.clone());
         self.group.spawn_until_stopped("shutdown", shutdown);
         if let Some(directory) = options.static_pods.clone() {
             let (nodes, own) = (views.nodes.clone(), options.node_name.clone());
@@ -335,6 +345,7 @@ impl Agent {
                 self.client.clone(),
                 self.recorder.clone(),
                 pods.clone(),
+                views.unmirrored.clone(),
                 nodes,
                 own,
                 options.shutdown.clone(),

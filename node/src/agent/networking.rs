@@ -269,7 +269,7 @@ impl Agent {
         let views = policies::Views {
             policies: views.policies.clone(),
             slices: views.slices.clone(),
-            pods: views.pods.clone(),
+            pods: views.all_pods.clone(),
         };
         self.group.spawn_until_stopped("network-policies", policies::run(views, guard.clone()));
         guard
@@ -280,7 +280,7 @@ impl Agent {
         if !self.runtime().is_real() || !self.options.network.own {
             return None;
         }
-        let host_ports = HostPorts::new(views.pods.clone());
+        let host_ports = HostPorts::new(views.all_pods.clone());
         let task = host_ports.clone().run(Arc::clone(&self.options), Some(self.runtime()), self.readiness.clone());
         self.group.spawn_until_stopped("host-ports", task);
         Some(host_ports)

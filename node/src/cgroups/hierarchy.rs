@@ -43,6 +43,11 @@ impl Hierarchy {
         self.directory("memory", &cgroup.relative()).is_dir()
     }
 
+    /// [`Self::exists`] for async code.
+    pub(super) async fn has_cgroup(&self, cgroup: &Cgroup) -> bool {
+        tokio::fs::metadata(self.directory("memory", &cgroup.relative())).await.is_ok_and(|found| found.is_dir())
+    }
+
     /// The cgroup that the pod with this uid has now.
     pub(crate) fn find_pod(&self, root: &str, uid: &str) -> Option<Cgroup> {
         Cgroup::candidates(root, uid).into_iter().find(|cgroup| self.exists(cgroup))

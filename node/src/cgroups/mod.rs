@@ -25,10 +25,10 @@ pub(crate) use self::hierarchy::Hierarchy;
 use self::hugepages::PageSize;
 pub(crate) use self::limits::Limits;
 pub(crate) use self::name::Cgroup;
-use crate::metrics;
 use crate::pod_spec::resources::{self, Amounts, Qos};
 use crate::readiness::Readiness;
 use crate::runtime::{CgroupDriver, Runtime};
+use crate::{blocking, metrics};
 
 /// The name under which problems are reported to [`Readiness`].
 const COMPONENT: &str = "cgroups";
@@ -84,17 +84,17 @@ impl Cgroups {
     }
 
     /// The cgroup that the pod with this uid has now.
-    pub(crate) fn find_pod(&self, uid: &str) -> Option<Cgroup> {
-        self.hierarchy.find_pod(&self.root, uid)
+    pub(crate) async fn pod_cgroup(&self, uid: &str) -> Option<Cgroup> {
+        let (hierarchy, root, uid) = (self.hierarchy.clone(), self.root.clone(), uid.to_owned());
+        blocking::run(move || hierarchy.find_pod(&root, &uid)).await
     }
 
     /// The number of processes of this pod that the OOM killer has ended; 0 on cgroup v1.
-    pub(crate) fn oom_kills(&self, uid: &str) -> u64 {
-        let read = || {
-            let file = self.hierarchy.directory("memory", &self.find_pod(uid)?.relative()).join("memory.events");
-            std::fs::read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
-        };
-        read().unwrap_or(0)
+    pub(crate) async fn oom_kills(&self, uid: &str) -> u64 {
+        let Some(cgroup) = self.pod_cgroup(uid).await else { return 0 };
+        let file = self.hierarchy.directory("memory", &cgroup.relative()).join("memory.events");
+        let events = tokio::fs::read_to_string(file).await.unwrap_or_default();
+        events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
     }
 
     /// Creates the cgroup for a new sandbox of `pod`. Nothing of the pod may be running.
@@ -103,7 +103,7 @@ impl Cgroups {
         self.apply_shared(driver).await?;
         let cgroup = Cgroup::new(driver, &Qos::of(pod).cgroup_parent(&self.root, uid));
         for other in Cgroup::candidates(&self.root, uid) {
-            if other != cgroup && self.hierarchy.exists(&other) {
+            if other != cgroup && self.hierarchy.has_cgroup(&other).await {
                 self.remove(other).await?;
             }
         }
@@ -112,12 +112,13 @@ impl Cgroups {
     }
 
     /// Refuses to lower a pod's memory limit below what it uses, which would have its processes killed.
-    pub(crate) fn check_memory(&self, uid: &str, before: &Limits, wanted: &Limits) -> io::Result<()> {
+    pub(crate) async fn check_memory(&self, uid: &str, before: &Limits, wanted: &Limits) -> io::Result<()> {
         let Some(limit) = wanted.memory.filter(|limit| before.memory.is_none_or(|before| *limit < before)) else {
             return Ok(());
         };
-        let Some(cgroup) = self.find_pod(uid) else { return Ok(()) };
-        match self.working_set(&cgroup) {
+        let Some(cgroup) = self.pod_cgroup(uid).await else { return Ok(()) };
+        let directory = self.hierarchy.directory("memory", &cgroup.relative());
+        match blocking::run(move || Self::working_set(&directory)).await {
             None => Err(io::Error::other("cannot lower the pod memory limit: the cgroup's memory usage is unreadable")),
             Some(used) if used >= limit => Err(io::Error::other(format!(
                 "attempting to set pod memory limit ({limit}) below current usage ({used})"
@@ -127,8 +128,7 @@ impl Cgroups {
     }
 
     /// The memory of a pod that the kernel cannot readily reclaim, in bytes.
-    fn working_set(&self, cgroup: &Cgroup) -> Option<i64> {
-        let directory = self.hierarchy.directory("memory", &cgroup.relative());
+    fn working_set(directory: &Path) -> Option<i64> {
         let read = |file: &str| std::fs::read_to_string(directory.join(file)).ok();
         let (used, key) = read("memory.current")
             .map(|used| (used, "inactive_file "))
@@ -140,7 +140,7 @@ impl Cgroups {
     /// Changes the limits of the pod with this uid, if it has a cgroup.
     pub(crate) async fn resize_pod(&self, uid: &str, limits: &Limits) -> io::Result<()> {
         let _timer = metrics::time_cgroup("update");
-        match self.find_pod(uid) {
+        match self.pod_cgroup(uid).await {
             Some(cgroup) => self.apply(&cgroup, limits).await,
             None => Ok(()),
         }
@@ -160,9 +160,11 @@ impl Cgroups {
         for driver in CgroupDriver::ALL {
             for class in [Qos::BestEffort, Qos::Burstable, Qos::Guaranteed] {
                 let cgroup = Cgroup::new(driver, &class.cgroup(&self.root));
-                if self.hierarchy.children(&cgroup).is_empty() {
+                let (hierarchy, parent) = (self.hierarchy.clone(), cgroup.clone());
+                if blocking::run(move || hierarchy.children(&parent)).await.is_empty() {
                     self.stop_slice(&cgroup).await?;
-                    self.hierarchy.remove_if_unused(&cgroup);
+                    let hierarchy = self.hierarchy.clone();
+                    blocking::run(move || hierarchy.remove_if_unused(&cgroup)).await;
                 }
             }
         }
@@ -171,7 +173,7 @@ impl Cgroups {
 
     /// Adds the kernel-dependent settings to a container's resources. `limits` are the container's; `pod` is its
     /// parent.
-    pub(crate) fn complete(&self, pod: &Cgroup, limits: &Amounts, resources: &mut LinuxContainerResources) {
+    pub(crate) async fn complete(&self, pod: &Cgroup, limits: &Amounts, resources: &mut LinuxContainerResources) {
         let pages = self.page_sizes.iter().map(|size| HugepageLimit {
             page_size: size.kernel_name(),
             limit: limits.units(&size.resource()).and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0),
@@ -179,7 +181,8 @@ impl Cgroups {
         resources.hugepage_limits = pages.collect();
         // The runtime refuses a file that the kernel lacks: both on v1, and the second without swap accounting.
         for (file, value) in [("memory.oom.group", "1"), ("memory.swap.max", "0")] {
-            if self.hierarchy.unified && self.hierarchy.directory("memory", &pod.relative()).join(file).exists() {
+            let path = self.hierarchy.directory("memory", &pod.relative()).join(file);
+            if self.hierarchy.unified && tokio::fs::metadata(path).await.is_ok() {
                 resources.unified.insert(file.to_owned(), value.to_owned());
             }
         }
@@ -217,7 +220,7 @@ impl Cgroups {
                 Err(error) => tracing::warn!(%error, "cgroups are not ready, will retry"),
             }
             has_failed = applied.is_err();
-            pods().iter().for_each(|uid| self.restore_oom_group(uid));
+            self.restore_oom_groups(pods()).await;
             tokio::select! {
                 () = clock::sleep(if has_failed { RETRY } else { CHECK }) => (),
                 _ = shares.changed() => (),
@@ -226,20 +229,29 @@ impl Cgroups {
     }
 
     /// systemd resets `memory.oom.group` whenever it applies a scope's properties again: runc sets none for it.
-    fn restore_oom_group(&self, uid: &str) {
-        let is_affected = |pod: &Cgroup| pod.driver == CgroupDriver::Systemd && self.hierarchy.unified;
-        let Some(pod) = self.find_pod(uid).filter(is_affected) else { return };
-        for scope in self.hierarchy.children(&pod) {
-            if let Err(error) = hierarchy::write(&scope.join("memory.oom.group"), "1") {
-                tracing::debug!(%error, "memory.oom.group not set; the container may have ended");
-            }
+    async fn restore_oom_groups(&self, uids: Vec<String>) {
+        if !self.hierarchy.unified {
+            return;
         }
+        let (hierarchy, root) = (self.hierarchy.clone(), self.root.clone());
+        let restoring = blocking::run(move || {
+            let pods = uids.iter().filter_map(|uid| hierarchy.find_pod(&root, uid));
+            let slices = pods.filter(|pod| pod.driver == CgroupDriver::Systemd);
+            for scope in slices.flat_map(|pod| hierarchy.children(&pod)) {
+                if let Err(error) = hierarchy::write(&scope.join("memory.oom.group"), "1") {
+                    tracing::debug!(%error, "memory.oom.group not set; the container may have ended");
+                }
+            }
+        });
+        restoring.await;
     }
 
     /// Creates the cgroups of all pods and of the QoS classes. The error names the fix.
     async fn apply_shared(&self, driver: CgroupDriver) -> io::Result<()> {
-        let problem = missing_controller(&self.hierarchy, self.pod_pids);
-        if let Some(problem) = problem.or_else(|| missing_systemd(driver, systemd::is_running())) {
+        let (hierarchy, pod_pids) = (self.hierarchy.clone(), self.pod_pids);
+        let problem = blocking::run(move || missing_controller(&hierarchy, pod_pids)).await;
+        let has_systemd = systemd::is_running().await;
+        if let Some(problem) = problem.or_else(|| missing_systemd(driver, has_systemd)) {
             return Err(io::Error::other(problem));
         }
         let mut applied = self.applied.lock().await;
@@ -251,7 +263,7 @@ impl Cgroups {
         ];
         for (class, limits) in classes {
             let cgroup = Cgroup::new(driver, &class.cgroup(&self.root));
-            if cgroup.is_root() || (applied.get(&cgroup) == Some(&limits) && self.hierarchy.exists(&cgroup)) {
+            if cgroup.is_root() || (applied.get(&cgroup) == Some(&limits) && self.hierarchy.has_cgroup(&cgroup).await) {
                 continue;
             }
             self.apply(&cgroup, &limits).await.map_err(|error| {
@@ -292,7 +304,7 @@ impl Cgroups {
 
     async fn stop_slice(&self, cgroup: &Cgroup) -> io::Result<()> {
         let is_slice = cgroup.driver == CgroupDriver::Systemd && !cgroup.is_root();
-        if is_slice && self.hierarchy.exists(cgroup) && systemd::is_running() {
+        if is_slice && self.hierarchy.has_cgroup(cgroup).await && systemd::is_running().await {
             systemd::stop(cgroup).await?;
         }
         Ok(())

@@ -11,7 +11,7 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 
 use super::{Cgroup, Hierarchy, Limits};
-use crate::{limits, program};
+use crate::{blocking, limits, program, tree};
 
 /// Poll interval for the cgroup of a starting slice.
 const POLL: Duration = Duration::from_millis(10);
@@ -19,17 +19,18 @@ const POLL: Duration = Duration::from_millis(10);
 const DROP_IN: &str = "pintle.conf";
 
 /// The test of sd_booted(3).
-pub(super) fn is_running() -> bool {
-    Path::new("/run/systemd/system").is_dir()
+pub(super) async fn is_running() -> bool {
+    tokio::fs::metadata("/run/systemd/system").await.is_ok_and(|found| found.is_dir())
 }
 
 /// Starts the slice with these limits, or changes the limits of the running slice.
 pub(super) async fn apply(hierarchy: &Hierarchy, slice: &Cgroup, limits: &Limits) -> io::Result<()> {
     let (unit, properties) = (slice.unit(), limits.properties(hierarchy.unified));
-    if hierarchy.exists(slice) {
+    if hierarchy.has_cgroup(slice).await {
         return call(update(&unit, &properties)).await;
     }
-    drop_default_dependencies(&unit)?;
+    let name = unit.clone();
+    blocking::run(move || drop_default_dependencies(&name)).await?;
     if let Err(error) = call(create(&unit, &properties)).await {
         // systemd refuses to create a unit that it still has loaded, or that has a unit file.
         let reused = async {
@@ -40,7 +41,7 @@ pub(super) async fn apply(hierarchy: &Hierarchy, slice: &Cgroup, limits: &Limits
     }
     // The calls only queue a job.
     let started = async {
-        while !hierarchy.exists(slice) {
+        while !hierarchy.has_cgroup(slice).await {
             clock::sleep(POLL).await;
         }
     };
@@ -53,13 +54,17 @@ pub(super) async fn stop(slice: &Cgroup) -> io::Result<()> {
     let unit = slice.unit();
     // systemctl needs no D-Bus daemon, which may have stopped already during a shutdown.
     run("systemctl", &["stop", "--", &unit]).await?;
+    blocking::run(move || remove_drop_ins(&unit)).await
+}
+
+fn remove_drop_ins(unit: &str) -> io::Result<()> {
     // An administrator's drop-ins stay, and their directory with them.
     let drop_ins = format!("/run/systemd/system/{unit}.d");
     let removals = [
         fs::remove_file(format!("{drop_ins}/{DROP_IN}")),
         fs::remove_dir(&drop_ins),
         // The properties of a slice that was not transient.
-        fs::remove_dir_all(format!("/run/systemd/system.control/{unit}.d")),
+        tree::remove(Path::new(&format!("/run/systemd/system.control/{unit}.d"))),
     ];
     removals.into_iter().try_for_each(|removal| match removal {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => Ok(()),

@@ -56,32 +56,32 @@ fn the_systemd_driver_needs_systemd() {
     );
 }
 
-#[test]
-fn containers_on_v2_are_killed_as_a_whole_and_do_not_swap() {
+#[tokio::test]
+async fn containers_on_v2_are_killed_as_a_whole_and_do_not_swap() {
     let root = tempfile::tempdir().expect("directory");
     write(root.path(), "cgroup.controllers", "cpu memory");
     let mut cgroups = node(root.path());
     cgroups.page_sizes = vec![PageSize(2 << 20), PageSize(1 << 30)];
-    let completed = || {
+    let completed = async || {
         let mut resources = LinuxContainerResources::default();
-        let pod = cgroups.find_pod("u").expect("found");
-        cgroups.complete(&pod, &Amounts::of([("hugepages-2Mi", "4Mi")]), &mut resources);
+        let pod = cgroups.pod_cgroup("u").await.expect("found");
+        cgroups.complete(&pod, &Amounts::of([("hugepages-2Mi", "4Mi")]), &mut resources).await;
         let files: BTreeMap<String, String> = resources.unified.into_iter().collect();
         let pages = resources.hugepage_limits.into_iter().map(|pages| (pages.page_size, pages.limit.to_string()));
         files.into_iter().chain(pages).map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
     };
     write(root.path(), "k.slice/k-podu.slice/memory.oom.group", "0");
-    assert_eq!(completed(), "memory.oom.group=1 2MB=4194304 1GB=0", "no swap accounting");
+    assert_eq!(completed().await, "memory.oom.group=1 2MB=4194304 1GB=0", "no swap accounting");
     write(root.path(), "k.slice/k-podu.slice/memory.swap.max", "0");
-    assert_eq!(completed(), "memory.oom.group=1 memory.swap.max=0 2MB=4194304 1GB=0");
+    assert_eq!(completed().await, "memory.oom.group=1 memory.swap.max=0 2MB=4194304 1GB=0");
 
     write(root.path(), "k.slice/k-podu.slice/c.scope/memory.oom.group", "0");
-    cgroups.restore_oom_group("u");
+    cgroups.restore_oom_groups(vec!["u".to_owned()]).await;
     let read = |path| fs::read_to_string(cgroups.hierarchy.directory("memory", path)).expect("read");
     assert_eq!(read("k.slice/k-podu.slice/c.scope/memory.oom.group"), "1");
     assert_eq!(read("k.slice/k-podu.slice/memory.oom.group"), "0", "one container's OOM kill spares the others");
     write(root.path(), "k.slice/k-podu.slice/memory.events", "oom 1\noom_kill 3\noom_group_kill 1\n");
-    assert_eq!([cgroups.oom_kills("u"), cgroups.oom_kills("other")], [3, 0]);
+    assert_eq!([cgroups.oom_kills("u").await, cgroups.oom_kills("other").await], [3, 0]);
 }
 
 #[tokio::test]
@@ -110,7 +110,11 @@ async fn the_kernel_takes_the_limits_and_a_pod_has_one_cgroup() {
             read(&new, "pids", ["pids.max"; 2]),
         ];
         cgroups.remove_shared().await?;
-        io::Result::Ok((values, cgroups.hierarchy.exists(&old), cgroups.find_pod("u").map(|found| found.path())))
+        io::Result::Ok((
+            values,
+            cgroups.hierarchy.exists(&old),
+            cgroups.pod_cgroup("u").await.map(|found| found.path()),
+        ))
     };
     let seen = story.await;
     cgroups.remove_pod("u").await.expect("removed");
@@ -121,8 +125,8 @@ async fn the_kernel_takes_the_limits_and_a_pod_has_one_cgroup() {
     assert!(!cgroups.hierarchy.exists(&Cgroup::new(CgroupDriver::Cgroupfs, &root)));
 }
 
-#[test]
-fn extreme_pods_get_cgroup_limits_that_cover_their_containers() {
+#[tokio::test]
+async fn extreme_pods_get_cgroup_limits_that_cover_their_containers() {
     let root = tempfile::tempdir().expect("directory");
     let cgroups = Cgroups { page_sizes: vec![PageSize(2 << 20)], ..node(root.path()) };
     let parent = Cgroup::new(CgroupDriver::Cgroupfs, "/k/podu");
@@ -137,7 +141,7 @@ fn extreme_pods_get_cgroup_limits_that_cover_their_containers() {
 
         for container in resources::containers(pod) {
             let mut own = resources::linux(pod, container, 1 << 30);
-            cgroups.complete(&parent, &resources::container_limits(pod, container), &mut own);
+            cgroups.complete(&parent, &resources::container_limits(pod, container), &mut own).await;
             assert!((0..=limits.cpu_quota.unwrap_or(i64::MAX)).contains(&own.cpu_quota), "{change}");
             assert!((0..=limits.memory.unwrap_or(i64::MAX)).contains(&own.memory_limit_in_bytes), "{change}");
             assert!((-1000..=1000).contains(&own.oom_score_adj), "{change}");

@@ -1,7 +1,6 @@
 //! Sets up a pod's CSI volumes: gathers the mount parameters and calls the driver.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +11,10 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::Key;
 use pintle_client::attachments::{attachment_name, unique_name};
-use pintle_client::object::reference;
 use pintle_rules::claims::{claim_of, size_of};
 
 use super::references::{Loaded, SECRET_AGE};
+use super::slow::warn_if_slow;
 use super::{Context, expansion};
 use crate::csi::driver::MountParams;
 use crate::csi::mounting::Ownership;
@@ -62,8 +61,12 @@ pub async fn set_up(
 ) -> Result<(), Unready> {
     let failed =
         |text: String| Unready::Failed(format!("MountVolume.SetUp failed for volume \"{}\" : {text}", source.name));
-    // An ephemeral container may be the first to use it.
-    let is_first = stage == Stage::Start || !dirs.volume(&volume.name).is_symlink();
+    let is_first = stage == Stage::Start;
+    // The link shows that the volume has been published.
+    if !is_first && tokio::fs::read_link(dirs.volume(&volume.name)).await.is_err() {
+        return Ok(());
+    }
+
     let policy = match is_first {
         true => context.references.driver_within(&source.driver, Duration::ZERO).await,
         false => context.references.driver(&source.driver).await,
@@ -73,19 +76,13 @@ pub async fn set_up(
         policy.check(source).map_err(failed)?;
         let given = given(context, pod, source, &policy, is_first).await?;
         let ownership = ownership_of(pod).filter(|_| is_first && policy.gives_to_groups(source));
-        let mut publishing = pin!(context.drivers.publish(dirs, &volume.name, source, given, ownership));
-        let published = match clock::timeout(limits::DRIVER_SLOW, &mut publishing).await {
-            Ok(published) => published,
-            Err(_) => {
-                let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
-                let text = format!(
-                    "volume \"{name}\" is not mounted after {seconds} s: CSI driver {driver} has not responded, or the volume is slow; \
-                     look at the driver's log"
-                );
-                context.recorder.warning(reference(pod), "SlowMount", text);
-                publishing.await
-            }
-        };
+        let publishing = Box::pin(context.drivers.publish(dirs, &volume.name, source, given, ownership));
+        let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
+        let hung = format!(
+            "volume \"{name}\" is not mounted after {seconds} s: CSI driver {driver} has not responded, or the volume \
+             is slow; look at the driver's log"
+        );
+        let published = warn_if_slow(context, pod, "SlowMount", hung, publishing).await;
         published.map_err(|error| failed(Chain(&error).to_string()))?;
     }
     let Some(claim) = claim_of(pod, volume) else { return Ok(()) };
@@ -98,15 +95,15 @@ pub async fn set_up(
     if loaded.grows(&claim) {
         let size = size_of(&loaded.volume(pod, volume, &claim)?);
         if expansion::grow(context, pod, dirs, source, (&claim, &size), secrets().await).await && shared.is_some() {
-            known.set(&size).map_err(failed)?;
+            known.set(&size).await.map_err(failed)?;
         }
     } else if let Some(size) = shared {
-        let before = known.get();
+        let before = known.get().await;
         // Another node has expanded the volume, and has updated the PVC.
         let is_behind = before.is_some_and(|before| before < size);
         if before.is_none() || is_behind && expansion::follow(context, pod, dirs, source, &size, secrets().await).await
         {
-            known.set(&size).map_err(failed)?;
+            known.set(&size).await.map_err(failed)?;
         }
     }
     Ok(())

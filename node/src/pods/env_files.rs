@@ -21,10 +21,13 @@ use crate::volumes::PodDirs;
 
 /// A container's ConfigMaps and Secrets, and the values from its files.
 pub(super) struct WithFiles<'a> {
-    objects: &'a dyn Sources,
-    /// By volume, path and key.
-    values: BTreeMap<[String; 3], Bytes>,
+    pub(super) objects: &'a dyn Sources,
+    pub(super) files: FileValues,
 }
+
+/// The values from a container's files, by volume, path and key.
+#[derive(Default)]
+pub(super) struct FileValues(BTreeMap<[String; 3], Bytes>);
 
 impl Sources for WithFiles<'_> {
     fn config_map(&self, name: &str) -> Option<&Data> {
@@ -36,26 +39,23 @@ impl Sources for WithFiles<'_> {
     }
 
     fn file_value(&self, selector: &FileKeySelector) -> Option<Bytes> {
-        self.values.get(&place(selector)).cloned()
+        self.files.0.get(&place(selector)).cloned()
     }
 }
 
-impl<'a> WithFiles<'a> {
-    pub(super) fn new(objects: &'a dyn Sources) -> Self {
-        Self { objects, values: BTreeMap::new() }
-    }
-
+impl FileValues {
     /// Reads each file of the container once, and at most [`EXPANDED_BYTES`] of all together.
     ///
     /// # Errors
     /// A message for users if a file is invalid, or a file or key that is not optional is missing.
-    pub(super) fn load(&mut self, pod: &Pod, container: &Container, dirs: &PodDirs) -> Result<(), String> {
+    pub(super) fn read_files(pod: &Pod, container: &Container, dirs: &PodDirs) -> Result<Self, String> {
         let mut files: BTreeMap<(&str, &str), Vec<&FileKeySelector>> = BTreeMap::new();
         for variable in container.env.iter().flatten() {
             if let Some(selector) = variable.value_from.as_ref().and_then(|from| from.file_key_ref.as_ref()) {
                 files.entry((selector.volume_name.as_str(), selector.path.as_str())).or_default().push(selector);
             }
         }
+        let mut values = BTreeMap::new();
         let mut budget = EXPANDED_BYTES;
         for ((volume, path), selectors) in files {
             let failed = |why: String| format!("env file {path:?} in volume {volume:?}: {why}");
@@ -74,13 +74,13 @@ impl<'a> WithFiles<'a> {
             for selector in &selectors {
                 // As in the kubelet, an empty value counts as missing.
                 if let Some(value) = found.get(selector.key.as_str()).filter(|value| !value.is_empty()) {
-                    self.values.insert(place(selector), value.clone());
+                    values.insert(place(selector), value.clone());
                 } else if selector.optional != Some(true) {
                     return Err(failed(format!("key {:?} not found", selector.key)));
                 }
             }
         }
-        Ok(())
+        Ok(Self(values))
     }
 }
 
@@ -138,8 +138,7 @@ mod tests {
         } }))
         .expect("pod");
         let container = members::find(&pod, "a").expect("there");
-        let mut sources = WithFiles::new(&NoObjects);
-        sources.load(&pod, &container, dirs)?;
+        let sources = WithFiles { objects: &NoObjects, files: FileValues::read_files(&pod, &container, dirs)? };
         let made = env::environment(&pod, &container, &BTreeMap::new(), &sources, &DownwardContext::default());
         Ok(made.expect("environment").pop().map(|(_, value)| value))
     }

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::Context;
+use crate::blocking;
 use crate::csi::driver::DriverError;
 use crate::csi::source::Source;
 use crate::volumes::PodDirs;
@@ -72,12 +73,14 @@ impl KnownSize {
         Self(dirs.root().join(format!("size-of-{volume}")))
     }
 
-    pub fn get(&self) -> Option<Quantity> {
-        std::fs::read_to_string(&self.0).ok()?.parse().ok()
+    pub async fn get(&self) -> Option<Quantity> {
+        tokio::fs::read_to_string(&self.0).await.ok()?.parse().ok()
     }
 
-    pub fn set(&self, size: &Quantity) -> Result<(), String> {
-        durable::replace(&self.0, size.to_string().as_bytes())
+    pub async fn set(&self, size: &Quantity) -> Result<(), String> {
+        let (path, text) = (self.0.clone(), size.to_string());
+        blocking::run(move || durable::replace(&path, text.as_bytes()))
+            .await
             .map_err(|error| format!("record the volume's size: {error}"))
     }
 }

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::plugins::var_log;
+
 /// Longest link name without its extension; file systems allow 255 bytes.
 const NAME: usize = 251;
 
@@ -27,7 +29,7 @@ fn link(links: &Path, pod: &Pod, container: &str, id: &str) -> PathBuf {
 /// Any I/O error.
 pub fn announce(links: &Path, pod: &Pod, container: &str, id: &str, log: &Path) -> io::Result<()> {
     fs::create_dir_all(links)?;
-    match symlink(log, link(links, pod, container, id)) {
+    match symlink(var_log::link_target(links, log), link(links, pod, container, id)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
@@ -67,9 +69,10 @@ pub fn remove(links: Option<&Path>, pod: &Pod, container: &str, id: &str, log: &
 /// Any I/O error.
 pub fn remove_all(links: Option<&Path>, pod: &Pod, dir: &Path) -> io::Result<()> {
     let begin = format!("{}_", pod.metadata.name.as_deref().unwrap_or_default());
+    let linked = links.map_or_else(|| dir.to_owned(), |links| var_log::link_target(links, dir));
     for entry in links.map(fs::read_dir).into_iter().flatten().flatten().flatten() {
         let ours = entry.file_name().to_string_lossy().starts_with(&begin)
-            && fs::read_link(entry.path()).is_ok_and(|target| target.starts_with(dir));
+            && fs::read_link(entry.path()).is_ok_and(|target| target.starts_with(&linked) || target.starts_with(dir));
         if ours {
             gone_is_fine(fs::remove_file(entry.path()))?;
         }

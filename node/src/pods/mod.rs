@@ -9,6 +9,7 @@
 pub mod admission;
 mod certificates;
 pub mod config;
+mod container_files;
 mod credential_plugin;
 mod csi_volumes;
 mod deferred;
@@ -34,6 +35,7 @@ mod restart_all;
 pub(crate) mod sandbox_metadata;
 mod security;
 mod shutdown;
+mod slow;
 mod start;
 mod status;
 mod statuses;
@@ -41,7 +43,7 @@ mod stop;
 pub(crate) mod terminated;
 pub mod tokens;
 mod userns;
-mod volume_setup;
+mod volume_manager;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -64,6 +66,7 @@ use crate::csi::Drivers;
 use crate::devices::Devices;
 use crate::dra::Dra;
 use crate::evictions::{Evictions, NodePressure};
+use crate::manifests::Unmirrored;
 use crate::pod_spec;
 use crate::pod_spec::resources::Amounts;
 use crate::policies::Guard;
@@ -122,6 +125,8 @@ pub struct Context {
     pub(crate) clones: crate::volumes::clones::Clones,
     /// The directory with the manifests of static pods.
     pub(crate) static_pods: Option<PathBuf>,
+    pub(crate) unmirrored: Unmirrored,
+    host_paths: volume_manager::HostPathLocks,
     /// The cluster CIDRs.
     pub(crate) pod_networks: Vec<ipnet::IpNet>,
     client: kube::Client,
@@ -148,6 +153,8 @@ impl Context {
             clones: Default::default(),
             certificates: Default::default(),
             static_pods: None,
+            unmirrored: Unmirrored::new(&node.data_dir),
+            host_paths: Default::default(),
             pod_networks: Vec::new(),
             node_name: node.name,
             data_dir: node.data_dir,

@@ -23,13 +23,17 @@ pub(super) struct OomKills {
 }
 
 impl OomKills {
-    /// Corrects the reasons in `observed`. `count` reads the kernel's counter of OOM kills in the pod.
-    pub(super) fn correct(&mut self, pod: &Pod, observed: &mut Observed, count: impl FnOnce() -> u64) {
-        self.exited.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
+    /// Whether [`Self::correct`] needs the kernel's counter of OOM kills in the pod.
+    pub(super) fn needs_count(&self, observed: &Observed) -> bool {
         let has_new_exit = observed.containers.iter().any(|one| one.exited() && !self.exited.contains_key(&one.id));
+        has_new_exit || self.count.is_none()
+    }
+
+    /// Corrects the reasons in `observed`.
+    pub(super) fn correct(&mut self, pod: &Pod, observed: &mut Observed, count: Option<u64>) {
+        self.exited.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
         let mut has_risen = false;
-        if has_new_exit || self.count.is_none() {
-            let now = count();
+        if let Some(now) = count {
             has_risen = self.count.replace(now).is_some_and(|before| now > before);
         }
         for container in observed.containers.iter_mut().filter(|container| container.exited()) {
@@ -66,7 +70,8 @@ mod tests {
             ..ObservedContainer::default()
         };
         let mut observed = Observed { containers: exits.iter().map(exited).collect(), ..Observed::default() };
-        kills.correct(pod, &mut observed, || count);
+        let count = kills.needs_count(&observed).then_some(count);
+        kills.correct(pod, &mut observed, count);
         observed.containers.into_iter().map(|container| container.reason).collect::<Vec<_>>().join(" ")
     }
 

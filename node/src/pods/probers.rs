@@ -1,6 +1,7 @@
 //! The probe manager: starts and stops the probe tasks of a pod's containers, and holds their results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -208,7 +209,14 @@ impl Task {
             self.started.cancelled().await;
         }
         loop {
-            let outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
+            let mut outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
+            if matches!(outcome, ProbeResult::Failure(_))
+                && self.kind != Kind::Readiness
+                && self.dials_lost_address().await
+            {
+                outcome = ProbeResult::Unknown(format!("the node does not have its address {}", self.target.ip));
+            }
+
             let event = |reason, what: &str, text: &str| {
                 let text = format!("{} probe {what}: {text}", self.kind.word());
                 self.context.recorder.warning(self.about.clone(), reason, text);
@@ -227,6 +235,19 @@ impl Task {
             }
             clock::sleep(pace.period).await;
         }
+    }
+
+    /// Whether the probe goes to a node address that the machine has lost. Restarting the container would not help.
+    async fn dials_lost_address(&self) -> bool {
+        let http_host = self.probe.http_get.as_ref().and_then(|action| action.host.as_deref());
+        let tcp_host = self.probe.tcp_socket.as_ref().and_then(|action| action.host.as_deref());
+        let has_host = http_host.or(tcp_host).is_some_and(|host| !host.is_empty());
+        if self.probe.exec.is_some() || has_host || !self.context.host_ips.contains(&self.target.ip) {
+            return false;
+        }
+
+        let Ok(ip) = self.target.ip.parse::<IpAddr>() else { return false };
+        !ip.is_loopback() && matches!(pintle_netlink::address::interface_of(ip).await, Ok(None))
     }
 
     fn adopted_agent_restart(&self) -> bool {

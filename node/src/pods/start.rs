@@ -1,7 +1,5 @@
 //! Starts a pod's sandbox and containers. Each step is idempotent.
 
-use std::fs;
-use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,25 +15,24 @@ use tokio::sync::{AcquireError, OwnedMutexGuard, SemaphorePermit};
 
 use super::admission::{self, Allocation, Host};
 use super::config::{self, Parts};
-use super::csi_volumes::Unready;
-use super::env_files::WithFiles;
+use super::container_files::{self, ContainerFiles};
+use super::env_files::{FileValues, WithFiles};
 use super::images::{self, ImageRequest, PresentImage, WaitingReason, about};
 use super::observed::{Observed, ObservedSandbox};
 use super::probes::Target;
 use super::references::{Loaded, Part};
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
-use super::{Context, hooks, log_files, names, userns, volume_setup};
+use super::{Context, hooks, log_files, userns};
 use crate::devices::allocator::DeviceRequest;
-use crate::limits;
 use crate::pod_spec::downward::DownwardContext;
 use crate::pod_spec::env;
 use crate::pod_spec::expanded_size;
 use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
-use crate::volumes::ReadyMount;
 use crate::volumes::{self, ByRuntime, PodDirs};
+use crate::{blocking, limits};
 
 /// Maximum age of referenced objects when a pod starts: fresh enough to see what was applied together with it.
 pub(super) const START_AGE: Duration = Duration::from_secs(2);
@@ -58,8 +55,10 @@ async fn given(context: &Context, pod: &Pod, dirs: &PodDirs, handler: &str) -> R
     if userns::is_wanted(pod) {
         check_user_namespaces(context, handler).await?;
     }
-    if context.runtime.is_real() {
-        given.users = userns::of(pod, dirs.root()).map_err(|error| format!("create user namespace: {error}"))?;
+    if userns::is_wanted(pod) && context.runtime.is_real() {
+        let (pod, dirs) = (pod.clone(), dirs.clone());
+        let users = blocking::run(move || userns::of(&pod, dirs.root())).await;
+        given.users = users.map_err(|error| format!("create user namespace: {error}"))?;
     }
     Ok(given)
 }
@@ -78,21 +77,34 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
     loaded.map_err(|error| Chain(&error).to_string())?.handler(pod)
 }
 
-/// Sets up the volumes and the devices of claims, then creates the sandbox.
-pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Unready> {
-    volume_setup::set_up_all(context, pod, dirs).await?;
+/// Prepares the pod's devices, then creates the sandbox. The volumes must be ready.
+pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
     if context.runtime.is_real() {
+        reserve_devices(context, pod).await?;
         context.dra.prepare(pod).await.map_err(|text| {
             let text = format!("Failed to prepare dynamic resources: {text}");
             context.recorder.warning(reference(pod.as_ref()), "FailedPrepareDynamicResources", text.clone());
-            Unready::Failed(text)
+            text
         })?;
     }
     run_sandbox(context, pod, dirs, attempt).await.map_err(|text| {
         let text = format!("Failed to create pod sandbox: {text}");
         context.recorder.warning(reference(pod.as_ref()), "FailedCreatePodSandBox", text.clone());
-        Unready::Failed(text)
+        text
     })
+}
+
+/// A network plugin may read the pod's devices from the pod-resources socket while the sandbox is created.
+async fn reserve_devices(context: &Context, pod: &Pod) -> Result<(), String> {
+    let requests: Vec<_> = resources::containers(pod).map(|container| device_request(pod, container)).collect();
+    for request in &requests {
+        if let Err(error) = context.devices.reserve(request).await {
+            let text = format!("Allocate failed due to {}", Chain(&error));
+            context.recorder.warning(reference(pod), "Failed", text.clone());
+            return Err(text);
+        }
+    }
+    Ok(())
 }
 
 async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
@@ -114,8 +126,10 @@ async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32)
     let _turn = context.starts.acquire().await;
     if context.runtime.is_real() {
         // The pod's directory is the record that its cgroup and its logs are this agent's to remove.
-        fs::create_dir_all(dirs.root()).map_err(|error| format!("make pod directory: {error}"))?;
-        fs::create_dir_all(&config.log_directory).map_err(|error| format!("make log directory: {error}"))?;
+        tokio::fs::create_dir_all(dirs.root()).await.map_err(|error| format!("make pod directory: {error}"))?;
+        tokio::fs::create_dir_all(&config.log_directory)
+            .await
+            .map_err(|error| format!("make log directory: {error}"))?;
         let driver = context.runtime.cgroup_driver().await.map_err(|error| Chain(&error).to_string())?;
         let cgroup = context.cgroups.create_pod(driver, pod, &dirs.uid()).await;
         let cgroup = cgroup.map_err(|error| format!("create the pod's cgroup: {error}"))?;
@@ -138,7 +152,7 @@ pub struct Prepared<'a> {
 /// # Errors
 /// [`WaitingReason`] for the container's status.
 pub async fn prepare<'a>(
-    context: &'a Context,
+    context: &'a Arc<Context>,
     pod: &Arc<Pod>,
     container: &Member<'_>,
     dirs: &PodDirs,
@@ -150,10 +164,6 @@ pub async fn prepare<'a>(
         context.recorder.warning(about(pod, container), "Failed", format!("Error: {text}"));
         ("CreateContainerConfigError", text)
     };
-    if container.role == Role::Ephemeral {
-        let ready = volume_setup::publish_missing(context, pod, dirs, container).await;
-        ready.map_err(|unready| ("ContainerCreating", unready.to_string()))?;
-    }
     if !sandbox.ips.is_empty() {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         context.guard.admit(uid, &sandbox.ips).await.map_err(|text| ("ContainerCreating", text))?;
@@ -174,21 +184,15 @@ pub async fn prepare<'a>(
     let mut sandbox_config = config::sandbox(pod, sandbox.attempt, &context.facts, &given)
         .map_err(|error| config_error(error.to_string()))?;
     given.target = target_of(pod, container, observed).map_err(config_error)?;
-    let environment = environment(context, pod, container, dirs, &loaded, sandbox).map_err(config_error)?;
+    let environment = environment(context, pod, container, dirs, &loaded, sandbox).await.map_err(config_error)?;
     let termination = dirs.termination(&container.name, attempt);
-    let mut sub_paths = None;
-    let mounts = if context.runtime.is_real() {
+    let ContainerFiles { mounts, devices, sub_paths } = if context.runtime.is_real() {
         let by_runtime = by_runtime(context, pod, container, dirs, &loaded, &handler).await?;
-        let resolving = volume_setup::resolve_mounts(context, pod, dirs, container, environment.clone(), by_runtime);
-        let (mounts, lock) = resolving.await.map_err(config_error)?;
-        sub_paths = container.volume_mounts.iter().flatten().any(volume_setup::has_sub_path).then_some(lock);
-        files(context, pod, container, dirs, sandbox, mounts, &termination).map_err(config_error)?
+        container_files::resolve(context, pod, container, dirs, sandbox, attempt, environment.clone(), by_runtime)
+            .await
+            .map_err(config_error)?
     } else {
-        Vec::new()
-    };
-    let devices = match context.runtime.is_real() {
-        true => volumes::devices(dirs, pod, container).map_err(|error| config_error(Chain(&error).to_string()))?,
-        false => Vec::new(),
+        ContainerFiles::default()
     };
     let needed = needed(context, pod, container).await.map_err(config_error)?;
     let parts = Parts {
@@ -207,11 +211,11 @@ pub async fn prepare<'a>(
     if context.runtime.is_real() {
         config.cdi_devices.extend(claimed_devices(context, pod, container).await.map_err(config_error)?);
         // The sandbox may be older than the runtime's driver, or than this agent's rule for the QoS class.
-        let cgroup = context.cgroups.find_pod(&dirs.uid());
+        let cgroup = context.cgroups.pod_cgroup(&dirs.uid()).await;
         let cgroup = cgroup.ok_or_else(|| config_error("the pod's cgroup is gone; delete the pod".to_owned()))?;
         sandbox_config.linux.get_or_insert_default().cgroup_parent = cgroup.path();
         let linux = config.linux.get_or_insert_default().resources.get_or_insert_default();
-        context.cgroups.complete(&cgroup, &resources::container_limits(pod, container), linux);
+        context.cgroups.complete(&cgroup, &resources::container_limits(pod, container), linux).await;
     }
     Ok(Some(Prepared { sandbox, config, sandbox_config, _turn: context.starts.acquire().await, _sub_paths: sub_paths }))
 }
@@ -318,8 +322,13 @@ async fn by_runtime(
             context.recorder.warning(reference(pod), "FailedMount", text.clone());
             ("CreateContainerError", text)
         };
-        let target = dirs.volume(name);
-        if !volumes::is_mount_point(&target).map_err(|error| failed(error.to_string()))? {
+        let (dirs, volume) = (dirs.clone(), name.clone());
+        let inspected = blocking::run(move || {
+            let target = dirs.found(&volume);
+            volumes::is_mount_point(&target).map(|is_mounted| (target, is_mounted))
+        });
+        let (target, is_mounted) = inspected.await.map_err(|error| failed(error.to_string()))?;
+        if !is_mounted {
             context.runtime.mount_image(&image.reference, &target).await.map_err(|error| failed(error.to_string()))?;
         }
     }
@@ -333,7 +342,7 @@ async fn by_runtime(
 /// [`WaitingReason`] for the container's status.
 pub async fn launch(
     context: &Context,
-    pod: &Pod,
+    pod: &Arc<Pod>,
     container: &Member<'_>,
     prepared: Prepared<'_>,
 ) -> Result<String, WaitingReason> {
@@ -349,26 +358,31 @@ pub async fn launch(
         ("RunContainerError", Chain(&error).to_string())
     })?;
     context.recorder.normal(about(pod, container), "Started", format!("Container started: {}", container.name));
-    if let Some(links) = &context.facts.log_links
-        && let Err(error) = log_files::announce(links, pod, &container.name, &id, &log)
-    {
-        tracing::warn!(%error, links = %links.display(), "log of a container has no link for collectors");
+    if let Some(links) = context.facts.log_links.clone() {
+        let (pod, name, id) = (Arc::clone(pod), container.name.clone(), id.clone());
+        if let Err(error) = blocking::run(move || log_files::announce(&links, &pod, &name, &id, &log)).await {
+            tracing::warn!(%error, links = ?context.facts.log_links, "log of a container has no link for collectors");
+        }
     }
     Ok(id)
 }
 
-fn environment(
+async fn environment(
     context: &Context,
-    pod: &Pod,
+    pod: &Arc<Pod>,
     container: &Member<'_>,
     dirs: &PodDirs,
     loaded: &Loaded,
     sandbox: &ObservedSandbox,
 ) -> Result<env::Variables, String> {
-    let mut sources = WithFiles::new(loaded);
-    if context.runtime.is_real() {
-        sources.load(pod, container, dirs)?;
-    }
+    let files = if context.runtime.is_real() {
+        let (pod, container, dirs) = (Arc::clone(pod), Container::clone(container), dirs.clone());
+        blocking::run(move || FileValues::read_files(&pod, &container, &dirs)).await?
+    } else {
+        FileValues::default()
+    };
+    let sources = WithFiles { objects: loaded, files };
+
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut services = context.services.in_namespace(namespace);
     if namespace != "default" {
@@ -378,58 +392,6 @@ fn environment(
     let around = around(context, Some(sandbox), pod);
     expanded_size::check(pod, container, &services, &sources, &around).map_err(|error| error.to_string())?;
     env::environment(pod, container, &services, &sources, &around).map_err(|error| error.to_string())
-}
-
-/// Adds /etc/hosts and the termination message file to the mounts, and makes the log's directory.
-fn files(
-    context: &Context,
-    pod: &Pod,
-    container: &Member<'_>,
-    dirs: &PodDirs,
-    sandbox: &ObservedSandbox,
-    mut mounts: Vec<ReadyMount>,
-    termination: &Path,
-) -> Result<Vec<ReadyMount>, String> {
-    let io = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
-    if !mounts.iter().any(|mount| mount.container_path == "/etc/hosts") {
-        let text = if pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true) {
-            names::hosts_file_on_host(pod, &node_hosts().map_err(io("read the node's hosts file"))?)
-        } else {
-            names::hosts_file(pod, &sandbox.ips, &context.facts.dns.domain)
-        };
-        let hosts = dirs.hosts();
-        if let Some(parent) = hosts.parent() {
-            fs::create_dir_all(parent).map_err(io("make pod directory"))?;
-        }
-        // Rewritten for each container and never read, because containers may have modified it.
-        fs::write(&hosts, text).map_err(io("write hosts file"))?;
-        let container_path = "/etc/hosts".to_owned();
-        mounts.push(ReadyMount { container_path, host_path: hosts, relabel: true, ..ReadyMount::default() });
-    }
-    let path =
-        container.termination_message_path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/dev/termination-log");
-    if let Some(parent) = termination.parent() {
-        fs::create_dir_all(parent).map_err(io("make container directory"))?;
-    }
-    fs::write(termination, b"").map_err(io("make termination file"))?;
-    // Any user in the container must be able to write the termination message.
-    let open = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-    fs::set_permissions(termination, open).map_err(io("open termination file"))?;
-    mounts.push(ReadyMount {
-        container_path: path.to_owned(),
-        host_path: termination.to_path_buf(),
-        relabel: true,
-        ..ReadyMount::default()
-    });
-    let logs = config::log_directory(&context.facts, pod).join(&container.name);
-    fs::create_dir_all(logs).map_err(io("make log directory"))?;
-    Ok(mounts)
-}
-
-fn node_hosts() -> std::io::Result<String> {
-    let mut text = Vec::new();
-    fs::File::open("/etc/hosts")?.take(limits::HOSTS_FILE).read_to_end(&mut text)?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Runs the postStart hook. If it fails, the container is stopped, and its restart policy applies.
@@ -461,7 +423,7 @@ pub async fn host(context: &Context, pod: &Pod, others: Allocation) -> Result<Ho
     let host = Host {
         allocatable: context.allocatable.clone(),
         others,
-        apparmor: !context.runtime.is_real() || has_apparmor(),
+        apparmor: !context.runtime.is_real() || has_apparmor().await,
         // Query the runtime only if the pod sets the policy: most do not, and it is busy when many pods start at once.
         strict_groups: strict && context.runtime.features().await?.strict_groups,
         sysctls: context.facts.sysctls.clone(),
@@ -471,8 +433,8 @@ pub async fn host(context: &Context, pod: &Pod, others: Allocation) -> Result<Ho
     Ok(host.with_node(own))
 }
 
-fn has_apparmor() -> bool {
-    fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"))
+async fn has_apparmor() -> bool {
+    tokio::fs::read("/sys/module/apparmor/parameters/enabled").await.is_ok_and(|text| text.starts_with(b"Y"))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::Pod;
 use pintle_base::clock::{self, Instant};
@@ -39,6 +40,12 @@ async fn expired(mut deadline: watch::Receiver<Instant>) {
     }
 }
 
+/// The stop of one container that was under way when its pod began to terminate.
+pub(super) struct EarlierStop {
+    pub(super) id: String,
+    pub(super) stopping: Shared<BoxFuture<'static, ()>>,
+}
+
 /// The termination of one or more containers of a pod.
 struct Ending<'a> {
     context: &'a Context,
@@ -48,6 +55,7 @@ struct Ending<'a> {
     deadline: watch::Receiver<Instant>,
     /// Names of the containers that still run.
     running: watch::Sender<BTreeSet<String>>,
+    earlier: Option<EarlierStop>,
 }
 
 impl Ending<'_> {
@@ -58,7 +66,15 @@ impl Ending<'_> {
         current: &ObservedContainer,
         before: BTreeSet<String>,
     ) -> Result<(), RuntimeError> {
-        self.pre_stop(spec, current).await;
+        match &self.earlier {
+            // It continues within the pod's grace period, so that the hook is neither cut short nor repeated.
+            Some(earlier) if earlier.id == current.id => tokio::select! {
+                () = earlier.stopping.clone() => (),
+                () = expired(self.deadline.clone()) => (),
+            },
+            _ => self.pre_stop(spec, current).await,
+        }
+
         let mut running = self.running.subscribe();
         let turn = async { running.wait_for(|running| running.is_disjoint(&before)).await.is_ok() };
         tokio::select! {
@@ -132,7 +148,7 @@ pub async fn one(
         return context.runtime.stop_container(id, Duration::ZERO).await; // as the kubelet: no hook, no grace period
     }
     let (_fixed, deadline) = watch::channel(clock::now() + seconds(grace_period(pod, spec.as_ref(), why)));
-    let ending = Ending { context, pod, observed, deadline, running: watch::Sender::default() };
+    let ending = Ending { context, pod, observed, deadline, running: watch::Sender::default(), earlier: None };
     ending.stop(spec.as_ref(), current, BTreeSet::new()).await
 }
 
@@ -158,18 +174,19 @@ fn before(pod: &Pod, member: &Member<'_>) -> BTreeSet<String> {
 }
 
 /// Stops every container, then the sandbox. Uses the pod's grace period, capped at `most` seconds.
-pub async fn pod(
+pub(super) async fn pod(
     context: &Context,
     wanted: &mut watch::Receiver<Wanted>,
     observed: &Observed,
     most: i64,
+    earlier: Option<EarlierStop>,
 ) -> Result<(), RuntimeError> {
     let pod = Arc::clone(&wanted.borrow().pod);
     let mut grace = config::grace(&pod).min(most);
     let (moved, deadline) = watch::channel(clock::now() + seconds(grace));
     let running: Vec<&ObservedContainer> = observed.containers.iter().filter(|container| container.running()).collect();
     let names = running.iter().map(|one| one.name.clone()).collect();
-    let ending = Ending { context, pod: &pod, observed, deadline, running: watch::Sender::new(names) };
+    let ending = Ending { context, pod: &pod, observed, deadline, running: watch::Sender::new(names), earlier };
     let mut stopping: FuturesUnordered<_> = running
         .into_iter()
         .map(|one| {

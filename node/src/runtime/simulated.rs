@@ -61,6 +61,17 @@ struct SimulatedContainer {
 #[derive(Default)]
 pub struct SimulatedRuntime {
     state: Mutex<State>,
+    #[cfg(test)]
+    pub(crate) faults: Mutex<Faults>,
+}
+
+/// The delays and failures that a test injects.
+#[cfg(test)]
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// By name, with the time after which a pull fails.
+    pub(crate) absent_images: BTreeMap<String, Duration>,
+    pub(crate) ignores_sigterm: bool,
 }
 
 fn nanos() -> i64 {
@@ -297,6 +308,10 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn stop_container(&self, id: &str, _grace: Duration) -> Result<(), RuntimeError> {
+        #[cfg(test)]
+        if self.faults.lock().ignores_sigterm {
+            clock::sleep(_grace).await;
+        }
         if let Some(container) = self.lock().containers.get_mut(id) {
             container.stop(nanos());
         }
@@ -401,6 +416,10 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn image(&self, name: &str) -> Result<Option<api::Image>, RuntimeError> {
+        #[cfg(test)]
+        if self.faults.lock().absent_images.contains_key(name) {
+            return Ok(None);
+        }
         Ok(Some(api::Image { id: name.to_owned(), ..Default::default() }))
     }
 
@@ -409,6 +428,14 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn pull(&self, name: &str, _auth: Option<api::AuthConfig>) -> Result<String, RuntimeError> {
+        #[cfg(test)]
+        {
+            let delay = self.faults.lock().absent_images.get(name).copied();
+            if let Some(delay) = delay {
+                clock::sleep(delay).await;
+                return Err(RuntimeError::NotFound { call: "PullImage", message: name.to_owned() });
+            }
+        }
         Ok(name.to_owned())
     }
 

@@ -159,7 +159,7 @@ fn writer(name: &str, script: &str) -> Value {
 }
 
 async fn until_removed(world: &World, name: &str, disk: &Path) {
-    let volume = disk.join(format!("pods/uid-{name}/volumes/scratch"));
+    let volume = disk.join(format!("pods/uid-{name}/volumes/kubernetes.io~empty-dir/scratch"));
     world.until(name, |_| !volume.exists()).await;
 }
 

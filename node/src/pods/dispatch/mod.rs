@@ -27,7 +27,7 @@ use crate::pod_spec::is_over;
 use crate::pod_spec::resources::{self, Amounts, Qos};
 use crate::runtime::{RuntimeError, label};
 use crate::volumes::{PodDirs, local};
-use crate::{limits, metrics};
+use crate::{blocking, limits, manifests, metrics};
 
 struct Running {
     wanted: watch::Sender<Wanted>,
@@ -108,6 +108,7 @@ impl Dispatch {
     pub async fn run(mut self) {
         pintle_dataplane::settled(&self.pods).await;
         let mut changes = self.pods.changes();
+        let mut unmirrored = self.context.unmirrored.pods.changes();
         let mut relist = clock::ticker(limits::RELIST);
         let (mut swept, mut relisted) = (false, clock::now());
         self.reconcile();
@@ -123,6 +124,7 @@ impl Dispatch {
             }
             tokio::select! {
                 () = changes.changed() => self.state = None,
+                () = unmirrored.changed() => self.state = None,
                 Some(uid) = self.ends.recv() => {
                     self.workers.remove(&uid);
                     self.finished.insert(uid);
@@ -185,6 +187,11 @@ impl Dispatch {
                 tracing::warn!(%error, "the content of removed volumes remains");
             }
         });
+        let data_dir = self.context.data_dir.clone();
+        let on_disk = blocking::run(move || PodDirs::all(&data_dir)).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "directories of pods that are gone remain");
+            Vec::new()
+        });
         let Ok(sandboxes) = self.context.runtime.sandboxes(None).await else { return };
         let claimed = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(label::POD_UID).cloned());
         let mut claimed: BTreeSet<String> = claimed.chain(self.workers.keys().cloned()).collect();
@@ -192,35 +199,41 @@ impl Dispatch {
         for uid in self.context.dra.pods().difference(&claimed) {
             self.group.spawn_until_stopped("claims", release_claims(Arc::clone(&self.context), uid.clone()));
         }
-        for dirs in self.context.drivers.served().filter(|dirs| !claimed.contains(&dirs.uid())).collect::<Vec<_>>() {
-            claimed.insert(dirs.uid());
+        // Each in its own task, because an unmount can hang.
+        for dirs in on_disk.into_iter().filter(|dirs| !claimed.contains(&dirs.uid())) {
             self.group.spawn_until_stopped("volumes", release_volumes(Arc::clone(&self.context), dirs));
         }
-        for dirs in PodDirs::all(&self.context.data_dir).unwrap_or_default() {
-            if !claimed.contains(&dirs.uid()) {
-                remove_cgroup(&self.context, &dirs).await;
-            }
+    }
+
+    /// Returns the pods to run. A static pod comes before a mirror pod that is to replace it.
+    fn wanted_pods(&self) -> Vec<Arc<Pod>> {
+        let mut pods = self.context.unmirrored.pods.list();
+        pods.extend(self.pods.list());
+        pods
+    }
+
+    /// Whether `pod` is a static pod whose previous instance still runs. The two would share host paths and ports.
+    fn awaits_predecessor(&self, pod: &Pod) -> bool {
+        let is_live = |pod: &Pod| manifests::is_static(pod) && !is_over(pod);
+        if !is_live(pod) || pod.metadata.deletion_timestamp.is_some() {
+            return false;
         }
-        let data_dir = self.context.data_dir.clone();
-        let swept = tokio::task::spawn_blocking(move || PodDirs::remove_unclaimed(&data_dir, &claimed));
-        match swept.await {
-            Ok(Ok(0)) => (),
-            Ok(Ok(count)) => tracing::info!(count, "removed directories of pods that are gone"),
-            Ok(Err(error)) => tracing::warn!(%error, "directories of pods that are gone remain"),
-            Err(error) => tracing::warn!(%error, "directories of pods that are gone remain"),
-        }
+        self.workers.values().any(|running| {
+            let other = running.wanted.borrow();
+            is_live(&other.pod) && Key::of(&other.pod.metadata) == Key::of(&pod.metadata)
+        })
     }
 
     /// Returns the uids of this node's pods, also of those that do not decode.
     fn bound_uids(&self) -> BTreeSet<String> {
         // In this order, because a pod that is corrected moves from the first list to the second.
         let mut uids: BTreeSet<String> = self.pods.quarantined().iter().map(|pod| pod.uid.clone()).collect();
-        uids.extend(self.pods.list().iter().filter_map(|pod| pod.metadata.uid.clone()));
+        uids.extend(self.wanted_pods().iter().filter_map(|pod| pod.metadata.uid.clone()));
         uids
     }
 
     fn reconcile(&mut self) {
-        let pods = self.pods.list();
+        let pods = self.wanted_pods();
         let present: BTreeSet<String> = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
         self.finished.retain(|uid| present.contains(uid));
         self.failures.retain(|uid, _| present.contains(uid));
@@ -250,6 +263,9 @@ impl Dispatch {
         let counts = |uid: &String| self.workers.get(uid).is_some_and(Running::counts);
         self.context.claims.lock().retain(|uid, _| counts(uid));
         for (uid, pod) in new {
+            if self.awaits_predecessor(&pod) {
+                continue;
+            }
             if let Err(panic) = task::catch(|| self.begin(uid.clone(), Arc::clone(&pod), false)) {
                 self.failures.entry(uid).or_insert_with(|| Failure::panicked("agent", reference(pod.as_ref()), &panic));
             } else {
@@ -399,4 +415,6 @@ fn orphan(sandbox: &pintle_proto::cri_v1::PodSandbox) -> Pod {
 }
 
 #[cfg(test)]
-mod tests;
+mod action_tests;
+#[cfg(test)]
+pub(super) mod tests;

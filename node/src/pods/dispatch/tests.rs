@@ -22,16 +22,16 @@ use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
 use crate::runtime::{Runtime, SimulatedRuntime};
 
-const DEADLINE: Duration = Duration::from_secs(120);
+pub(in crate::pods) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A delete request. The server responds when the sender is used.
 type Deletion = (String, oneshot::Sender<()>);
 
-struct World {
-    runtime: Arc<SimulatedRuntime>,
-    pods: SharedReflector<Pod>,
+pub(in crate::pods) struct World {
+    pub(super) runtime: Arc<SimulatedRuntime>,
+    pub(super) pods: SharedReflector<Pod>,
     deletions: mpsc::UnboundedReceiver<Deletion>,
-    group: Group,
+    pub(in crate::pods) group: Group,
 }
 
 fn client(deletions: mpsc::UnboundedSender<Deletion>) -> kube::Client {
@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Ids of running containers of this pod.
-    async fn running(&self, uid: &str) -> Vec<String> {
+    pub(super) async fn running(&self, uid: &str) -> Vec<String> {
         let all = self.runtime.containers(Some(uid)).await.expect("list");
         all.into_iter().filter(|one| one.state == 1).map(|one| one.id).collect()
     }
@@ -124,13 +124,44 @@ impl World {
         clock::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("{uid} never runs"))
     }
 
-    async fn until_empty(&self) {
+    pub(super) async fn until_empty(&self) {
         let wait = async {
             while !self.runtime.sandboxes(None).await.expect("list").is_empty() {
                 clock::sleep(Duration::from_millis(10)).await;
             }
         };
         clock::timeout(DEADLINE, wait).await.expect("everything ends");
+    }
+}
+
+/// A running agent whose server accepts and records all requests.
+pub(in crate::pods) struct Recording {
+    pub(in crate::pods) world: World,
+    pub(in crate::pods) context: Arc<Context>,
+    bodies: mpsc::UnboundedReceiver<String>,
+}
+
+impl Recording {
+    pub(in crate::pods) fn start() -> Self {
+        let (sender, bodies) = mpsc::unbounded_channel::<String>();
+        let server = tower::service_fn(move |request: Request<kube::client::Body>| {
+            let sender = sender.clone();
+            async move {
+                let body = request.into_body().collect_bytes().await.expect("body");
+                let _ = sender.send(String::from_utf8_lossy(&body).into_owned());
+                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from_static(b"{\"metadata\":{}}"))))
+            }
+        });
+        let (world, dispatch) = World::idle_with(Arc::default(), |_| kube::Client::new(server, "default"));
+        let context = Arc::clone(&dispatch.context);
+        world.group.spawn_until_stopped("pods", dispatch.run());
+        Self { world, context, bodies }
+    }
+
+    /// Waits for the next request whose body contains `text`.
+    pub(in crate::pods) async fn until_sent(&mut self, text: &str) {
+        let wait = async { while !self.bodies.recv().await.expect("the server runs").contains(text) {} };
+        clock::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("no request has {text}"));
     }
 }
 
@@ -278,60 +309,29 @@ fn a_silent_runtime_is_reported_at_first_then_once_a_minute_and_when_it_answers(
     assert!(is_news(131, true) && !is_news(132, true) && is_news(133, false));
 }
 
-#[tokio::test]
-async fn volume_that_fails_does_not_stop_the_refresh_of_the_others() {
-    let (world, dispatch) = World::idle(Arc::default());
-    let data = tempfile::tempdir().expect("directory");
-    let dirs = PodDirs::new(data.path(), "a").expect("plain");
-    let name = json!({ "items": [{ "path": "name", "fieldRef": { "fieldPath": "metadata.name" } }] });
-    // The stub server has no keys, and issues no tokens.
-    let volumes = json!([
-        { "name": "config", "configMap": { "name": "c", "items": [{ "key": "gone", "path": "gone" }] } },
-        { "name": "token", "projected": { "sources": [{ "serviceAccountToken": { "path": "token" } }] } },
-        { "name": "removed", "downwardAPI": name },
-        { "name": "last", "downwardAPI": name },
-    ]);
-    let mut pod = pod("a", "1");
-    pod.spec.as_mut().expect("spec").volumes = serde_json::from_value(volumes).expect("volumes");
-    for volume in ["config", "token", "last"] {
-        std::fs::create_dir_all(dirs.volume(volume)).expect("mkdir");
-    }
+#[tokio::test(start_paused = true)]
+async fn static_pod_runs_without_a_mirror_pod_and_never_beside_it() {
+    let agent = Recording::start();
+    let (world, unmirrored) = (&agent.world, &agent.context.unmirrored);
+    let mut mirror = pod("web", "100m");
+    mirror.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), "x".to_owned())].into());
+    mirror.spec.as_mut().expect("spec").node_name = Some("w1".to_owned());
+    // Pods from a checkpoint need no manifest.
+    world.pods.seed(Vec::new());
+    unmirrored.add_pod(&mirror).expect("valid");
+    let own = unmirrored.pods.list().remove(0);
+    let uid = own.metadata.uid.as_deref().expect("uid");
+    world.until_running(uid).await;
 
-    crate::pods::volume_setup::refresh_files(&dispatch.context, &Arc::new(pod), &dirs).await;
-    assert_eq!(std::fs::read_to_string(dirs.volume("last").join("name")).expect("refreshed"), "a");
-    assert!(!dirs.volume("removed").exists());
-    world.stop().await;
-}
+    world.pods.apply(mirror);
+    clock::sleep(DEADLINE).await;
+    assert!(world.running("web").await.is_empty());
 
-#[tokio::test]
-async fn volume_with_a_sub_path_is_not_refreshed_while_a_container_starts() {
-    let (world, dispatch) = World::idle(Arc::default());
-    let data = tempfile::tempdir().expect("directory");
-    let dirs = PodDirs::new(data.path(), "a").expect("plain");
-    let name = json!({ "items": [{ "path": "name", "fieldRef": { "fieldPath": "metadata.name" } }] });
-    let volumes = json!([{ "name": "bound", "downwardAPI": name }, { "name": "other", "downwardAPI": name }]);
-    let mounts = json!([{ "name": "bound", "mountPath": "/name", "subPath": "name" }]);
-    let mut pod = pod("a", "1");
-    let spec = pod.spec.as_mut().expect("spec");
-    spec.volumes = serde_json::from_value(volumes).expect("volumes");
-    spec.containers[0].volume_mounts = serde_json::from_value(mounts).expect("mounts");
-    let pod = Arc::new(pod);
-    for volume in ["bound", "other"] {
-        std::fs::create_dir_all(dirs.volume(volume)).expect("mkdir");
-    }
-
-    let starting = dirs.lock_sub_paths().await;
-    let start = async {
-        while !dirs.volume("other").join("name").exists() {
-            clock::sleep(Duration::from_millis(5)).await;
-        }
-        assert!(!dirs.volume("bound").join("name").exists());
-        drop(starting);
-    };
-    let both = async { tokio::join!(crate::pods::volume_setup::refresh_files(&dispatch.context, &pod, &dirs), start) };
-    clock::timeout(Duration::from_secs(60), both).await.expect("in time");
-    assert!(dirs.volume("bound").join("name").exists());
-    world.stop().await;
+    unmirrored.terminate(&own);
+    world.until_running("web").await;
+    assert!(world.running(uid).await.is_empty());
+    clock::sleep(DEADLINE).await;
+    assert!(unmirrored.pods.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

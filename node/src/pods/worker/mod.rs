@@ -3,6 +3,7 @@
 //! Invariant: the pod is deleted from the API last, when nothing of it is left on this node, because whoever sees the
 //! deletion may reuse its resources.
 
+mod interruption;
 mod teardown;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
@@ -22,27 +24,27 @@ use pintle_client::object::reference;
 use tokio::sync::{Notify, watch};
 
 use super::admission::{self, Allocation, Host};
-use super::csi_volumes::Unready;
 use super::images::about;
 use super::observed::{Observed, ObservedContainer};
 use super::oom::OomKills;
-use super::plan::{self, Action, Memory, Plan, Verdict};
+use super::plan::{self, Action, Memory, Plan, StopReason, Verdict};
 use super::probers::Probers;
 use super::resize::{Given, Sizes};
 use super::restart_all::{self, RestartAll};
 use super::statuses::PodId;
+use super::stop::EarlierStop;
 use super::terminated::Release;
-use super::{Context, Wanted, final_status, log_files, resize, start, status, stop, volume_setup};
+use super::volume_manager::VolumeManager;
+use super::{Context, Wanted, final_status, log_files, resize, start, status, stop};
 use crate::cgroups::Limits;
 use crate::container_logs;
-use crate::csi::mounting::MountError;
 use crate::evictions::Eviction;
 use crate::pod_spec::is_over;
 use crate::pod_spec::members::{self, Member, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
 use crate::volumes::PodDirs;
-use crate::{limits, manifests, metrics};
+use crate::{blocking, limits, manifests, metrics};
 
 /// Initial backoff after a failed start, other than an image error. Most causes are short-lived races.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -61,14 +63,12 @@ enum SyncError {
     Runtime(#[from] RuntimeError),
     #[error("remove the files and cgroups of a terminated pod")]
     Traces(#[source] io::Error),
-    #[error("remove the pod's volumes")]
+    #[error("remove the pod's files")]
     Files(#[source] io::Error),
     #[error("save the status of a terminated pod")]
     FinalStatus(#[source] io::Error),
     #[error("release the pod's devices")]
     Devices(#[source] io::Error),
-    #[error("unmount the pod's volumes")]
-    Volumes(#[from] MountError),
     #[error("unprepare the pod's ResourceClaims: {0}")]
     Claims(String),
 }
@@ -98,8 +98,11 @@ pub struct Worker {
     termination_messages: BTreeMap<String, String>,
     /// The id of the image whose arrival last ended a pull backoff, by container name.
     arrived_images: BTreeMap<String, String>,
-    /// When the CSI volumes were last refreshed.
-    refreshed: clock::Instant,
+    /// `None` on a simulated node, where nobody would read the volumes.
+    volumes: Option<VolumeManager>,
+    earlier_stop: Option<EarlierStop>,
+    /// Whether this is a static pod that the API does not have.
+    is_unmirrored: bool,
     /// The pod with its allocated resources, from which projected files are refreshed.
     latest: watch::Sender<Arc<Pod>>,
     /// The allocation of the other pods when this one arrived; `None` once it has been admitted.
@@ -116,7 +119,7 @@ pub struct Worker {
     removed_containers: Option<Vec<ObservedContainer>>,
     /// The status with which the pod ended, once this agent or an earlier one has saved it.
     saved_status: Option<PodStatus>,
-    /// Whether a terminated pod's CSI volumes, devices and cgroup have been released.
+    /// Whether a terminated pod's devices and cgroup have been released.
     released: bool,
     /// When a Pending pod arrived, until it runs.
     arrived: Option<clock::Instant>,
@@ -137,12 +140,14 @@ impl Worker {
         group: &Group,
     ) -> Option<Self> {
         let id = PodId::of(&wanted.borrow().pod);
-        let dirs = PodDirs::new(&context.data_dir, &id.uid)?;
+        let dirs = PodDirs::new(&context.data_dir, &id.uid)?.with_log_dir(&context.facts.log_dir);
         let probers = Probers::new(Arc::clone(&context), group.clone(), Arc::clone(&wake));
         let is_pending = wanted.borrow().pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Pending");
         let latest = watch::Sender::new(Arc::clone(&wanted.borrow().pod));
-        let saved_status =
-            if context.runtime.is_real() { final_status::load(&dirs, &wanted.borrow().pod) } else { None };
+        let is_unmirrored = context.unmirrored.holds(&wanted.borrow().pod);
+        let volumes = context.runtime.is_real().then(|| {
+            VolumeManager::start(Arc::clone(&context), latest.subscribe(), dirs.clone(), Arc::clone(&wake), group)
+        });
         Some(Self {
             arrived: is_pending.then(clock::now),
             latest,
@@ -158,14 +163,16 @@ impl Worker {
             restored: None,
             termination_messages: BTreeMap::new(),
             arrived_images: BTreeMap::new(),
-            refreshed: clock::now(),
+            volumes,
+            earlier_stop: None,
+            is_unmirrored,
             others,
             parting: None,
             sizes: None,
             limits: None,
             freed: Release::Nothing,
             removed_containers: None,
-            saved_status,
+            saved_status: None,
             released: false,
         })
     }
@@ -173,12 +180,12 @@ impl Worker {
     /// Runs until the pod is gone from this node and its deletion is confirmed. Dropped when the agent stops; the next
     /// agent picks up any unfinished work.
     pub async fn run(mut self) {
-        let refreshing =
-            volume_setup::keep_files_current(Arc::clone(&self.context), self.latest.subscribe(), self.dirs.clone());
-        tokio::select! {
-            () = self.sync_until_gone() => (),
-            () = refreshing => (),
+        if self.context.runtime.is_real() {
+            let dirs = self.dirs.clone();
+            let pod = Arc::clone(&self.wanted.borrow().pod);
+            self.saved_status = blocking::run(move || final_status::load(&dirs, &pod)).await;
         }
+        self.sync_until_gone().await;
 
         // A refresh may have obtained new credentials during the cleanup.
         self.forget_credentials();
@@ -214,7 +221,7 @@ impl Worker {
                     }
                 }
                 Err(error) => {
-                    if matches!(error, SyncError::Volumes(_) | SyncError::Files(_)) {
+                    if matches!(error, SyncError::Files(_)) {
                         let text = format!("UnmountVolume.TearDown failed : {}", Chain(&error));
                         self.context.recorder.warning(reference(wanted.pod.as_ref()), "FailedUnmount", text);
                     }
@@ -248,8 +255,7 @@ impl Worker {
         let before = self.latest.send_replace(Arc::clone(pod));
         self.memory.forget_replaced_images(&before, pod);
         if let Some(status) = self.parting.clone().filter(|_| !observed.anything_runs()) {
-            Box::pin(self.clean_up(wanted, &observed, status)).await?;
-            return Ok(Next::End);
+            return Box::pin(self.clean_up(wanted, &observed, status)).await;
         }
         self.decide_termination(pod, &observed).await?;
         let ending = pod.metadata.deletion_timestamp.is_some();
@@ -259,7 +265,7 @@ impl Worker {
         }
         self.memory.probed = self.probers.found();
         self.notice_arrived_images(pod).await;
-        let plan = plan::plan(pod, &observed, &self.memory, nanos());
+        let mut plan = plan::plan(pod, &observed, &self.memory, nanos());
         self.read_termination_messages(pod, &observed).await;
         // Before the pod's end is reported, because its claims are then deallocated.
         if !observed.anything_runs() && (wanted.gone || plan::is_ending(pod, &observed, &self.memory)) {
@@ -269,13 +275,18 @@ impl Worker {
             })?;
         }
         let status = self.report(pod, &observed);
+        if matches!(plan.actions.last(), Some(Action::RunSandbox { .. })) && !self.request_volumes() {
+            plan.actions.pop();
+            let limit = self.longest_wait(pod, &observed, &plan);
+            Box::pin(self.act(pod, &observed, plan)).await?;
+            return Ok(Next::Wait(Arc::clone(pod), limit));
+        }
         if !plan.actions.is_empty() {
             Box::pin(self.act(pod, &observed, plan)).await?;
             return Ok(Next::Round);
         }
         if ending || wanted.gone {
-            Box::pin(self.clean_up(wanted, &observed, status)).await?;
-            return Ok(Next::End);
+            return Box::pin(self.clean_up(wanted, &observed, status)).await;
         }
         if self.settle() {
             return Ok(Next::Round);
@@ -285,6 +296,17 @@ impl Worker {
             Box::pin(self.release(pod, &observed)).await?;
         }
         Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &observed, &plan)))
+    }
+
+    /// Returns whether the volumes are ready for a new sandbox.
+    fn request_volumes(&mut self) -> bool {
+        // A pod that seemed finished by an outdated checkpoint gets its resources again.
+        self.context.terminated.forget(&self.id.uid);
+        self.freed = Release::Nothing;
+        self.removed_containers = None;
+        self.released = false;
+
+        self.volumes.as_mut().is_none_or(VolumeManager::request_all)
     }
 
     /// Returns the pod with its saved status, until the API shows that it has ended.
@@ -302,7 +324,12 @@ impl Worker {
             return Ok(observed);
         }
         if self.context.runtime.is_real() {
-            self.oom_kills.correct(pod, &mut observed, || self.context.cgroups.oom_kills(&self.id.uid));
+            let count = if self.oom_kills.needs_count(&observed) {
+                Some(self.context.cgroups.oom_kills(&self.id.uid).await)
+            } else {
+                None
+            };
+            self.oom_kills.correct(pod, &mut observed, count);
         }
         if pod.metadata.deletion_timestamp.is_none() && self.memory.verdict.is_none() && !is_over(pod) {
             restart_all::mark(pod, &mut observed);
@@ -355,7 +382,7 @@ impl Worker {
         let cgroups = &self.context.cgroups;
         let mut limits = cgroups.limits(pod);
         if let Some(before) = &self.limits {
-            cgroups.check_memory(&self.id.uid, before, &limits)?;
+            cgroups.check_memory(&self.id.uid, before, &limits).await?;
         }
         if let Some(running) = running {
             limits = limits.covering(&cgroups.limits(running));
@@ -443,7 +470,9 @@ impl Worker {
             let text = format!("The pod's status was not stored, will retry: {message}");
             self.context.recorder.warning(reference(pod), "FailedStatusUpdate", text);
         }
-        if is_new || denial.is_some() {
+        if is_new && self.is_unmirrored {
+            self.context.unmirrored.set_status(pod, status.clone());
+        } else if is_new || denial.is_some() {
             self.context.statuses.post(self.id.clone(), status.clone());
         }
         self.reported = Some(status.clone());
@@ -462,34 +491,23 @@ impl Worker {
                 Action::Remove { id } => self.remove(pod, observed, &id).await?,
                 Action::Resize { id, name } => self.resize(pod, &id, &name).await,
                 Action::Stop { id, why, .. } => {
-                    let context = Arc::clone(&self.context);
-                    let stopping = Box::pin(stop::one(&context, pod, observed, &id, &why));
-                    self.report_probes_during(pod, observed, stopping).await?;
+                    if !self.stop_container(pod, observed, id, why).await? {
+                        return Ok(());
+                    }
                 }
                 Action::RunSandbox { attempt } => {
-                    // A pod that seemed finished by an outdated checkpoint gets its resources again.
-                    self.context.terminated.forget(&self.id.uid);
-                    self.freed = Release::Nothing;
-                    self.removed_containers = None;
-                    self.released = false;
-
                     let starting = start::sandbox(&self.context, pod, &self.dirs, attempt);
                     let Some(result) = until_deleted(&mut self.wanted, starting).await else { return Ok(()) };
-                    if result.is_ok()
-                        && self.context.runtime.is_real()
-                        && let Err(error) = final_status::reserve(&self.dirs)
-                    {
-                        tracing::warn!(%error, "no file was reserved for the pod's final status");
+                    if let Some(volumes) = &self.volumes {
+                        volumes.forget_requests();
                     }
-                    if matches!(result, Err(Unready::Awaited(_))) {
-                        self.memory.trouble.remove(plan::SANDBOX); // nothing has failed, so the delay does not grow
+                    if result.is_ok() && self.context.runtime.is_real() {
+                        let dirs = self.dirs.clone();
+                        if let Err(error) = blocking::run(move || final_status::reserve(&dirs)).await {
+                            tracing::warn!(%error, "no file was reserved for the pod's final status");
+                        }
                     }
-                    self.note(
-                        plan::SANDBOX,
-                        result.map_err(|unready| ("ContainerCreating", unready.to_string())),
-                        RETRY_FIRST,
-                    );
-                    self.refreshed = clock::now();
+                    self.note(plan::SANDBOX, result.map_err(|text| ("ContainerCreating", text)), RETRY_FIRST);
                 }
                 Action::Start { name, attempt } => {
                     if !self.start(pod, observed, &name, attempt).await {
@@ -506,7 +524,7 @@ impl Worker {
     async fn stop(&mut self, pod: &Pod, observed: &Observed) -> Result<(), RuntimeError> {
         let (context, wake, mut wanted) = (Arc::clone(&self.context), Arc::clone(&self.wake), self.wanted.clone());
         let most = self.memory.verdict.as_ref().and_then(|verdict| verdict.evicted).unwrap_or(i64::MAX);
-        let mut stopping = pin!(stop::pod(&context, &mut wanted, observed, most));
+        let mut stopping = pin!(stop::pod(&context, &mut wanted, observed, most, self.earlier_stop.take()));
         let uid = self.id.uid.clone();
         let mut killing = pin!(stop::kill_if_evicted(&context, &uid, observed));
         loop {
@@ -524,28 +542,26 @@ impl Worker {
         }
     }
 
-    /// Awaits a slow action on one container. The readiness of the others must reach their Services meanwhile.
-    ///
-    /// The runtime is not observed again, because a container must not count as running before its postStart hook ends.
-    async fn report_probes_during<F: Future + Unpin>(
+    /// Stops a container that is to be replaced; false if the pod began to terminate meanwhile.
+    async fn stop_container(
         &mut self,
-        pod: &Pod,
+        pod: &Arc<Pod>,
         observed: &Observed,
-        mut action: F,
-    ) -> F::Output {
-        let wake = Arc::clone(&self.wake);
-        loop {
-            tokio::select! {
-                result = &mut action => return result,
-                () = wake.notified() => {
-                    let probed = self.probers.found();
-                    if probed != self.memory.probed {
-                        self.memory.probed = probed;
-                        self.report(pod, observed);
-                    }
-                }
-            }
+        id: String,
+        why: StopReason,
+    ) -> Result<bool, RuntimeError> {
+        let mut stopping = {
+            let context = Arc::clone(&self.context);
+            let (pod, observed, id) = (Arc::clone(pod), observed.clone(), id.clone());
+            async move { stop::one(&context, &pod, &observed, &id, &why).await }.boxed()
+        };
+        if let Some(stopped) = self.unless_terminated(pod, observed, &mut stopping).await {
+            return stopped.map(|()| true);
         }
+
+        // The pod's termination stops the container once more, and reports an error.
+        self.earlier_stop = Some(EarlierStop { id, stopping: stopping.map(drop).boxed().shared() });
+        Ok(false)
     }
 
     async fn resize(&mut self, pod: &Pod, id: &str, name: &str) {
@@ -559,29 +575,40 @@ impl Worker {
     }
 
     /// Removes a terminated container and its log.
-    async fn remove(&self, pod: &Pod, observed: &Observed, id: &str) -> Result<(), RuntimeError> {
+    async fn remove(&self, pod: &Arc<Pod>, observed: &Observed, id: &str) -> Result<(), RuntimeError> {
         self.context.runtime.remove_container(id).await?;
         if let Some(gone) = observed.containers.iter().find(|container| container.id == id)
             && self.context.runtime.is_real()
         {
             self.retain_logs(&gone.log_path).await;
-            let links = self.context.facts.log_links.as_deref();
-            if let Err(error) = log_files::remove(links, pod, &gone.name, id, &gone.log_path) {
+            let links = self.context.facts.log_links.clone();
+            let (pod, container) = (Arc::clone(pod), gone.clone());
+            let removal = blocking::run(move || {
+                log_files::remove(links.as_deref(), &pod, &container.name, &container.id, &container.log_path)
+            });
+            if let Err(error) = removal.await {
                 tracing::warn!(%error, container = %gone.name, "log of a removed container remains");
             }
         }
         Ok(())
     }
 
-    /// Starts a container; false if the pod's deletion came in between.
+    /// Starts a container; false if the pod began to terminate meanwhile.
     async fn start(&mut self, pod: &Arc<Pod>, observed: &Observed, name: &str, attempt: u32) -> bool {
         let Some(container) = members::find(pod, name) else { return true };
+        if container.role == Role::Ephemeral
+            && let Some(volume) =
+                self.volumes.as_ref().and_then(|volumes| volumes.request_for_ephemeral(pod, &container))
+        {
+            self.note(name, Err(("ContainerCreating", format!("waiting for volume {volume:?}"))), RETRY_FIRST);
+            return true;
+        }
+
         let context = Arc::clone(&self.context);
         let ended = observed.current(name).filter(|current| current.exited()).map(|current| current.finished_at);
         let dirs = self.dirs.clone();
-        let mut wanted = self.wanted.clone();
         let preparing = Box::pin(start::prepare(&context, pod, &container, &dirs, observed, attempt));
-        let result = match until_deleted(&mut wanted, self.report_probes_during(pod, observed, preparing)).await {
+        let result = match self.unless_terminated(pod, observed, preparing).await {
             None => return false,
             Some(Ok(None)) => return true,
             Some(Ok(Some(prepared))) => start::launch(&context, pod, &container, prepared).await,
@@ -602,7 +629,7 @@ impl Worker {
                 self.note(name, Ok(()), first);
                 self.memory.given.insert(id.clone(), Given::of(pod, &container));
                 let hook = Box::pin(start::post_start(&context, pod, &container, observed, id));
-                until_deleted(&mut wanted, self.report_probes_during(pod, observed, hook)).await.is_some()
+                self.unless_terminated(pod, observed, hook).await.is_some()
             }
             Err(trouble) => {
                 self.note(name, Err(trouble), first);
@@ -703,11 +730,6 @@ impl Worker {
                     std::future::pending::<()>().await; // the agent is stopping
                 }
             }
-        }
-        if self.refreshed.elapsed() >= limits::RESYNC && !is_over(pod) && !self.released {
-            self.refreshed = clock::now();
-            let refreshing = Box::pin(volume_setup::refresh_csi(&self.context, pod, &self.dirs));
-            until_deleted(&mut self.wanted, refreshing).await;
         }
     }
 

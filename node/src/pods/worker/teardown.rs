@@ -1,17 +1,18 @@
 //! Releases the resources of a terminated pod, and removes everything of a deleted one.
 
 use std::io;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use pintle_base::clock;
 
-use super::{SyncError, Worker};
+use super::{Next, SyncError, Worker};
 use crate::pod_spec::is_over;
 use crate::pods::observed::{Observed, State};
+use crate::pods::slow::warn_if_slow;
 use crate::pods::terminated::Release;
 use crate::pods::{Wanted, config, final_status, log_files};
-use crate::volumes::{PodDirs, exclusive};
-use crate::{limits, tree};
+use crate::{blocking, limits, tree};
 
 impl Worker {
     /// Releases the resources of a pod that has stopped for good. Its object may exist for much longer.
@@ -47,14 +48,16 @@ impl Worker {
             return Ok(());
         }
 
-        let mut result = self.remove_files(PodDirs::remove_volumes).await;
+        self.free_volumes().await;
+        let mut result = Ok(());
         if level >= Release::Logs {
-            result = result.and(self.remove_logs(pod).await.map_err(SyncError::Traces));
+            result = self.remove_logs(pod).await.map_err(SyncError::Traces);
         }
         // Last, because the runtime needs some free space to record a removal.
         if level >= Release::Containers {
             self.removed_containers = Some(observed.containers.clone());
-            result = result.and(self.remove_files(|dirs| tree::remove(&dirs.termination_files())).await);
+            let files = self.dirs.termination_files();
+            result = result.and(blocking::run(move || tree::remove(&files)).await.map_err(SyncError::Files));
             if !observed.containers.is_empty() {
                 match self.save_status().await {
                     Err(error) if is_over(pod) => tracing::warn!(%error, "the pod's final status is only in the API"),
@@ -79,16 +82,15 @@ impl Worker {
         Ok(())
     }
 
-    /// Releases what other pods may be waiting for, also on other nodes.
+    /// Releases what other pods may be waiting for, apart from volumes.
     async fn release_allocations(&mut self) -> Result<(), SyncError> {
         self.forget_credentials();
         if self.released || !self.context.runtime.is_real() {
             return Ok(());
         }
 
-        self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
-        self.context.drivers.release(&self.dirs).await?;
-        self.remove_files(exclusive::release).await?;
+        let (devices, uid) = (Arc::clone(&self.context.devices), self.id.uid.clone());
+        blocking::run(move || devices.release(&uid)).await.map_err(SyncError::Devices)?;
         self.context.cgroups.remove_pod(&self.id.uid).await.map_err(SyncError::Traces)?;
         self.released = true;
         Ok(())
@@ -99,15 +101,19 @@ impl Worker {
         self.context.certificates.forget(&self.id.uid);
     }
 
-    async fn remove_files(&self, remove: fn(&PodDirs) -> io::Result<()>) -> Result<(), SyncError> {
-        // A start that was cancelled may still be binding a sub-path.
-        if clock::timeout(limits::DRIVER_SLOW, self.dirs.lock_sub_paths()).await.is_err() {
-            return Err(SyncError::Files(io::Error::other("a volume's file system does not respond")));
+    /// Begins the teardown of the volumes, and waits for the disk space that it frees, which an eviction may need.
+    async fn free_volumes(&mut self) {
+        if let Some(volumes) = &mut self.volumes {
+            // A removal that hangs has its own Event.
+            let _ = clock::timeout(limits::EVICTION_WAIT, volumes.tear_down().disk_freed()).await;
         }
+    }
 
+    async fn remove_directory(&self, pod: &Pod) -> Result<(), SyncError> {
         let dirs = self.dirs.clone();
-        let removal = tokio::task::spawn_blocking(move || remove(&dirs));
-        removal.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(SyncError::Files)
+        let removal = blocking::run(move || dirs.remove());
+        let hung = "the removal of the pod's directory has not finished; check the node's disk and mounts".to_owned();
+        warn_if_slow(&self.context, pod, "FailedUnmount", hung, removal).await.map_err(SyncError::Files)
     }
 
     /// Removes everything of the pod from this node, then confirms its deletion to the API.
@@ -116,7 +122,7 @@ impl Worker {
         wanted: &Wanted,
         observed: &Observed,
         status: PodStatus,
-    ) -> Result<(), SyncError> {
+    ) -> Result<Next, SyncError> {
         // Save the status first: a retry would no longer observe what is removed below.
         self.parting = Some(status.clone());
         for sandbox in &observed.sandboxes {
@@ -126,18 +132,23 @@ impl Worker {
 
         if self.context.runtime.is_real() {
             self.context.terminated.register(&self.id.uid, &self.wake);
-            let volumes = self.remove_files(PodDirs::remove_volumes).await;
+            self.free_volumes().await;
             let logs = self.remove_logs(&wanted.pod).await.map_err(SyncError::Traces);
             self.context.terminated.attempted(&self.id.uid, Release::Logs);
 
-            self.release_allocations().await.and(volumes).and(logs)?;
-            self.remove_files(PodDirs::remove).await?;
+            self.release_allocations().await.and(logs)?;
+            if self.volumes.as_mut().is_some_and(|volumes| !volumes.tear_down().is_complete()) {
+                return Ok(Next::Wait(Arc::clone(&wanted.pod), limits::RESYNC));
+            }
+            self.remove_directory(&wanted.pod).await?;
         }
 
-        if !wanted.gone {
+        if self.is_unmirrored {
+            self.context.unmirrored.confirm_deletion(&wanted.pod);
+        } else if !wanted.gone {
             self.context.statuses.finish(self.id.clone(), status).await;
         }
-        Ok(())
+        Ok(Next::End)
     }
 
     pub(super) async fn retain_logs(&self, leaving: &std::path::Path) {

@@ -1,9 +1,12 @@
 //! Static pods: pods whose manifests are in a directory of this node.
 //!
-//! Each manifest becomes a mirror pod bound to this node, which then runs like any other pod.
+//! Each manifest becomes a mirror pod bound to this node, which then runs like any other pod. While the API
+//! server refuses the mirror pod, the static pod runs [without one](unmirrored).
 //!
 //! Invariants: mirror pods follow the files, and are recreated if deleted; only removing a file stops its pod, and an
 //! unreadable file does not; a mirror pod without a manifest is never started.
+
+mod unmirrored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,7 +25,9 @@ use pintle_client::{Key, Recorder, SharedReflector};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+pub(crate) use self::unmirrored::Unmirrored;
 use crate::limits;
+use crate::pod_spec::is_over;
 use crate::shutdown::Shutdown;
 
 /// Annotation that marks a mirror pod and holds the hash of its manifest.
@@ -31,7 +36,7 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 pub(crate) const NO_MANIFEST: &str = "StaticPodNotFound";
 /// Status reasons of pods that the node terminated.
 const ENDED_BY_NODE: [&str; 3] = ["Evicted", "Terminated", NO_MANIFEST];
-/// Why a static pod cannot start while the API has another pod in place of its mirror pod.
+/// Why a static pod has no mirror pod while the API has another pod in its place.
 const NAME_TAKEN: &str = "another pod has its name";
 
 /// The desired state, as read from the directory.
@@ -43,11 +48,12 @@ struct Wanted {
 }
 
 /// Syncs the mirror pods with the files in `directory`, until node shutdown begins. Runs until dropped.
-pub async fn run(
+pub(crate) async fn run(
     directory: PathBuf,
     client: kube::Client,
     recorder: Recorder,
     pods: SharedReflector<Pod>,
+    unmirrored: Unmirrored,
     nodes: SharedReflector<Node>,
     node: String,
     shutdown: Shutdown,
@@ -61,7 +67,8 @@ pub async fn run(
             for (file, error) in wanted.broken.iter().filter(|(file, error)| logged.get(*file) != Some(*error)) {
                 tracing::warn!(file, error, "cannot use a static pod manifest");
             }
-            bring(&client, &recorder, &pods.list(), &wanted).await;
+            bring(&client, &recorder, &pods.list(), &unmirrored, &wanted).await;
+            unmirrored.save_pods().await;
             logged = wanted.broken;
         }
         tokio::select! {
@@ -69,6 +76,11 @@ pub async fn run(
             () = changes.changed() => clock::sleep(limits::PROXY_SETTLE).await,
         }
     }
+}
+
+/// Whether the pod claims to be a static pod, with or without a mirror pod.
+pub(crate) fn is_static(pod: &Pod) -> bool {
+    annotation(pod, MIRROR).is_some()
 }
 
 /// Returns true for a mirror pod that no manifest in `directory` describes. Whoever creates pods can set the annotation,
@@ -150,7 +162,7 @@ fn is_to_run_again(pod: &Pod) -> bool {
     let always =
         pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).is_none_or(|policy| policy == "Always");
     let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
-    crate::pod_spec::is_over(pod) && (always || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
+    is_over(pod) && (always || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
 }
 
 /// Returns the mirror pods to delete: their manifest changed or is gone, or they must run again.
@@ -167,7 +179,15 @@ fn outdated<'p>(pods: &'p [Arc<Pod>], wanted: &Wanted) -> Vec<&'p Pod> {
     pods.iter().map(|pod| &**pod).filter(is_outdated).collect()
 }
 
-async fn bring(client: &kube::Client, recorder: &Recorder, pods: &[Arc<Pod>], wanted: &Wanted) {
+async fn bring(
+    client: &kube::Client,
+    recorder: &Recorder,
+    pods: &[Arc<Pod>],
+    unmirrored: &Unmirrored,
+    wanted: &Wanted,
+) {
+    terminate_replaced(pods, unmirrored, wanted);
+
     let of = |key: &Key| -> Api<Pod> { Api::namespaced(client.clone(), &key.namespace) };
     for pod in outdated(pods, wanted) {
         let key = Key::of(&pod.metadata);
@@ -182,14 +202,42 @@ async fn bring(client: &kube::Client, recorder: &Recorder, pods: &[Arc<Pod>], wa
             Some(stored) => check_stored(stored, pod),
             None => create(&of(key), key, pod).await,
         };
-        if let Err(error) = result {
-            tracing::warn!(error, pod = %key, "cannot start a static pod, will retry");
-            recorder.warning(reference(pod), "StaticPodBlocked", format!("Cannot start the static pod: {error}"));
+        let Err(refusal) = result else { continue };
+        let (reason, text) = match unmirrored.add_pod(pod) {
+            Ok(()) => ("FailedCreateMirrorPod", format!("The static pod runs without a mirror pod: {refusal}")),
+            Err(error) => ("StaticPodBlocked", format!("Cannot start the static pod: {error}")),
+        };
+        tracing::warn!(error = text, pod = %key, "cannot create a mirror pod, will retry");
+        recorder.warning(reference(pod), reason, text);
+    }
+}
+
+/// Terminates the pods in `unmirrored` that are outdated, or that have got a mirror pod among `pods`.
+fn terminate_replaced(pods: &[Arc<Pod>], unmirrored: &Unmirrored, wanted: &Wanted) {
+    for pod in outdated(&unmirrored.pods.list(), wanted) {
+        unmirrored.terminate(pod);
+    }
+    for stored in pods.iter().filter(|stored| stored.metadata.deletion_timestamp.is_none()) {
+        if let Some(pod) = unmirrored.pods.get(&Key::of(&stored.metadata))
+            && annotation(&pod, MIRROR) == annotation(stored, MIRROR)
+        {
+            unmirrored.terminate(&pod);
         }
     }
 }
 
-/// Creates a mirror pod, or says what prevents it.
+/// Returns the text of an error that may last. Other errors are only logged: a pod that starts without its mirror pod
+/// restarts when it gets one.
+fn refusal_of(error: &kube::Error, key: &Key) -> Option<String> {
+    // An admission webhook that is down causes a 500.
+    if matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 413 | 422 | 500)) {
+        return Some(Chain(error).to_string());
+    }
+    tracing::warn!(error = %Chain(error), pod = %key, "cannot create a mirror pod, will retry");
+    None
+}
+
+/// Creates a mirror pod, or says why it is refused.
 async fn create(api: &Api<Pod>, key: &Key, pod: &Pod) -> Result<(), String> {
     match api.create(&PostParams::default(), pod).await {
         Ok(_) => {
@@ -197,7 +245,7 @@ async fn create(api: &Api<Pod>, key: &Key, pod: &Pod) -> Result<(), String> {
             return Ok(());
         }
         Err(kube::Error::Api(status)) if status.code == 409 => (),
-        Err(error) => return Err(Chain(&error).to_string()),
+        Err(error) => return refusal_of(&error, key).map_or(Ok(()), Err),
     }
 
     // Either the cache is behind, or the pod is not on this node, which then may not read it.
@@ -205,7 +253,7 @@ async fn create(api: &Api<Pod>, key: &Key, pod: &Pod) -> Result<(), String> {
         Ok(Some(stored)) => check_stored(&stored, pod),
         Ok(None) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 403 => Err(NAME_TAKEN.to_owned()),
-        Err(error) => Err(Chain(&error).to_string()),
+        Err(error) => refusal_of(&error, key).map_or(Ok(()), Err),
     }
 }
 

@@ -1,0 +1,79 @@
+//! Tests of what happens to a pod while its worker is in a slow action.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use pintle_base::clock;
+use serde_json::json;
+
+use super::deleted;
+use super::tests::{DEADLINE, Recording};
+use crate::evictions::Eviction;
+use crate::limits;
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// Long enough for a worker to begin its next action.
+const MOMENT: Duration = Duration::from_secs(5);
+
+/// A pod whose first container becomes ready after a minute, and whose second one has `image`.
+fn pod(image: &str) -> Pod {
+    let probe = json!({ "exec": { "command": ["true"] }, "initialDelaySeconds": 60 });
+    let containers =
+        json!([{ "name": "first", "image": "x", "readinessProbe": probe }, { "name": "second", "image": image }]);
+    let metadata = json!({ "name": "a", "namespace": "ns", "uid": "a", "resourceVersion": image });
+    let spec = json!({ "containers": containers, "terminationGracePeriodSeconds": HOUR.as_secs() });
+    serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).expect("pod")
+}
+
+/// Runs the pod, and then gives it an image whose pull fails after `delay`.
+async fn pulling(delay: Duration) -> Recording {
+    let agent = Recording::start();
+    agent.world.runtime.faults.lock().absent_images.insert("absent".to_owned(), delay);
+    for image in ["x", "absent"] {
+        agent.world.pods.replace(vec![pod(image)]);
+        clock::sleep(MOMENT).await;
+    }
+    assert_eq!(agent.world.running("a").await.len(), 1);
+    agent
+}
+
+#[tokio::test(start_paused = true)]
+async fn readiness_is_reported_during_a_pull() {
+    let mut agent = pulling(HOUR).await;
+    agent.until_sent(r#""name":"first","ready":true"#).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn eviction_interrupts_a_pull() {
+    let agent = pulling(HOUR).await;
+    agent.context.evictions.request("a", Eviction { reason: "Evicted", message: String::new(), grace: 0 });
+    clock::sleep(MOMENT).await;
+    assert!(agent.world.running("a").await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn imported_image_ends_a_pull_backoff() {
+    let agent = pulling(Duration::ZERO).await;
+    agent.world.runtime.faults.lock().absent_images.clear();
+    // The backoff itself follows the wall clock, which this does not advance.
+    clock::sleep(limits::START_RECHECK * 2).await;
+    assert_eq!(agent.world.running("a").await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_shortens_the_stop_of_one_container() {
+    let agent = Recording::start();
+    agent.world.runtime.faults.lock().ignores_sigterm = true;
+    for image in ["x", "y"] {
+        agent.world.pods.replace(vec![pod(image)]);
+        clock::sleep(DEADLINE).await;
+    }
+
+    let mut pod = deleted(&pod("y"));
+    pod.metadata.resource_version = Some("deleted".to_owned());
+    pod.metadata.deletion_grace_period_seconds = Some(30);
+    agent.world.pods.apply(pod);
+    clock::sleep(MOMENT).await;
+    assert_eq!(agent.world.running("a").await.len(), 2, "the new grace period holds");
+    agent.world.until_empty().await;
+}
