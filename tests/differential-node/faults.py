@@ -81,6 +81,16 @@ def reconnect(_: SingleNode) -> None:
     run("nft", "delete table ip outage")
 
 
+def restart_cut_off(node: SingleNode) -> None:
+    cut_off(node)
+    node.agent.restart()
+
+
+def exhaust_disk(node: SingleNode) -> None:
+    # fallocate keeps what it got before it failed.
+    node.machine.shell(f"! fallocate --length {node.disk_mib}M /var/lib/ballast 2>&1")
+
+
 def power_on(node: SingleNode) -> None:
     node.machine.boot()
     node.start_daemons()
@@ -92,8 +102,12 @@ def nothing(_: SingleNode) -> None:
 
 AGENT_KILLED = Fault("agent-killed", lambda node: node.agent.kill(), recovering(lambda node: node.agent.start()))
 RUNTIME_STOPPED = Fault("runtime-stopped", lambda node: node.containerd.kill(signal.SIGTERM), recovering(lambda node: node.containerd.start()), 15)
+# Lasts until the node is not ready, which makes a controller change the status of all its pods.
+RUNTIME_LOST = Fault("runtime-lost", lambda node: node.containerd.kill(), recovering(lambda node: node.containerd.start()))
 RUNTIME_HUNG = Fault("runtime-hung", lambda node: node.containerd.pause(), recovering(lambda node: node.containerd.resume()), 20)
 SERVER_UNREACHABLE = Fault("server-unreachable", cut_off, recovering(reconnect), 15)
+RESTART_WITHOUT_SERVER = Fault("restart-without-server", restart_cut_off, recovering(reconnect), 15)
+DISK_EXHAUSTED = Fault("disk-exhausted", exhaust_disk, lambda node: node.machine.shell("rm /var/lib/ballast"))
 REBOOT = Fault("reboot", lambda node: node.machine.stop(), recovering(power_on))
 # The scenarios themselves cause these, inside the block.
 DISK_FULL = Fault("disk-full", nothing, nothing)

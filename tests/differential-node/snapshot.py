@@ -15,6 +15,7 @@ TASKS = "/run/containerd/io.containerd.runtime.v2.task/k8s.io"
 PLACEHOLDERS = [(re.compile(pattern), placeholder) for pattern, placeholder in (
     (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UID"),
     (r"[0-9a-f]{64}", "ID"),
+    (r"[0-9a-f]{32}(?![0-9a-f])", "UID"),
     (r"kube-api-access-\w{5}", "kube-api-access"),
     (r"10\.244\.\d+\.\d+", "POD-IP"),
     (r"10\.96\.(?!0\.10?\b)\d+\.\d+", "CLUSTER-IP"),
@@ -23,6 +24,8 @@ PLACEHOLDERS = [(re.compile(pattern), placeholder) for pattern, placeholder in (
 )]
 # Of a larger volume, only the first entries are compared.
 MAX_ENTRIES = 40
+# How cgroup v1 says "no limit". A kubelet copies it into the status.
+UNLIMITED_MEMORY = "9007199254740988Ki"
 PROCESS_FIELDS = ("Uid", "Gid", "Groups", "CapEff", "CapBnd", "NoNewPrivs", "Seccomp")
 # These vary with the kernel and the runtime. /proc/sys shows whether /proc is masked.
 KERNEL_MOUNTS = re.compile(r"/proc/(?!sys$)|/sys/")
@@ -57,6 +60,8 @@ def pod_status(pod: Object) -> Object:
     result["containers"] = {name: container_status(each) for name, each in statuses(pod).items()}
     if "message" in result:
         result["message"] = True
+    if (limits := result.get("resources", {}).get("limits", {})).get("memory") == UNLIMITED_MEMORY:
+        result["resources"] = result["resources"] | {"limits": {key: value for key, value in limits.items() if key != "memory"}}
     if gone(pod):
         # How much else the last write has depends on how far the cleanup has come.
         states = {name: {key: each[key] for key in ("state", "restartCount")} for name, each in result["containers"].items()}

@@ -142,6 +142,7 @@ class SingleNode:
         if self.side == "agent":
             self.agent = Daemon(self.machine, Path(PINTLE).resolve(), "agent", "--config=/etc/pintle/agent.yaml")
             return
+        self.machine.shell("iptables -t nat -A POSTROUTING -s 10.244.0.0/16 -o eth0 -j MASQUERADE")
         files = "/etc/kubernetes"
         self.agent = Daemon(self.machine, "kubelet", f"--config={files}/kubelet.yaml", f"--kubeconfig={files}/kubelet.conf", f"--node-ip={self.address}")
         # The size of the conntrack table belongs to the whole kernel.
