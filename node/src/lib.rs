@@ -33,6 +33,7 @@ pub mod network;
 pub mod nft;
 pub mod options;
 pub mod plugins;
+mod pod_resources;
 pub mod pod_spec;
 pub mod pods;
 pub mod policies;

@@ -144,7 +144,10 @@ pub(crate) fn options(config: &AgentConfig) -> Result<NodeOptions> {
         options.resolv_conf.clone_from(path);
     }
     match &config.log_dir {
-        Some(directory) => options.log_dir.clone_from(directory),
+        Some(directory) => {
+            options.log_dir.clone_from(directory);
+            options.log_links = pintle_node::plugins::var_log::links(directory);
+        }
         None if config.runtime == Runtime::Cri => {
             (options.log_dir, options.log_links) = ("/var/log/pods".into(), Some("/var/log/containers".into()));
         }
@@ -371,6 +374,7 @@ pub struct AgentConfig {
     /// The resolver configuration for pods and cluster DNS, instead of /etc/resolv.conf.
     pub resolv_conf: Option<PathBuf>,
     /// The directory for container logs. Unset: /var/log/pods, with links for log collectors in /var/log/containers.
+    /// If it ends in `var-log/pods`, hostPath volumes get its parent in place of `/var/log`.
     pub log_dir: Option<PathBuf>,
     /// Disk space for log lines that the servers have not collected yet; 0 disables the spool. Unset: 256Mi.
     #[serde(skip_serializing_if = "Option::is_none")]

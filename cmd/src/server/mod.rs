@@ -11,6 +11,7 @@ pub(crate) mod export;
 mod handover;
 mod history;
 mod manifests;
+mod node_role;
 mod observability;
 mod security;
 mod warm_up;
@@ -257,6 +258,11 @@ fn start_services(
     observability::mount(api, records, &cluster, config.webhook()?.is_some());
     admin::mount(api, config, parts, group);
     dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
+
+    let client = Clients::in_process(api.local(component("system:pintle:node-role"))).unfenced();
+    let recorder = Recorder::start(client.clone(), "pintle", &config.name, group);
+    group.spawn_until_stopped("node-role", node_role::run(parts.clone(), cluster.reflectors.clone(), client, recorder));
+
     if let Some(directory) = config.manifests_dir.clone() {
         let client = Clients::in_process(api.local(component("system:pintle:manifests"))).unfenced();
         let recorder = Recorder::start(client.clone(), "pintle-manifests", &config.name, group);

@@ -47,7 +47,7 @@ use crate::retained_logs::RetainedLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
-use crate::{blocking, cgroups, csi, devices, manifests, psi, streams, volumes};
+use crate::{blocking, cgroups, csi, devices, manifests, pod_resources, psi, streams, volumes};
 
 /// The runtime in use.
 #[derive(Clone)]
@@ -363,6 +363,7 @@ impl Agent {
             let handlers: Vec<Arc<dyn registry::PluginHandler>> =
                 vec![Arc::clone(&self.drivers) as _, devices, Arc::clone(&context.dra) as _];
             self.group.spawn_until_stopped("plugins", registry::run(KubeletPaths::new(&options.data_dir), handlers));
+            self.group.spawn_until_stopped("pod-resources", pod_resources::serve(Arc::clone(&context), pods.clone()));
             self.group.spawn_until_stopped("log-rotation", streams::rotate::run(self.runtime()));
             let pressure = pressure::run(Arc::clone(&context), pods.clone(), options.pressure.clone());
             self.group.spawn_until_stopped("pressure", pressure);
