@@ -1,4 +1,4 @@
-//! Mounts a tmpfs for each volume that holds secrets, as upstream does, so that they never reach a disk.
+//! Mounts a tmpfs for each volume that can hold secrets, as upstream does, so that they never reach a disk.
 //!
 //! Invariant: the mount state is always read from the kernel, so that a new agent can continue after a crash at any
 //! step.
@@ -20,12 +20,9 @@ use crate::{limits, tree};
 /// Ensures that a missing mount permission is logged once, not for every volume.
 static REFUSAL_LOGGED: Once = Once::new();
 
-/// Whether the volume has files that must stay off disk: Secret keys and tokens.
-pub fn is_secret(volume: &Volume) -> bool {
-    let mut sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
-    volume.secret.is_some()
-        || sources
-            .any(|one| one.secret.is_some() || one.service_account_token.is_some() || one.pod_certificate.is_some())
+/// Whether a volume whose files the agent writes gets a tmpfs. As in the kubelet, all but ConfigMaps do.
+pub fn is_wanted(volume: &Volume) -> bool {
+    volume.secret.is_some() || volume.projected.is_some() || volume.downward_api.is_some()
 }
 
 /// Mounts a tmpfs at `target`, unless there is one.
@@ -160,14 +157,16 @@ mod tests {
     }
 
     #[test]
-    fn secrets_and_tokens_are_distinguished_from_the_rest() {
-        let of = |source: serde_json::Value| {
-            is_secret(&volume(json!({ "name": "v", "projected": { "sources": [source] } })))
-        };
-        assert!(is_secret(&volume(json!({ "name": "v", "secret": { "secretName": "s" } }))));
-        assert!(of(json!({ "secret": { "name": "s" } })) && of(json!({ "serviceAccountToken": { "path": "t" } })));
-        assert!(!of(json!({ "configMap": { "name": "c" } })) && !of(json!({ "downwardAPI": {} })));
-        assert!(!is_secret(&volume(json!({ "name": "v", "configMap": { "name": "c" } }))));
+    fn roots_have_the_kubelets_file_system_and_mode() {
+        let mounts = may_mount();
+        for (source, mode) in [("secret", 0o1777), ("projected", 0o1777), ("downwardAPI", 0o1777), ("configMap", 0o777)]
+        {
+            let world = World::new();
+            let volume = volume(json!({ "name": "v", source: {} }));
+            set_up(&world.dirs, &Pod::default(), &volume, Some(&payload("1")), Stage::Start).expect("made");
+            assert_eq!(fs::metadata(world.target()).expect("there").mode() & 0o7777, mode, "{source}");
+            assert_eq!(world.is_in_memory(), mounts && source != "configMap", "{source}");
+        }
     }
 
     #[test]

@@ -146,10 +146,16 @@ pub fn set_up(
     }
 
     if let Some(payload) = payload {
-        if memory::is_secret(volume) {
+        if memory::is_wanted(volume) {
             memory::ensure(&target, stage).map_err(failed(&volume.name, "make directory in memory"))?;
         } else {
             fs::create_dir_all(&target).map_err(failed(&volume.name, "make directory"))?;
+        }
+        if stage == Stage::Start {
+            // Other users of the machine must not reach a directory in which the agent writes.
+            fs::set_permissions(dirs.root(), fs::Permissions::from_mode(0o750))
+                .map_err(failed(&volume.name, "set mode"))?;
+            set_root_mode(&volume.name, &target, memory::is_wanted(volume), group_of(pod))?;
         }
         return atomic::write(&target, payload, group_of(pod)).map_err(failed(&volume.name, "write files"));
     }
@@ -168,7 +174,7 @@ pub fn set_up(
 /// Whether an inline volume is a file system of its own.
 fn needs_mount(volume: &Volume) -> bool {
     let medium = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref()).unwrap_or_default();
-    !medium.is_empty() || memory::is_secret(volume) || volume.nfs.is_some() || volume.image.is_some()
+    !medium.is_empty() || memory::is_wanted(volume) || volume.nfs.is_some() || volume.image.is_some()
 }
 
 /// Returns the pod's `fsGroup`.
@@ -210,8 +216,14 @@ fn empty_dir(
     } else if is_huge {
         huge_pages::mount_at(target, pod, medium).map_err(failed(volume, "mount huge pages"))?;
     }
-    let mode = if group.is_some() { 0o2777 } else { 0o777 };
+    set_root_mode(volume, target, in_memory, group)
+}
+
+/// Gives the root of a volume the mode and group that it has under a kubelet.
+fn set_root_mode(volume: &str, target: &Path, is_tmpfs: bool, group: Option<u32>) -> Result<(), VolumeError> {
+    let mut mode = if is_tmpfs { 0o1777 } else { 0o777 };
     if group.is_some() {
+        mode |= 0o2000;
         std::os::unix::fs::chown(target, None, group).map_err(failed(volume, "set group"))?;
     }
     // The umask took bits away at creation.
