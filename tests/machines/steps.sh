@@ -85,7 +85,8 @@ install_survives_an_interruption() {
     on 1 pintle install | tee "$work/installed"
     grep -q 'pintle install --join 192.168.77.1:6443 --token ' "$work/installed"
     on 1 pintle kubeconfig | sed 's/192.168.77.1:6443/127.0.0.1:6441/' > "$KUBECONFIG"
-    prints '1/1 servers up, m1 leads.*1/1 nodes Ready' on 1 pintle status
+    eventually 120 prints '1/1 servers up, m1 leads.*1/1 nodes Ready' on 1 pintle status
+    eventually 120 prints control-plane kubectl get node m1
     prints '^-999$' on 1 'cat /proc/$(systemctl show --value -p MainPID pintle-server)/oom_score_adj'
 }
 
