@@ -77,6 +77,12 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
     loaded.map_err(|error| Chain(&error).to_string())?.handler(pod)
 }
 
+/// Whether the pod's runtime handler supports recursive read-only mounts. `None` after an error, which a start reports.
+pub(super) async fn supports_recursive_read_only(context: &Context, pod: &Pod) -> Option<bool> {
+    let handler = handler(context, pod).await.ok()?;
+    Some(context.runtime.features().await.ok()?.recursive_read_only.contains(&handler))
+}
+
 /// Prepares the pod's devices, then creates the sandbox. The volumes must be ready.
 pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
     if context.runtime.is_real() {

@@ -106,6 +106,8 @@ pub struct Memory {
     pub resize_error: Option<String>,
     /// Why a resize is pending.
     pub pending: Option<Pending>,
+    /// Whether the runtime supports recursive read-only mounts. Only looked up for a pod that asks for one.
+    pub recursive_read_only: Option<bool>,
     crashes: BTreeMap<String, Crashes>,
 }
 

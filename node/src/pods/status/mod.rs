@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
-    HostIP, Pod, PodCondition, PodIP, PodStatus,
+    HostIP, Pod, PodCondition, PodIP, PodStatus, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -47,7 +47,12 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
         return rejected(pod, &old, verdict, facts);
     }
     let statuses = |members: &mut dyn Iterator<Item = Member<'_>>| -> Vec<ContainerStatus> {
-        members.map(|member| container_status(pod, &member, &old, facts)).collect()
+        members
+            .map(|member| ContainerStatus {
+                volume_mounts: volume_mounts(&member, facts.memory),
+                ..container_status(pod, &member, &old, facts)
+            })
+            .collect()
     };
     let mut init = statuses(&mut members::init(pod));
     let mut apps = statuses(&mut members::apps(pod));
@@ -305,6 +310,28 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
     status
 }
 
+fn volume_mounts(container: &Container, memory: &Memory) -> Option<Vec<VolumeMountStatus>> {
+    let mounts = container.volume_mounts.as_ref().filter(|mounts| !mounts.is_empty())?;
+    let statuses = mounts.iter().map(|mount| {
+        let mut status = VolumeMountStatus {
+            name: mount.name.clone(),
+            mount_path: mount.mount_path.clone(),
+            ..VolumeMountStatus::default()
+        };
+        if mount.read_only == Some(true) {
+            let is_recursive = wants_recursive_read_only(mount) && memory.recursive_read_only == Some(true);
+            status.read_only = Some(true);
+            status.recursive_read_only = Some(if is_recursive { "Enabled" } else { "Disabled" }.to_owned());
+        }
+        status
+    });
+    Some(statuses.collect())
+}
+
+pub(super) fn wants_recursive_read_only(mount: &VolumeMount) -> bool {
+    matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
+}
+
 /// Returns the last state for the successor of a container that the runtime no longer has.
 fn past_of(old: &ContainerStatus) -> Option<ContainerState> {
     let state = old.state.as_ref()?;
@@ -507,12 +534,13 @@ fn resizing(pod: &Pod, facts: &Facts<'_>) -> Vec<Wanted> {
 }
 
 fn sandboxed(facts: &Facts<'_>) -> Wanted {
-    Wanted {
-        kind: "PodReadyToStartContainers",
-        status: facts.observed.sandbox().is_some(),
-        reason: None,
-        message: None,
+    let kind = "PodReadyToStartContainers";
+    if facts.observed.sandbox().is_some() {
+        return Wanted { kind, status: true, reason: None, message: None };
     }
+    let message =
+        if facts.observed.sandboxes.is_empty() { "no pod sandbox exists" } else { "pod sandbox is not ready" };
+    Wanted { kind, status: false, reason: Some("PodSandboxNotReady"), message: Some(message.to_owned()) }
 }
 
 fn initialized(pod: &Pod, status: &PodStatus, phase: &str) -> Wanted {

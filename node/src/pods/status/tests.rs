@@ -264,3 +264,17 @@ fn lost_container_keeps_its_restart_count_and_becomes_the_last_state() {
     let status = observe(&pod, true, running(5), &memory);
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["reason"], "ContainerStatusUnknown");
 }
+
+#[test]
+fn volume_mounts_are_recursively_read_only_only_if_the_runtime_supports_it() {
+    let mount =
+        serde_json::json!({ "name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": "IfPossible" });
+    let container = serde_json::json!({ "name": "c", "volumeMounts": [mount] });
+    let container: Container = serde_json::from_value(container).expect("container");
+    let mut memory = Memory::default();
+    for (is_supported, mode) in [(false, "Disabled"), (true, "Enabled")] {
+        memory.recursive_read_only = Some(is_supported);
+        let mounts = volume_mounts(&container, &memory).expect("listed");
+        assert_eq!(mounts[0].recursive_read_only.as_deref(), Some(mode));
+    }
+}

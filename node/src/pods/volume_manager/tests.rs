@@ -44,6 +44,12 @@ impl Fixture {
     }
 }
 
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        self.dirs.remove().unwrap_or_default();
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn hung_and_failing_volumes_get_events_and_do_not_delay_the_others() {
     let mut fixture = Fixture::new(vec![

@@ -265,6 +265,9 @@ impl Worker {
         }
         self.memory.probed = self.probers.found();
         self.notice_arrived_images(pod).await;
+        if self.memory.recursive_read_only.is_none() && has_recursive_read_only_mount(pod) {
+            self.memory.recursive_read_only = Box::pin(start::supports_recursive_read_only(&self.context, pod)).await;
+        }
         let mut plan = plan::plan(pod, &observed, &self.memory, nanos());
         self.read_termination_messages(pod, &observed).await;
         // Before the pod's end is reported, because its claims are then deallocated.
@@ -777,6 +780,10 @@ fn has_young_init_container(pod: &Pod, observed: &Observed, now: i64) -> bool {
         .filter(|container| container.role == Role::Init)
         .filter_map(|container| observed.current(&container.name))
         .any(|current| current.running() && Duration::from_nanos(now.abs_diff(current.started_at)) < INIT_SYNC_WINDOW)
+}
+
+fn has_recursive_read_only_mount(pod: &Pod) -> bool {
+    members::all(pod).any(|container| container.volume_mounts.iter().flatten().any(status::wants_recursive_read_only))
 }
 
 /// The end of `activeDeadlineSeconds`, nanoseconds since the epoch.
