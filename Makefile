@@ -17,7 +17,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 .DEFAULT_GOAL := help
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
-.PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-controllers differential-authz foreign-clients \
+.PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-controllers differential-authz differential-node foreign-clients \
 	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	integration tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
@@ -130,6 +130,10 @@ differential-controllers: setup-tools build ## Compare the controllers with a re
 differential-authz: setup-tools build ## Compare what restricted users and nodes may do with a real kube-apiserver; needs root and Go
 	scripts/build-kubernetes kube-apiserver > /dev/null
 	scripts/lib/isolated tests/differential-authz/run
+
+differential-node: setup-run build ## Compare the agent with a real kubelet and kube-proxy, which are built the first time; needs root and Go
+	scripts/build-kubernetes kubelet kube-proxy > /dev/null
+	tests/differential-node/run
 
 integration: build ## Run upstream's integration tests of controllers and access rules (INTEGRATION="--only ^job/"); needs root and Go
 	tests/integration/run $(INTEGRATION)

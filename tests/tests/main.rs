@@ -15,6 +15,7 @@ mod differential;
 mod differential_api;
 mod differential_authz;
 mod differential_controllers;
+mod differential_node;
 mod docs;
 mod drill;
 mod dual_stack;
