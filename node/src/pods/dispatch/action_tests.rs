@@ -53,7 +53,8 @@ async fn eviction_interrupts_a_pull() {
 
 #[tokio::test(start_paused = true)]
 async fn imported_image_ends_a_pull_backoff() {
-    let agent = pulling(Duration::ZERO).await;
+    let mut agent = pulling(Duration::ZERO).await;
+    agent.until_sent(r#""reason":"BackOff""#).await;
     agent.world.runtime.faults.lock().absent_images.clear();
     // The backoff itself follows the wall clock, which this does not advance.
     clock::sleep(limits::START_RECHECK * 2).await;

@@ -196,6 +196,7 @@ impl Worker {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         // The last error logged, because an unavailable runtime fails every pod every few seconds.
         let mut logged = String::new();
+        let mut recorded = None;
         let mut failure = None;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
@@ -216,15 +217,21 @@ impl Worker {
                 Ok(next) => {
                     backoff.reset();
                     logged.clear();
+                    recorded = None;
                     if let Next::Wait(pod, limit) = next {
                         self.wait(&pod, limit).await;
                     }
                 }
                 Err(error) => {
-                    if matches!(error, SyncError::Files(_)) {
-                        let text = format!("UnmountVolume.TearDown failed : {}", Chain(&error));
-                        self.context.recorder.warning(reference(wanted.pod.as_ref()), "FailedUnmount", text);
+                    let event = self.event_for(&wanted.pod, &error);
+                    if event != recorded
+                        && let Some((reason, text)) = &event
+                    {
+                        self.context.recorder.warning(reference(wanted.pod.as_ref()), reason, text.clone());
                     }
+                    // A mount that stays needs an administrator, so its Event must not expire.
+                    recorded = if matches!(error, SyncError::Files(_)) { None } else { event };
+
                     let error = Chain(&error).to_string();
                     if error == logged {
                         tracing::debug!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod sync failed");
@@ -236,6 +243,19 @@ impl Worker {
                 }
             }
         }
+    }
+
+    /// Returns the reason and message of the Event for a failed sync, if the pod's start or end waits because of it.
+    fn event_for(&self, pod: &Pod, error: &SyncError) -> Option<(&'static str, String)> {
+        let is_terminating = pod.metadata.deletion_timestamp.is_some() || self.memory.verdict.is_some();
+        let is_new = !is_over(pod) && pod.status.as_ref().is_none_or(|status| status.pod_ip.is_none());
+        let (reason, prefix) = match error {
+            SyncError::Files(_) => ("FailedUnmount", "UnmountVolume.TearDown failed :"),
+            SyncError::Runtime(_) if is_terminating => ("FailedKillPod", "error killing pod:"),
+            SyncError::Runtime(_) if is_new => ("FailedCreatePodSandBox", "Failed to create pod sandbox:"),
+            _ => return None,
+        };
+        Some((reason, format!("{prefix} {}", Chain(error))))
     }
 
     async fn pause(&mut self, limit: Duration) {
@@ -291,7 +311,7 @@ impl Worker {
         if ending || wanted.gone {
             return Box::pin(self.clean_up(wanted, &observed, status)).await;
         }
-        if self.settle() {
+        if self.settle(pod) {
             return Ok(Next::Round);
         }
         // This does not wait for the API to show the terminal phase: a full disk may have stopped the server too.
@@ -663,9 +683,15 @@ impl Worker {
     }
 
     /// Turns a reported `ErrImagePull` into `ImagePullBackOff`. Returns true if anything changed.
-    fn settle(&mut self) -> bool {
+    fn settle(&mut self, pod: &Pod) -> bool {
         let mut news = false;
-        for trouble in self.memory.trouble.values_mut().filter(|trouble| trouble.reason == plan::PULL_FAILED) {
+        for (name, trouble) in self.memory.trouble.iter_mut().filter(|(_, trouble)| trouble.reason == plan::PULL_FAILED)
+        {
+            if let Some(container) = members::find(pod, name) {
+                let text = format!("Back-off pulling image {:?}", container.image.as_deref().unwrap_or_default());
+                self.context.recorder.normal(about(pod, &container), "BackOff", text);
+                self.context.recorder.warning(about(pod, &container), "Failed", "Error: ImagePullBackOff");
+            }
             trouble.reason = plan::PULL_BACKOFF;
             trouble.message = format!("Back-off pulling image: ErrImagePull: {}", trouble.message);
             news = true;
