@@ -278,12 +278,14 @@ pub(crate) fn cpu_quota(limits: &Amounts) -> Option<i64> {
 pub fn linux(pod: &Pod, container: &Container, node_memory: i64) -> LinuxContainerResources {
     let (limits, requests) = (container_limits(pod, container), Amounts::requests(container));
     let memory = requests.units("memory").unwrap_or(0).saturating_add(spare_memory(pod));
+    let priority_class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref());
+    let oom_class = if priority_class == Some("system-node-critical") { Qos::Guaranteed } else { Qos::of(pod) };
     LinuxContainerResources {
         cpu_period: CPU_PERIOD,
         cpu_quota: cpu_quota(&limits).unwrap_or(0),
         cpu_shares: shares_of(&requests),
         memory_limit_in_bytes: limits.units("memory").unwrap_or(0).max(0),
-        oom_score_adj: Qos::of(pod).oom_score_of(memory, node_memory),
+        oom_score_adj: oom_class.oom_score_of(memory, node_memory),
         ..Default::default()
     }
 }
@@ -305,6 +307,13 @@ mod tests {
 
     fn asks(name: &str, limits: Value, requests: Value) -> Value {
         json!({ "name": name, "resources": { "limits": limits, "requests": requests } })
+    }
+
+    #[test]
+    fn node_critical_pod_has_the_oom_score_of_a_guaranteed_one() {
+        let mut pod = pod(json!([]), json!([]));
+        pod.spec.as_mut().expect("spec").priority_class_name = Some("system-node-critical".to_owned());
+        assert_eq!(linux(&pod, &Container::default(), 1 << 30).oom_score_adj, -997);
     }
 
     #[test]
