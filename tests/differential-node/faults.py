@@ -62,6 +62,9 @@ def await_recovery(node: SingleNode) -> None:
     spec = {"nodeName": NODE, "restartPolicy": "Never", "containers": [container("true")]}
     name = node.api.must("POST", pods, {"metadata": {"generateName": "canary-"}, "spec": spec})["metadata"]["name"]
     until("the node runs pods", lambda: succeeded(node.api.must("GET", f"{pods}/{name}")))
+    # A kubelet sends Events in order, so those of the outage have then arrived.
+    events = f"/api/v1/namespaces/default/events?fieldSelector=involvedObject.name={name},reason=Started"
+    until("the node sends Events", lambda: node.api.must("GET", events)["items"])
 
 
 def recovering(action: Callable[[SingleNode], object]) -> Callable[[SingleNode], None]:
@@ -70,6 +73,13 @@ def recovering(action: Callable[[SingleNode], object]) -> Callable[[SingleNode],
         await_recovery(node)
 
     return end
+
+
+def start_agent(node: SingleNode) -> None:
+    # A kubelet treats containers that started less than ten seconds before it as new.
+    if node.side == "kubelet":
+        time.sleep(10)
+    node.agent.start()
 
 
 def cut_off(node: SingleNode) -> None:
@@ -100,7 +110,7 @@ def nothing(_: SingleNode) -> None:
     pass
 
 
-AGENT_KILLED = Fault("agent-killed", lambda node: node.agent.kill(), recovering(lambda node: node.agent.start()))
+AGENT_KILLED = Fault("agent-killed", lambda node: node.agent.kill(), recovering(start_agent))
 RUNTIME_STOPPED = Fault("runtime-stopped", lambda node: node.containerd.kill(signal.SIGTERM), recovering(lambda node: node.containerd.start()), 15)
 # Lasts until the node is not ready, which makes a controller change the status of all its pods.
 RUNTIME_LOST = Fault("runtime-lost", lambda node: node.containerd.kill(), recovering(lambda node: node.containerd.start()))

@@ -24,7 +24,7 @@ class Traces:
         self.namespace = namespace
 
     def held_by(self, pod: Object) -> Object:
-        uid = uid_on_node(pod)
+        uid = self.uid(pod)
         self.remember_containers()
         own = self.containers(pod["metadata"]["name"])
         volumes = f"{self.node.data_directory}/pods/{uid}/volumes/"
@@ -37,7 +37,7 @@ class Traces:
         }
 
     def left_by(self, pods: list[Object]) -> list[str]:
-        uids = {uid_on_node(pod) for pod in pods}
+        uids = {self.uid(pod) for pod in pods}
         self.remember_containers()
         reported = {each["containerID"].rpartition("/")[2] for pod in pods for each in statuses(pod).values() if each.get("containerID")}
         identifiers = reported | set(self.containers())
@@ -88,7 +88,7 @@ class Traces:
         root = str(self.node.machine.path(""))
         return [path.removeprefix(root) for pattern in patterns for path in glob.glob(root + pattern)]
 
-
-def uid_on_node(pod: Object) -> str:
-    """A static pod has another UID than its mirror."""
-    return pod["metadata"].get("annotations", {}).get("kubernetes.io/config.mirror", pod["metadata"]["uid"])
+    def uid(self, pod: Object) -> str:
+        """On a kubelet, a static pod has another UID than its mirror."""
+        static = pod["metadata"].get("annotations", {}).get("kubernetes.io/config.mirror")
+        return static if static and self.node.side == "kubelet" else pod["metadata"]["uid"]

@@ -25,7 +25,10 @@ class Store:
 
     def save(self, side: str, scenario: Scenario, facts: Object, failure: str) -> None:
         record = {"source": fingerprint(scenario), "failure": failure, "facts": facts}
-        self.file(side, scenario.name).write_text(json.dumps(record, indent=0, sort_keys=True))
+        # A run of the other side may be reading.
+        draft = self.file(side, f"{scenario.name}.draft")
+        draft.write_text(json.dumps(record, indent=0, sort_keys=True))
+        draft.replace(self.file(side, scenario.name))
 
     def load(self, side: str, scenario: Scenario) -> Object | None:
         """None if there is no recording of the scenario as it is now."""

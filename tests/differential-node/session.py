@@ -5,6 +5,7 @@ import json
 import threading
 import time
 import traceback
+from datetime import datetime
 from pathlib import Path
 
 import recording
@@ -13,7 +14,7 @@ from common import log
 from faults import Occurrence, await_recovery
 from node_api import Failure, Object
 from single_node import SingleNode
-from stage import Scenario, Stage
+from stage import QUIET_SECONDS, Scenario, Stage
 
 # How many scenarios without a fault have pods at one time.
 CONCURRENT = 24
@@ -62,6 +63,9 @@ def watch(node: SingleNode, stages: dict[str, Stage]) -> list[threading.Thread]:
             stage.history[name] = [*stage.history.get(name, []), pod | {"gone": change == "DELETED"}]
 
     def on_event(_: str, event: Object) -> None:
+        if (stamp := event.get("lastTimestamp")) and node.side == "kubelet" and time.time() - datetime.fromisoformat(stamp).timestamp() > QUIET_SECONDS:
+            for each in stages.values():
+                each.backlog_seen = time.monotonic()
         if stage := stages.get(event["metadata"]["namespace"]):
             stage.events[event["metadata"]["name"]] = event
 

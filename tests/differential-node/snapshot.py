@@ -26,6 +26,8 @@ PLACEHOLDERS = [(re.compile(pattern), placeholder) for pattern, placeholder in (
 MAX_ENTRIES = 40
 # How cgroup v1 says "no limit". A kubelet copies it into the status.
 UNLIMITED_MEMORY = "9007199254740988Ki"
+# A kubelet may mount a volume before its watch of the source is ready, or after it has ended that watch.
+KUBELET_RACES = re.compile(r'failed to sync (configmap|secret) cache|object "\S+" not registered')
 PROCESS_FIELDS = ("Uid", "Gid", "Groups", "CapEff", "CapBnd", "NoNewPrivs", "Seccomp")
 # These vary with the kernel and the runtime. /proc/sys shows whether /proc is masked.
 KERNEL_MOUNTS = re.compile(r"/proc/(?!sys$)|/sys/")
@@ -89,9 +91,7 @@ def reasons(events: list[Object], pod: str) -> Object:
     for event in events:
         subject = event["involvedObject"]
         is_from_node = NODE in (event.get("source", {}).get("host"), event.get("reportingInstance"))
-        # A kubelet gives a new watch one second, and then tries again.
-        is_slowness = re.search("failed to sync (configmap|secret) cache", event.get("message", ""))
-        if (subject["kind"], subject["name"]) == ("Pod", pod) and is_from_node and not is_slowness:
+        if (subject["kind"], subject["name"]) == ("Pod", pod) and is_from_node and not KUBELET_RACES.search(event.get("message", "")):
             found[f"{event['reason']} {event['type']} {subject.get('fieldPath', '')}".strip()] = True
     return found
 

@@ -76,6 +76,8 @@ class Stage:
         # Watches fill these: every version of each Pod by its name, and the Events by theirs.
         self.history: dict[str, list[Object]] = {}
         self.events: dict[str, Object] = {}
+        # When a kubelet last delivered an Event late. More may then be queued.
+        self.backlog_seen = 0.0
         self.pinned: dict[str, Object] = {}
         self.racy: list[str] = []
         self.facts: Object = {}
@@ -196,8 +198,8 @@ class Stage:
         """Adds the state of all pods to the comparison, once it has come to rest."""
         start = changed = time.monotonic()
         facts = self.look(label)
-        while time.monotonic() - changed < QUIET_SECONDS or self.awaits(label, facts, time.monotonic() - start):
-            self.expect(changed - start < WAIT_SECONDS, "the pods come to rest")
+        while time.monotonic() - max(changed, self.backlog_seen) < QUIET_SECONDS or self.awaits(label, facts, time.monotonic() - start):
+            self.expect(max(changed, self.backlog_seen) - start < WAIT_SECONDS, "the pods come to rest")
             time.sleep(1)
             if (latest := self.look(label)) != facts:
                 facts = latest

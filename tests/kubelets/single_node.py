@@ -105,7 +105,8 @@ class SingleNode:
             if self.server.poll() is not None:
                 raise RuntimeError(f"the server ended:\n{(self.directory / 'server.log').read_text()}")
             with contextlib.suppress(OSError):
-                return self.api.call("GET", "/api/v1/namespaces/default/serviceaccounts/default")[0] == 200
+                needed = ("serviceaccounts/default", "services/kubernetes")
+                return all(self.api.call("GET", f"/api/v1/namespaces/default/{path}")[0] == 200 for path in needed)
             return False
 
         until("the server is ready", is_serving)

@@ -3,7 +3,7 @@
 import outages
 from faults import AGENT_KILLED
 from outages import PROBE, held, lines, release, sit_out, stays_up, steered_pod
-from pods import IDLE, container, failed, gone, mount, ready, restarted, running, shell, status, succeeded, waiting
+from pods import IDLE, container, failed, gone, mount, ready, restarted, running, shell, status, succeeded
 from stage import Stage, scenario
 
 
@@ -132,7 +132,7 @@ def restart_misses_removed_manifest(s: Stage) -> None:
     s.wait(gone, pod=mirror)
 
 
-@scenario(AGENT_KILLED, gate=True)
+@scenario(AGENT_KILLED)
 def restart_misses_new_configuration(s: Stage) -> None:
     outages.reconfigured_meanwhile(s)
 
@@ -181,7 +181,7 @@ def restart_during_pull_backoff(s: Stage) -> None:
     image = s.image()
     image.status = 404
     s.pod(container(image=image.reference))
-    s.wait(waiting("ImagePullBackOff"))
+    s.event("BackOff")
     with s.fault():
         image.status = 200
     s.wait(ready)

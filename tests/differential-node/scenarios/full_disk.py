@@ -33,6 +33,7 @@ def start_largest_user(s: Stage) -> None:
 
 def await_eviction(s: Stage) -> None:
     s.wait(failed)
+    s.ignore("status/containers/main/(containerID|imageID|lastState|restartCount|state)", because="a kubelet may remove the container before it has read it")
     s.until("the files are deleted", lambda: min(disk(s).f_bavail / disk(s).f_blocks, disk(s).f_favail / disk(s).f_files) > 0.5)
     time.sleep(TWO_ROUNDS_SECONDS)
 
