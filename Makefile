@@ -18,7 +18,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-controllers differential-authz differential-node foreign-clients \
-	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
+	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-node-idle node-churn bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	integration tenants ingress bench-ingress etcd-versions migration drill unpacked why-cases kube-prometheus upgrade outside
 
 FIRST_TARGETS := up down test check test-all build package setup reference timings
@@ -164,6 +164,9 @@ failover: setup-run build ## Kill the leader twenty times under load; print writ
 	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up --isolated
 	$(BENCH_SCRIPTS)/save-results failover target/release/pintle-jepsen failover
 
+node-churn: setup-run build ## Run pods for an hour while agent and containerd are killed and paused (NODE_CHURN="--minutes 5 --seed 1"); needs root
+	tests/node-churn/run $(NODE_CHURN)
+
 tenants: setup-run build ## Two users abuse three servers of 1 GiB for ten minutes, while another tenant works; needs root
 	tests/tenants/run
 
@@ -231,6 +234,10 @@ bench-scheduler: setup-build ## Compare the scheduler with upstream's code, buil
 
 bench-idle: setup-migration unpacked ## Measure three idle servers beside three idle upstream control planes: 8 minutes; needs root and Go
 	$(PACKAGED) $(BENCH_SCRIPTS)/save-results idle $(BENCH_SCRIPTS)/bench-idle
+
+bench-node-idle: setup-run unpacked ## Measure an agent with 130 pods beside a kubelet and kube-proxy, which are built the first time; needs root and Go
+	scripts/build-kubernetes kubelet kube-proxy > /dev/null
+	$(PACKAGED) $(BENCH_SCRIPTS)/save-results node-idle $(BENCH_SCRIPTS)/bench-node-idle
 
 bench-soak: setup-tools unpacked ## Create and delete pods, Jobs and namespaces for an hour, and check that the servers do not grow; needs root
 	$(PACKAGED) $(BENCH_SCRIPTS)/save-results soak $(BENCH_SCRIPTS)/bench-soak
