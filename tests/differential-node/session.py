@@ -17,7 +17,7 @@ from single_node import SingleNode
 from stage import QUIET_SECONDS, Scenario, Stage
 
 # How many scenarios without a fault have pods at one time.
-CONCURRENT = 24
+CONCURRENT = 16
 # Spreads the cost of starting pods, which would make probes time out.
 STAGGER_SECONDS = 0.5
 
@@ -88,8 +88,8 @@ def play(scenario: Scenario, stage: Stage, slots: threading.Semaphore, store: re
         if scenario.fault:
             stage.occurrence.withdraw(scenario.name)
         stage.delete_pods()
-    if not failure:
-        stage.note_leftovers()
+    if not failure and (left := stage.note_leftovers()) and stage.node.side == "kubelet":
+        failure = f"expected: nothing is left, but: {', '.join(left)}"
     store.save(stage.node.side, scenario, snapshot.without(stage.racy, stage.facts), failure)
 
 

@@ -227,11 +227,13 @@ class Stage:
         for name in list(self.history):
             self.delete("Pod", name, grace=1)
 
-    def note_leftovers(self) -> None:
+    def note_leftovers(self) -> list[str]:
         def left() -> list[str]:
             pods = [version for versions in list(self.history.values()) for version in versions]
             return self.traces.left_by(pods) + [f"Pod {name}" for name in list(self.history) if not gone(self.get(name))]
 
         with contextlib.suppress(Failure):
             self.until("nothing is left", lambda: not left(), CLEANUP_SECONDS, interval=2)
-        self.facts |= snapshot.flatten("left", dict.fromkeys(left(), True))
+        facts = snapshot.without(self.racy, snapshot.flatten("left", dict.fromkeys(left(), True)))
+        self.facts |= facts
+        return list(facts)

@@ -9,6 +9,8 @@ from kubectl import until
 MOUNT = Path("/sys/fs/cgroup")
 # With cgroup v2, a cgroup that has processes cannot give controllers to its children.
 DAEMONS = "system"
+# By default, a whole machine would get as much CPU as one busy thread of the host. This is as much as four.
+CPU_WEIGHT = {"cpu.shares": "4096", "cpu.weight": "400"}
 JOIN = 'while [ "$1" != -- ]; do echo $$ > "$1/cgroup.procs" || exit; shift; done; shift; exec "$@"'
 
 
@@ -23,6 +25,10 @@ class CgroupTree:
             if (cgroup / "cpuset.effective_cpus").exists():
                 for file in ("cpuset.cpus", "cpuset.mems"):
                     (cgroup / file).write_text((cgroup.parent / file).read_text())
+        for root in self.roots:
+            for file, weight in CPU_WEIGHT.items():
+                if (root / file).exists():
+                    (root / file).write_text(weight)
 
     def joined(self, child: str = DAEMONS) -> list[str]:
         """The prefix that runs a command in the subtree."""
