@@ -5,6 +5,9 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use super::limits::Setting;
 use super::name::Cgroup;
 
@@ -95,6 +98,16 @@ impl Hierarchy {
         self.everywhere(cgroup).iter().try_for_each(|directory| remove_tree(directory))
     }
 
+    /// Sends SIGKILL to the processes in `cgroup` and in its direct children, which are those of containers.
+    pub(super) fn kill_processes(&self, cgroup: &Cgroup) {
+        for parent in self.everywhere(cgroup) {
+            let containers = children(&parent).unwrap_or_default();
+            for directory in containers.into_iter().chain([parent]) {
+                kill_members(&directory);
+            }
+        }
+    }
+
     /// Removes `cgroup` wherever it has neither processes nor children.
     pub(super) fn remove_if_unused(&self, cgroup: &Cgroup) {
         for directory in self.everywhere(cgroup) {
@@ -110,6 +123,17 @@ impl Hierarchy {
         };
         mounts.into_iter().map(|mount| mount.join(cgroup.relative())).collect()
     }
+}
+
+/// Ignores errors: the cgroup's removal reports a process that remains.
+fn kill_members(directory: &Path) {
+    let members = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    // A process of another PID namespace is listed as 0.
+    for pid in members.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 1) {
+        kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap_or_default();
+    }
+    // On cgroup v1, a frozen process does not die.
+    write(&directory.join("freezer.state"), "THAWED").unwrap_or_default();
 }
 
 fn lists(file: &Path, word: &str) -> bool {

@@ -155,6 +155,13 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Kills what is left in the cgroup of a pod that the runtime has stopped. A runtime that crashes during a start can
+    /// lose track of a process.
+    pub(crate) async fn kill_strays(&self, uid: &str) {
+        let (hierarchy, candidates) = (self.hierarchy.clone(), Cgroup::candidates(&self.root, uid));
+        blocking::run(move || candidates.iter().for_each(|cgroup| hierarchy.kill_processes(cgroup))).await;
+    }
+
     /// Removes the cgroups of the QoS classes and their parent, except those with somebody else's pods.
     pub(crate) async fn remove_shared(&self) -> io::Result<()> {
         for driver in CgroupDriver::ALL {

@@ -47,6 +47,17 @@ async fn a_missing_controller_makes_the_node_not_ready_until_it_is_there() {
     assert!(missing_controller(&cgroups.hierarchy, Some(10)).is_some_and(|problem| problem.contains("pids")));
 }
 
+#[tokio::test]
+async fn stray_process_in_the_cgroup_of_a_stopped_pod_is_killed() {
+    let root = tempfile::tempdir().expect("directory");
+    let mut stray = std::process::Command::new("sleep").arg("60").spawn().expect("started");
+    write(root.path(), "cgroup.controllers", "cpu memory");
+    write(root.path(), "k/podu/sandbox/cgroup.procs", &stray.id().to_string());
+
+    node(root.path()).kill_strays("u").await;
+    assert!(!stray.wait().expect("ended").success());
+}
+
 #[test]
 fn the_systemd_driver_needs_systemd() {
     assert!(missing_systemd(CgroupDriver::Systemd, false).is_some_and(|problem| problem.contains("SystemdCgroup")));

@@ -42,7 +42,7 @@ pub async fn ensure(
     loaded: &Loaded,
 ) -> Result<PresentImage, WaitingReason> {
     let name = wish.image.unwrap_or_default();
-    if name.is_empty() || name.len() > 1024 || name.contains(char::is_whitespace) {
+    if is_malformed(name) {
         return Err((
             "InvalidImageName",
             format!("Failed to apply default image tag \"{name}\": couldn't parse image name"),
@@ -77,6 +77,7 @@ async fn pull(
     name: &str,
     loaded: &Loaded,
 ) -> Result<PresentImage, WaitingReason> {
+    warn_of_missing_secrets(context, pod, loaded);
     let started = pintle_base::clock::now();
     context.recorder.normal(wish.about.clone(), "Pulling", format!("Pulling image \"{name}\""));
     let runtime = &context.runtime;
@@ -150,6 +151,19 @@ fn namespace_of(pod: &Pod) -> &str {
     pod.metadata.namespace.as_deref().unwrap_or_default()
 }
 
+fn warn_of_missing_secrets(context: &Context, pod: &Pod, loaded: &Loaded) {
+    let secrets = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
+    let mut missing: Vec<&str> = secrets.map(|secret| secret.name.as_str()).collect();
+    missing.retain(|name| !name.is_empty() && loaded.secret(name).is_none());
+    if !missing.is_empty() {
+        let text = format!(
+            "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+            missing.join(", ")
+        );
+        context.recorder.warning(reference(pod), "FailedToRetrieveImagePullSecret", text);
+    }
+}
+
 fn logins(pod: &Pod, loaded: &Loaded) -> Keyring {
     let mut logins = Keyring::default();
     let secrets = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
@@ -171,6 +185,15 @@ fn here(name: &str, image: &api::Image) -> PresentImage {
         None => ImageUser::Name(image.username.clone()),
     };
     PresentImage { reference: if image.id.is_empty() { name.to_owned() } else { image.id.clone() }, user }
+}
+
+/// Recognizes the common mistakes in an image's name. The runtime refuses the others.
+fn is_malformed(name: &str) -> bool {
+    let path = name.split_once('/').map_or(name, |(_registry, path)| path);
+    let repository = path.split([':', '@']).next().unwrap_or_default();
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+    let is_valid = repository.split('/').all(|part| !part.is_empty() && part.bytes().all(is_allowed));
+    !is_valid || name.len() > 1024 || name.contains(char::is_whitespace)
 }
 
 /// `Always` for the tag `latest`, as the API defaults it.
@@ -212,6 +235,12 @@ mod tests {
         assert_eq!(is_shared(&[], &["node"], "node").await, Ok(true));
         assert_eq!(is_shared(&[], &["node"], "").await, Ok(true));
         assert_eq!(is_shared(&["pod"], &["node"], "").await, Err("[denied <pod>, denied <node>]".to_owned()));
+    }
+
+    #[test]
+    fn repository_must_be_lower_case() {
+        assert_eq!(["", "r.test/UPPER:1", "https://r.test/a"].map(is_malformed), [true; 3]);
+        assert_eq!(["a:V1", "R.test:5000/a/b_c@sha256:0", "[::1]:5000/a"].map(is_malformed), [false; 3]);
     }
 
     #[test]

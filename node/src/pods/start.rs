@@ -273,7 +273,8 @@ async fn ensure(
 ) -> Result<PresentImage, WaitingReason> {
     images::ensure(context, pod, wish, loaded).await.inspect_err(|(reason, text)| {
         if *reason != "ErrImagePull" {
-            context.recorder.warning(wish.about.clone(), "Failed", text.clone());
+            let event = if *reason == "ErrImageNeverPull" { *reason } else { "InspectFailed" };
+            context.recorder.warning(wish.about.clone(), event, text.clone());
         }
         context.recorder.warning(wish.about.clone(), "Failed", format!("Error: {reason}"));
     })
@@ -400,18 +401,17 @@ async fn environment(
     env::environment(pod, container, &services, &sources, &around).map_err(|error| error.to_string())
 }
 
-/// Runs the postStart hook. If it fails, the container is stopped, and its restart policy applies.
-pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, observed: &Observed, id: String) {
-    let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else { return };
-    let target = target(context, container, observed.sandbox(), id.clone());
-    let Err(text) = hooks::run(hook, &target, limits::POST_START).await else { return };
+/// Runs the postStart hook, if any. Returns false if it fails.
+pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, observed: &Observed, id: String) -> bool {
+    let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else {
+        return true;
+    };
+    let target = target(context, container, observed.sandbox(), id);
+    let Err(text) = hooks::run(hook, &target, limits::POST_START).await else { return true };
     // A hook's output may be secret, so it goes to the node's log and not into the event.
     tracing::warn!(container = %container.name, error = text, "postStart hook failed");
     context.recorder.warning(about(pod, container), "FailedPostStartHook", "PostStartHook failed");
-    let grace = Duration::from_secs(u64::try_from(config::grace(pod)).unwrap_or(0));
-    if let Err(error) = context.runtime.stop_container(&id, grace).await {
-        tracing::warn!(container = %container.name, error = %Chain(&error), "container with a failed hook not stopped");
-    }
+    false
 }
 
 /// Builds the target of a container's hooks and probes.

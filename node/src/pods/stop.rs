@@ -11,9 +11,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{BoxFuture, Shared};
 use futures::stream::FuturesUnordered;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
+use pintle_client::object::reference;
 use tokio::sync::watch;
 
 use super::images::about;
@@ -98,7 +99,10 @@ impl Ending<'_> {
         let target = target(self.context, spec, self.observed.sandbox(), current.id.clone());
         let ended = tokio::select! {
             ended = hooks::run(hook, &target, left) => ended,
-            () = expired(self.deadline.clone()) => return,
+            () = expired(self.deadline.clone()) => match hook.sleep {
+                Some(_) => return,
+                None => Err("the grace period is over".to_owned()),
+            },
         };
         if let Err(text) = ended {
             // A hook's output may be secret, so it goes to the node's log and not into the event.
@@ -128,15 +132,15 @@ pub async fn one(
     context: &Context,
     pod: &Pod,
     observed: &Observed,
-    id: &str,
+    current: &ObservedContainer,
     why: &StopReason,
 ) -> Result<(), RuntimeError> {
-    let Some(current) = observed.containers.iter().find(|container| container.id == id) else { return Ok(()) };
     let spec = members::find(pod, &current.name);
     if let Some(spec) = &spec {
         let text = match why {
             StopReason::Liveness(_) => format!("Container {} failed liveness probe, will be restarted", spec.name),
             StopReason::Startup(_) => format!("Container {} failed startup probe, will be restarted", spec.name),
+            StopReason::PostStartFailed => "FailedPostStartHook".to_owned(),
             StopReason::SpecChanged => format!("Container {} definition changed, will be restarted", spec.name),
             StopReason::Resized => format!("Container {} resize requires restart", spec.name),
             StopReason::RestartAll => format!("Container {} is stopped to restart all containers", spec.name),
@@ -145,7 +149,7 @@ pub async fn one(
         context.recorder.normal(about(pod, spec), "Killing", text);
     }
     if *why == StopReason::RestartAll {
-        return context.runtime.stop_container(id, Duration::ZERO).await; // as the kubelet: no hook, no grace period
+        return context.runtime.stop_container(&current.id, Duration::ZERO).await; // as the kubelet: no hook, no grace period
     }
     let (_fixed, deadline) = watch::channel(clock::now() + seconds(grace_period(pod, spec.as_ref(), why)));
     let ending = Ending { context, pod, observed, deadline, running: watch::Sender::default(), earlier: None };
@@ -157,7 +161,11 @@ fn grace_period(pod: &Pod, container: Option<&Member<'_>>, why: &StopReason) -> 
     let probe = container.and_then(|container| match why {
         StopReason::Liveness(_) => container.liveness_probe.as_ref(),
         StopReason::Startup(_) => container.startup_probe.as_ref(),
-        StopReason::SpecChanged | StopReason::Resized | StopReason::RestartAll | StopReason::Unknown => None,
+        StopReason::PostStartFailed
+        | StopReason::SpecChanged
+        | StopReason::Resized
+        | StopReason::RestartAll
+        | StopReason::Unknown => None,
     });
     let own = probe.and_then(|probe| probe.termination_grace_period_seconds);
     own.map_or_else(|| config::grace(pod), |seconds| seconds.clamp(0, config::GRACE_MAX))
@@ -194,10 +202,15 @@ pub(super) async fn pod(
             async move {
                 let spec = members::find(ending.pod, &one.name);
                 let before = spec.as_ref().map(|spec| before(ending.pod, spec)).unwrap_or_default();
-                if let Some(spec) = &spec {
-                    let text = format!("Stopping container {}", spec.name);
-                    context.recorder.normal(about(ending.pod, spec), "Killing", text);
-                }
+                // An orphan has no spec.
+                let about = spec.as_ref().map_or_else(
+                    || ObjectReference {
+                        field_path: Some(format!("spec.containers{{{}}}", one.name)),
+                        ..reference(ending.pod)
+                    },
+                    |spec| about(ending.pod, spec),
+                );
+                context.recorder.normal(about, "Killing", format!("Stopping container {}", one.name));
                 ending.stop(spec.as_ref(), one, before).await
             }
         })

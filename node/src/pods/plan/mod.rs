@@ -56,6 +56,7 @@ pub enum Action {
 pub enum StopReason {
     Liveness(String),
     Startup(String),
+    PostStartFailed,
     SpecChanged,
     /// The resize policy requires a restart.
     Resized,

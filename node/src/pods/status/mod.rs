@@ -56,7 +56,8 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     };
     let mut init = statuses(&mut members::init(pod));
     let mut apps = statuses(&mut members::apps(pod));
-    let ephemeral = statuses(&mut members::ephemeral(pod));
+    let mut ephemeral = statuses(&mut members::ephemeral(pod));
+    ephemeral.iter_mut().for_each(|status| status.started = None);
     let over = plan::is_ending(pod, facts.observed, facts.memory) && !facts.observed.anything_runs();
     if over {
         conclude(pod, &mut init, &mut apps);

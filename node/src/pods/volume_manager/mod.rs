@@ -98,7 +98,7 @@ impl VolumeManager {
         Self { shared, group: group.clone(), teardown: None }
     }
 
-    /// Requests all volumes for a new sandbox, and returns whether they are ready. If not, the worker is woken later.
+    /// Requests the volumes that containers use, and returns whether they are ready. If not, the worker is woken later.
     pub(super) fn request_all(&mut self) -> bool {
         // A pod can seem finished by an outdated checkpoint.
         if let Some(teardown) = &self.teardown {
@@ -110,13 +110,16 @@ impl VolumeManager {
         }
 
         let mut are_ready = true;
-        for task in self.shared.tasks.values() {
-            are_ready &= task.request();
+        let pod = self.shared.pod();
+        for (name, task) in &self.shared.tasks {
+            if volumes::uses::is_used(&pod, name) {
+                are_ready &= task.request();
+            }
         }
         are_ready
     }
 
-    /// Requests the CSI volumes that an ephemeral container may be the first to use. Returns one that is not ready.
+    /// Requests the volumes that an ephemeral container may be the first to use. Returns one that is not ready.
     pub(super) fn request_for_ephemeral(&self, pod: &Pod, container: &Container) -> Option<String> {
         let mut unready = None;
         for volume in volumes_of(pod) {
@@ -124,7 +127,7 @@ impl VolumeManager {
                 container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name)
                     || container.volume_devices.iter().flatten().any(|device| device.name == volume.name)
             };
-            let is_new = may_be_csi(pod, volume) && uses(container) && !resources::containers(pod).any(uses);
+            let is_new = uses(container) && !resources::containers(pod).any(uses);
             if is_new && self.shared.tasks.get(&volume.name).is_some_and(|task| !task.request()) {
                 unready = Some(volume.name.clone());
             }
@@ -167,8 +170,11 @@ impl Shared {
         let mut state = task.state.subscribe();
         let mut renewals = self.context.tokens.renewals();
         let is_refreshed = needs_refresh(&self.pod(), &name);
+        // An adopted volume has missed its refreshes while no agent ran.
+        let mut next_delay = limits::START_RECHECK;
 
         while !self.stop.is_cancelled() {
+            let delay = std::mem::replace(&mut next_delay, limits::RESYNC);
             let is_requested = *state.borrow_and_update() == State::Requested;
             if is_requested {
                 self.retry_until_ready(&name, task).await;
@@ -178,7 +184,7 @@ impl Shared {
             tokio::select! {
                 () = self.stop.cancelled() => break,
                 _ = state.changed() => continue,
-                () = clock::sleep(limits::RESYNC), if is_refreshed => (),
+                () = clock::sleep(delay), if is_refreshed => (),
                 Ok(()) = renewals.changed(), if is_refreshed => (),
             }
             self.refresh_volume(&name).await;

@@ -97,7 +97,7 @@ impl Setup<'_> {
         if let Some(source) = csi_volumes::source(pod, volume, &loaded)? {
             // In this order, so that a teardown either finds the name and waits, or prevents the call.
             shared.tasks[&volume.name].csi_name.get_or_init(|| source.name.clone());
-            if shared.stop.is_cancelled() || !volumes::uses::is_used(pod, &volume.name) {
+            if shared.stop.is_cancelled() {
                 return Ok(());
             }
             return csi_volumes::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;

@@ -21,7 +21,10 @@ impl Fixture {
     fn new(mut others: Vec<Value>) -> Self {
         let items = json!([{ "path": "name", "fieldRef": { "fieldPath": "metadata.name" } }]);
         others.push(json!({ "name": "info", "downwardAPI": { "items": items } }));
-        let mounts = json!([{ "name": "info", "mountPath": "/name", "subPath": "name" }]);
+        let mount = |volume: &Value| json!({ "name": volume["name"], "mountPath": "/name", "subPath": "name" });
+        let mounts: Vec<Value> = others.iter().map(mount).collect();
+        // No container mounts this one, so nothing may wait for it.
+        others.push(json!({ "name": "unused", "hostPath": { "path": "/nowhere/else", "type": "Directory" } }));
         let spec = json!({ "volumes": others, "containers": [{ "name": "c", "volumeMounts": mounts }] });
         let pod = json!({ "metadata": { "name": "old", "namespace": "ns", "uid": "a" }, "spec": spec });
         let latest = watch::Sender::new(Arc::new(serde_json::from_value::<Pod>(pod).expect("pod")));

@@ -101,6 +101,8 @@ pub struct Worker {
     /// `None` on a simulated node, where nobody would read the volumes.
     volumes: Option<VolumeManager>,
     earlier_stop: Option<EarlierStop>,
+    /// The id of the last sandbox whose loss got an Event.
+    lost_sandbox: Option<String>,
     /// Whether this is a static pod that the API does not have.
     is_unmirrored: bool,
     /// The pod with its allocated resources, from which projected files are refreshed.
@@ -165,6 +167,7 @@ impl Worker {
             arrived_images: BTreeMap::new(),
             volumes,
             earlier_stop: None,
+            lost_sandbox: None,
             is_unmirrored,
             others,
             parting: None,
@@ -288,6 +291,7 @@ impl Worker {
         if self.memory.recursive_read_only.is_none() && has_recursive_read_only_mount(pod) {
             self.memory.recursive_read_only = Box::pin(start::supports_recursive_read_only(&self.context, pod)).await;
         }
+        self.notice_lost_sandbox(pod, &observed);
         let mut plan = plan::plan(pod, &observed, &self.memory, nanos());
         self.read_termination_messages(pod, &observed).await;
         // Before the pod's end is reported, because its claims are then deallocated.
@@ -319,6 +323,15 @@ impl Worker {
             Box::pin(self.release(pod, &observed)).await?;
         }
         Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &observed, &plan)))
+    }
+
+    fn notice_lost_sandbox(&mut self, pod: &Pod, observed: &Observed) {
+        let Some(lost) = observed.sandboxes.first().filter(|newest| !newest.ready) else { return };
+        if self.lost_sandbox.as_ref() != Some(&lost.id) && !plan::is_ending(pod, observed, &self.memory) {
+            self.lost_sandbox = Some(lost.id.clone());
+            let text = "Pod sandbox changed, it will be killed and re-created.";
+            self.context.recorder.normal(reference(pod), "SandboxChanged", text);
+        }
     }
 
     /// Returns whether the volumes are ready for a new sandbox.
@@ -514,7 +527,10 @@ impl Worker {
                 Action::Remove { id } => self.remove(pod, observed, &id).await?,
                 Action::Resize { id, name } => self.resize(pod, &id, &name).await,
                 Action::Stop { id, why, .. } => {
-                    if !self.stop_container(pod, observed, id, why).await? {
+                    let Some(container) = observed.containers.iter().find(|container| container.id == id) else {
+                        continue;
+                    };
+                    if !self.stop_container(pod, observed, container.clone(), why).await? {
                         return Ok(());
                     }
                 }
@@ -570,13 +586,14 @@ impl Worker {
         &mut self,
         pod: &Arc<Pod>,
         observed: &Observed,
-        id: String,
+        container: ObservedContainer,
         why: StopReason,
     ) -> Result<bool, RuntimeError> {
+        let id = container.id.clone();
         let mut stopping = {
             let context = Arc::clone(&self.context);
-            let (pod, observed, id) = (Arc::clone(pod), observed.clone(), id.clone());
-            async move { stop::one(&context, &pod, &observed, &id, &why).await }.boxed()
+            let (pod, observed) = (Arc::clone(pod), observed.clone());
+            async move { stop::one(&context, &pod, &observed, &container, &why).await }.boxed()
         };
         if let Some(stopped) = self.unless_terminated(pod, observed, &mut stopping).await {
             return stopped.map(|()| true);
@@ -651,14 +668,27 @@ impl Worker {
             Ok(id) => {
                 self.note(name, Ok(()), first);
                 self.memory.given.insert(id.clone(), Given::of(pod, &container));
-                let hook = Box::pin(start::post_start(&context, pod, &container, observed, id));
-                self.unless_terminated(pod, observed, hook).await.is_some()
+                let hook = Box::pin(start::post_start(&context, pod, &container, observed, id.clone()));
+                match self.unless_terminated(pod, observed, hook).await {
+                    Some(true) => true,
+                    Some(false) => self.stop_after_failed_hook(pod, observed, name, id).await,
+                    None => false,
+                }
             }
             Err(trouble) => {
                 self.note(name, Err(trouble), first);
                 true
             }
         }
+    }
+
+    /// Stops a container whose postStart hook failed, so that its restart policy applies.
+    async fn stop_after_failed_hook(&mut self, pod: &Arc<Pod>, observed: &Observed, name: &str, id: String) -> bool {
+        let container = ObservedContainer { id, name: name.to_owned(), ..ObservedContainer::default() };
+        self.stop_container(pod, observed, container, StopReason::PostStartFailed).await.unwrap_or_else(|error| {
+            tracing::warn!(container = name, error = %Chain(&error), "container with a failed hook not stopped");
+            true
+        })
     }
 
     /// Emits the `BackOff` event, from the second restart on.

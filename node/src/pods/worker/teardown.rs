@@ -91,7 +91,11 @@ impl Worker {
 
         let (devices, uid) = (Arc::clone(&self.context.devices), self.id.uid.clone());
         blocking::run(move || devices.release(&uid)).await.map_err(SyncError::Devices)?;
-        self.context.cgroups.remove_pod(&self.id.uid).await.map_err(SyncError::Traces)?;
+        let removed = self.context.cgroups.remove_pod(&self.id.uid).await;
+        if removed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+            self.context.cgroups.kill_strays(&self.id.uid).await;
+        }
+        removed.map_err(SyncError::Traces)?;
         self.released = true;
         Ok(())
     }
