@@ -113,6 +113,10 @@ impl Hop {
 /// Makes our routes in the kernel equal `wanted`. Traffic goes directly to the other node, or through the tunnel if a
 /// router is in between or `always` is set. `end` is this node's tunnel endpoint, once it has one.
 pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bool) -> Result<(), ChangeError> {
+    if let Some(end) = end {
+        end.delete_if_outdated().await?;
+    }
+
     let present = route::list(netlink_family(family), PROTOCOL).await?;
     let present: BTreeMap<IpNet, Hop> = present.iter().map(|route| (route.destination, Hop::of(route))).collect();
     let right = match present.values().any(|hop| hop.tunneled) {
@@ -179,6 +183,20 @@ mod tests {
             assert!(is_behind_router(IpAddr::from([10, 9, 0, 2])).await);
             assert!(!is_behind_router(IpAddr::from([10, 0, 0, 2])).await, "a neighbour");
             assert!(!is_behind_router(IpAddr::from([10, 8, 0, 2])).await, "no route");
+        });
+    }
+
+    #[test]
+    fn tunnel_is_recreated_for_a_new_node_address() {
+        alone(|| async {
+            let peer = IpAddr::from([10, 0, 0, 2]);
+            let wanted = Routes::from([("10.244.2.0/24".parse().expect("CIDR"), Peer { address: peer, end: peer })]);
+            for own in ["10.0.0.1", "10.0.0.9"] {
+                let end = End { node: own.parse().expect("address"), block: "10.244.1.0/24".parse().expect("CIDR") };
+                apply(Family::V4, &wanted, Some(end), true).await.expect("routes");
+                assert!(sh("ip -d link show pintle-vx").await.contains(&format!("local {own} ")));
+                assert!(sh("ip route show dev pintle-vx").await.contains("10.244.2.0/24"));
+            }
         });
     }
 

@@ -98,6 +98,14 @@ impl End {
         Ok(address::replace(INTERFACE, own, address::Options { nodad: true, ..Default::default() }).await?)
     }
 
+    /// Deletes an interface that was made for an earlier address of this node, and with it its routes.
+    pub(super) async fn delete_if_outdated(&self) -> Result<(), netlink::Error> {
+        match link::get(INTERFACE).await? {
+            Some(found) if found.mac != Some(hardware(self.node)) => link::delete(INTERFACE).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Recreates the interface. All of its settings depend on the node's address.
     async fn make(&self) -> Result<(), netlink::Error> {
         if link::get(INTERFACE).await?.is_some() {
