@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Wire;
 use pintle_api::amounts;
 use pintle_api::quantity::Quantity;
@@ -128,6 +128,27 @@ pub fn pod_requests(pod: &Pod) -> Amounts {
 
 /// The pod's `status.allocatedResources`: its requests without the overhead.
 pub(crate) fn allocated(pod: &Pod) -> Option<BTreeMap<String, Wire>> {
+    wire_total(pod, amounts::Side::Requests)
+}
+
+/// The `status.resources` of a pod without `spec.resources`: the totals of its containers. For a running pod, only those
+/// that its cgroup has.
+pub(crate) fn status_totals(pod: &Pod, is_running: bool) -> Option<ResourceRequirements> {
+    let mut requests = allocated(pod)?;
+    let mut limits = wire_total(pod, amounts::Side::Limits).unwrap_or_default();
+    if is_running {
+        let enforced = pod_limits(pod);
+        requests.retain(|name, _| name == "cpu" || name == "memory");
+        limits.retain(|name, _| requests.contains_key(name) && enforced.positive(name).is_some());
+    }
+    Some(ResourceRequirements {
+        requests: (!requests.is_empty()).then_some(requests),
+        limits: (!limits.is_empty()).then_some(limits),
+        ..ResourceRequirements::default()
+    })
+}
+
+fn wire_total(pod: &Pod, side: amounts::Side) -> Option<BTreeMap<String, Wire>> {
     let spec = pod.spec.as_ref()?;
     if spec.resources.is_none() && containers(pod).all(|container| Amounts::requests(container).0.is_empty()) {
         return None;
@@ -137,10 +158,10 @@ pub(crate) fn allocated(pod: &Pod) -> Option<BTreeMap<String, Wire>> {
     let (apps, init): (Vec<_>, Vec<_>) =
         (spec.containers.iter().map(slim).collect(), spec.init_containers.iter().flatten().map(slim).collect());
     let pod = json!({ "spec": { "resources": spec.resources, "containers": apps, "initContainers": init } });
-    let requests = amounts::held(&pod, amounts::Side::Requests);
-    let requests: BTreeMap<_, _> =
-        requests.iter().map(|(name, amount)| (name.to_owned(), Wire(amount.to_string()))).collect();
-    Some(requests).filter(|requests| !requests.is_empty())
+    let held = amounts::held(&pod, side);
+    let totals: BTreeMap<_, _> =
+        held.iter().map(|(name, amount)| (name.to_owned(), Wire(amount.to_string()))).collect();
+    Some(totals).filter(|totals| !totals.is_empty())
 }
 
 /// The limits of the whole pod, with its overhead: `spec.resources`, or else the total if all containers have one.

@@ -24,6 +24,7 @@ use super::references::{Loaded, Part};
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
 use super::{Context, hooks, log_files, userns};
+use crate::cgroups::Cgroup;
 use crate::devices::allocator::DeviceRequest;
 use crate::pod_spec::downward::DownwardContext;
 use crate::pod_spec::env;
@@ -131,17 +132,22 @@ async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32)
     }
     let _turn = context.starts.acquire().await;
     if context.runtime.is_real() {
-        // The pod's directory is the record that its cgroup and its logs are this agent's to remove.
-        tokio::fs::create_dir_all(dirs.root()).await.map_err(|error| format!("make pod directory: {error}"))?;
+        let cgroup = create_cgroup(context, pod, dirs).await?;
         tokio::fs::create_dir_all(&config.log_directory)
             .await
             .map_err(|error| format!("make log directory: {error}"))?;
-        let driver = context.runtime.cgroup_driver().await.map_err(|error| Chain(&error).to_string())?;
-        let cgroup = context.cgroups.create_pod(driver, pod, &dirs.uid()).await;
-        let cgroup = cgroup.map_err(|error| format!("create the pod's cgroup: {error}"))?;
         config.linux.get_or_insert_default().cgroup_parent = cgroup.path();
     }
     context.runtime.run_sandbox(config, &handler).await.map(drop).map_err(|error| Chain(&error).to_string())
+}
+
+/// Creates the pod's directory, and then its cgroup.
+pub(super) async fn create_cgroup(context: &Context, pod: &Pod, dirs: &PodDirs) -> Result<Cgroup, String> {
+    // The pod's directory is the record that its cgroup and its logs are this agent's to remove.
+    tokio::fs::create_dir_all(dirs.root()).await.map_err(|error| format!("make pod directory: {error}"))?;
+    let driver = context.runtime.cgroup_driver().await.map_err(|error| Chain(&error).to_string())?;
+    let cgroup = context.cgroups.create_pod(driver, pod, &dirs.uid()).await;
+    cgroup.map_err(|error| format!("create the pod's cgroup: {error}"))
 }
 
 /// A container that is ready to be created and started.

@@ -64,6 +64,11 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     }
     let (phase, reason, message) = phase_to_report(pod, &old, &init, &apps, over, facts);
     let ips = ips(pod, &old, &phase, facts);
+    let pod_level = facts.memory.pod_level.clone().filter(|has| *has != Default::default());
+    let actual_resources = pod_level.or_else(|| {
+        let is_resizing = resizing(pod, facts).iter().any(|condition| condition.kind == RESIZE[1]);
+        if is_resizing { old.resources.clone() } else { resources::status_totals(pod, phase == "Running") }
+    });
     let mut status = PodStatus {
         phase: Some(phase),
         reason,
@@ -76,7 +81,7 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
         qos_class: Some(old.qos_class.clone().unwrap_or_else(|| Qos::of(pod).as_str().to_owned())),
         observed_generation: pod.metadata.generation,
         allocated_resources: resources::allocated(pod),
-        resources: facts.memory.pod_level.clone().filter(|has| *has != Default::default()),
+        resources: actual_resources,
         nominated_node_name: old.nominated_node_name.clone(),
         init_container_statuses: (!init.is_empty()).then_some(init),
         container_statuses: (!apps.is_empty()).then_some(apps),
@@ -214,13 +219,20 @@ fn conclude(pod: &Pod, init: &mut [ContainerStatus], apps: &mut [ContainerStatus
         Role::Sidecar => touched(status),
         _ => [&status.state, &status.last_state]
             .into_iter()
-            .any(|state| end_of(state.as_ref()).is_some_and(|end| end.exit_code == 0)),
+            .any(|state| end_of(state.as_ref()).is_some_and(|end| end.exit_code == 0 && !follows_deletion(pod, end))),
     });
     if last_succeeded || apps.iter().any(touched) {
         apps.iter_mut().for_each(end_unseen);
     }
     let begun = init.iter().rposition(touched).map_or(1, |index| index + 1).min(init.len());
     init[..begun].iter_mut().for_each(end_unseen);
+}
+
+/// Whether a container ended after its pod's deletion, so that its exit code may only be its response to SIGTERM.
+fn follows_deletion(pod: &Pod, end: &ContainerStateTerminated) -> bool {
+    let (Some(deadline), Some(finished)) = (&pod.metadata.deletion_timestamp, &end.finished_at) else { return false };
+    let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+    finished.0.as_second() >= deadline.0.as_second().saturating_sub(grace)
 }
 
 /// Marks a container whose exit was not observed as terminated.

@@ -278,3 +278,10 @@ fn volume_mounts_are_recursively_read_only_only_if_the_runtime_supports_it() {
         assert_eq!(mounts[0].recursive_read_only.as_deref(), Some(mode));
     }
 }
+
+#[test]
+fn pod_without_its_own_resources_reports_the_totals_of_its_containers() {
+    let container = |name: &str| json!({ "name": name, "resources": { "requests": { "cpu": "100m" } } });
+    let status = shown(json!({ "containers": [container("a"), container("b")] }), Vec::new(), &Memory::default());
+    assert_eq!(status["resources"], json!({ "requests": { "cpu": "200m" } }));
+}

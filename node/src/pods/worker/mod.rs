@@ -306,6 +306,7 @@ impl Worker {
             plan.actions.pop();
             let limit = self.longest_wait(pod, &observed, &plan);
             Box::pin(self.act(pod, &observed, plan)).await?;
+            Box::pin(self.create_cgroup_early(pod)).await;
             return Ok(Next::Wait(Arc::clone(pod), limit));
         }
         if !plan.actions.is_empty() {
@@ -323,6 +324,16 @@ impl Worker {
             Box::pin(self.release(pod, &observed)).await?;
         }
         Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &observed, &plan)))
+    }
+
+    /// As on a kubelet, a pod has its cgroup while it waits for volumes. A node that is busy with starts skips this.
+    async fn create_cgroup_early(&self, pod: &Pod) {
+        let Ok(_turn) = self.context.starts.try_acquire() else { return };
+        if self.context.cgroups.pod_cgroup(&self.id.uid).await.is_none()
+            && let Err(error) = start::create_cgroup(&self.context, pod, &self.dirs).await
+        {
+            tracing::debug!(error, "cgroup not created; the start of the sandbox retries");
+        }
     }
 
     fn notice_lost_sandbox(&mut self, pod: &Pod, observed: &Observed) {
