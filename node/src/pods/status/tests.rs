@@ -184,7 +184,7 @@ fn containers_that_never_ran() {
     ];
     for (spec, deleted, observed, phase, want) in table {
         let mut pod = pod(spec);
-        pod.metadata.deletion_timestamp = deleted.then_some(Time(Timestamp::UNIX_EPOCH));
+        pod.metadata.deletion_timestamp = if deleted { time(1_000_000_000) } else { None };
         let names: Vec<_> = observed.iter().map(|one| one.name.clone()).collect();
         let status = observe(&pod, false, observed, &Memory::default());
         assert_eq!((status["phase"].as_str(), states(&status).join(", ").as_str()), (Some(phase), want), "{names:?}");
@@ -284,4 +284,13 @@ fn pod_without_its_own_resources_reports_the_totals_of_its_containers() {
     let container = |name: &str| json!({ "name": name, "resources": { "requests": { "cpu": "100m" } } });
     let status = shown(json!({ "containers": [container("a"), container("b")] }), Vec::new(), &Memory::default());
     assert_eq!(status["resources"], json!({ "requests": { "cpu": "200m" } }));
+}
+
+#[test]
+fn init_container_that_exits_on_deletion_leaves_the_apps_waiting() {
+    let mut pod = pod(json!({ "initContainers": [{ "name": "i" }], "containers": [{ "name": "a" }] }));
+    pod.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+    let status = observe(&pod, false, vec![container("i", State::Exited, 0)], &Memory::default());
+    assert_eq!(status["phase"], "Failed");
+    assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
 }
