@@ -102,6 +102,9 @@ fn make_dir(dir: &Path, group: Option<u32>) -> io::Result<()> {
 }
 
 /// Each first path component becomes a link through `..data`; links of names that are gone are removed.
+///
+/// The links inherit the root's group, but unlike in the kubelet they do not get their file's owner. In a sticky
+/// directory, `fs.protected_symlinks` would keep the agent from following them, as it does for a `subPath`.
 fn link_names(target: &Path, payload: &Payload) -> io::Result<()> {
     let names: BTreeSet<&str> = payload.files.keys().filter_map(|path| path.split('/').next()).collect();
     for name in &names {

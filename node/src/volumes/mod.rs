@@ -210,8 +210,8 @@ fn empty_dir(
             .map(|size| size.units())
             .filter(|size| *size > 0);
         let options = size.map_or_else(|| "mode=0777".to_owned(), |size| format!("mode=0777,size={size}"));
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        mount(Some("tmpfs"), target, Some("tmpfs"), flags, Some(options.as_str()))
+        // As in the kubelet, setuid files work here as they do in an emptyDir on disk.
+        mount(Some("tmpfs"), target, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))
             .map_err(|error| failed(volume, "mount tmpfs")(error.into()))?;
     } else if is_huge {
         huge_pages::mount_at(target, pod, medium).map_err(failed(volume, "mount huge pages"))?;
