@@ -41,6 +41,8 @@ pub use crate::compat::pressure::*;
 
 /// Interval at which the progress of pod workers is checked.
 const WORKER_POLL: Duration = Duration::from_millis(200);
+/// Delay after a failed image garbage collection: enough for the runtime to restart.
+const IMAGE_GC_RETRY: Duration = Duration::from_secs(30);
 
 struct EvictionManager {
     context: Arc<Context>,
@@ -48,7 +50,7 @@ struct EvictionManager {
     settings: Settings,
     images: Images,
     image_fs: Option<PathBuf>,
-    last_image_gc: Option<Instant>,
+    image_gc_due: Instant,
     /// When the pods' ephemeral storage limits are checked next.
     limits_due: Instant,
     /// When each resource was last short.
@@ -88,7 +90,7 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         settings,
         images: Images::default(),
         image_fs: None,
-        last_image_gc: None,
+        image_gc_due: clock::now(),
         limits_due: clock::now(),
         pressed: BTreeMap::new(),
         crossed: BTreeMap::new(),
@@ -126,9 +128,15 @@ impl EvictionManager {
         }
         let mut observations = self.read_signals().await;
         self.update_conditions(&observations);
-        if self.last_image_gc.is_none_or(|at| at.elapsed() >= limits::IMAGE_GC_INTERVAL) {
-            self.last_image_gc = Some(clock::now());
-            self.collect_images(&observations).await?;
+        if self.image_gc_due <= clock::now() {
+            let delay = match self.collect_images(&observations).await {
+                Ok(()) => limits::IMAGE_GC_INTERVAL,
+                Err(error) => {
+                    tracing::warn!(error = %Chain(&error), "image garbage collection failed, will retry");
+                    IMAGE_GC_RETRY
+                }
+            };
+            self.image_gc_due = clock::now() + delay;
             observations = self.read_signals().await;
         }
         let Some(mut short) = self.shortages(&observations).first().copied() else {
