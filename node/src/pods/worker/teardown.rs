@@ -30,6 +30,12 @@ impl Worker {
         let freed = self.free_disk(pod, observed, requested).await;
         self.context.terminated.attempted(&self.id.uid, requested);
 
+        // A sandbox that died, as in a reboot, keeps its address until it is stopped.
+        if !self.released && self.context.runtime.is_real() {
+            for sandbox in &observed.sandboxes {
+                self.context.runtime.stop_sandbox(&sandbox.id).await?;
+            }
+        }
         self.release_allocations().await.and(freed)
     }
 
