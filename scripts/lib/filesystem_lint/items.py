@@ -87,6 +87,9 @@ class Items:
                 # Items within a function count as the module's.
                 self.read(function.body, file, module)
                 at = find(tokens, at, "{", ";")
+            elif keyword in ("static", "const") and text_at(tokens, at + 2) == ":" and not owner:
+                self.functions.append(read_static(tokens[at : find(tokens, at, ";")], file, module))
+                self.free_functions.add((*module, name))
             elif keyword in ("{", "("):
                 self.read(tokens[at].inner, file, module)
             at += 1
@@ -150,6 +153,13 @@ def implemented(header: list[Token]) -> tuple[str, str]:
     if middle == len(header):
         return last_segment(header), ""
     return last_segment(header[middle + 1 :]), last_segment(header[:middle])
+
+
+def read_static(tokens: list[Token], file: Path, module: Name) -> Function:
+    """A static counts as a function that each use calls, because it may be initialized lazily or hold functions."""
+    function = read_function(parse(f"fn {tokens[1].text}() {{}}"), 0, file, module, "", "")
+    function.body = tokens[find(tokens, 0, "=") + 1 :]
+    return function
 
 
 def read_function(tokens: list[Token], at: int, file: Path, module: Name, owner: str, trait: str) -> Function:

@@ -21,7 +21,8 @@ FILE_SYSTEM = re.compile(
        | (rustix::fs|nix::dir)::(Raw)?Dir::\w+
        | (libc|nix::unistd|nix::fcntl)::({SYSTEM_CALLS})
        | std::path::Path(Buf)?::({PATH_METHODS}) | \.({PATH_METHODS}|sync_all|sync_data)/0
-       | std::env::current_exe | tempfile::.*""",
+       | std::env::current_exe | tempfile::.*
+       | prometheus::gather  # its process collector reads /proc""",
     re.VERBOSE,
 )
 LISTING = re.compile(r".*::read_dir|\.read_dir/0|(rustix::fs|nix::dir)::(Raw)?Dir::\w+|libc::(fd)?opendir")

@@ -67,6 +67,7 @@ class Tests(unittest.TestCase):
             "impl Store for S { fn put(&self) { helper() } } async fn f(store: &dyn Store) { store.put() }",
             "async fn f(all: Vec<disk::Records>) { all.iter().for_each(|one| one.remove(1)); }",
             "async fn f(any: Option<disk::Records>) { match any { Some(one) => one.remove(1) } }",
+            "static ALL: LazyLock<u8> = LazyLock::new(|| helper()); async fn f() { ALL.clone() }",
             "async fn f() { option.unwrap_or_else(helper); }",
             "async fn f() { let helper = helper(); }",
             "async fn f() { fn nested() { helper() } nested() }",

@@ -137,7 +137,11 @@ async fn ask_remote(origin: &Origin, request: Request<RequestBody>) -> io::Resul
     let stream = TcpStream::connect(&addresses[..]).await?;
     stream.set_nodelay(true)?;
     let response = match origin.is_tls {
-        true => http1::send(tls::connect(&REMOTE_TLS, &origin.host, stream).await?, request).await,
+        true => {
+            // The first use reads the CAs from disk.
+            let config = tokio::task::spawn_blocking(|| Arc::clone(&*REMOTE_TLS)).await?;
+            http1::send(tls::connect(&config, &origin.host, stream).await?, request).await
+        }
         false => http1::send(stream, request).await,
     };
     response.map_err(io::Error::other)
