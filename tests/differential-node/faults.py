@@ -83,8 +83,10 @@ def start_agent(node: SingleNode) -> None:
 
 
 def cut_off(node: SingleNode) -> None:
-    chain = f"type filter hook input priority 0; ip saddr {node.address} tcp dport {API_PORT} reject with tcp reset;"
-    run("nft", f"table ip outage {{ chain input {{ {chain} }}; }}")
+    requests = f"type filter hook input priority 0; ip saddr {node.address} tcp dport {API_PORT} reject with tcp reset;"
+    # An open watch would otherwise deliver one more event.
+    responses = f"type filter hook output priority 0; ip daddr {node.address} tcp sport {API_PORT} tcp flags & rst == 0 drop;"
+    run("nft", f"table ip outage {{ chain input {{ {requests} }}; chain output {{ {responses} }}; }}")
 
 
 def reconnect(_: SingleNode) -> None:

@@ -25,7 +25,7 @@ MAX_PODS = 200
 API_PORT = 6443
 EVICTION = {"memory.available": "100Mi", "nodefs.available": "5%", "nodefs.inodesFree": "5%", "imagefs.available": "5%", "imagefs.inodesFree": "5%"}
 STATIC_PODS = "/etc/kubernetes/manifests"
-AGENT = {"name": NODE, "max-pods": MAX_PODS, "eviction-hard": EVICTION, "static-pod-path": STATIC_PODS}
+AGENT: Object = {"name": NODE, "max-pods": MAX_PODS, "eviction-hard": EVICTION, "static-pod-path": STATIC_PODS}
 KUBELET = {
     "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
     "maxPods": MAX_PODS, "evictionHard": EVICTION, "staticPodPath": STATIC_PODS,

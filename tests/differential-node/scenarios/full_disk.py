@@ -25,7 +25,8 @@ def await_pressure(s: Stage) -> None:
 
 
 def start_largest_user(s: Stage) -> None:
-    s.pod(container(volumeMounts=[mount("data")]), volumes=[{"name": "data", "emptyDir": {}}])
+    # A kubelet may report an evicted pod as Succeeded if it exits with 0.
+    s.pod(container("trap 'exit 1' TERM; sleep 9999 & wait", volumeMounts=[mount("data")]), volumes=[{"name": "data", "emptyDir": {}}])
     s.wait(ready)
     s.exec("cd /data; fallocate -l 100M first; seq 1000 | xargs touch")
     time.sleep(TWO_ROUNDS_SECONDS)
