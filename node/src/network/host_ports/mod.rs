@@ -83,7 +83,34 @@ impl HostPorts {
     /// their status gives their addresses.
     pub(crate) async fn run(self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: Readiness) {
         pintle_dataplane::settled(&self.pods).await;
+        if let Some(runtime) = &runtime {
+            self.keep_newer_tables(runtime.as_ref()).await;
+        }
         supervise("agent", "host-ports", || self.follow(Arc::clone(&options), runtime.clone(), &readiness)).await;
+    }
+
+    /// Waits while an earlier agent's tables may have the ports of a pod that its checkpoint lacks: until a server has
+    /// listed the pods, or a starting pod needs rules.
+    async fn keep_newer_tables(&self, runtime: &dyn Runtime) {
+        while !self.pods.is_ready() && self.may_lack_a_running_pod(runtime).await {
+            let chains = nft::chains().await;
+            if chains.is_ok_and(|chains| chains.iter().all(|chain| chain.table != TABLE)) {
+                return;
+            }
+            if clock::timeout(limits::PROXY_VERIFY, self.wake.notified()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    async fn may_lack_a_running_pod(&self, runtime: &dyn Runtime) -> bool {
+        let Ok(sandboxes) = runtime.sandboxes(None).await else { return true };
+        let pods = self.pods.list();
+        sandboxes
+            .iter()
+            .filter(|sandbox| sandbox.state == PodSandboxState::SandboxReady as i32)
+            .filter_map(|sandbox| sandbox.labels.get(label::POD_UID))
+            .any(|uid| pods.iter().all(|pod| pod.metadata.uid.as_ref() != Some(uid)))
     }
 
     async fn follow(&self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: &Readiness) {

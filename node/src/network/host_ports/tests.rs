@@ -93,6 +93,28 @@ fn rules_follow_the_sandbox_and_return_after_a_flush() {
 }
 
 #[test]
+fn host_port_of_a_pod_that_the_checkpoint_lacks_stays_until_a_server_responds() {
+    alone(|| async {
+        let world = World::start(vec![pod(json!([{ "containerPort": 80, "hostPort": 8080 }]))]);
+        world.sandbox(0).await;
+        world.group.stop(DEADLINE).await.expect("stops");
+
+        let next = HostPorts::new(SharedReflector::detached());
+        next.pods.seed(Vec::new());
+        let options = NodeOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), RuntimeChoice::Simulated);
+        let task = next.clone().run(Arc::new(options), Some(Arc::clone(&world.runtime) as _), Readiness::default());
+        let group = Group::new("host-ports-test");
+        group.spawn_until_stopped("host-ports", task);
+        clock::sleep(pintle_dataplane::limits::CONFIRM_WAIT * 3 / 2).await;
+        assert!(sh("nft list ruleset").await.contains("dport 8080"));
+
+        next.pods.replace(Vec::new());
+        eventually(async || sh("nft list ruleset").await.is_empty()).await;
+        group.stop(DEADLINE).await.expect("stops");
+    });
+}
+
+#[test]
 fn udp_connections_move_to_the_new_pod() {
     alone(|| async {
         sh("ip link set lo up; ip address add 192.0.2.1/32 dev lo; ip address add 10.96.0.10/32 dev lo").await;
