@@ -187,6 +187,8 @@ fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus], observed
                     return "Failed";
                 }
             }
+            // Init containers run again in a new sandbox.
+            _ if runs && RestartAll::of(pod, observed).is_none() => waiting += 1,
             _ => waiting += usize::from(!began),
         }
     }

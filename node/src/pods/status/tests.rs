@@ -294,3 +294,10 @@ fn init_container_that_exits_on_deletion_leaves_the_apps_waiting() {
     assert_eq!(status["phase"], "Failed");
     assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
 }
+
+#[test]
+fn pod_is_pending_while_its_init_containers_run_again() {
+    let spec = json!({ "initContainers": [{ "name": "i" }], "containers": [{ "name": "a" }] });
+    let containers = vec![container("i", State::Running, 0), container("a", State::Exited, 255)];
+    assert_eq!(shown(spec, containers, &Memory::default())["phase"], "Pending");
+}
