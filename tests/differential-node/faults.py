@@ -19,6 +19,8 @@ class Fault:
     end: Callable[[SingleNode], object]
     # Its shortest duration.
     seconds: float = 0
+    # Then they are always played together: a bystander alone would meet no fault.
+    is_caused_by_scenarios: bool = False
 
 
 class Barrier:
@@ -121,7 +123,6 @@ SERVER_UNREACHABLE = Fault("server-unreachable", cut_off, recovering(reconnect),
 RESTART_WITHOUT_SERVER = Fault("restart-without-server", restart_cut_off, recovering(reconnect), 15)
 DISK_EXHAUSTED = Fault("disk-exhausted", exhaust_disk, lambda node: node.machine.shell("rm /var/lib/ballast"))
 REBOOT = Fault("reboot", lambda node: node.machine.stop(), recovering(power_on))
-# The scenarios themselves cause these, inside the block.
-DISK_FULL = Fault("disk-full", nothing, nothing)
-INODES_FULL = Fault("inodes-full", nothing, nothing)
-MOUNT_HUNG = Fault("mount-hung", nothing, nothing)
+DISK_FULL = Fault("disk-full", nothing, nothing, is_caused_by_scenarios=True)
+INODES_FULL = Fault("inodes-full", nothing, nothing, is_caused_by_scenarios=True)
+MOUNT_HUNG = Fault("mount-hung", nothing, nothing, is_caused_by_scenarios=True)
