@@ -5,7 +5,7 @@ from pods import IDLE, container, failed, ready, restarted, running, succeeded, 
 from stage import Stage, scenario
 
 
-@scenario()
+@scenario(gate=True)
 def command_cannot_be_executed(s: Stage) -> None:
     s.pod(container(command=["/missing"]), container(name="directory", command=["/tmp"]), restartPolicy="Never")
     s.wait(failed)
@@ -23,7 +23,7 @@ def image_user_is_unknown(s: Stage) -> None:
     s.wait(waiting("CreateContainerError"))
 
 
-@scenario()
+@scenario(gate=True)
 def run_as_non_root_is_violated(s: Stage) -> None:
     named = container(name="named", image=s.image(User="nobody").reference)
     s.pod(container(), named, container(name="zero", securityContext={"runAsUser": 0}), securityContext={"runAsNonRoot": True})

@@ -5,7 +5,7 @@ from pods import container, failed, ready, restarted, shell, succeeded, terminat
 from stage import Stage, scenario
 
 
-@scenario()
+@scenario(gate=True)
 def init_failure_fails_pod(s: Stage) -> None:
     s.pod(initContainers=[container("exit 3", "first"), container("true", "second")], restartPolicy="Never")
     s.wait(failed)

@@ -18,6 +18,7 @@ def fill(path: str) -> str:
 
 def await_eviction(s: Stage) -> None:
     s.wait(failed, terminated(), seconds=MEASUREMENT_SECONDS)
+    s.ignore("/pod/status/containers/[^/]+/(?!ready|started)", because="a kubelet may remove an evicted container before it reads how that ended")
 
 
 @scenario()

@@ -27,7 +27,7 @@ def log_file_is_removed(s: Stage) -> None:
     s.note("log", s.until("the container has logged again", s.logs))
 
 
-@scenario()
+@scenario(gate=True)
 def finished_pod_keeps_only_its_log(s: Stage) -> None:
     s.pod(with_data("touch /data/file; seq 3; printf partial"), volumes=[DATA], restartPolicy="Never")
     s.wait(succeeded)

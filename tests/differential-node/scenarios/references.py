@@ -89,7 +89,7 @@ def env_secret_created_late(s: Stage) -> None:
     s.wait(ready)
 
 
-@scenario()
+@scenario(gate=True)
 def env_key_missing_blocks_one_container(s: Stage) -> None:
     s.create("ConfigMap", "config", data={"a": "1"})
     key = {"name": "config", "key": "b"}

@@ -39,7 +39,7 @@ def subpath_cannot_be_resolved(s: Stage) -> None:
     s.wait(waiting("CreateContainerConfigError"), waiting("CreateContainerConfigError", "loop"))
 
 
-@scenario()
+@scenario(gate=True)
 def subpath_expression_is_invalid(s: Stage) -> None:
     values = {"empty": "", "parent": "../sibling", "absolute": s.host_directory}
     mounts = [mount("data", subPathExpr="$(VALUE)")]
