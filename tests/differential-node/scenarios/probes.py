@@ -1,11 +1,12 @@
 """Probes that fail, hang or cannot run."""
 
 from fixtures import DATA, IGNORES_SIGTERM, MISSING_COMMAND, WEB_SERVER, host_data, journaled, kill, note_journal, once, with_data
+from node_api import Object
 from pods import IDLE, condition, container, gone, ready, restarted, shell, terminated, unready
 from stage import Stage, scenario
 
 # The delay lets the server start, and the timeout is for a busy machine.
-PATIENT = {"initialDelaySeconds": 3, "periodSeconds": 2, "timeoutSeconds": 20, "failureThreshold": 1}
+PATIENT: Object = {"initialDelaySeconds": 3, "periodSeconds": 2, "timeoutSeconds": 20, "failureThreshold": 1}
 HTTP = {"httpGet": {"port": 8080, "path": "/ok"}, **PATIENT}
 CLOSED_PORT = {"tcpSocket": {"port": 81}, **PATIENT}
 
