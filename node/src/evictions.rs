@@ -23,22 +23,41 @@ pub struct Eviction {
     pub grace: i64,
 }
 
+/// What an eviction is due to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Node,
+    /// The pod exceeds its own limits. That is not a disruption, because a replacement would exceed them too.
+    PodLimit,
+}
+
 /// Pending evictions by pod uid. Pod workers take them from here.
 #[derive(Debug, Default)]
-pub struct Evictions(Mutex<BTreeMap<String, Eviction>>);
+pub struct Evictions(Mutex<BTreeMap<String, (Eviction, Cause)>>);
 
 impl Evictions {
     pub fn request(&self, uid: &str, eviction: Eviction) {
-        self.0.lock().insert(uid.to_owned(), eviction);
+        self.request_with_cause(uid, eviction, Cause::Node);
+    }
+
+    pub(crate) fn request_with_cause(&self, uid: &str, eviction: Eviction, cause: Cause) {
+        self.0.lock().insert(uid.to_owned(), (eviction, cause));
     }
 
     pub fn take(&self, uid: &str) -> Option<Eviction> {
+        self.take_with_cause(uid).map(|(eviction, _)| eviction)
+    }
+
+    pub(crate) fn take_with_cause(&self, uid: &str) -> Option<(Eviction, Cause)> {
         self.0.lock().remove(uid)
     }
 
     /// Returns the grace period of the pod's pending eviction.
     pub(crate) fn grace(&self, uid: &str) -> Option<Duration> {
-        self.0.lock().get(uid).map(|eviction| Duration::from_secs(u64::try_from(eviction.grace).unwrap_or_default()))
+        self.0
+            .lock()
+            .get(uid)
+            .map(|(eviction, _)| Duration::from_secs(u64::try_from(eviction.grace).unwrap_or_default()))
     }
 
     /// Returns the uids of the pods whose worker has not yet taken the eviction.

@@ -1,5 +1,7 @@
 //! Executes exec, HTTP, TCP and gRPC probes, and applies their success and failure thresholds.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use pintle_dataplane::tls;
 use tokio::net::TcpStream;
 
 use crate::limits;
+use crate::pod_spec::env;
 use crate::runtime::{Runtime, RuntimeError};
 
 /// Time beyond its timeout in which a probe can still report a more specific error.
@@ -119,7 +122,10 @@ impl Counter {
 /// Probes once.
 pub async fn run(probe: &Probe, target: &Target, timeout: Duration) -> ProbeResult {
     if let Some(exec) = &probe.exec {
-        return exec_probe(exec.command.as_deref().unwrap_or_default(), target, timeout).await;
+        return match expand_command(exec.command.as_deref().unwrap_or_default(), &target.container) {
+            Some(command) => exec_probe(&command, target, timeout).await,
+            None => ProbeResult::Unknown("the command is too large after $(VAR) expansion".to_owned()),
+        };
     }
     if !target.runtime.is_real() {
         return ProbeResult::Success; // nothing listens behind a simulated address
@@ -162,6 +168,26 @@ fn exceeded(host: &str, port: u16, path: &str) -> String {
     format!(
         "Get \"http://{host}:{port}{path}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
     )
+}
+
+/// Expands `$(VAR)` with the literal values in the container's `env`. As in the kubelet, a variable with `valueFrom` is
+/// empty. Returns `None` if the result is too large.
+fn expand_command(command: &[String], container: &Container) -> Option<Vec<String>> {
+    let variables = container.env.iter().flatten();
+    let values: BTreeMap<&str, &str> =
+        variables.map(|variable| (variable.name.as_str(), variable.value.as_deref().unwrap_or_default())).collect();
+
+    let inserted = Cell::new(0_usize);
+    let mut expanded = Vec::new();
+    for word in command {
+        let bytes = env::expand(word, |name| {
+            let value = *values.get(name)?;
+            inserted.set(inserted.get().saturating_add(value.len()));
+            (inserted.get() <= limits::EXPANDED_BYTES).then_some(value.as_bytes())
+        });
+        expanded.push(String::from_utf8_lossy(&bytes).into_owned());
+    }
+    (inserted.get() <= limits::EXPANDED_BYTES).then_some(expanded)
 }
 
 async fn exec_probe(command: &[String], target: &Target, timeout: Duration) -> ProbeResult {
@@ -284,10 +310,12 @@ pub async fn http_request(
     for _ in 0..limits::PROBE_REDIRECTS {
         let response = get_once(host, port, &path, https, headers).await?;
         let location = response.location.as_ref().filter(|_| (300..400).contains(&response.status));
-        let Some(Ok(uri)) = location.map(|location| location.parse::<http::Uri>()) else { return Ok(response) };
+        let Some(Ok(uri)) = location.map(|location| resolve(location, &path, https).parse::<http::Uri>()) else {
+            return Ok(response);
+        };
         match uri.host() {
             // A redirect to another host is not followed; it counts as this container's response.
-            Some(other) if other != host => return Ok(response),
+            Some(other) if other.trim_matches(['[', ']']) != host => return Ok(response),
             Some(_) => {
                 https = uri.scheme_str() == Some("https");
                 port = uri.port_u16().unwrap_or(if https { 443 } else { 80 });
@@ -297,6 +325,36 @@ pub async fn http_request(
         path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     }
     Err(format!("stopped after {} redirects", limits::PROBE_REDIRECTS))
+}
+
+/// Turns the `Location` in the response to `target` into a URL or an absolute path.
+fn resolve(location: &str, target: &str, https: bool) -> String {
+    if location.starts_with("//") {
+        return format!("{}:{location}", if https { "https" } else { "http" });
+    }
+    let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
+    if has_scheme || location.is_empty() || location.starts_with('/') {
+        return location.to_owned();
+    }
+
+    let base = target.split_once('?').map_or(target, |(path, _query)| path);
+    let (path, query) = location.split_at(location.find(['?', '#']).unwrap_or(location.len()));
+    if path.is_empty() {
+        return format!("{base}{query}");
+    }
+    let mut segments: Vec<&str> = base.split('/').skip(1).collect();
+    segments.pop();
+    for segment in path.split('/') {
+        if segment == ".." {
+            segments.pop();
+        } else if segment != "." {
+            segments.push(segment);
+        }
+    }
+    if matches!(path.rsplit('/').next(), Some("." | "..")) {
+        segments.push("");
+    }
+    format!("/{}{query}", segments.join("/"))
 }
 
 /// Turns the `path` of a probe or hook into a request target. As in the kubelet, it is read as a URL with an optional
@@ -379,6 +437,32 @@ mod tests {
     use super::*;
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn exec_probes_expand_literal_variables() {
+        let large = "x".repeat(limits::EXPANDED_BYTES);
+        let variables = json!([{ "name": "PORT", "value": "80" }, { "name": "LARGE", "value": large }]);
+        let container: Container = serde_json::from_value(json!({ "name": "c", "env": variables })).expect("container");
+        let expand = |word: &str| expand_command(&[word.to_owned()], &container);
+        assert_eq!(expand("$(PORT) $$(PORT) $(date)"), Some(vec!["80 $(PORT) $(date)".to_owned()]));
+        assert_eq!(expand("$(LARGE)$(PORT)"), None);
+    }
+
+    #[test]
+    fn relative_redirects_are_resolved() {
+        for (location, want) in [
+            ("login", "/a/login"),
+            ("./c/?to=http://h/", "/a/c/?to=http://h/"),
+            ("../../c", "/c"),
+            (".", "/a/"),
+            ("?r", "/a/b?r"),
+            ("/c", "/c"),
+            ("//h/c", "http://h/c"),
+            ("https://h/c", "https://h/c"),
+        ] {
+            assert_eq!(resolve(location, "/a/b?q=/", false), want);
+        }
+    }
 
     #[test]
     fn errors_of_the_same_exec_probe_are_identical() {

@@ -22,6 +22,7 @@ use pintle_base::error::Chain;
 use pintle_client::object::reference;
 use pintle_client::{Key, SharedReflector};
 
+use crate::evictions::Cause;
 pub use crate::evictions::{Eviction, Evictions, NodePressure};
 use crate::pod_spec::is_over;
 use crate::pods::terminated::Release;
@@ -182,7 +183,12 @@ impl EvictionManager {
         let layers = self.layers().await.unwrap_or_default();
         for (uid, pod) in &orphans {
             self.expect_deletion(uid, &layers);
-            self.evict(pod, format!("The node was low on resource: {}. ", short.signal.called()), short.grace);
+            self.evict(
+                pod,
+                format!("The node was low on resource: {}. ", short.signal.called()),
+                short.grace,
+                Cause::Node,
+            );
         }
 
         let uids: Vec<String> = orphans.into_keys().collect();
@@ -358,7 +364,7 @@ impl EvictionManager {
                 let layers = self.layers().await.unwrap_or_default();
                 self.expect_deletion(candidate.pod.metadata.uid.as_deref().unwrap_or_default(), &layers);
                 uids.extend(candidate.pod.metadata.uid.clone().filter(|uid| !self.evicted.contains_key(uid)));
-                self.evict(candidate.pod, why, limits::EVICTION_GRACE);
+                self.evict(candidate.pod, why, limits::EVICTION_GRACE, Cause::PodLimit);
             }
         }
         Ok(uids)
@@ -403,7 +409,7 @@ impl EvictionManager {
         {
             self.context.recorder.warning(reference(&*node), "EvictionInsufficient", text.to_owned());
         }
-        self.evict(chosen.pod, plan::reason(chosen, &short), short.grace);
+        self.evict(chosen.pod, plan::reason(chosen, &short), short.grace, Cause::Node);
 
         let uid = chosen.pod.metadata.uid.clone().unwrap_or_default();
         let time = Duration::from_secs(u64::try_from(short.grace).unwrap_or_default());
@@ -412,13 +418,13 @@ impl EvictionManager {
         Ok(())
     }
 
-    fn evict(&mut self, pod: &Pod, message: String, grace: i64) {
+    fn evict(&mut self, pod: &Pod, message: String, grace: i64, cause: Cause) {
         let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
         tracing::warn!(namespace, name, why = message, "evicting a pod");
         metrics::pod_evicted();
         let eviction = Eviction { reason: "Evicted", message, grace };
         let uid = pod.metadata.uid.clone().unwrap_or_default();
-        self.context.evictions.request(&uid, eviction);
+        self.context.evictions.request_with_cause(&uid, eviction, cause);
         self.evicted.insert(uid, clock::now());
     }
 

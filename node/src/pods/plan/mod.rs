@@ -4,7 +4,7 @@
 //! touched; an exited container restarts only as its restart policy and backoff allow. That also holds if the sandbox
 //! is lost: containers that have finished for good stay finished.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 
@@ -89,9 +89,11 @@ pub struct Verdict {
     pub rejected: bool,
     /// The maximum grace period in seconds, if the pod is evicted for node pressure or for exceeding its own limits.
     pub evicted: Option<i64>,
+    /// The node is the cause, so the pod gets the condition `DisruptionTarget`.
+    pub is_disruption: bool,
 }
 
-/// The worker's state between syncs. All of it may be lost without harm.
+/// The worker's state between syncs. As in the kubelet, it is lost when the agent restarts.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     /// Probe results, by container id.
@@ -110,6 +112,8 @@ pub struct Memory {
     /// Whether the runtime supports recursive read-only mounts. Only looked up for a pod that asks for one.
     pub recursive_read_only: Option<bool>,
     crashes: BTreeMap<String, Crashes>,
+    /// The ids of app containers that were stopped in order to restart them.
+    interrupted: BTreeSet<String>,
 }
 
 /// A start that failed.
@@ -158,6 +162,36 @@ impl Memory {
         self.trouble.insert(name.to_owned(), StartFailure { reason, message, until: now.saturating_add(delay), delay });
     }
 
+    /// Records which containers must run again after `action` has stopped them. This is decided beforehand, because
+    /// their exit code will only be their response to SIGTERM.
+    pub(super) fn expect_restarts(&mut self, pod: &Pod, observed: &Observed, action: &Action) {
+        self.interrupted.retain(|id| observed.containers.iter().any(|container| container.id == *id));
+        for app in members::apps(pod) {
+            let Some(running) = observed.latest(&app.name).filter(|latest| latest.running()) else { continue };
+            let may_restart = policy(pod.spec.as_ref(), &app) != Some("Never");
+            let must_restart = match action {
+                Action::Stop { id, why, .. } if *id == running.id => match why {
+                    StopReason::SpecChanged | StopReason::Resized => true,
+                    StopReason::Liveness(_) | StopReason::Startup(_) => may_restart,
+                    StopReason::PostStartFailed | StopReason::RestartAll | StopReason::Unknown => false,
+                },
+                // Unless the pod is ending, it has lost its sandbox.
+                Action::StopPod => may_restart && !is_ending(pod, observed, self),
+                _ => false,
+            };
+            if must_restart {
+                self.interrupted.insert(running.id.clone());
+            }
+        }
+    }
+
+    /// Whether an exited app container restarts whatever its exit code. An earlier agent's decision shows in the API,
+    /// as a container that waits after this exit.
+    pub(super) fn owes_restart(&self, pod: &Pod, exited: &ObservedContainer) -> bool {
+        let mut apps = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+        self.interrupted.contains(&exited.id) || apps.any(|app| waits_after(app) == Some(exited.id.as_str()))
+    }
+
     /// Ends the backoff of each container whose image has changed, so that a correction takes effect at once.
     pub(super) fn forget_replaced_images(&mut self, before: &Pod, pod: &Pod) {
         for (old, new) in resources::containers(before).zip(resources::containers(pod)) {
@@ -167,6 +201,13 @@ impl Memory {
             }
         }
     }
+}
+
+/// Returns the id of a waiting container's predecessor.
+fn waits_after(status: &ContainerStatus) -> Option<&str> {
+    status.state.as_ref()?.waiting.as_ref()?;
+    let id = status.last_state.as_ref()?.terminated.as_ref()?.container_id.as_deref()?;
+    id.split_once("://").map(|(_runtime, id)| id)
 }
 
 /// Returns the ceiling of the backoff after a failed start, in nanoseconds.
@@ -226,12 +267,15 @@ fn policy_restarts(spec: Option<&PodSpec>, container: &Container, exit_code: i32
     if rule_action(container, exit_code) == Some("Restart") {
         return true;
     }
-    let own = container.restart_policy.as_deref();
-    match own.or_else(|| spec.and_then(|spec| spec.restart_policy.as_deref())) {
+    match policy(spec, container) {
         Some("Never") => false,
         Some("OnFailure") => exit_code != 0,
         _ => true,
     }
+}
+
+fn policy<'a>(spec: Option<&'a PodSpec>, container: &'a Container) -> Option<&'a str> {
+    container.restart_policy.as_deref().or_else(|| spec?.restart_policy.as_deref())
 }
 
 /// A container's progress over the lifetime of its pod.
@@ -240,6 +284,8 @@ enum Fate {
     /// There is no record that it ever ran.
     NeverRan,
     Running,
+    /// It has exited, and restarts whatever its exit code.
+    Restarting,
     Ended(i32),
 }
 
@@ -247,11 +293,12 @@ enum Fate {
 pub const UNSEEN_END: i32 = 137;
 
 /// Uses the runtime's record of the container, or else its last status in the API.
-fn fate(pod: &Pod, observed: &Observed, container: &Member<'_>) -> Fate {
+fn fate(pod: &Pod, observed: &Observed, memory: &Memory, container: &Member<'_>) -> Fate {
     let Some(latest) = observed.latest(&container.name) else { return reported_fate(pod, &container.name) };
     match latest.state {
         State::Running => Fate::Running,
         State::Exited if restart_all::is_superseded(latest) => Fate::NeverRan,
+        State::Exited if memory.owes_restart(pod, latest) => Fate::Restarting,
         State::Exited => Fate::Ended(latest.exit_code),
         // In a ready sandbox the container is stopped first, which gives it an exit code.
         State::Unknown if observed.current(&container.name).is_none() => Fate::Ended(UNSEEN_END),
@@ -280,17 +327,17 @@ fn reported_fate(pod: &Pod, name: &str) -> Fate {
 }
 
 /// Whether an app or ephemeral container has exited and will not run again, even in a new sandbox.
-pub fn is_settled(pod: &Pod, observed: &Observed, container: &Member<'_>) -> bool {
+pub fn is_settled(pod: &Pod, observed: &Observed, memory: &Memory, container: &Member<'_>) -> bool {
     matches!(container.role, Role::App | Role::Ephemeral)
-        && matches!(fate(pod, observed, container), Fate::Ended(code) if !restarts(pod, container, code))
+        && matches!(fate(pod, observed, memory, container), Fate::Ended(code) if !restarts(pod, container, code))
 }
 
 /// Returns the pod's final result, if its containers have finished. `Some(true)` is success.
-pub fn outcome(pod: &Pod, observed: &Observed) -> Option<bool> {
+pub fn outcome(pod: &Pod, observed: &Observed, memory: &Memory) -> Option<bool> {
     let fates: Vec<(Member<'_>, Fate)> =
-        members::apps(pod).map(|app| (app.clone(), fate(pod, observed, &app))).collect();
+        members::apps(pod).map(|app| (app.clone(), fate(pod, observed, memory, &app))).collect();
     let began = fates.iter().any(|(_, fate)| *fate != Fate::NeverRan);
-    let failed = |init: Member<'_>| matches!(fate(pod, observed, &init), Fate::Ended(code) if code != 0 && !restarts(pod, &init, code));
+    let failed = |init: Member<'_>| matches!(fate(pod, observed, memory, &init), Fate::Ended(code) if code != 0 && !restarts(pod, &init, code));
     // Init containers run again in a new sandbox, so one can also fail after the app containers have run.
     let is_decisive = |init: &Member<'_>| !began || observed.latest(&init.name).is_some_and(ObservedContainer::exited);
     if members::init(pod).filter(is_decisive).any(failed) {
@@ -316,7 +363,7 @@ pub fn is_ending(pod: &Pod, observed: &Observed, memory: &Memory) -> bool {
     pod.metadata.deletion_timestamp.is_some()
         || memory.verdict.is_some()
         || is_over(pod)
-        || outcome(pod, observed).is_some()
+        || outcome(pod, observed, memory).is_some()
 }
 
 /// Makes the plan for `pod` at `now` (nanoseconds since the epoch).
@@ -333,7 +380,7 @@ pub fn plan(pod: &Pod, observed: &Observed, memory: &Memory, now: i64) -> Plan {
         return plan;
     };
     for old in observed.sandboxes.iter().filter(|other| other.id != sandbox.id) {
-        match (holds_records(pod, observed, &old.id), old.ready) {
+        match (holds_records(pod, observed, memory, &old.id), old.ready) {
             (false, _) => plan.actions.push(Action::DropSandbox { id: old.id.clone() }),
             (true, true) => plan.actions.push(Action::StopSandbox { id: old.id.clone() }),
             (true, false) => (),
@@ -384,10 +431,10 @@ pub const SANDBOX: &str = "";
 
 /// Whether the sandbox holds the only record that a container has finished, or one from which a container's restart
 /// count, `lastState` and previous log come.
-fn holds_records(pod: &Pod, observed: &Observed, sandbox: &str) -> bool {
+fn holds_records(pod: &Pod, observed: &Observed, memory: &Memory, sandbox: &str) -> bool {
     members::init(pod).chain(members::apps(pod)).any(|container| {
         let Some(latest) = observed.latest(&container.name) else { return false };
-        let has_ended = latest.exited() || is_settled(pod, observed, &container);
+        let has_ended = latest.exited() || is_settled(pod, observed, memory, &container);
         (has_ended && latest.sandbox_id == sandbox)
             || observed.before(latest).is_some_and(|previous| previous.sandbox_id == sandbox)
     })
@@ -402,7 +449,7 @@ fn renew_sandbox(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, plan
 
     let backoff_end = memory.trouble.get(SANDBOX).map(|trouble| trouble.until).filter(|until| *until > now);
     for old in &observed.sandboxes {
-        if !holds_records(pod, observed, &old.id) {
+        if !holds_records(pod, observed, memory, &old.id) {
             plan.actions.push(Action::DropSandbox { id: old.id.clone() });
         } else if backoff_end.is_none() {
             // A stopped sandbox looks like a dead one, so during the backoff this action would repeat without a pause.
@@ -433,12 +480,15 @@ fn prune(pod: &Pod, observed: &Observed, plan: &mut Plan) {
 
 /// Plans the init containers. Returns true once the app containers may start.
 fn init(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, apps_began: bool, plan: &mut Plan) -> bool {
-    for container in members::init(pod) {
+    for (index, container) in members::init(pod).enumerate() {
         let current = observed.current(&container.name);
         if container.role == Role::Sidecar {
             tend(pod, &container, observed, memory, now, plan);
             let up = current.is_some_and(|current| current.running() && started(&container, memory, &current.id));
-            if !up && !apps_began {
+            // A sidecar that has started once does not hold up the later containers again.
+            let was_up =
+                apps_began || members::init(pod).skip(index + 1).any(|next| observed.current(&next.name).is_some());
+            if !up && !was_up {
                 return false;
             }
             continue;
@@ -465,7 +515,7 @@ pub fn started(container: &Container, memory: &Memory, id: &str) -> bool {
 fn tend(pod: &Pod, container: &Member<'_>, observed: &Observed, memory: &Memory, now: i64, plan: &mut Plan) {
     let start = |attempt| Action::Start { name: container.name.clone(), attempt };
     let Some(current) = observed.current(&container.name) else {
-        if is_settled(pod, observed, container) {
+        if is_settled(pod, observed, memory, container) {
             return;
         }
         return later(memory, &container.name, now, plan, start(next_attempt(pod, observed, &container.name)));
@@ -489,7 +539,7 @@ fn tend(pod: &Pod, container: &Member<'_>, observed: &Observed, memory: &Memory,
             let why = StopReason::Unknown;
             plan.actions.push(Action::Stop { id: current.id.clone(), name: container.name.clone(), why });
         }
-        State::Exited if restarts(pod, container, current.exit_code) => {
+        State::Exited if restarts(pod, container, current.exit_code) || memory.owes_restart(pod, current) => {
             match memory.may_restart_at(&container.name, current.finished_at) {
                 Some((at, _)) if at > now => plan.wake_at(at),
                 _ => later(memory, &container.name, now, plan, start(current.attempt.saturating_add(1))),
@@ -507,8 +557,9 @@ fn later(memory: &Memory, name: &str, now: i64, plan: &mut Plan, start: Action) 
     }
 }
 
-fn stop_reason(pod: &Pod, container: &Container, current: &ObservedContainer, memory: &Memory) -> Option<StopReason> {
-    if !current.hash.is_empty() && current.hash != hash(container) {
+fn stop_reason(pod: &Pod, container: &Member<'_>, current: &ObservedContainer, memory: &Memory) -> Option<StopReason> {
+    // An init container runs to its end with the old image. If it were stopped, it might seem to have succeeded.
+    if container.role != Role::Init && !current.hash.is_empty() && current.hash != hash(container) {
         return Some(StopReason::SpecChanged);
     }
     if resize::action(pod, container, current, &memory.given) == Some(ResizeAction::Restart) {

@@ -100,7 +100,7 @@ fn containers_that_are_over_stay_over_when_their_sandbox_is_lost() {
     for (policy, containers, want, end) in table {
         let (pod, observed) = (pod(spec(policy)), lost(containers));
         assert_eq!(shown(&plan(&pod, &observed, &Memory::default(), 0)), want, "{policy} {containers:?}");
-        assert_eq!(outcome(&pod, &observed), end, "{policy} {containers:?}");
+        assert_eq!(outcome(&pod, &observed, &Memory::default()), end, "{policy} {containers:?}");
     }
 }
 
@@ -118,7 +118,7 @@ fn only_what_failed_runs_again_in_the_next_sandbox() {
     check(spec.clone(), &observed, "start b 1");
     observed.containers.insert(0, inside("b exited 0", 1));
     check(spec.clone(), &observed, "stop pod");
-    assert_eq!(outcome(&pod(spec), &observed), Some(true));
+    assert_eq!(outcome(&pod(spec), &observed, &Memory::default()), Some(true));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_failed_init_container_ends_a_pod_that_never_restarts() {
     let mut spec = two();
     spec["restartPolicy"] = json!("Never");
     check(spec.clone(), &observed(&["i exited 1"]), "stop pod");
-    assert_eq!(outcome(&pod(spec), &observed(&["i exited 1"])), Some(false));
+    assert_eq!(outcome(&pod(spec), &observed(&["i exited 1"]), &Memory::default()), Some(false));
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn policies() {
     check(spec("OnFailure"), &observed(&["a exited 1"]), "start a 1");
     check(spec("OnFailure"), &observed(&["a exited 0"]), "stop pod");
     check(spec("Never"), &observed(&["a exited 1"]), "stop pod");
-    assert_eq!(outcome(&pod(spec("OnFailure")), &observed(&["a exited 0"])), Some(true));
-    assert_eq!(outcome(&pod(spec("Always")), &observed(&["a exited 0"])), None);
+    assert_eq!(outcome(&pod(spec("OnFailure")), &observed(&["a exited 0"]), &Memory::default()), Some(true));
+    assert_eq!(outcome(&pod(spec("Always")), &observed(&["a exited 0"]), &Memory::default()), None);
 }
 
 #[test]
@@ -368,5 +368,56 @@ fn dead_sandbox_is_left_alone_during_the_backoff() {
 fn init_container_can_fail_the_pod_in_a_second_sandbox() {
     let spec =
         json!({ "initContainers": [{ "name": "i", "restartPolicy": "Never" }], "containers": [{ "name": "a" }] });
-    assert_eq!(outcome(&pod(spec), &replaced(&["i exited 0", "a exited 255"], &["i exited 1"])), Some(false));
+    assert_eq!(
+        outcome(&pod(spec), &replaced(&["i exited 0", "a exited 255"], &["i exited 1"]), &Memory::default()),
+        Some(false)
+    );
+}
+
+#[test]
+fn restart_of_a_stopped_container_does_not_depend_on_its_exit_code() {
+    let stop = |why| Action::Stop { id: "a0".into(), name: "a".into(), why };
+    for (policy, action, want) in [
+        ("OnFailure", stop(StopReason::Liveness(String::new())), "start a 1"),
+        ("OnFailure", stop(StopReason::Startup(String::new())), "start a 1"),
+        ("OnFailure", stop(StopReason::Resized), "start a 1"),
+        ("OnFailure", Action::StopPod, "halt s, sandbox 1"),
+        ("Never", stop(StopReason::SpecChanged), "start a 1"),
+        ("Never", stop(StopReason::Liveness(String::new())), "stop pod"),
+        ("Never", Action::StopPod, ""),
+    ] {
+        let pod = pod(json!({ "restartPolicy": policy, "containers": [{ "name": "a" }] }));
+        let state = |text: &str| if action == Action::StopPod { lost(&[text]) } else { observed(&[text]) };
+        let mut memory = Memory::default();
+        memory.expect_restarts(&pod, &state("a running"), &action);
+        assert_eq!(shown(&plan(&pod, &state("a exited 0"), &memory, 0)), want, "{policy} {action:?}");
+    }
+}
+
+#[test]
+fn new_agent_restarts_a_container_that_was_in_backoff() {
+    let mut pod = pod(json!({ "restartPolicy": "OnFailure", "containers": [{ "name": "a" }] }));
+    let last = json!({ "terminated": { "exitCode": 0, "containerID": "containerd://a0" } });
+    let status = json!({ "containerStatuses": [{ "name": "a", "state": { "waiting": {} }, "lastState": last }] });
+    pod.status = serde_json::from_value(status).expect("status");
+
+    let mut observed = observed(&["a exited 0"]);
+    assert_eq!(shown(&plan(&pod, &observed, &Memory::default(), 0)), "start a 1");
+    observed.containers.insert(0, container("a exited 0", 1));
+    assert_eq!(outcome(&pod, &observed, &Memory::default()), Some(true));
+}
+
+#[test]
+fn new_image_does_not_stop_an_init_container() {
+    let mut observed = observed(&["i running"]);
+    observed.containers[0].hash = "old".into();
+    check(two(), &observed, "");
+}
+
+#[test]
+fn crashed_sidecar_does_not_hold_up_later_containers() {
+    let mut spec = two();
+    spec["initContainers"][0]["restartPolicy"] = json!("Always");
+    check(spec.clone(), &observed(&["i exited 1"]), "start i 1");
+    check(spec, &observed(&["i exited 1", "j exited 0"]), "start i 1, start a 0, start b 0");
 }

@@ -57,7 +57,7 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     let mut init = statuses(&mut members::init(pod));
     let mut apps = statuses(&mut members::apps(pod));
     let mut ephemeral = statuses(&mut members::ephemeral(pod));
-    ephemeral.iter_mut().for_each(|status| status.started = None);
+    ephemeral.iter_mut().for_each(|status| (status.ready, status.started) = (false, None));
     let over = plan::is_ending(pod, facts.observed, facts.memory) && !facts.observed.anything_runs();
     if over {
         conclude(pod, &mut init, &mut apps);
@@ -67,7 +67,8 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     let pod_level = facts.memory.pod_level.clone().filter(|has| *has != Default::default());
     let actual_resources = pod_level.or_else(|| {
         let is_resizing = resizing(pod, facts).iter().any(|condition| condition.kind == RESIZE[1]);
-        if is_resizing { old.resources.clone() } else { resources::status_totals(pod, phase == "Running") }
+        let has_run = phase == "Running" || (is_final(&phase) && old.phase.as_deref() == Some("Running"));
+        if is_resizing || is_over(pod) { old.resources.clone() } else { resources::status_totals(pod, has_run) }
     });
     let mut status = PodStatus {
         phase: Some(phase),
@@ -148,7 +149,7 @@ fn phase_to_report(
         Some(verdict) => {
             ("Failed", Some(verdict.reason.clone()), Some(verdict.message.clone()).filter(|text| !text.is_empty()))
         }
-        None => match phase(pod, init, apps, facts.observed) {
+        None => match phase(pod, init, apps, facts) {
             // A deleted pod gets a terminal phase too, even if its containers would have been restarted.
             phase if over && !is_final(phase) => {
                 let done = apps.iter().all(|app| end_of(app.state.as_ref()).is_some_and(|end| end.exit_code == 0));
@@ -165,10 +166,16 @@ fn phase_to_report(
     (phase.to_owned(), reason, message)
 }
 
-fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus], observed: &Observed) -> &'static str {
+fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus], facts: &Facts<'_>) -> &'static str {
+    let observed = facts.observed;
     let restarts = |member: &Member<'_>, end: &ContainerStateTerminated| {
         plan::restarts(pod, member, end.exit_code)
-            || observed.latest(&member.name).is_some_and(restart_all::is_superseded)
+            || observed.latest(&member.name).is_some_and(|latest| {
+                // A container that was created but not started yet still shows its predecessor's exit.
+                latest.state == State::Created
+                    || restart_all::is_superseded(latest)
+                    || facts.memory.owes_restart(pod, latest)
+            })
     };
     let began = apps.iter().any(|app| app.container_id.is_some());
     let (mut waiting, mut running, mut ended, mut succeeded, mut restarting) = (0, 0, 0, 0, 0);
@@ -266,7 +273,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
     };
     let Some(latest) = facts.observed.latest(&container.name) else {
         let ending = plan::is_ending(pod, facts.observed, facts.memory);
-        if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.observed, container)) {
+        if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.observed, facts.memory, container)) {
             // The last known status of a container whose record the runtime has already dropped.
             let ready = container.role == Role::Init && old.ready;
             return ContainerStatus { ready, started: Some(false), ..old.clone() };
@@ -381,8 +388,8 @@ fn exited(
         return;
     }
     status.ready = container.role == Role::Init && end.exit_code == 0;
-    let deleting = pod.metadata.deletion_timestamp.is_some() || facts.memory.verdict.is_some();
-    let again = !deleting && plan::restarts(pod, container, end.exit_code);
+    let again = (plan::restarts(pod, container, end.exit_code) || facts.memory.owes_restart(pod, latest))
+        && !plan::is_ending(pod, facts.observed, facts.memory);
     let held = facts.memory.may_restart_at(&container.name, latest.finished_at).filter(|(at, _)| *at > facts.now);
     let trouble = facts.memory.trouble.get(&container.name);
     match (again, held, trouble) {
@@ -470,7 +477,7 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
     ];
     let mut conditions: Vec<PodCondition> = old.conditions.clone().unwrap_or_default();
     let resizing = resizing(pod, facts);
-    let evicted = facts.memory.verdict.as_ref().filter(|verdict| verdict.evicted.is_some()).map(|verdict| Wanted {
+    let evicted = facts.memory.verdict.as_ref().filter(|verdict| verdict.is_disruption).map(|verdict| Wanted {
         kind: "DisruptionTarget",
         status: true,
         reason: Some("TerminationByKubelet"),

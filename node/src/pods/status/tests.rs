@@ -301,3 +301,42 @@ fn pod_is_pending_while_its_init_containers_run_again() {
     let containers = vec![container("i", State::Running, 0), container("a", State::Exited, 255)];
     assert_eq!(shown(spec, containers, &Memory::default())["phase"], "Pending");
 }
+
+#[test]
+fn pod_stays_running_while_a_stopped_container_awaits_its_restart() {
+    let pod = pod(json!({ "restartPolicy": "OnFailure", "containers": [{ "name": "a" }] }));
+    let lost = Observed { sandboxes: Vec::new(), containers: vec![container("a", State::Running, 0)] };
+    let mut memory = Memory::default();
+    memory.expect_restarts(&pod, &lost, &plan::Action::StopPod);
+    assert_eq!(observe(&pod, false, vec![container("a", State::Exited, 0)], &memory)["phase"], "Running");
+}
+
+#[test]
+fn sidecar_of_a_finished_pod_keeps_its_exit_code_despite_an_earlier_crash() {
+    let sidecars = json!([{ "name": "s", "restartPolicy": "Always" }]);
+    let pod = pod(json!({ "restartPolicy": "Never", "initContainers": sidecars, "containers": [{ "name": "a" }] }));
+    let mut memory = Memory::default();
+    memory.restarted("s", 0, 0);
+    let exited = vec![container("s", State::Exited, 0), container("a", State::Exited, 0)];
+    assert_eq!(states(&observe(&pod, false, exited, &memory)), ["s terminated 0", "a terminated 0"]);
+}
+
+#[test]
+fn evicted_pod_keeps_its_resources_and_is_not_always_a_disruption_target() {
+    let requests = json!({ "cpu": "100m", "ephemeral-storage": "1Mi" });
+    let mut pod = pod(json!({ "containers": [{ "name": "a", "resources": { "requests": requests } }] }));
+    pod.status = Some(PodStatus { phase: Some("Running".into()), ..PodStatus::default() });
+    for is_disruption in [false, true] {
+        let memory = ended(Verdict { evicted: Some(1), is_disruption, ..Verdict::default() });
+        let status = observe(&pod, false, vec![container("a", State::Exited, 137)], &memory);
+        assert_eq!(condition(&status, "DisruptionTarget").is_object(), is_disruption);
+        assert_eq!(status["resources"], json!({ "requests": { "cpu": "100m" } }));
+    }
+}
+
+#[test]
+fn ephemeral_container_is_never_ready() {
+    let spec = json!({ "containers": [{ "name": "a" }], "ephemeralContainers": [{ "name": "e" }] });
+    let status = shown(spec, vec![container("e", State::Running, 0)], &Memory::default());
+    assert_eq!(status["ephemeralContainerStatuses"][0]["ready"], false);
+}

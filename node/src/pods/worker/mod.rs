@@ -6,7 +6,7 @@
 mod interruption;
 mod teardown;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::pin::pin;
@@ -38,9 +38,9 @@ use super::volume_manager::VolumeManager;
 use super::{Context, Wanted, final_status, log_files, resize, start, status, stop};
 use crate::cgroups::Limits;
 use crate::container_logs;
-use crate::evictions::Eviction;
+use crate::evictions::{Cause, Eviction};
 use crate::pod_spec::is_over;
-use crate::pod_spec::members::{self, Member, Role};
+use crate::pod_spec::members::{self, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
 use crate::volumes::PodDirs;
@@ -103,6 +103,8 @@ pub struct Worker {
     earlier_stop: Option<EarlierStop>,
     /// The id of the last sandbox whose loss got an Event.
     lost_sandbox: Option<String>,
+    /// The ids of the exited containers whose backoff got an Event.
+    in_backoff: BTreeSet<String>,
     /// Whether this is a static pod that the API does not have.
     is_unmirrored: bool,
     /// The pod with its allocated resources, from which projected files are refreshed.
@@ -168,6 +170,7 @@ impl Worker {
             volumes,
             earlier_stop: None,
             lost_sandbox: None,
+            in_backoff: BTreeSet::new(),
             is_unmirrored,
             others,
             parting: None,
@@ -302,6 +305,7 @@ impl Worker {
             })?;
         }
         let status = self.report(pod, &observed);
+        self.notice_backoffs(pod, &status);
         if matches!(plan.actions.last(), Some(Action::RunSandbox { .. })) && !self.request_volumes() {
             plan.actions.pop();
             let limit = self.longest_wait(pod, &observed, &plan);
@@ -338,6 +342,11 @@ impl Worker {
 
     fn notice_lost_sandbox(&mut self, pod: &Pod, observed: &Observed) {
         let Some(lost) = observed.sandboxes.first().filter(|newest| !newest.ready) else { return };
+        // Such a pod normally ends once its containers have been stopped.
+        let never_restarts = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) == Some("Never");
+        if never_restarts && observed.anything_runs() {
+            return;
+        }
         if self.lost_sandbox.as_ref() != Some(&lost.id) && !plan::is_ending(pod, observed, &self.memory) {
             self.lost_sandbox = Some(lost.id.clone());
             let text = "Pod sandbox changed, it will be killed and re-created.";
@@ -446,10 +455,16 @@ impl Worker {
         if self.memory.verdict.is_some() || is_over(pod) {
             return Ok(());
         }
-        if let Some(Eviction { reason, message, grace }) = self.context.evictions.take(&self.id.uid) {
+        if let Some((Eviction { reason, message, grace }, cause)) = self.context.evictions.take_with_cause(&self.id.uid)
+        {
             self.context.recorder.warning(reference(pod), reason, message.clone());
-            self.memory.verdict =
-                Some(Verdict { reason: reason.to_owned(), message, evicted: Some(grace), ..Verdict::default() });
+            self.memory.verdict = Some(Verdict {
+                reason: reason.to_owned(),
+                message,
+                evicted: Some(grace),
+                is_disruption: cause == Cause::Node,
+                ..Verdict::default()
+            });
             return Ok(());
         }
         if let Some(others) = &self.others {
@@ -480,7 +495,7 @@ impl Worker {
             self.context.recorder.warning(reference(pod), &verdict.reason, verdict.message.clone());
             return Ok(());
         }
-        if let Some(deadline) = deadline(pod)
+        if let Some(deadline) = pending_deadline(pod, observed, &self.memory)
             && deadline <= nanos()
         {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
@@ -528,6 +543,7 @@ impl Worker {
 
     async fn act(&mut self, pod: &Arc<Pod>, observed: &Observed, plan: Plan) -> Result<(), RuntimeError> {
         for action in plan.actions {
+            self.memory.expect_restarts(pod, observed, &action);
             match action {
                 Action::StopPod => self.stop(pod, observed).await?,
                 Action::DropSandbox { id } => {
@@ -668,7 +684,6 @@ impl Worker {
         let image = matches!(&result, Err((reason, _)) if reason.contains("Image"));
         if let Some(finished) = ended.filter(|_| result.is_ok()) {
             self.memory.restarted(name, finished, nanos());
-            self.back_off_event(pod, &container, finished);
         }
         let restart = RestartAll::of(pod, observed).filter(|restart| restart.first.is_none());
         if let Some(restart) = restart.filter(|_| result.is_ok() && container.role != Role::Ephemeral) {
@@ -702,11 +717,18 @@ impl Worker {
         })
     }
 
-    /// Emits the `BackOff` event, from the second restart on.
-    fn back_off_event(&self, pod: &Pod, container: &Member<'_>, finished: i64) {
-        let waits = self.memory.may_restart_at(&container.name, finished);
-        if waits.is_some_and(|(_, delay)| delay > limits::BACKOFF_FIRST.as_nanos() as i64) {
-            self.context.recorder.warning(about(pod, container), "BackOff", status::crash_event(pod, container));
+    /// Records the Event `BackOff` for each container whose crash backoff has just begun.
+    fn notice_backoffs(&mut self, pod: &Pod, status: &PodStatus) {
+        let before = std::mem::take(&mut self.in_backoff);
+        for container in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
+            let reason = container.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.as_deref());
+            let (Some("CrashLoopBackOff"), Some(id)) = (reason, &container.container_id) else { continue };
+            self.in_backoff.insert(id.clone());
+            if !before.contains(id)
+                && let Some(member) = members::find(pod, &container.name)
+            {
+                self.context.recorder.warning(about(pod, &member), "BackOff", status::crash_event(pod, &member));
+            }
         }
     }
 
@@ -763,8 +785,7 @@ impl Worker {
         let now = nanos();
         let until = |at: i64| Duration::from_nanos(u64::try_from(at.saturating_sub(now)).unwrap_or(0));
         let mut limit = limits::RESYNC * if self.context.runtime.is_real() { 1 } else { limits::SIMULATED_SLOWDOWN };
-        for at in plan.wake.into_iter().chain(deadline(pod).filter(|_| self.memory.verdict.is_none() && !is_over(pod)))
-        {
+        for at in plan.wake.into_iter().chain(pending_deadline(pod, observed, &self.memory)) {
             limit = limit.min(until(at).max(Duration::from_millis(10)));
         }
         if self.memory.pending.is_some() || self.memory.resize_error.is_some() {
@@ -860,6 +881,13 @@ fn deadline(pod: &Pod) -> Option<i64> {
     started.checked_add(seconds)?.checked_mul(1_000_000_000)
 }
 
+/// Returns the deadline if it can still fail the pod. A finished pod keeps its result, even if the API lacks it so far.
+fn pending_deadline(pod: &Pod, observed: &Observed, memory: &Memory) -> Option<i64> {
+    let at = deadline(pod)?;
+    let has_finished = is_over(pod) || (!observed.anything_runs() && plan::outcome(pod, observed, memory).is_some());
+    (memory.verdict.is_none() && !has_finished).then_some(at)
+}
+
 /// Awaits `work`, or gives it up when the pod's deletion arrives.
 async fn until_deleted<T>(wanted: &mut watch::Receiver<Wanted>, work: impl Future<Output = T>) -> Option<T> {
     let mut watcher = wanted.clone();
@@ -890,6 +918,18 @@ mod tests {
 
     use super::*;
     use crate::pods::observed::{ObservedSandbox, State};
+
+    #[test]
+    fn deadline_does_not_fail_a_pod_that_has_finished() {
+        let spec = json!({ "restartPolicy": "Never", "activeDeadlineSeconds": 1, "containers": [{ "name": "a" }] });
+        let status = json!({ "phase": "Running", "startTime": "1970-01-01T00:00:00Z" });
+        let pod: Pod = serde_json::from_value(json!({ "spec": spec, "status": status })).expect("pod");
+        for (state, want) in [(State::Running, Some(1_000_000_000)), (State::Exited, None)] {
+            let containers = vec![ObservedContainer { name: "a".into(), state, ..Default::default() }];
+            let observed = Observed { sandboxes: Vec::new(), containers };
+            assert_eq!(pending_deadline(&pod, &observed, &Memory::default()), want);
+        }
+    }
 
     #[test]
     fn long_running_init_container_is_not_polled() {
