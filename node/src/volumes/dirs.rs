@@ -223,6 +223,17 @@ pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     Ok(mounts_below(&path)?.contains(&path))
 }
 
+/// Creates a directory or an empty file to mount on, in place of one of the other type. Nothing may be mounted there.
+pub(super) fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() == is_directory => return Ok(()),
+        Ok(found) if found.is_dir() => fs::remove_dir(path)?,
+        Ok(_) => fs::remove_file(path)?,
+        Err(_) => fs::create_dir_all(path.parent().unwrap_or(path))?,
+    }
+    if is_directory { fs::create_dir(path) } else { fs::File::create_new(path).map(drop) }
+}
+
 /// Whether `path` exists and is a mount point.
 ///
 /// # Errors

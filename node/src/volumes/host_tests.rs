@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use nix::mount::{MntFlags, umount2};
 use nix::sched::CloneFlags;
+use nix::sys::statvfs::{FsFlags, statvfs};
 use serde_json::{Value, json};
 
 use super::*;
@@ -259,5 +260,97 @@ fn mounts_in_a_bidirectional_empty_dir_end_with_the_pod() {
 
         host.pod("a").remove().expect("removed");
         assert!(file.exists() && !host.pod("a").root().exists());
+    });
+}
+
+/// Sets up an inline volume of the pod `a`, and returns its path.
+fn set_up_inline(host: &Host, pod: &Pod, volume: Value) -> PathBuf {
+    let volume: Volume = serde_json::from_value(volume).expect("volume");
+    set_up(&host.pod("a"), pod, &volume, None, Stage::Start).expect("set up");
+    host.pod("a").found(&volume.name)
+}
+
+#[test]
+fn memory_empty_dir_has_the_kubelets_flags_and_size() {
+    on_host(|host| {
+        let container = json!({ "name": "c", "resources": { "limits": { "memory": "2Mi" } } });
+        let pod: Pod = serde_json::from_value(json!({ "spec": { "containers": [container] } })).expect("pod");
+        for (name, limit, mebibytes) in [("small", Some("1Mi"), 1_u64), ("large", Some("3Mi"), 2), ("unset", None, 2)] {
+            let volume = json!({ "name": name, "emptyDir": { "medium": "Memory", "sizeLimit": limit } });
+            let found = statvfs(&set_up_inline(host, &pod, volume)).expect("statvfs");
+
+            assert!(!found.flags().intersects(FsFlags::ST_NOSUID | FsFlags::ST_NODEV | FsFlags::ST_NOEXEC));
+            assert_eq!(found.blocks() * found.fragment_size(), mebibytes << 20, "{name}");
+        }
+    });
+}
+
+#[test]
+fn interrupted_setup_of_an_empty_dir_is_completed() {
+    on_host(|host| {
+        let path = host.directory("data/pods/a/volumes/kubernetes.io~empty-dir/v");
+        set_up_inline(host, &pod(false, Some(5), json!({})), json!({ "name": "v", "emptyDir": {} }));
+
+        let found = fs::metadata(path).expect("stat");
+        assert_eq!((found.gid(), found.mode() & 0o7777), (5, 0o2777));
+    });
+}
+
+#[test]
+fn read_only_file_system_fails_neither_fs_group_nor_file_or_create() {
+    on_host(|host| {
+        let file = host.disk("srv");
+        let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+        mount(None::<&str>, &host.directory("srv"), None::<&str>, flags, None::<&str>).expect("read-only");
+
+        let pod = pod(false, Some(5), json!({}));
+        host.claim("a", "local", &pod);
+        assert!(host.pod("a").volume("v").join("file").exists());
+        set_up_inline(host, &pod, json!({ "name": "h", "hostPath": { "path": file, "type": "FileOrCreate" } }));
+    });
+}
+
+#[test]
+fn fs_group_adds_the_owners_permissions_and_keeps_setuid() {
+    for (before, after) in [(0o400, 0o660), (0o4775, 0o4775)] {
+        on_host(move |host| {
+            let file = host.disk("srv");
+            fs::set_permissions(&file, fs::Permissions::from_mode(before)).expect("chmod");
+            host.claim("a", "local", &pod(false, Some(5), json!({})));
+            assert_eq!(fs::metadata(&file).expect("stat").mode() & 0o7777, after);
+        });
+    }
+}
+
+#[test]
+fn host_path_persistent_volume_can_be_a_file() {
+    on_host(|host| {
+        let file = host.disk("srv");
+        let volume = serde_json::from_value(json!({ "spec": { "hostPath": { "path": file } } })).expect("PV");
+        let dirs = host.pod("a");
+        for _ in 0..2 {
+            mounted::claimed(&dirs, &pod(false, None, json!({})), "v", &volume).expect("mounted");
+        }
+        fs::write(dirs.volume("v"), "row").expect("write");
+
+        dirs.remove().expect("removed");
+        assert_eq!(fs::read_to_string(file).expect("read"), "row");
+    });
+}
+
+#[test]
+fn sub_path_can_change_its_type_between_container_starts() {
+    on_host(|host| {
+        let pod = pod(false, None, json!({ "subPath": "sub" }));
+        let source = host.directory("srv").join("sub");
+        host.claim("a", "hostPath", &pod);
+        assert!(host.container_mount("a", &pod).host_path.is_dir());
+
+        fs::remove_dir(&source).expect("rmdir");
+        fs::write(&source, "").expect("write");
+        assert!(host.container_mount("a", &pod).host_path.is_file());
+
+        fs::remove_file(&source).expect("unlink");
+        assert!(host.container_mount("a", &pod).host_path.is_dir());
     });
 }

@@ -44,7 +44,7 @@ use nix::mount::{MsFlags, mount};
 use pintle_api::quantity::Quantity;
 use pintle_proto::cri_v1::{Device, MountPropagation};
 
-use crate::pod_spec::env;
+use crate::pod_spec::{env, resources};
 
 pub(crate) use dirs::has_selinux_labels;
 pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};
@@ -197,19 +197,18 @@ fn empty_dir(
         let lost = (in_memory || is_huge) && !is_there.map_err(failed(volume, "inspect directory"))?;
         // Keep a directory that containers may have mounted; its content belongs to the pod. After a reboot, only the
         // mount point of a tmpfs or hugetlbfs is left.
-        if !lost || stage == Stage::Refresh {
+        if stage == Stage::Refresh {
             return Ok(());
+        }
+        if !lost {
+            // An earlier attempt may have ended before it set the mode.
+            let is_empty = fs::read_dir(target).is_ok_and(|mut entries| entries.next().is_none());
+            return if is_empty { set_root_mode(volume, target, in_memory, group) } else { Ok(()) };
         }
     }
     fs::DirBuilder::new().recursive(true).mode(0o777).create(target).map_err(failed(volume, "make directory"))?;
     if in_memory {
-        let size = source
-            .size_limit
-            .as_ref()
-            .and_then(|size| size.0.parse::<Quantity>().ok())
-            .map(|size| size.units())
-            .filter(|size| *size > 0);
-        let options = size.map_or_else(|| "mode=0777".to_owned(), |size| format!("mode=0777,size={size}"));
+        let options = format!("mode=0777,size={}", tmpfs_size(source, pod));
         // As in the kubelet, setuid files work here as they do in an emptyDir on disk.
         mount(Some("tmpfs"), target, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))
             .map_err(|error| failed(volume, "mount tmpfs")(error.into()))?;
@@ -217,6 +216,16 @@ fn empty_dir(
         huge_pages::mount_at(target, pod, medium).map_err(failed(volume, "mount huge pages"))?;
     }
     set_root_mode(volume, target, in_memory, group)
+}
+
+/// Returns the `size` option of an emptyDir in memory: the lesser of its `sizeLimit` and the pod's memory limit.
+fn tmpfs_size(source: &EmptyDirVolumeSource, pod: &Pod) -> String {
+    let of_volume =
+        source.size_limit.as_ref().and_then(|size| size.0.parse::<Quantity>().ok()).map(|size| size.units());
+    let of_pod = resources::pod_limits(pod).units("memory");
+    let least = of_volume.into_iter().chain(of_pod).filter(|size| *size > 0).min();
+    // The kernel's default is only half of the machine's memory.
+    least.map_or_else(|| "100%".to_owned(), |size| size.to_string())
 }
 
 /// Gives the root of a volume the mode and group that it has under a kubelet.
@@ -253,7 +262,14 @@ fn host_path(dirs: &PodDirs, volume: &str, source: &HostPathVolumeSource) -> Res
             is("a directory", fs::Metadata::is_dir)
         }
         "FileOrCreate" => {
-            fs::OpenOptions::new().create(true).append(true).open(path).map_err(failed(volume, "make host file"))?;
+            // An existing file may be read-only, or a running program.
+            if !path.exists() {
+                fs::OpenOptions::new()
+                    .create(true)
+                    .append(true)
+                    .open(path)
+                    .map_err(failed(volume, "make host file"))?;
+            }
             is("a file", fs::Metadata::is_file)
         }
         "Directory" => is("a directory", fs::Metadata::is_dir),

@@ -15,9 +15,10 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
 
+use super::dirs::create_mount_point;
 use super::layout::{self, DEVICES, VOLUMES};
 use super::mount_table::MountTable;
-use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, ownership, unmount, uses};
+use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, is_mounted, ownership, unmount, uses};
 use crate::{limits, program};
 
 /// Mounts the PersistentVolume `volume` as the pod's volume `name`. Blocks.
@@ -70,8 +71,9 @@ pub(crate) fn mount_claimed(
     let target = prepare_mount_point(dirs, name, &layout::of_claimed(pod, name, volume, VOLUMES, kind))?;
 
     let mut warning = None;
-    if !is_mount_point(&target).map_err(failed(name, "inspect directory"))? {
+    if !is_mounted(&target).map_err(failed(name, "inspect directory"))? {
         let path = fs::canonicalize(&path).map_err(failed(name, format!("resolve {}", path.display())))?;
+        create_mount_point(&target, path.is_dir()).map_err(failed(name, "create its mount point"))?;
         let lock = lock_of(&path);
         let _guard = lock.lock();
 

@@ -17,8 +17,8 @@ use nix::unistd::{Gid, fchownat};
 use crate::tree;
 
 const SETGID: u32 = 0o2000;
-const FOR_DIRECTORIES: u32 = SETGID | 0o070;
-const FOR_FILES: u32 = 0o060;
+const FOR_DIRECTORIES: u32 = SETGID | 0o770;
+const FOR_FILES: u32 = 0o660;
 
 /// A pod's `fsGroupChangePolicy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,8 +34,9 @@ pub fn give(root: &Path, group: u32, unless_right: bool) -> io::Result<()> {
     set_group(root, group, if unless_right { ChangePolicy::OnRootMismatch } else { ChangePolicy::Always })
 }
 
-/// Makes everything in `root` readable and writable by `group`.
+/// Makes everything in `root` readable and writable by `group`. Files that refuse the change are left as they are.
 pub(crate) fn set_group(root: &Path, group: u32, policy: ChangePolicy) -> io::Result<()> {
+    let volume = root.display();
     let root = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     let found = fstat(&root)?;
     let root_matches = found.st_gid == group && found.st_mode & FOR_DIRECTORIES == FOR_DIRECTORIES;
@@ -43,11 +44,32 @@ pub(crate) fn set_group(root: &Path, group: u32, policy: ChangePolicy) -> io::Re
         return Ok(());
     }
 
-    if let Some(error) = tree::walk(&root, &mut |entry| change(entry.file, group)).error {
+    let mut refusal = None;
+    let mut change_or_skip = |file: &OwnedFd| match change(file, group) {
+        Err(error) if is_refusal(&error) => {
+            refusal = Some(error);
+            Ok(())
+        }
+        changed => changed,
+    };
+    if let Some(error) = tree::walk(&root, &mut |entry| change_or_skip(entry.file)).error {
         return Err(error);
     }
     // The root is changed last, because it marks the work as complete.
-    change(&root, group)
+    change_or_skip(&root)?;
+
+    if let Some(error) = refusal {
+        tracing::warn!(%error, %volume, group, "fsGroup was not applied to all files of a volume");
+    }
+    Ok(())
+}
+
+/// Whether a retry would fail too: NFS with `root_squash`, an immutable file, a snapshot directory, or fixed owners.
+fn is_refusal(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EPERM | libc::EACCES | libc::EROFS | libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS)
+    )
 }
 
 fn change(file: &OwnedFd, group: u32) -> io::Result<()> {
@@ -57,7 +79,9 @@ fn change(file: &OwnedFd, group: u32) -> io::Result<()> {
     }
     let kind = found.st_mode & libc::S_IFMT;
     let wanted = found.st_mode | if kind == libc::S_IFDIR { FOR_DIRECTORIES } else { FOR_FILES };
-    if kind != libc::S_IFLNK && wanted != found.st_mode {
+    // A change of the group clears the setuid and setgid bits.
+    let has_lost_bits = found.st_gid != group && found.st_mode & (libc::S_ISUID | SETGID) != 0;
+    if kind != libc::S_IFLNK && (wanted != found.st_mode || has_lost_bits) {
         fs::set_permissions(through_proc(file), fs::Permissions::from_mode(wanted & 0o7777))?;
     }
     Ok(())

@@ -5,13 +5,14 @@
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 
+use super::dirs::create_mount_point;
 use super::unmount::{stop_propagation_to_source, unmount_below};
 
 /// Binds `volume`/`path` to `target`, making missing directories.
@@ -20,14 +21,7 @@ pub fn bind(volume: &Path, path: &str, target: &Path, is_bidirectional: bool) ->
     let is_dir = fstat(inside.as_fd())?.st_mode & libc::S_IFMT == libc::S_IFDIR;
     // A binding of an earlier container instance is replaced.
     unmount_below(target)?;
-    if let Some(parent) = target.parent() {
-        fs::create_dir_all(parent)?;
-    }
-    if is_dir {
-        fs::create_dir_all(target)?;
-    } else {
-        fs::OpenOptions::new().create(true).append(true).open(target)?;
-    }
+    create_mount_point(target, is_dir)?;
     let source = format!("/proc/self/fd/{}", inside.as_raw_fd());
     mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     if !is_bidirectional {
@@ -47,31 +41,21 @@ pub(super) fn check_relative(path: &Path) -> io::Result<()> {
 fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
     check_relative(path)?;
     let root = open(volume, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
-    let how = |flags| {
-        OpenHow::new()
-            .flags(flags | OFlag::O_CLOEXEC)
-            .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS)
-    };
-    match openat2(&root, path, how(OFlag::O_PATH)) {
-        Ok(found) => return Ok(found),
+    match open_existing(volume, &root, path) {
         Err(Errno::ENOENT) => (),
-        // The kernel refuses every absolute link. The second open is as strict, so a link that changes gains nothing.
-        Err(Errno::EXDEV) => {
-            let resolved = fs::canonicalize(volume.join(path)).map_err(|_| Errno::EXDEV)?;
-            let inside = resolved.strip_prefix(fs::canonicalize(volume)?).map_err(|_| Errno::EXDEV)?;
-            return Ok(openat2(&root, &Path::new(".").join(inside), how(OFlag::O_PATH))?);
-        }
-        Err(error) => return Err(error.into()),
+        opened => return Ok(opened?),
     }
+
     // As in the kubelet: whoever may write to the volume may write to its subPath, and setgid keeps the fsGroup.
     let mode = Mode::from_bits_truncate(fstat(root.as_fd())?.st_mode);
-    let mut here = root;
+    let mut here = root.try_clone()?;
+    let mut reached = PathBuf::new();
     for part in path.components().filter(|part| *part != Component::CurDir) {
         let name = Path::new(part.as_os_str());
         match mkdirat(&here, name, mode) {
             Ok(()) => {
                 // mkdir applies the umask. File systems with fixed modes reject chmod, and need none.
-                let created = openat2(&here, name, how(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW))?;
+                let created = openat2(&here, name, beneath(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW))?;
                 if Mode::from_bits_truncate(fstat(created.as_fd())?.st_mode) != mode {
                     fchmod(&created, mode)?;
                 }
@@ -79,9 +63,33 @@ fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
             Err(Errno::EEXIST) => (),
             Err(error) => return Err(error.into()),
         }
-        here = openat2(&here, name, how(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW))?;
+        // From the root, because a symlink on the way may lead anywhere in the volume.
+        reached.push(name);
+        here = open_existing(volume, &root, &reached)?;
     }
     Ok(here)
+}
+
+/// Opens `path`, and follows the symlinks that stay in `volume`, whose descriptor is `root`.
+fn open_existing(volume: &Path, root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
+    match openat2(root, path, beneath(OFlag::O_PATH)) {
+        Err(Errno::EXDEV) => (),
+        opened => return opened,
+    }
+
+    // The kernel refuses every absolute link. The second open is as strict, so a link that changes gains nothing.
+    let resolve = |path: &Path| {
+        fs::canonicalize(path).map_err(|error| error.raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))
+    };
+    let resolved = resolve(&volume.join(path))?;
+    let inside = resolved.strip_prefix(resolve(volume)?).map_err(|_| Errno::EXDEV)?;
+    openat2(root, &Path::new(".").join(inside), beneath(OFlag::O_PATH))
+}
+
+fn beneath(flags: OFlag) -> OpenHow {
+    OpenHow::new()
+        .flags(flags | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS)
 }
 
 #[cfg(test)]
@@ -100,13 +108,14 @@ mod tests {
         std::os::unix::fs::symlink("/etc", volume.join("etc")).expect("link");
         std::os::unix::fs::symlink("sub", volume.join("fine")).expect("link");
         std::os::unix::fs::symlink(volume.join("sub"), volume.join("absolute")).expect("link");
-        for path in ["up/secret", "etc/passwd", "../secret", "/etc", "up"] {
+        for path in ["up/secret", "etc/passwd", "../secret", "/etc", "up", "up/new"] {
             assert!(open_inside(&volume, Path::new(path)).is_err(), "{path}");
         }
-        for path in ["sub", "fine", "absolute", "new/er", "./sub"] {
+        for path in ["sub", "fine", "absolute", "new/er", "./sub", "fine/a", "absolute/b"] {
             assert!(open_inside(&volume, Path::new(path)).is_ok(), "{path}");
         }
-        assert!(volume.join("new/er").is_dir());
+        assert!(["new/er", "sub/a", "sub/b"].iter().all(|path| volume.join(path).is_dir()));
+        assert!(!dir.path().join("new").exists());
     }
 
     #[test]
