@@ -13,6 +13,7 @@ use super::config;
 use super::plan::Verdict;
 use super::security;
 use crate::evictions::NodePressure;
+use crate::manifests::is_static;
 use crate::pod_spec::members;
 use crate::pod_spec::resources::{self, Amounts, CRITICAL, Qos};
 pub use crate::pod_spec::sysctls::Allowed;
@@ -118,8 +119,8 @@ fn pressed(pod: &Pod, host: &Host) -> Option<Why> {
         };
         tolerates(spec.tolerations.as_deref().unwrap_or_default(), &taint)
     };
-    let fits =
-        spec.priority.unwrap_or(0) >= CRITICAL || (!disk && !pids && (Qos::of(pod) != Qos::BestEffort || bears()));
+    let is_critical = spec.priority.unwrap_or(0) >= CRITICAL || is_static(pod);
+    let fits = is_critical || (!disk && !pids && (Qos::of(pod) != Qos::BestEffort || bears()));
     if fits || !(memory || disk || pids) {
         return None;
     }
@@ -385,5 +386,15 @@ mod tests {
         let text = refusal(&pod(&shared), &host).expect("refused").message;
         assert!(text.ends_with("\"kernel.msgmax\" not allowed with host IPC enabled"), "{text}");
         assert!(Allowed::new(["vm.swappiness".to_owned()]).is_err() && Allowed::new(["*".to_owned()]).is_err());
+    }
+
+    #[test]
+    fn static_pod_is_admitted_under_pressure() {
+        let host = Host { pressed: NodePressure { memory: true, disk: true, pids: true }, ..host() };
+        let mut pod = pod(&json!({}));
+        assert!(pressed(&pod, &host).is_some());
+
+        pod.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), "hash".to_owned())].into());
+        assert!(pressed(&pod, &host).is_none());
     }
 }

@@ -4,7 +4,7 @@
 //! removed; [`plan`] picks a pod by the usage from [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
 //!
 //! Invariants: of the pods in the API, one is evicted at a time, and the next only after its resources are free, or a
-//! timeout; critical pods are never evicted.
+//! timeout; critical and static pods are never evicted.
 
 mod disks;
 mod images;
@@ -101,16 +101,21 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         removed_layers: BTreeMap::new(),
     };
     manager.pods.ready().await;
+    let mut was_failing = false;
     loop {
-        if let Err(error) = manager.check().await {
-            tracing::debug!(error = %Chain(&error), "eviction check failed, will retry");
+        // The Node's conditions are also set while the runtime cannot measure containers.
+        let of_limits = manager.check_limits().await;
+        let result = manager.check_node().await.and(of_limits);
+        if !was_failing && let Err(error) = &result {
+            tracing::warn!(error = %Chain(error), "eviction check failed, will retry");
         }
+        was_failing = result.is_err();
         clock::sleep(limits::EVICTION_INTERVAL).await;
     }
 }
 
 impl EvictionManager {
-    async fn check(&mut self) -> Result<(), RuntimeError> {
+    async fn check_limits(&mut self) -> Result<(), RuntimeError> {
         self.evicted.retain(|_, at| at.elapsed() < limits::EVICTION_DELETION_WAIT);
         self.removed_layers.retain(|_, layers| layers.at.elapsed() < limits::LAYER_DELETION_WAIT);
         if self.limits_due <= clock::now() {
@@ -121,6 +126,10 @@ impl EvictionManager {
             // These pods may also be the cause of a shortage.
             self.wait_for_release(&evicted, limits::EVICTION_WAIT).await;
         }
+        Ok(())
+    }
+
+    async fn check_node(&mut self) -> Result<(), RuntimeError> {
         if self.settings.is_none() {
             return Ok(());
         }

@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use pintle_api::quantity::Quantity;
 
 use super::space::Space;
-use crate::pod_spec::members;
+use crate::manifests::is_static;
+use crate::pod_spec::members::{self, Role};
 use crate::pod_spec::resources::{self, Amounts, CRITICAL};
 use crate::pressure_signals::{Resource, Shortage, Signal};
 
@@ -63,7 +64,7 @@ fn priority(pod: &Pod) -> i32 {
 
 /// Whether the pod may be evicted. One that is being deleted may, because it can be the cause of a shortage.
 pub fn is_evictable(pod: &Pod) -> bool {
-    priority(pod) < CRITICAL && !crate::pod_spec::is_over(pod)
+    priority(pod) < CRITICAL && !is_static(pod) && !crate::pod_spec::is_over(pod)
 }
 
 /// Returns the pod to evict first.
@@ -169,7 +170,8 @@ pub fn excess(candidate: &Candidate<'_>) -> Option<String> {
             ));
         }
     }
-    members::all(pod).find_map(|container| {
+    // As in the kubelet, an init container's limit counts only towards the pod's.
+    members::all(pod).filter(|container| container.role != Role::Init).find_map(|container| {
         let most = limit(&container).filter(|most| candidate.by(&container.name, Resource::Disk) > *most)?;
         let (name, most) = (&container.name, bytes(most));
         Some(format!("Container {name} exceeded its local ephemeral storage limit \"{most}\". "))
@@ -315,5 +317,26 @@ mod tests {
 
         let candidates = [taking(&idle, 1), taking(&deleted, 1 << 30)];
         assert_eq!(first(&candidates, Resource::Memory).expect("a pod").pod, &deleted);
+    }
+
+    #[test]
+    fn static_pod_is_never_evicted() {
+        let mut pod = pod("a", 0, json!({}));
+        pod.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), "hash".to_owned())].into());
+        assert!(!is_evictable(&pod));
+    }
+
+    #[test]
+    fn own_storage_limit_applies_to_sidecars_but_not_to_init_containers() {
+        let limits = |amount: &str| json!({ "limits": { "ephemeral-storage": amount } });
+        for policy in [Some("Always"), None] {
+            let pod: Pod = serde_json::from_value(json!({ "spec": {
+                "initContainers": [{ "name": "i", "restartPolicy": policy, "resources": limits("1Mi") }],
+                "containers": [{ "name": "c", "resources": limits("5Mi") }],
+            } }))
+            .expect("pod");
+            let space = Space { logs: [("i".to_owned(), 2 << 20)].into(), ..Space::default() };
+            assert_eq!(excess(&Candidate { space, ..taking(&pod, 0) }).is_some(), policy.is_some());
+        }
     }
 }

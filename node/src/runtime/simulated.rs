@@ -72,6 +72,8 @@ pub(crate) struct Faults {
     /// By name, with the time after which a pull fails.
     pub(crate) absent_images: BTreeMap<String, Duration>,
     pub(crate) ignores_sigterm: bool,
+    /// How many of the next ListImages calls fail.
+    pub(crate) failing_image_lists: usize,
 }
 
 fn nanos() -> i64 {
@@ -440,6 +442,14 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn images(&self) -> Result<Vec<api::Image>, RuntimeError> {
+        #[cfg(test)]
+        {
+            let mut faults = self.faults.lock();
+            if faults.failing_image_lists > 0 {
+                faults.failing_image_lists -= 1;
+                return Err(RuntimeError::Unavailable { call: "ListImages", message: "restarting".to_owned() });
+            }
+        }
         Ok(Vec::new())
     }
 

@@ -386,3 +386,15 @@ async fn eviction_of_a_terminated_pod_is_dropped() {
     assert!(context.evictions.take("a").is_none());
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_image_garbage_collection_is_retried_before_its_interval() {
+    let (world, dispatch) = World::idle(Arc::default());
+    world.pods.replace(Vec::new());
+    world.runtime.faults.lock().failing_image_lists = 2;
+
+    let settings = crate::pressure::Settings { images: (85, 80), ..crate::pressure::Settings::none() };
+    let manager = crate::pressure::run(Arc::clone(&dispatch.context), world.pods.clone(), settings);
+    assert!(clock::timeout(crate::limits::IMAGE_GC_INTERVAL / 2, Box::pin(manager)).await.is_err());
+    assert_eq!(world.runtime.faults.lock().failing_image_lists, 0);
+}
