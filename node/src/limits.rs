@@ -93,6 +93,8 @@ pub(crate) const VOLUME_TEARDOWN_RETRY_MAX: Duration = Duration::from_secs(5);
 pub(crate) const VOLUME_OPERATIONS: usize = 8;
 /// Timeout for the service account tokens of one volume. The next refresh must come before a 10-minute token expires.
 pub(crate) const TOKEN_REQUEST: Duration = Duration::from_secs(30);
+/// Age at which a service account token is renewed whatever its lifetime, as the API documents.
+pub(crate) const TOKEN_RENEWAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Bytes of one projected volume; ConfigMap and Secret are bounded at 1 MiB each by the API server.
 pub const PROJECTED_BYTES: usize = 16 << 20;
 /// Size of the tmpfs of a volume with secrets. During an update it holds two generations of [`PROJECTED_BYTES`], each

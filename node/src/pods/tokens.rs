@@ -1,5 +1,5 @@
 //! The token manager: obtains pod-bound service account tokens by TokenRequest, and renews them at 80 % of their
-//! lifetime.
+//! lifetime, or after a day.
 //!
 //! Tokens exist only in memory, in the pod's volume and in the checkpoint's tmpfs. They are never logged.
 
@@ -57,7 +57,7 @@ struct Held {
 
 impl Held {
     fn new(token: String, issued: SystemTime, life: Duration) -> Self {
-        Self { token, renew_at: issued + life.mul_f64(0.8), expires: issued + life }
+        Self { token, renew_at: issued + life.mul_f64(0.8).min(limits::TOKEN_RENEWAL_MAX), expires: issued + life }
     }
 }
 
@@ -340,5 +340,11 @@ mod tests {
         let tokens = Tokens::new(client);
         tokens.restore(old(-300, -100));
         assert_eq!(token(&tokens).await, None);
+    }
+
+    #[test]
+    fn long_lived_token_is_renewed_after_a_day() {
+        let day = Duration::from_secs(86_400);
+        assert_eq!(Held::new(String::new(), UNIX_EPOCH, day * 365).renew_at, UNIX_EPOCH + day);
     }
 }
