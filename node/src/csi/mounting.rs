@@ -270,8 +270,10 @@ impl Drivers {
     /// Unstages a volume if no pod on this node uses it any more. The caller holds the volume's lock.
     async fn unstage(&self, driver: &Driver, volume: &Record) -> Result<(), MountError> {
         let data_dir = self.data_dir.clone();
-        let (used, staged) = blocking::run(move || (records::of_pods(&data_dir), records::staged(&data_dir))).await;
-        if used.iter().any(|(_, other)| other.is_same_volume(volume)) {
+        let record = volume.clone();
+        let (is_used, staged) =
+            blocking::run(move || (records::is_published(&data_dir, &record), records::staged(&data_dir))).await;
+        if is_used.map_err(failed("read the mount records of other pods"))? {
             return Ok(());
         }
         for (directory, staged) in staged.into_iter().filter(|(_, staged)| staged.is_same_volume(volume)) {

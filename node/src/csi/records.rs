@@ -100,6 +100,30 @@ pub fn of_pods(data_dir: &Path) -> Vec<(PathBuf, Record)> {
     below(&data_dir.join("pods")).flat_map(|pod| of_pod(&pod)).collect()
 }
 
+/// Whether a pod has a record of `volume`.
+///
+/// # Errors
+/// If a record with the volume's name cannot be read, because that pod may still use the volume.
+pub(super) fn is_published(data_dir: &Path, volume: &Record) -> io::Result<bool> {
+    let is_missing = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
+    let pods = match fs::read_dir(data_dir.join("pods")) {
+        Err(error) if is_missing(&error) => return Ok(false),
+        listed => listed?,
+    };
+    for pod in pods {
+        let bytes = match fs::read(volume_dir(&pod?.path(), &volume.name).join(FILE)) {
+            Err(error) if is_missing(&error) => continue,
+            other => other?,
+        };
+        if serde_json::from_slice::<Record>(&bytes)?.is_same_volume(volume) {
+            return Ok(true);
+        }
+    }
+
+    // Several PersistentVolumes can have one handle.
+    Ok(of_pods(data_dir).iter().any(|(_, other)| other.is_same_volume(volume)))
+}
+
 /// The volumes that are staged.
 pub fn staged(data_dir: &Path) -> Vec<(PathBuf, Record)> {
     let volumes = below(&data_dir.join(PLUGIN)).flat_map(|driver| below(&driver));
@@ -137,5 +161,20 @@ mod tests {
         let text = r#"{"attachmentID":"csi-1","driverName":"d","nodeName":"n","specVolID":"pv","volumeHandle":"h","volumeLifecycleMode":"Persistent"}"#;
         let record: Record = serde_json::from_str(text).expect("a record");
         assert_eq!((record.name.as_str(), record.attachment.as_str()), ("pv", "csi-1"));
+    }
+
+    #[test]
+    fn unreadable_record_does_not_count_as_absent() {
+        let data = tempfile::tempdir().expect("directory");
+        let record = Record { name: "pv".into(), ..Record::default() };
+        let directory = volume_dir(&data.path().join("pods/u1"), "pv");
+        write(&directory, &record).expect("written");
+        assert!(is_published(data.path(), &record).expect("readable"));
+
+        fs::write(directory.join(FILE), "").expect("truncated");
+        assert!(is_published(data.path(), &record).is_err());
+
+        remove(&directory).expect("removed");
+        assert!(!is_published(data.path(), &record).expect("readable"));
     }
 }
