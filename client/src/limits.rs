@@ -37,7 +37,7 @@ pub const CONNECTION_WAIT: Duration = Duration::from_secs(10);
 /// How often one request is moved to another connection after it was provably not sent.
 pub const RESENDS: u32 = 4;
 
-/// An abandoned connection may finish its open streams for this long.
+/// An abandoned connection may finish its Kubernetes API requests for this long.
 pub const DRAIN: Duration = Duration::from_secs(5);
 
 /// Receive windows: one log stream must not stall the others of the connection, and memory per connection stays

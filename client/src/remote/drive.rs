@@ -1,7 +1,6 @@
 //! Keeps one connection alive: the only task that dials.
 //!
-//! Always holds: at most one connection takes new requests; one that was abandoned may finish its streams for a bounded
-//! time.
+//! Always holds: at most one connection takes new requests; one that was abandoned [drains](super::drain).
 
 use std::sync::Arc;
 
@@ -12,6 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::activity::Activity;
 use super::dial::{Dialed, Protocol, dial_any};
+use super::drain::Drained;
 use super::ping::PingTimer;
 use super::timeouts::Timeouts;
 use super::{Command, Endpoint, Live, Options, State};
@@ -117,7 +117,8 @@ impl Driver {
         self.next_id += 1;
         let mut ended = self.spawn_protocol(protocol);
         tracing::info!(%endpoint, "connected to server");
-        let live = Live { id, endpoint: endpoint.clone(), sender };
+        let drained = Drained::default();
+        let live = Live { id, endpoint: endpoint.clone(), sender, drained: drained.clone() };
         self.state.send_modify(|state| state.live = Some(live));
         self.current.send_replace(Some(endpoint.clone()));
         let (mut proven, mut since) = (clock::now() + limits::STABLE_CONNECTION, clock::now());
@@ -150,7 +151,7 @@ impl Driver {
             activity.cut(); // nothing more will arrive: fail the pending requests now
         } else if !self.commands.is_closed() {
             // Not after the last handle is dropped: its streams have no next connection to move to.
-            self.cut_after_drain(activity);
+            self.start_drain(drained);
         }
         self.state.send_modify(|state| {
             state.live = None;
@@ -174,12 +175,12 @@ impl Driver {
         ended
     }
 
-    /// Ends the streams of an abandoned connection, so that watches move to the next one. The end of [`Protocol`] only
+    /// Ends the watches of an abandoned connection, so that they move to the next one. The end of [`Protocol`] only
     /// means that no more requests are sent: the HTTP/2 library serves open streams in a task of its own.
-    fn cut_after_drain(&self, activity: Activity) {
+    fn start_drain(&self, drained: Drained) {
         self.group.spawn_until_stopped("connection-drain", async move {
             clock::sleep(limits::DRAIN).await;
-            activity.cut();
+            drained.0.cancel();
         });
     }
 

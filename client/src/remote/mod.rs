@@ -9,6 +9,7 @@
 
 mod activity;
 mod dial;
+mod drain;
 mod drive;
 mod endpoint;
 mod ping;
@@ -31,12 +32,14 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use pintle_base::{clock, task};
 use tokio::sync::{mpsc, watch};
+use tower::util::MapResponse;
 use tower::{BoxError, Service};
 
 pub use endpoint::{Endpoint, InvalidEndpoint};
 
 use crate::clients::Fenced;
 use crate::limits;
+use drain::Drained;
 
 type SendBody = UnsyncBoxBody<Bytes, BoxError>;
 
@@ -101,6 +104,7 @@ struct Live {
     id: u64,
     endpoint: Endpoint,
     sender: SendRequest<SendBody>,
+    drained: Drained,
 }
 
 /// State that the driver publishes.
@@ -126,6 +130,8 @@ pub struct Connection {
     current: watch::Receiver<Option<Endpoint>>,
     commands: mpsc::Sender<Command>,
     bearer: Option<HeaderValue>,
+    /// Whether the requests of this handle end with the [`drain`] of an abandoned connection.
+    ends_with_drain: bool,
 }
 
 impl Connection {
@@ -148,7 +154,7 @@ impl Connection {
         let (commands, received) = mpsc::channel(16);
         let driver = drive::Driver::new(options, state_out, current_out, received, group.clone());
         group.spawn_until_stopped("connection", driver.run());
-        Ok(Self { state, current, commands, bearer })
+        Ok(Self { state, current, commands, bearer, ends_with_drain: false })
     }
 
     /// The server in use now; `None` while there is none.
@@ -185,9 +191,11 @@ impl Connection {
         let _ = self.commands.send(Command::Beat(beat)).await;
     }
 
-    /// A `kube::Client` on this connection. Must be called inside a tokio runtime.
+    /// A `kube::Client` on this connection. Its open requests fail a few seconds after the connection is replaced, so
+    /// that watches move. Must be called inside a tokio runtime.
     pub fn kube_client(&self) -> kube::Client {
-        kube::Client::new(Fenced::new(self.clone(), None).measured("agent"), "default")
+        let service = MapResponse::new(Self { ends_with_drain: true, ..self.clone() }, drain::until_drained);
+        kube::Client::new(Fenced::new(service, None).measured("agent"), "default")
     }
 
     async fn send(mut self, mut request: Request<SendBody>) -> Result<Response<Incoming>, RequestError> {
@@ -198,8 +206,17 @@ impl Connection {
         for _ in 0..limits::RESENDS {
             let mut live = self.live_after(refused, started).await?;
             aim(&mut request, &live.endpoint)?;
-            match live.sender.try_send_request(request).await {
-                Ok(response) => return Ok(response),
+            let drained = if self.ends_with_drain { live.drained.clone() } else { Drained::default() };
+            let sent = tokio::select! {
+                biased;
+                sent = live.sender.try_send_request(request) => sent,
+                () = drained.0.cancelled() => return Err(RequestError::Stopped),
+            };
+            match sent {
+                Ok(mut response) => {
+                    response.extensions_mut().insert(drained);
+                    return Ok(response);
+                }
                 Err(mut error) => {
                     let unsent = error.take_message();
                     let (endpoint, source) = (live.endpoint, error.into_error());

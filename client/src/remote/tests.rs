@@ -138,13 +138,17 @@ async fn a_dropped_connection_stops_dialing() {
 }
 
 #[tokio::test]
-async fn watches_of_an_abandoned_connection_end_after_the_drain() {
+async fn watches_of_an_abandoned_connection_end_while_other_streams_stay() {
     let (authority, group) = (Authority::new(), task::Group::new("client"));
     let (a, b) = (Server::start("a", &authority).await, Server::start("b", &authority).await);
     let options = Options::new(vec![a.address.into()], authority.client_config());
     let connection = Connection::start(options, &group).expect("starts");
     let request = Request::get("/watch").body(Full::new(Bytes::new())).expect("request");
-    let watch = clock::timeout(DEADLINE, connection.clone().oneshot(request)).await.expect("in time");
+    let stream = clock::timeout(DEADLINE, connection.clone().oneshot(request)).await.expect("in time");
+    let stream = stream.expect("a response").into_body();
+    let client = connection.kube_client();
+    let request = Request::get("/watch").body(kube::client::Body::empty()).expect("request");
+    let watch = clock::timeout(DEADLINE, client.send(request)).await.expect("in time");
     let body = watch.expect("a response").into_body();
 
     let abandoned = clock::now();
@@ -152,6 +156,7 @@ async fn watches_of_an_abandoned_connection_end_after_the_drain() {
     let end = clock::timeout(DEADLINE, body.collect()).await.expect("the watch ends");
     assert!(end.is_err(), "a cut body must not look complete");
     assert!(abandoned.elapsed() >= limits::DRAIN);
+    assert!(clock::timeout(Duration::from_millis(500), stream.collect()).await.is_err(), "the stream is open");
     assert_eq!(ask_again(&connection).await, "b /where -");
     group.stop(DEADLINE).await.expect("client stops");
 }
