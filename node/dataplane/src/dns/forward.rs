@@ -195,12 +195,8 @@ impl Forward {
     ) -> Option<Vec<u8>> {
         match self.answer(query, transport.is_tcp(), transport).await {
             Some(answer) if answer.len() <= max_size => Some(answer),
-            // Too long for this client, which should retry over TCP.
-            Some(_) => {
-                let mut short = reply.clone();
-                short.metadata.truncation = true;
-                short.to_vec().ok()
-            }
+            // Too long for this client. Not every client retries over TCP, so it gets the records that fit.
+            Some(answer) => fit(Message::from_vec(&answer).ok()?, max_size),
             None => {
                 let mut failure = reply.clone();
                 failure.metadata.response_code = ResponseCode::ServFail;
@@ -375,6 +371,29 @@ fn adapt(mut response: Message, query: &Message) -> Option<Vec<u8>> {
     }
     shuffle_addresses(&mut response.answers);
     response.to_vec().ok()
+}
+
+/// Encodes a response within `max_size`. Drops additional records first, then others, which sets the TC bit.
+pub fn fit(mut reply: Message, max_size: usize) -> Option<Vec<u8>> {
+    let bytes = reply.to_vec().ok()?;
+    if bytes.len() <= max_size {
+        return Some(bytes);
+    }
+    reply.additionals.clear();
+    let bytes = reply.to_vec().ok()?;
+    if bytes.len() <= max_size {
+        return Some(bytes);
+    }
+    reply.metadata.truncation = true;
+    reply.authorities.clear();
+    while !reply.answers.is_empty() {
+        let bytes = reply.to_vec().ok()?;
+        if bytes.len() <= max_size {
+            return Some(bytes);
+        }
+        reply.answers.truncate(reply.answers.len() / 2);
+    }
+    reply.to_vec().ok()
 }
 
 /// Puts addresses in random order, because most clients connect to the first. The CNAMEs that lead to them stay in
@@ -768,5 +787,24 @@ mod tests {
         let name = Message::from_vec(&buffer[..length]).expect("query").queries[0].name().to_ascii();
         assert!(name.ends_with(".consul."), "{name}");
         group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cached_response_that_is_too_long_keeps_some_addresses() {
+        let name = Name::from_ascii("many.example.").expect("name");
+        let query = super::question(name.clone(), RecordType::A);
+        let empty = Message::response(query.metadata.id, OpCode::Query);
+        let mut response = empty.clone();
+        for host in 0..40_u8 {
+            let address = std::net::IpAddr::from([192, 0, 2, host]);
+            response.answers.push(Record::from_rdata(name.clone(), 30, RData::from(address)));
+        }
+        let forward = Forward::new(&[], &[], &Group::new("dns"));
+        let key = CacheKey::of(&query).expect("cacheable");
+        forward.cache.lock().put(key, &response.to_vec().expect("encoded"), &response);
+
+        let bytes = forward.forward(&query, &empty, &mut Transport::udp(), 512).await.expect("a response");
+        let short = Message::from_vec(&bytes).expect("a message");
+        assert!(bytes.len() <= 512 && short.metadata.truncation && !short.answers.is_empty());
     }
 }

@@ -412,7 +412,7 @@ impl Server {
                 reply.authorities.push(soa);
             }
         }
-        fit(reply, max_size)
+        forward::fit(reply, max_size)
     }
 
     /// Returns `records`, followed by those of the target if they are an ExternalName's. Returns `None` if the target's
@@ -448,28 +448,6 @@ fn malformed(bytes: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     Message::error_msg(id, OpCode::Query, ResponseCode::FormErr).to_vec().ok()
-}
-
-/// Encodes a response within `max_size`. Drops additional records first, then answers, which sets the TC bit.
-fn fit(mut reply: Message, max_size: usize) -> Option<Vec<u8>> {
-    let bytes = reply.to_vec().ok()?;
-    if bytes.len() <= max_size {
-        return Some(bytes);
-    }
-    reply.additionals.clear();
-    let bytes = reply.to_vec().ok()?;
-    if bytes.len() <= max_size {
-        return Some(bytes);
-    }
-    reply.metadata.truncation = true;
-    while !reply.answers.is_empty() {
-        reply.answers.truncate(reply.answers.len() / 2);
-        let bytes = reply.to_vec().ok()?;
-        if bytes.len() <= max_size {
-            return Some(bytes);
-        }
-    }
-    reply.to_vec().ok()
 }
 
 #[cfg(test)]

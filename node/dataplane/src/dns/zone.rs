@@ -59,7 +59,11 @@ pub struct Zone {
     origin: Name,
     /// By namespace, then service.
     services: BTreeMap<String, BTreeMap<String, ServiceEntry>>,
+    /// The names of ClusterIPs.
     reverse: BTreeMap<IpAddr, Name>,
+    /// The namespace and name of each Service that an address is an endpoint of. Few PTR names are ever requested, so
+    /// they are built on demand.
+    endpoint_services: BTreeMap<IpAddr, Vec<Arc<(String, String)>>>,
 }
 
 fn protocol(text: Option<&str>) -> &'static str {
@@ -90,8 +94,13 @@ impl Zone {
     /// Names that cannot be written as DNS labels are left out.
     pub fn build(domain: &str, services: &[Arc<Service>], slices: &[Arc<EndpointSlice>]) -> Self {
         let origin = Name::from_ascii(format!("{}.", domain.trim_end_matches('.'))).unwrap_or_else(|_| Name::root());
-        let mut zone =
-            Self { domain: lower_labels(&origin), origin, services: BTreeMap::new(), reverse: BTreeMap::new() };
+        let mut zone = Self {
+            domain: lower_labels(&origin),
+            origin,
+            services: BTreeMap::new(),
+            reverse: BTreeMap::new(),
+            endpoint_services: BTreeMap::new(),
+        };
         for service in services {
             zone.add_service(service);
         }
@@ -173,15 +182,12 @@ impl Zone {
                         let name = self.name(&[service, namespace, "svc"]);
                         reverse.extend(addresses.iter().filter_map(|address| Some((*address, name.clone()?))));
                     }
-                    Kind::Headless => {
-                        for endpoint in &entry.endpoints {
-                            reverse.extend(
-                                self.name(&[&endpoint.host, service, namespace, "svc"])
-                                    .map(|name| (endpoint.address, name)),
-                            );
-                        }
-                    }
-                    Kind::External(_) => (),
+                    Kind::Headless => (),
+                    Kind::External(_) => continue,
+                }
+                let key = Arc::new((namespace.clone(), service.clone()));
+                for endpoint in &entry.endpoints {
+                    self.endpoint_services.entry(endpoint.address).or_default().push(Arc::clone(&key));
                 }
             }
         }
@@ -346,13 +352,21 @@ impl Zone {
         servers
     }
 
-    /// Handles an SRV query for the Service's own name, which returns all of its ports.
+    /// Handles an SRV query for the name of a Service or of one endpoint, which returns all of its ports.
     fn all_ports(&self, labels: &[&str], name: &Name) -> Answer {
-        let [service, namespace, "svc"] = labels else { return Answer::NoData(self.soa()) };
-        match self.services.get(*namespace).and_then(|all| all.get(*service)) {
-            Some(entry) => self.servers(name, self.ports(entry, service, namespace, None)),
-            None => Answer::NoData(self.soa()),
+        let [inner @ .., service, namespace, "svc"] = labels else { return Answer::NoData(self.soa()) };
+        let Some(entry) = self.services.get(*namespace).and_then(|all| all.get(*service)) else {
+            return Answer::NoData(self.soa());
+        };
+        let [host] = inner else { return self.servers(name, self.ports(entry, service, namespace, None)) };
+
+        let mut servers = Vec::new();
+        for endpoint in entry.endpoints.iter().filter(|endpoint| endpoint.host == *host) {
+            for (_, _, port) in &endpoint.ports {
+                servers.push(Server { target: name.to_lowercase(), port: *port, addresses: vec![endpoint.address] });
+            }
         }
+        self.servers(name, servers)
     }
 
     fn servers(&self, name: &Name, servers: Vec<Server>) -> Answer {
@@ -360,8 +374,11 @@ impl Zone {
             return Answer::NoData(self.soa());
         }
         let weight = u16::try_from(100 / servers.len().max(1)).unwrap_or(1).max(1);
+        // A host with two address families, or a port with two protocols, is one server.
+        let mut seen = BTreeSet::new();
         let answers = servers
             .iter()
+            .filter(|server| seen.insert((server.target.clone(), server.port)))
             .map(|server| record(name, RData::SRV(SRV::new(0, weight, server.port, server.target.clone()))));
         let of = |server: &Server| {
             server.addresses.iter().map(|address| (server.target.clone(), *address)).collect::<Vec<_>>()
@@ -372,13 +389,33 @@ impl Zone {
     }
 
     fn answer_reverse(&self, name: &Name, address: IpAddr, kind: RecordType) -> Answer {
-        match self.reverse.get(&address) {
-            Some(target) if matches!(kind, RecordType::PTR | RecordType::ANY) => {
-                self.records(vec![record(name, RData::PTR(PTR(target.clone())))])
-            }
-            Some(_) => Answer::NoData(self.soa()),
-            None => Answer::Elsewhere,
+        let targets = self.names_of(address);
+        if targets.is_empty() {
+            return Answer::Elsewhere;
         }
+        if !matches!(kind, RecordType::PTR | RecordType::ANY) {
+            return Answer::NoData(self.soa());
+        }
+        self.records(targets.into_iter().map(|target| record(name, RData::PTR(PTR(target)))).collect())
+    }
+
+    /// A ClusterIP has its Service's name, and an endpoint has one name for each of its Services.
+    fn names_of(&self, address: IpAddr) -> Vec<Name> {
+        if let Some(name) = self.reverse.get(&address) {
+            return vec![name.clone()];
+        }
+
+        // Most clients use only the first name, so hostnames go first, and then the names in headless Services.
+        let mut ranked = BTreeSet::new();
+        for key in self.endpoint_services.get(&address).into_iter().flatten() {
+            let (namespace, service) = &**key;
+            let Some(entry) = self.services.get(namespace).and_then(|all| all.get(service)) else { continue };
+            for endpoint in entry.endpoints.iter().filter(|endpoint| endpoint.address == address) {
+                let rank = (endpoint.host == dashed(address), matches!(entry.kind, Kind::Cluster(_)));
+                ranked.insert((rank, self.name(&[&endpoint.host, service, namespace, "svc"])));
+            }
+        }
+        ranked.into_iter().filter_map(|(_, name)| name).collect()
     }
 }
 
@@ -453,7 +490,14 @@ mod tests {
                 { "addresses": ["10.244.0.2"], "hostname": "db-0", "conditions": { "ready": true } },
                 { "addresses": ["10.244.1.3"], "conditions": { "ready": true } },
                 { "addresses": ["10.244.1.4"], "conditions": { "ready": false } } ] });
-        Zone::build("cluster.local", &services, &[Arc::new(serde_json::from_value(slice).expect("slice"))])
+        let of_web = json!({ "metadata": { "name": "web-1", "namespace": "default", "labels": { "kubernetes.io/service-name": "web" } },
+            "addressType": "IPv4", "ports": [{ "name": "a", "port": 53 }, { "name": "b", "port": 53, "protocol": "UDP" }], "endpoints": [
+                { "addresses": ["10.244.1.3"], "hostname": "web-0" },
+                { "addresses": ["10.244.2.2"] },
+                { "addresses": ["10.96.0.6"] } ] });
+        let slices =
+            [slice, of_web].map(|slice| Arc::new(serde_json::from_value::<EndpointSlice>(slice).expect("slice")));
+        Zone::build("cluster.local", &services, &slices)
     }
 
     #[track_caller]
@@ -510,6 +554,24 @@ mod tests {
             "0 50 5432 10-244-1-3.db.default.svc.cluster.local., 0 50 5432 db-0.db.default.svc.cluster.local., \
              10.244.1.3, 10.244.0.2",
         );
+    }
+
+    #[test]
+    fn endpoint_has_a_ptr_record_for_each_service_with_hostnames_first() {
+        check("2.2.244.10.in-addr.arpa.", RecordType::PTR, "10-244-2-2.web.default.svc.cluster.local.");
+        check(
+            "3.1.244.10.in-addr.arpa.",
+            RecordType::PTR,
+            "web-0.web.default.svc.cluster.local., 10-244-1-3.db.default.svc.cluster.local.",
+        );
+        check("6.0.96.10.in-addr.arpa.", RecordType::PTR, "dual.default.svc.cluster.local.");
+        check("4.1.244.10.in-addr.arpa.", RecordType::PTR, "elsewhere");
+    }
+
+    #[test]
+    fn endpoint_has_one_srv_record_for_each_port_number() {
+        let name = "web-0.web.default.svc.cluster.local.";
+        check(name, RecordType::SRV, &format!("0 50 53 {name}, 10.244.1.3"));
     }
 
     #[test]
