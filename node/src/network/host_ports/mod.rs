@@ -2,11 +2,12 @@
 //!
 //! Flow: pod specs and the runtime's ready sandboxes → [`rules`] → one transaction; a table that somebody flushed is
 //! loaded again. Addresses come from the runtime and not from the pods' status, which is stale without a server (I10).
+//! A pod that the checkpoint lacks keeps the rules that the kernel has for it, until a server has listed the pods.
 
 pub(super) mod portmap;
 mod rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -32,12 +33,28 @@ use crate::{limits, nft};
 pub(crate) use rules::Mapping;
 pub(super) use rules::TABLE;
 
-/// A ready sandbox of a pod with host ports.
+/// A ready sandbox of a pod that may have host ports.
 #[derive(Clone)]
 struct Sandbox {
     id: String,
     uid: String,
     addresses: Vec<IpAddr>,
+}
+
+/// The pods that may have host ports, by uid.
+enum Selection {
+    Only(BTreeSet<String>),
+    /// Includes pods that are newer than the checkpoint.
+    AllBut(BTreeSet<String>),
+}
+
+impl Selection {
+    fn contains(&self, uid: &str) -> bool {
+        match self {
+            Self::Only(uids) => uids.contains(uid),
+            Self::AllBut(uids) => !uids.contains(uid),
+        }
+    }
 }
 
 /// The handle of the task. Cheap to clone.
@@ -83,44 +100,47 @@ impl HostPorts {
     /// their status gives their addresses.
     pub(crate) async fn run(self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: Readiness) {
         pintle_dataplane::settled(&self.pods).await;
-        if let Some(runtime) = &runtime {
-            self.keep_newer_tables(runtime.as_ref()).await;
-        }
         supervise("agent", "host-ports", || self.follow(Arc::clone(&options), runtime.clone(), &readiness)).await;
     }
 
-    /// Waits while an earlier agent's tables may have the ports of a pod that its checkpoint lacks: until a server has
-    /// listed the pods, or a starting pod needs rules.
-    async fn keep_newer_tables(&self, runtime: &dyn Runtime) {
-        while !self.pods.is_ready() && self.may_lack_a_running_pod(runtime).await {
-            let chains = nft::chains().await;
-            if chains.is_ok_and(|chains| chains.iter().all(|chain| chain.table != TABLE)) {
-                return;
-            }
-            if clock::timeout(limits::PROXY_VERIFY, self.wake.notified()).await.is_ok() {
-                return;
-            }
-        }
+    fn uids_without_ports(&self) -> BTreeSet<String> {
+        let pods = self.pods.list().into_iter().filter(|pod| rules::ports(pod).next().is_none());
+        pods.filter_map(|pod| pod.metadata.uid.clone()).collect()
     }
 
-    async fn may_lack_a_running_pod(&self, runtime: &dyn Runtime) -> bool {
-        let Ok(sandboxes) = runtime.sandboxes(None).await else { return true };
-        let pods = self.pods.list();
-        sandboxes
-            .iter()
-            .filter(|sandbox| sandbox.state == PodSandboxState::SandboxReady as i32)
-            .filter_map(|sandbox| sandbox.labels.get(label::POD_UID))
-            .any(|uid| pods.iter().all(|pod| pod.metadata.uid.as_ref() != Some(uid)))
+    /// The mappings that an earlier agent left in the kernel; none once a server has listed the pods.
+    async fn inherited_mappings(&self) -> Vec<Mapping> {
+        while !self.pods.is_ready() {
+            match mappings_in_kernel().await {
+                Ok(mappings) => return mappings,
+                Err(error) => tracing::warn!(error = %Chain(&error), "rules of host ports not listed, will retry"),
+            }
+            clock::sleep(limits::PROXY_VERIFY).await;
+        }
+        Vec::new()
     }
 
     async fn follow(&self, options: Arc<NodeOptions>, runtime: Option<Arc<dyn Runtime>>, readiness: &Readiness) {
         let (mut changes, mut alarm) = (self.pods.changes(), Alarm::new(readiness, "host ports"));
         let mut tables = Tables::new(options);
-        let (mut known, mut verify_at) = (None, clock::now());
+        let mut known: Option<Vec<Sandbox>> = None;
+        let mut verify_at = clock::now();
+        let mut inherited = self.inherited_mappings().await;
         loop {
+            if self.pods.is_ready() {
+                inherited.clear();
+            }
             let pods = self.pods_by_uid();
             let sandboxes = match &runtime {
-                Some(runtime) => ready_sandboxes(runtime.as_ref(), &pods, known.as_deref().unwrap_or_default()).await,
+                Some(_) if pods.is_empty() && inherited.is_empty() => Ok(Vec::new()),
+                Some(runtime) => {
+                    let wanted = if inherited.is_empty() {
+                        Selection::Only(pods.keys().cloned().collect())
+                    } else {
+                        Selection::AllBut(self.uids_without_ports())
+                    };
+                    ready_sandboxes(runtime.as_ref(), &wanted, known.as_deref().unwrap_or_default()).await
+                }
                 None => Ok(reported_sandboxes(&pods)),
             };
             match sandboxes {
@@ -135,11 +155,11 @@ impl HostPorts {
                     tables.verify().await;
                     verify_at = clock::now() + limits::PROXY_VERIFY;
                 }
-                let of = |sandbox: &Sandbox| Some(rules::mappings(pods.get(&sandbox.uid)?, &sandbox.addresses));
-                match tables.update(sandboxes.iter().filter_map(of).flatten().collect()).await {
+                match tables.update(wanted_mappings(sandboxes, &pods, &inherited)).await {
                     Ok(()) => {
                         alarm.clear();
-                        self.served.send_replace(sandboxes.clone());
+                        let served = sandboxes.iter().filter(|sandbox| pods.contains_key(&sandbox.uid));
+                        self.served.send_replace(served.cloned().collect());
                     }
                     Err(error) => {
                         tracing::warn!(error = %Chain(&error), "rules of host ports not loaded, will retry");
@@ -153,11 +173,34 @@ impl HostPorts {
                 () = changes.changed() => clock::sleep(limits::PROXY_SETTLE).await,
                 () = self.wake.notified() => (),
                 // Without a server, a sandbox that ends changes no pod.
-                () = clock::sleep(limits::RELIST), if !pods.is_empty() => (),
+                () = clock::sleep(limits::RELIST), if !pods.is_empty() || !inherited.is_empty() => (),
                 () = clock::sleep_until(verify_at), if known.is_some() && tables.needs_retry() => (),
             }
         }
     }
+}
+
+/// A sandbox whose pod is unknown keeps the `inherited` mappings that lead to it.
+fn wanted_mappings(sandboxes: &[Sandbox], pods: &BTreeMap<String, Arc<Pod>>, inherited: &[Mapping]) -> Vec<Mapping> {
+    let mut wanted: Vec<Mapping> = Vec::new();
+    for sandbox in sandboxes {
+        match pods.get(&sandbox.uid) {
+            Some(pod) => wanted.extend(rules::mappings(pod, &sandbox.addresses)),
+            None => wanted.extend(inherited.iter().filter(|one| sandbox.addresses.contains(&one.target.ip()))),
+        }
+    }
+    wanted
+}
+
+async fn mappings_in_kernel() -> Result<Vec<Mapping>, ProgramError> {
+    let mut mappings = Vec::new();
+    for chain in nft::chains().await? {
+        if chain.table == TABLE && chain.name == "ports" {
+            let listing = nft::read(&["list", "chain", chain.family.as_str(), TABLE, "ports"]).await?;
+            mappings.extend(listing.lines().filter_map(Mapping::parse));
+        }
+    }
+    Ok(mappings)
 }
 
 /// The host ports of a pod, according to its status.
@@ -185,18 +228,15 @@ fn reported_sandboxes(pods: &BTreeMap<String, Arc<Pod>>) -> Vec<Sandbox> {
 /// The ready sandboxes of `pods`, oldest first. The addresses of `known` ones are not requested again.
 async fn ready_sandboxes(
     runtime: &dyn Runtime,
-    pods: &BTreeMap<String, Arc<Pod>>,
+    pods: &Selection,
     known: &[Sandbox],
 ) -> Result<Vec<Sandbox>, RuntimeError> {
-    if pods.is_empty() {
-        return Ok(Vec::new());
-    }
     let mut listed = runtime.sandboxes(None).await?;
     listed.retain(|sandbox| sandbox.state == PodSandboxState::SandboxReady as i32);
     listed.sort_by(|a, b| (a.created_at, &a.id).cmp(&(b.created_at, &b.id)));
     let mut sandboxes = Vec::new();
     for sandbox in listed {
-        let Some(uid) = sandbox.labels.get(label::POD_UID).filter(|uid| pods.contains_key(*uid)) else { continue };
+        let Some(uid) = sandbox.labels.get(label::POD_UID).filter(|uid| pods.contains(uid)) else { continue };
         if let Some(known) = known.iter().find(|known| known.id == sandbox.id && !known.addresses.is_empty()) {
             sandboxes.push(known.clone());
             continue;

@@ -24,6 +24,22 @@ pub struct Mapping {
 }
 
 impl Mapping {
+    /// Parses a rule as nft lists it: `ip daddr 192.0.2.1 tcp dport 8080 dnat to 10.244.0.2:80`.
+    pub fn parse(rule: &str) -> Option<Self> {
+        let words: Vec<&str> = rule.split_whitespace().collect();
+        let (host_ip, rest) = match words.as_slice() {
+            [_, "daddr", address, rest @ ..] => (Some(address.parse::<IpAddr>().ok()?), rest),
+            rest => (None, rest),
+        };
+        let [protocol, "dport", host_port, "dnat", .., target] = rest else { return None };
+        Some(Self {
+            protocol: Protocol::parse(Some(protocol.to_uppercase().as_str()))?,
+            host_ip,
+            host_port: host_port.parse().ok()?,
+            target: target.parse().ok()?,
+        })
+    }
+
     pub fn family(&self) -> Family {
         Family::of(self.target.ip())
     }

@@ -18,6 +18,14 @@ fn pod(ports: Value) -> Pod {
         .expect("pod")
 }
 
+fn sandbox_config(uid: &str, attempt: u32) -> PodSandboxConfig {
+    PodSandboxConfig {
+        metadata: Some(PodSandboxMetadata { name: "p".into(), uid: uid.into(), namespace: "a".into(), attempt }),
+        labels: [(label::POD_UID.to_owned(), uid.to_owned())].into(),
+        ..Default::default()
+    }
+}
+
 struct World {
     host_ports: HostPorts,
     runtime: Arc<SimulatedRuntime>,
@@ -38,12 +46,7 @@ impl World {
 
     /// Starts a sandbox and waits as its first container would; returns its id and address.
     async fn sandbox(&self, attempt: u32) -> (String, String) {
-        let config = PodSandboxConfig {
-            metadata: Some(PodSandboxMetadata { name: "p".into(), uid: "u".into(), namespace: "a".into(), attempt }),
-            labels: [(label::POD_UID.to_owned(), "u".to_owned())].into(),
-            ..Default::default()
-        };
-        let id = self.runtime.run_sandbox(config, "").await.expect("sandbox");
+        let id = self.runtime.run_sandbox(sandbox_config("u", attempt), "").await.expect("sandbox");
         let address = self.runtime.sandbox(&id).await.expect("status").status.network.expect("network").ip;
         self.host_ports.wait_for("u", &[address.parse().expect("address")]).await.expect("in time");
         (id, address)
@@ -100,17 +103,37 @@ fn host_port_of_a_pod_that_the_checkpoint_lacks_stays_until_a_server_responds() 
         world.group.stop(DEADLINE).await.expect("stops");
 
         let next = HostPorts::new(SharedReflector::detached());
-        next.pods.seed(Vec::new());
+        let mut other = pod(json!([{ "containerPort": 80, "hostPort": 8081 }]));
+        other.metadata.uid = Some("other".to_owned());
+        next.pods.seed(vec![other]);
         let options = NodeOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), RuntimeChoice::Simulated);
         let task = next.clone().run(Arc::new(options), Some(Arc::clone(&world.runtime) as _), Readiness::default());
         let group = Group::new("host-ports-test");
         group.spawn_until_stopped("host-ports", task);
-        clock::sleep(pintle_dataplane::limits::CONFIRM_WAIT * 3 / 2).await;
+        world.runtime.run_sandbox(sandbox_config("other", 0), "").await.expect("sandbox");
+        next.wake.notify_one();
+        eventually(async || sh("nft list ruleset").await.contains("dport 8081")).await;
         assert!(sh("nft list ruleset").await.contains("dport 8080"));
 
         next.pods.replace(Vec::new());
         eventually(async || sh("nft list ruleset").await.is_empty()).await;
         group.stop(DEADLINE).await.expect("stops");
+    });
+}
+
+#[test]
+fn mappings_are_read_back_from_the_kernel() {
+    alone(|| async {
+        let ports = [("TCP", ""), ("UDP", "192.0.2.1"), ("SCTP", "2001:db8::1")]
+            .map(|(name, ip)| json!({ "containerPort": 80, "hostPort": 443, "protocol": name, "hostIP": ip }));
+        let options = NodeOptions::new("w1", "/nowhere".into(), [192, 0, 2, 1].into(), RuntimeChoice::Simulated);
+        for family in nft::families() {
+            let address: IpAddr = family.choose("10.244.7.2", "fd00::2").parse().expect("address");
+            let mappings = rules::mappings(&pod(json!(ports)), &[address]);
+            sh("nft flush ruleset").await;
+            nft::load(rules::transaction(*family, &mappings, &options)).await.expect("loaded");
+            assert_eq!(mappings_in_kernel().await.expect("listed"), mappings);
+        }
     });
 }
 
