@@ -73,8 +73,8 @@ impl Chosen {
 /// The agent's caches of cluster objects.
 struct Views {
     pods: SharedReflector<Pod>,
-    unmirrored: manifests::Unmirrored,
-    /// `pods`, and the static pods without a mirror pod.
+    static_pods: manifests::StaticPods,
+    /// `pods`, with the static pods in place of their mirror pods.
     all_pods: SharedReflector<Pod>,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
@@ -156,11 +156,9 @@ impl Agent {
     pub async fn run(self) {
         let checkpoint = self.checkpoint.clone();
         let mut restored = blocking::run(move || checkpoint.restore()).await;
-        let unmirrored = manifests::Unmirrored::new(&self.options.data_dir);
-        if self.options.static_pods.is_some() {
-            unmirrored.restore_pods().await;
-        }
-        let views = self.views(&mut restored, unmirrored);
+        let static_pods = manifests::StaticPods::new(&self.options.data_dir);
+        static_pods.restore_pods().await;
+        let views = self.views(&mut restored, static_pods);
         let mut network = self.prepare_network();
         let context = self.start_credentials(&views);
         self.start_node(&views.nodes);
@@ -211,7 +209,7 @@ impl Agent {
     }
 
     /// Starts the caches. They are seeded from the checkpoint, and are checkpointed from their first confirmed list on.
-    fn views(&self, restored: &mut Restored, unmirrored: manifests::Unmirrored) -> Views {
+    fn views(&self, restored: &mut Restored, static_pods: manifests::StaticPods) -> Views {
         let (options, own) = (&self.options, self.options.node_name.clone());
         // Watch all nodes only if routes need them: 500 simulated agents must not watch 500 nodes each.
         let all = self.runtime().is_real() && options.network.routes;
@@ -220,8 +218,11 @@ impl Agent {
         let is_own = move |node: &Node| node.metadata.name.as_deref() == Some(own.as_str());
         let nodes = self.view(kind::NODES, node, restored.nodes.take(), is_own);
         let pods = self.view(kind::PODS, here, restored.pods.take(), |_| true);
-        let all_pods =
-            if options.static_pods.is_some() { unmirrored.merged_with(&pods, &self.group) } else { pods.clone() };
+        let all_pods = if options.static_pods.is_some() {
+            manifests::view::start(&static_pods, &pods, &self.group)
+        } else {
+            pods.clone()
+        };
         let policies = match self.enforces_policies() {
             true => {
                 let view = self.seeded_view(kind::POLICIES, Selection::all(), restored.policies.take());
@@ -237,13 +238,13 @@ impl Agent {
         if self.runtime().is_real() || options.network.dns || options.network.proxy {
             let services = self.view(kind::SERVICES, Selection::all(), restored.services.take(), |_| true);
             let slices = self.view(kind::SLICES, Selection::all(), restored.slices.take(), |_| true);
-            return Views { pods, unmirrored, all_pods, services, slices, nodes, policies, ingresses };
+            return Views { pods, static_pods, all_pods, services, slices, nodes, policies, ingresses };
         }
         // Nothing on this node uses them, so mark them as synced and empty.
         let (services, slices) = (SharedReflector::detached(), SharedReflector::detached());
         services.replace(Vec::new());
         slices.replace(Vec::new());
-        Views { pods, unmirrored, all_pods, services, slices, nodes, policies, ingresses }
+        Views { pods, static_pods, all_pods, services, slices, nodes, policies, ingresses }
     }
 
     fn view<K: Reflected + Serialize>(
@@ -296,7 +297,7 @@ impl Agent {
         secrets: Secrets,
         network: &Network,
     ) -> Arc<Context> {
-        let (options, pods) = (&self.options, &views.pods);
+        let (options, pods) = (&self.options, &views.all_pods);
         let statuses = Statuses::start(self.client.clone(), &self.group);
         let recorder = self.recorder.clone();
         self.group.spawn_until_stopped("failure-events", pintle_client::failures::record_events(recorder.clone()));
@@ -317,8 +318,7 @@ impl Agent {
         context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.options);
         context.host_dns.current = Some(self.host_resolver.subscribe());
         context.host_dns.forwarder = self.dns_forwarder();
-        context.static_pods.clone_from(&options.static_pods);
-        context.unmirrored = views.unmirrored.clone();
+        context.static_pods = views.static_pods.clone();
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);
         context.references.restore(Kind::ConfigMap, config_maps);
         context.references.restore(Kind::Secret, secrets.secrets);
@@ -336,22 +336,9 @@ impl Agent {
             self.pace.clone(),
         );
         self.group.spawn_until_stopped("session", sessions.run());
-        let shutdown = options.shutdown.clone().run(Arc::clone(&context), views.all_pods.clone());
+        let shutdown = options.shutdown.clone().run(Arc::clone(&context), pods.clone());
         self.group.spawn_until_stopped("shutdown", shutdown);
-        if let Some(directory) = options.static_pods.clone() {
-            let (nodes, own) = (views.nodes.clone(), options.node_name.clone());
-            let follow = manifests::run(
-                directory,
-                self.client.clone(),
-                self.recorder.clone(),
-                pods.clone(),
-                views.unmirrored.clone(),
-                nodes,
-                own,
-                options.shutdown.clone(),
-            );
-            self.group.spawn_until_stopped("static-pods", follow);
-        }
+        self.start_static_pods(views, &context);
         if let Some(port) = options.kubelet_port {
             let address = SocketAddr::new(options.node_ip, port);
             let (client, pods, context) = (self.client.clone(), pods.clone(), Arc::clone(&context));
@@ -374,14 +361,38 @@ impl Agent {
         self.start_ingress(views, &context, network);
         let keeping = retain_logs(Arc::clone(options), Arc::clone(&context), pods.clone());
         let (services, dispatch) =
-            (views.services.clone(), Dispatch::new(Arc::clone(&context), pods.clone(), self.group.clone()));
+            (views.services.clone(), Dispatch::new(Arc::clone(&context), views.pods.clone(), self.group.clone()));
+        let bound = views.pods.clone();
+        let static_pods = views.static_pods.clone();
         self.group.spawn_until_stopped("pods", async move {
             // A pod started before the Services are known would lack its Service environment variables for ever.
             pintle_dataplane::settled(&services).await;
+            // A saved static pod may have lost its manifest. But a directory that hangs must not block the other pods.
+            bound.known().await;
+            let _ = pintle_base::clock::timeout(crate::limits::STATIC_POD_INTERVAL, static_pods.synced()).await;
             keeping.await;
             dispatch.run().await;
         });
         context
+    }
+
+    /// Also on a node without manifests, which may still have mirror pods to delete.
+    fn start_static_pods(&self, views: &Views, context: &Arc<Context>) {
+        let manager = manifests::Manager {
+            directory: self.options.static_pods.clone(),
+            node_name: self.options.node_name.clone(),
+            store: views.static_pods.clone(),
+            bound: views.pods.clone(),
+            nodes: views.nodes.clone(),
+            client: self.client.clone(),
+            recorder: self.recorder.clone(),
+            shutdown: self.options.shutdown.clone(),
+        };
+        self.group.spawn_until_stopped("static-pods", manager.run());
+        if self.options.static_pods.is_some() {
+            let statuses = crate::pods::mirror_status::run(Arc::clone(context), views.pods.clone());
+            self.group.spawn_until_stopped("mirror-statuses", statuses);
+        }
     }
 
     fn node_setup(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodeSetup {

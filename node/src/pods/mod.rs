@@ -21,6 +21,7 @@ mod hooks;
 mod images;
 mod keyring;
 mod log_files;
+pub(crate) mod mirror_status;
 mod names;
 pub(crate) mod node_logins;
 pub mod observed;
@@ -66,7 +67,7 @@ use crate::csi::Drivers;
 use crate::devices::Devices;
 use crate::dra::Dra;
 use crate::evictions::{Evictions, NodePressure};
-use crate::manifests::Unmirrored;
+use crate::manifests::StaticPods;
 use crate::pod_spec;
 use crate::pod_spec::resources::Amounts;
 use crate::policies::Guard;
@@ -123,9 +124,7 @@ pub struct Context {
     certificates: certificates::Certificates,
     pub(crate) dra: Arc<Dra>,
     pub(crate) clones: crate::volumes::clones::Clones,
-    /// The directory with the manifests of static pods.
-    pub(crate) static_pods: Option<PathBuf>,
-    pub(crate) unmirrored: Unmirrored,
+    pub(crate) static_pods: StaticPods,
     host_paths: volume_manager::HostPathLocks,
     /// The cluster CIDRs.
     pub(crate) pod_networks: Vec<ipnet::IpNet>,
@@ -152,8 +151,7 @@ impl Context {
             dra: Arc::new(Dra::new(client.clone(), &node.data_dir, &node.name)),
             clones: Default::default(),
             certificates: Default::default(),
-            static_pods: None,
-            unmirrored: Unmirrored::new(&node.data_dir),
+            static_pods: StaticPods::new(&node.data_dir),
             host_paths: Default::default(),
             pod_networks: Vec::new(),
             node_name: node.name,

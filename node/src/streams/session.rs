@@ -26,6 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{api, forward};
 use crate::machine::lease::Pace;
+use crate::manifests::view::api_uid;
 use crate::pods::observed::{ObservedContainer, ObservedSandbox};
 use crate::pods::{Context, config};
 use crate::runtime::{Interactive, Wanted, channel, failure};
@@ -161,7 +162,7 @@ impl Sessions {
             return self.node(open.stream_id, request).await;
         }
         let pod = self.pods.get(&Key::new(open.namespace.clone(), open.pod.clone()));
-        let pod = pod.filter(|pod| open.pod_uid.is_empty() || pod.metadata.uid.as_deref() == Some(&open.pod_uid));
+        let pod = pod.filter(|pod| open.pod_uid.is_empty() || api_uid(pod) == Some(&open.pod_uid));
         let missing = || Refusal(404, "NotFound", format!("pod \"{}\" does not run on this node", open.pod));
         let pod = pod.ok_or_else(missing)?;
         match kind {

@@ -108,7 +108,7 @@ impl Dispatch {
     pub async fn run(mut self) {
         pintle_dataplane::settled(&self.pods).await;
         let mut changes = self.pods.changes();
-        let mut unmirrored = self.context.unmirrored.pods.changes();
+        let mut static_pods = self.context.static_pods.pods.changes();
         let mut relist = clock::ticker(limits::RELIST);
         let (mut swept, mut relisted) = (false, clock::now());
         self.reconcile();
@@ -124,10 +124,9 @@ impl Dispatch {
             }
             tokio::select! {
                 () = changes.changed() => self.state = None,
-                () = unmirrored.changed() => self.state = None,
+                () = static_pods.changed() => self.state = None,
                 Some(uid) = self.ends.recv() => {
-                    self.workers.remove(&uid);
-                    self.finished.insert(uid);
+                    self.remove_worker(uid);
                     self.state = None;
                 }
                 _ = relist.tick() => {
@@ -145,6 +144,16 @@ impl Dispatch {
                     }
                 }
             }
+        }
+    }
+
+    fn remove_worker(&mut self, uid: String) {
+        let pod = self.workers.remove(&uid).map(|running| Arc::clone(&running.wanted.borrow().pod));
+        // A static pod's next run may have the same uid, so the store keeps the pod for as long as it has a worker.
+        if let Some(pod) = pod.filter(|pod| self.context.static_pods.holds(pod)) {
+            self.context.static_pods.confirm_deletion(&pod);
+        } else {
+            self.finished.insert(uid);
         }
     }
 
@@ -205,30 +214,21 @@ impl Dispatch {
         }
     }
 
-    /// Returns the pods to run. A static pod comes before a mirror pod that is to replace it.
+    /// Returns the pods to run, which mirror pods are not.
     fn wanted_pods(&self) -> Vec<Arc<Pod>> {
-        let mut pods = self.context.unmirrored.pods.list();
-        pods.extend(self.pods.list());
+        let mut pods = self.context.static_pods.pods.list();
+        pods.extend(self.pods.list().into_iter().filter(|pod| !manifests::is_static(pod)));
         pods
-    }
-
-    /// Whether `pod` is a static pod whose previous instance still runs. The two would share host paths and ports.
-    fn awaits_predecessor(&self, pod: &Pod) -> bool {
-        let is_live = |pod: &Pod| manifests::is_static(pod) && !is_over(pod);
-        if !is_live(pod) || pod.metadata.deletion_timestamp.is_some() {
-            return false;
-        }
-        self.workers.values().any(|running| {
-            let other = running.wanted.borrow();
-            is_live(&other.pod) && Key::of(&other.pod.metadata) == Key::of(&pod.metadata)
-        })
     }
 
     /// Returns the uids of this node's pods, also of those that do not decode.
     fn bound_uids(&self) -> BTreeSet<String> {
         // In this order, because a pod that is corrected moves from the first list to the second.
         let mut uids: BTreeSet<String> = self.pods.quarantined().iter().map(|pod| pod.uid.clone()).collect();
-        uids.extend(self.wanted_pods().iter().filter_map(|pod| pod.metadata.uid.clone()));
+        // Mirror pods count, because an earlier release ran them.
+        for source in [&self.pods, &self.context.static_pods.pods] {
+            uids.extend(source.list().iter().filter_map(|pod| pod.metadata.uid.clone()));
+        }
         uids
     }
 
@@ -246,6 +246,7 @@ impl Dispatch {
         let mut new = Vec::new();
         for pod in pods {
             let Some(uid) = pod.metadata.uid.clone() else { continue };
+            let is_confirmed = self.pods.is_ready() || manifests::is_static(&pod);
             match self.workers.get(&uid) {
                 Some(running) => {
                     let same = running.wanted.borrow().pod.metadata.resource_version == pod.metadata.resource_version;
@@ -255,7 +256,7 @@ impl Dispatch {
                 }
                 None if self.finished.contains(&uid) => (),
                 // A deletion known only from the checkpoint waits until a server confirms it.
-                None if pod.metadata.deletion_timestamp.is_some() && !self.pods.is_ready() => (),
+                None if pod.metadata.deletion_timestamp.is_some() && !is_confirmed => (),
                 None => new.push((uid, pod)),
             }
         }
@@ -263,9 +264,6 @@ impl Dispatch {
         let counts = |uid: &String| self.workers.get(uid).is_some_and(Running::counts);
         self.context.claims.lock().retain(|uid, _| counts(uid));
         for (uid, pod) in new {
-            if self.awaits_predecessor(&pod) {
-                continue;
-            }
             if let Err(panic) = task::catch(|| self.begin(uid.clone(), Arc::clone(&pod), false)) {
                 self.failures.entry(uid).or_insert_with(|| Failure::panicked("agent", reference(pod.as_ref()), &panic));
             } else {

@@ -310,28 +310,32 @@ fn a_silent_runtime_is_reported_at_first_then_once_a_minute_and_when_it_answers(
 }
 
 #[tokio::test(start_paused = true)]
-async fn static_pod_runs_without_a_mirror_pod_and_never_beside_it() {
-    let agent = Recording::start();
-    let (world, unmirrored) = (&agent.world, &agent.context.unmirrored);
+async fn static_pod_runs_whatever_happens_to_its_mirror_pod() {
+    let mut agent = Recording::start();
+    let store = agent.context.static_pods.clone();
+    let statuses = crate::pods::mirror_status::run(Arc::clone(&agent.context), agent.world.pods.clone());
+    agent.world.group.spawn_until_stopped("mirror-statuses", statuses);
     let mut mirror = pod("web", "100m");
-    mirror.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), "x".to_owned())].into());
+    let annotations = ["mirror", "hash"].map(|name| (format!("kubernetes.io/config.{name}"), "own".to_owned()));
+    mirror.metadata.annotations = Some(annotations.into());
     mirror.spec.as_mut().expect("spec").node_name = Some("w1".to_owned());
-    // Pods from a checkpoint need no manifest.
-    world.pods.seed(Vec::new());
-    unmirrored.add_pod(&mirror).expect("valid");
-    let own = unmirrored.pods.list().remove(0);
-    let uid = own.metadata.uid.as_deref().expect("uid");
-    world.until_running(uid).await;
+    agent.world.pods.seed(Vec::new());
+    store.add_pod(&mirror).expect("valid");
+    let container = agent.world.until_running("own").await;
 
-    world.pods.apply(mirror);
+    agent.world.pods.replace(vec![mirror.clone()]);
+    agent.until_sent(r#""uid":"web""#).await;
     clock::sleep(DEADLINE).await;
-    assert!(world.running("web").await.is_empty());
+    assert!(agent.world.running("web").await.is_empty());
+    agent.world.pods.remove(mirror.clone());
+    clock::sleep(DEADLINE).await;
+    assert_eq!(agent.world.running("own").await, [container]);
 
-    unmirrored.terminate(&own);
-    world.until_running("web").await;
-    assert!(world.running(uid).await.is_empty());
+    store.terminate(&mirror);
     clock::sleep(DEADLINE).await;
-    assert!(unmirrored.pods.is_empty());
+    assert!(store.pods.is_empty() && agent.world.running("own").await.is_empty());
+    store.add_pod(&mirror).expect("valid");
+    agent.world.until_running("own").await;
 }
 
 #[tokio::test(start_paused = true)]

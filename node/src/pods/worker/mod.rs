@@ -44,7 +44,7 @@ use crate::pod_spec::members::{self, Role};
 use crate::pod_spec::resources;
 use crate::runtime::RuntimeError;
 use crate::volumes::PodDirs;
-use crate::{blocking, limits, manifests, metrics};
+use crate::{blocking, limits, metrics};
 
 /// Initial backoff after a failed start, other than an image error. Most causes are short-lived races.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -105,8 +105,6 @@ pub struct Worker {
     lost_sandbox: Option<String>,
     /// The ids of the exited containers whose backoff got an Event.
     in_backoff: BTreeSet<String>,
-    /// Whether this is a static pod that the API does not have.
-    is_unmirrored: bool,
     /// The pod with its allocated resources, from which projected files are refreshed.
     latest: watch::Sender<Arc<Pod>>,
     /// The allocation of the other pods when this one arrived; `None` once it has been admitted.
@@ -148,7 +146,6 @@ impl Worker {
         let probers = Probers::new(Arc::clone(&context), group.clone(), Arc::clone(&wake));
         let is_pending = wanted.borrow().pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Pending");
         let latest = watch::Sender::new(Arc::clone(&wanted.borrow().pod));
-        let is_unmirrored = context.unmirrored.holds(&wanted.borrow().pod);
         let volumes = context.runtime.is_real().then(|| {
             VolumeManager::start(Arc::clone(&context), latest.subscribe(), dirs.clone(), Arc::clone(&wake), group)
         });
@@ -171,7 +168,6 @@ impl Worker {
             earlier_stop: None,
             lost_sandbox: None,
             in_backoff: BTreeSet::new(),
-            is_unmirrored,
             others,
             parting: None,
             sizes: None,
@@ -480,14 +476,6 @@ impl Worker {
                 {
                     self.memory.verdict = admission::refusal(pod, &Host { node: Some(node), ..host });
                 }
-                if manifests::lacks_manifest(pod, self.context.static_pods.as_deref(), &self.context.node_name).await {
-                    self.memory.verdict = Some(Verdict {
-                        reason: manifests::NO_MANIFEST.to_owned(),
-                        message: "Pod is a mirror pod, but this node has no manifest for it".to_owned(),
-                        rejected: true,
-                        ..Verdict::default()
-                    });
-                }
             }
             self.others = None;
         }
@@ -532,8 +520,8 @@ impl Worker {
             let text = format!("The pod's status was not stored, will retry: {message}");
             self.context.recorder.warning(reference(pod), "FailedStatusUpdate", text);
         }
-        if is_new && self.is_unmirrored {
-            self.context.unmirrored.set_status(pod, status.clone());
+        if is_new && self.context.static_pods.holds(pod) {
+            self.context.static_pods.set_status(pod, status.clone());
         } else if is_new || denial.is_some() {
             self.context.statuses.post(self.id.clone(), status.clone());
         }

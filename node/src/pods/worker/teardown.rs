@@ -153,9 +153,7 @@ impl Worker {
             self.remove_directory(&wanted.pod).await?;
         }
 
-        if self.is_unmirrored {
-            self.context.unmirrored.confirm_deletion(&wanted.pod);
-        } else if !wanted.gone {
+        if !wanted.gone && !self.context.static_pods.holds(&wanted.pod) {
             self.context.statuses.finish(self.id.clone(), status).await;
         }
         Ok(Next::End)

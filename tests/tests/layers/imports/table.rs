@@ -101,13 +101,13 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          credential_providers evictions metrics readiness retained_logs run_dir
          limits pod_spec
          container_logs plugins pressure_signals program shutdown
-         devices dra images manifests nft options
+         devices dra images nft options
          join runtime
          cgroups containerd network
          balancers policies
          proxy
          psi volumes
-         csi usage
+         csi manifests usage
          pods
          pod_resources pressure
          checkpoint cleanup machine
