@@ -45,7 +45,9 @@ def of(module: modules.Module, tag: str, files: dict[str, str], user: str = NONR
     module.build()
     layer, name = debian(), tag.rsplit("/", 1)[1].replace(":", "-")
     maker = images.Maker(WORK)
-    maker.image(name, [tag], [layer, maker.layer(f"{name}-{module.version}", programs(module, files))], {"Entrypoint": [next(iter(files)), *arguments], "User": user})
+    # The users of the real images have a home directory, in which Velero keeps its repository's configuration.
+    config = {"Entrypoint": [next(iter(files)), *arguments], "User": user, "Env": [*images.ENVIRONMENT, "HOME=/tmp"]}
+    maker.image(name, [tag], [layer, maker.layer(f"{name}-{module.version}", programs(module, files))], config)
     return WORK / f"{name}.image.tar"
 
 

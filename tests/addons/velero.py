@@ -99,6 +99,9 @@ def await_completion(k: Kubectl, operation: str) -> None:
     """Waits for the `backup` or `restore`. Velero also completes one that has skipped a volume, so this checks each."""
     name = f"{operation}s.velero.io/{NAMESPACE}"
     k.kubectl("wait", "-n=velero", "--for=jsonpath={.status.completionTimestamp}", name, WAIT)
+    for line in k.kubectl("logs", "-n=velero", "deployment/velero", "-c=velero").splitlines():
+        if "level=error" in line:
+            log(line)
     copies = json.loads(k.kubectl("get", "-n=velero", f"podvolume{operation}s", "-o=json"))["items"]
     statuses = {copy["spec"]["volume"]: copy["status"] for copy in copies}
     assert {volume: status.get("phase") for volume, status in statuses.items()} == {"data": "Completed", "cache": "Completed"}, statuses
