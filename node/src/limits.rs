@@ -115,8 +115,12 @@ pub const LOG_FILES: usize = 4;
 /// Largest SPDY frame taken from the runtime's streaming server.
 pub const SPDY_FRAME: usize = 1 << 20;
 /// Interval at which the kernel's table is compared with the loaded rules. It bounds the outage of Service traffic
-/// after a flush, and costs only two short runs of nft.
+/// after a flush, and runs nft only if the ruleset has changed.
 pub const PROXY_VERIFY: Duration = Duration::from_secs(3);
+/// The largest listing of nft that is cached. It bounds the memory that many Services cost an idle agent.
+pub(crate) const NFT_CACHED_BYTES: usize = 1 << 20;
+/// How long a listing is cached. A table that ends with its owning process disappears without a transaction.
+pub(crate) const NFT_CACHE_AGE: Duration = Duration::from_secs(60);
 /// If the table is slow to list, verification takes at most 1/N of the time.
 pub const PROXY_VERIFY_SHARE: u32 = 20;
 /// Maximum interval between two verifications.

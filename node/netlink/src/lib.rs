@@ -9,6 +9,8 @@ mod error;
 mod limits;
 pub mod link;
 pub mod neighbour;
+#[doc(hidden)]
+pub mod nftables;
 pub mod route;
 mod socket;
 

@@ -4,6 +4,7 @@
 //! message types into the binary.
 
 use std::io;
+use std::os::fd::AsRawFd;
 
 use netlink_packet_core::{
     DoneBuffer, Emitable, ErrorBuffer, NLM_F_ACK, NLM_F_CAPPED, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL,
@@ -29,9 +30,18 @@ pub(crate) async fn run<T: Send + 'static>(
     operation: String,
     requests: impl FnOnce(&Socket) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Error> {
+    run_on(NETLINK_ROUTE, operation, requests).await
+}
+
+/// As [`run`], for any netlink protocol.
+pub(crate) async fn run_on<T: Send + 'static>(
+    protocol: isize,
+    operation: String,
+    requests: impl FnOnce(&Socket) -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Error> {
     let result = async {
         // A socket stays in the namespace in which it was opened; the blocking thread may be in another.
-        let socket = Socket::open()?;
+        let socket = Socket::open(protocol)?;
         let task = tokio::task::spawn_blocking(move || requests(&socket));
         clock::timeout(limits::TIMEOUT, task).await.map_err(io::Error::from)?.map_err(io::Error::from)?
     };
@@ -50,8 +60,8 @@ struct Response {
 }
 
 impl Socket {
-    fn open() -> io::Result<Self> {
-        let socket = netlink_sys::Socket::new(NETLINK_ROUTE)?;
+    fn open(protocol: isize) -> io::Result<Self> {
+        let socket = netlink_sys::Socket::new(protocol)?;
         // The kernel queues the next response before `send` or `recv` returns, so there is never a reason to wait.
         socket.set_non_blocking(true)?;
         // Older kernels lack these options. They then explain no errors, and leave the filtering of dumps to us.
@@ -59,6 +69,19 @@ impl Socket {
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_netlink_get_strict_chk(true);
         Ok(Self(socket))
+    }
+
+    /// Identifies the socket's network namespace. Unlike an inode number, it is never reused.
+    #[allow(unsafe_code)]
+    pub(crate) fn namespace_cookie(&self) -> io::Result<u64> {
+        let socket = self.0.as_raw_fd();
+        let mut cookie = 0_u64;
+        let mut size = size_of::<u64>() as libc::socklen_t;
+        // SAFETY: both pointers are valid during the call, and `size` is that of `cookie`.
+        let result = unsafe {
+            libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_NETNS_COOKIE, (&raw mut cookie).cast(), &raw mut size)
+        };
+        if result == 0 { Ok(cookie) } else { Err(io::Error::last_os_error()) }
     }
 
     /// Requests a change.
@@ -76,7 +99,11 @@ impl Socket {
 
     /// Returns the payload that describes one object.
     pub(crate) fn get(&self, kind: u16, message: &dyn Emitable) -> Result<Vec<u8>, Failure> {
-        let payload = self.request(kind, NLM_F_ACK, &encode(message))?.payloads.pop();
+        self.get_encoded(kind, &encode(message))
+    }
+
+    pub(crate) fn get_encoded(&self, kind: u16, message: &[u8]) -> Result<Vec<u8>, Failure> {
+        let payload = self.request(kind, NLM_F_ACK, message)?.payloads.pop();
         Ok(payload.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?)
     }
 

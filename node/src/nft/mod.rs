@@ -9,6 +9,7 @@
 //! Ten thousand sets take half a minute, during which disk writes can hang. So both tables bound their sets, and every
 //! `{ … }` in a rule is a set too.
 
+mod cache;
 pub(crate) mod ranges;
 mod shape;
 #[cfg(test)]
@@ -232,9 +233,11 @@ pub(crate) async fn chains() -> Result<Vec<ListedChain>, ProgramError> {
     Ok(listing.nftables.into_iter().filter_map(|row| row.chain).collect())
 }
 
-/// The output of an nft command that lists something.
+/// The output of an nft command that lists something. Counters and the elements of dynamic sets may be stale.
 pub(crate) async fn read(args: &[&str]) -> Result<String, ProgramError> {
-    program::read_all("nft", args, None, limits::PROGRAM, limits::PROXY_LISTING).await
+    static CACHE: cache::Cache = cache::Cache::new();
+    let listing = program::read_all("nft", args, None, limits::PROGRAM, limits::PROXY_LISTING);
+    CACHE.get_or_list(args.join(" "), Box::pin(listing)).await
 }
 
 /// Reads the shape of the kernel's table and of the maps in `expected`; `None` if it is too large to read.
