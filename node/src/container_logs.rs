@@ -127,7 +127,7 @@ impl Shaper {
         }
         if begins
             && self.options.timestamps
-            && !(self.write(of, record.time.as_bytes(), false, out) && self.write(of, b" ", false, out))
+            && !(self.write(of, fixed_width(record.time).as_bytes(), false, out) && self.write(of, b" ", false, out))
         {
             return false;
         }
@@ -143,6 +143,14 @@ impl Shaper {
         }
         self.left != Some(0)
     }
+}
+
+/// Pads an RFC 3339 time to nine decimals, as the kubelet does. Runtimes omit trailing zeros, which breaks sorting.
+fn fixed_width(time: &str) -> String {
+    let Some((seconds, rest)) = time.split_at_checked("2000-01-01T00:00:00".len()) else { return time.to_owned() };
+    let rest = rest.trim_start_matches('.');
+    let (decimals, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+    format!("{seconds}.{decimals:0<9}{zone}")
 }
 
 /// The file offset at which the last `lines` lines begin.
@@ -193,6 +201,7 @@ pub async fn stream(
         return Ok(());
     }
     let mut reader = open(&path, begin).await?;
+    let mut successor = None;
     let mut pending = Vec::new();
     loop {
         let alive = *running.borrow_and_update();
@@ -203,15 +212,25 @@ pub async fn stream(
                 return Ok(()); // the reader is gone
             }
         }
-        if !more || (at_end && !(follow && alive)) {
+        if !more || (at_end && !follow) {
             return Ok(());
         }
         if !at_end {
             continue;
         }
-        if rotated(&path, reader.get_ref()).await {
-            reader = open(&path, 0).await?;
+        if let Some(next) = successor.take() {
+            reader = next;
+            pending.clear();
             continue;
+        }
+        if rotated(&path, reader.get_ref()).await {
+            // The old file is read once more: the runtime writes to it until shortly after it has created the new one.
+            successor = Some(open(&path, 0).await?);
+        } else if is_truncated(reader.get_mut()).await? {
+            reader.rewind().await?;
+            pending.clear();
+        } else if !alive {
+            return Ok(());
         }
         tokio::select! {
             () = clock::sleep(POLL) => (),
@@ -232,6 +251,12 @@ async fn rotated(path: &Path, file: &File) -> bool {
         (Ok(named), Ok(open)) => named.ino() != open.ino(),
         _ => false, // between the renaming and the new file
     }
+}
+
+/// Whether the file has shrunk, as after logrotate's `copytruncate`.
+async fn is_truncated(file: &mut File) -> io::Result<bool> {
+    let position = file.stream_position().await?;
+    Ok(file.metadata().await?.len() < position)
 }
 
 /// Reads up to one frame's worth of records. Returns whether more may be written, and whether the end of the file was
@@ -337,7 +362,8 @@ mod tests {
         assert_eq!(shown(&LINES, Options { since, ..plain.clone() }).await, "two\nthree\n");
         assert_eq!(shown(&LINES, Options { limit: Some(5), ..plain.clone() }).await, "one\nt");
         let stamped = shown(&LINES, Options { timestamps: true, tail: Some(2), ..plain }).await;
-        assert_eq!(stamped, "2026-01-01T00:00:02Z two\n2026-01-01T00:00:04Z three\n");
+        assert_eq!(stamped, "2026-01-01T00:00:02.000000000Z two\n2026-01-01T00:00:04.000000000Z three\n");
+        assert_eq!(fixed_width("2026-01-01T00:00:02.012+02:00"), "2026-01-01T00:00:02.012000000+02:00");
     }
 
     #[test]
@@ -369,9 +395,34 @@ mod tests {
         std::fs::rename(&path, dir.path().join("0.log.old")).expect("rotate");
         append("2026-01-01T00:00:06Z stdout F five\n");
         assert_eq!(next().await.expect("piece").text, "five\n");
+        std::fs::write(&path, "2026-01-01T00:00:07Z stdout F 6\n").expect("truncate");
+        assert_eq!(next().await.expect("piece").text, "6\n");
         alive.send(false).expect("told");
         assert_eq!(next().await, None);
         clock::timeout(deadline, reading).await.expect("in time").expect("joined").expect("read");
+    }
+
+    #[tokio::test]
+    async fn slow_follower_gets_all_lines_of_a_container_that_ended_after_a_rotation() {
+        use std::io::Write;
+
+        // Three pieces, so that the follower waits for its reader at the end of the file.
+        let (dir, path) = file(&[LINES[0], LINES[3], LINES[0]]);
+        let (out, mut pieces) = mpsc::channel(1);
+        let (_alive, running) = watch::channel(false);
+        tokio::spawn(stream(path.clone(), Options { follow: true, ..Options::default() }, running, out));
+        pieces.recv().await.expect("piece");
+
+        let mut old = std::fs::OpenOptions::new().append(true).open(&path).expect("open");
+        old.write_all(b"2026-01-01T00:00:05Z stdout F old\n").expect("append");
+        std::fs::rename(&path, dir.path().join("0.log.1")).expect("rotate");
+        std::fs::write(&path, "2026-01-01T00:00:06Z stdout F new\n").expect("write");
+
+        let mut text = Vec::new();
+        while let Some(piece) = clock::timeout(Duration::from_secs(60), pieces.recv()).await.expect("in time") {
+            text.extend_from_slice(&piece.text);
+        }
+        assert_eq!(text, b"three\none\nold\nnew\n");
     }
 
     #[test]
