@@ -39,11 +39,8 @@ use crate::units::{self, Amount};
 /// Runs the agent until it receives a stop signal. Its containers keep running.
 pub async fn run(args: AgentArgs) -> Result<()> {
     crate::restart::reap_children();
-    // An address from a flag is the operator's choice.
-    let installed = if args.node_ip.is_some() { None } else { args.config.as_deref().and_then(Installed::detect) };
-    let config = AgentConfig::load(args)?;
-    let (options, group) = (options(&config)?, Group::new("agent"));
-    let options = with_pod_settings(&config, options)?;
+    let (installed, config, options) = tokio::task::spawn_blocking(move || configure(args)).await??;
+    let group = Group::new("agent");
     if config.nodes > 1 {
         crate::member::raise_file_limit()?; // each node has a connection of its own
     }
@@ -76,6 +73,15 @@ pub async fn run(args: AgentArgs) -> Result<()> {
         bail!("agent ends: {panic}");
     }
     group.stop(STOP).await.context("stop the agent")
+}
+
+/// Reads the configuration and the files that it names. Blocks.
+fn configure(args: AgentArgs) -> Result<(Option<Installed>, AgentConfig, NodeOptions)> {
+    // An address from a flag is the operator's choice.
+    let installed = if args.node_ip.is_some() { None } else { args.config.as_deref().and_then(Installed::detect) };
+    let config = AgentConfig::load(args)?;
+    let options = with_pod_settings(&config, options(&config)?)?;
+    Ok((installed, config, options))
 }
 
 /// Whether the agent is stopping because the machine is shutting down. Otherwise its pods keep running.

@@ -14,7 +14,7 @@ const STARTED: Duration = Duration::from_secs(5);
 
 pub async fn shed_after_start() {
     clock::sleep(STARTED).await;
-    shed();
+    tokio::task::spawn_blocking(shed);
 }
 
 #[allow(unsafe_code)]

@@ -16,12 +16,14 @@ LIBRARIES = {
     "pintle_logs": "observability/logs",
 }
 AGENT = {"pintle_netlink": "node/netlink", "pintle_dataplane": "node/dataplane", "pintle_node": "node"}
+# The module of the binary that starts the agent. It is read like a crate.
+COMMAND = {"agent_command": Path("cmd/src/agent/mod.rs")}
 
 
 def main() -> int:
-    items = Items({crate: Path(folder, "src/lib.rs") for crate, folder in (LIBRARIES | AGENT).items()})
+    items = Items({crate: Path(folder, "src/lib.rs") for crate, folder in (LIBRARIES | AGENT).items()} | COMMAND)
     graph = Graph(items)
-    functions = [function for function in items.functions if function.module[0] in AGENT]
+    functions = [function for function in items.functions if function.module[0] in (*AGENT, *COMMAND)]
 
     violations = Blocking(graph, exceptions.BLOCKING).check(functions)
     violations += Walking(graph, exceptions.WALKING).check(functions)

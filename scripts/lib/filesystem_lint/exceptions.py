@@ -1,6 +1,7 @@
 """The functions that may break a rule, each with its reason. An entry that is no longer needed fails the lint."""
 
 BLOCKING = {
+    "agent_command::AgentConfig::default": "reads the host name in /proc/sys, which waits for no device",
     "pintle_node::metrics::text": "reads the counters of its own process in /proc, which wait for no device",
     "pintle_node::nft::families": "one lookup in /proc/sys, which waits for no device",
     "pintle_node::pods::security::MASKED_HERE": "lists the CPUs in /sys, once in the life of the process",
