@@ -290,7 +290,6 @@ impl Worker {
         if self.memory.recursive_read_only.is_none() && has_recursive_read_only_mount(pod) {
             self.memory.recursive_read_only = Box::pin(start::supports_recursive_read_only(&self.context, pod)).await;
         }
-        self.notice_lost_sandbox(pod, &observed);
         let mut plan = plan::plan(pod, &observed, &self.memory, nanos());
         self.read_termination_messages(pod, &observed).await;
         // Before the pod's end is reported, because its claims are then deallocated.
@@ -309,6 +308,7 @@ impl Worker {
             Box::pin(self.create_cgroup_early(pod)).await;
             return Ok(Next::Wait(Arc::clone(pod), limit));
         }
+        self.notice_lost_sandbox(pod, &observed);
         if !plan.actions.is_empty() {
             Box::pin(self.act(pod, &observed, plan)).await?;
             return Ok(Next::Round);
