@@ -137,6 +137,18 @@ impl DeviceAllocator {
         own.flat_map(|given| given.ids.iter().map(move |id| (given.resource.clone(), id.clone()))).collect()
     }
 
+    /// The uids of the pods that have devices.
+    pub(super) fn pods(&self) -> BTreeSet<String> {
+        self.kept.given.iter().map(|given| given.uid.clone()).collect()
+    }
+
+    /// Removes the allocations of a pod that include a device which is not `healthy`. Does not roll back after an error.
+    pub(super) fn release_failed(&mut self, uid: &str, resource: &str, healthy: &BTreeSet<String>) -> io::Result<()> {
+        let before = self.kept.given.len();
+        self.kept.given.retain(|given| given.uid != uid || given.resource != resource || given.ids.is_subset(healthy));
+        if self.kept.given.len() == before { Ok(()) } else { self.write() }
+    }
+
     pub fn free(&self, wish: &DeviceRequest<'_>, resource: &str, healthy: &BTreeSet<String>) -> Free {
         let of_resource = || self.kept.given.iter().filter(|given| given.resource == resource);
         let is_before = |given: &&Given| given.uid == wish.uid && wish.before.contains(&*given.container);

@@ -147,6 +147,11 @@ impl Devices {
         assigned.into_iter().map(instance).collect()
     }
 
+    /// The uids of the pods that have devices.
+    pub(crate) fn pods(&self) -> BTreeSet<String> {
+        self.allocator.current().pods()
+    }
+
     fn count(&self) {
         let plugins = self.plugins.lock();
         let all = plugins.iter().map(|(resource, plugin)| {
@@ -269,8 +274,28 @@ impl Devices {
     #[doc(hidden)]
     pub async fn reserve(&self, wish: &DeviceRequest<'_>) -> Result<(), DeviceError> {
         for (resource, wanted) in &wish.amounts {
+            self.check_earlier_allocation(wish, resource).await?;
             self.allocate(wish, resource, *wanted).await?;
         }
+        Ok(())
+    }
+
+    /// An allocation from before a reboot is usable only once its plugin has set the devices up again. If one of them has
+    /// failed, it is released, so that the pod gets others.
+    async fn check_earlier_allocation(&self, wish: &DeviceRequest<'_>, resource: &str) -> Result<(), DeviceError> {
+        let Some((_, ids)) = self.allocator.current().allocation(wish, resource) else { return Ok(()) };
+        let of_resource = self.healthy().into_iter().filter(|device| device.resource == resource);
+        let healthy: BTreeSet<String> = of_resource.map(|device| device.id).collect();
+        if ids.is_subset(&healthy) {
+            return Ok(());
+        }
+        if healthy.is_empty() {
+            return Err(DeviceError::Short { resource: resource.to_owned(), wanted: ids.len(), free: 0 });
+        }
+
+        let shared = Arc::clone(&self.allocator);
+        let [uid, resource] = [wish.uid, resource].map(str::to_owned);
+        blocking::run(move || shared.commit(|allocator| allocator.release_failed(&uid, &resource, &healthy))).await?;
         Ok(())
     }
 
@@ -407,4 +432,29 @@ impl PluginHandler for Registered {
     }
 
     async fn forget(&self, _: &str) {} // its ListAndWatch stream ends by itself
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn allocation_from_before_a_reboot_waits_for_its_plugin() {
+        let data = tempfile::tempdir().expect("directory");
+        let amounts = BTreeMap::from([("a/b".to_owned(), 1)]);
+        let request = DeviceRequest { uid: "u", container: "c", before: BTreeSet::new(), amounts };
+        let ids = BTreeSet::from(["0".to_owned()]);
+        let mut earlier = DeviceAllocator::open(&data.path().join(DIRECTORY));
+        earlier.record(&request, "a/b", ids.clone(), &api::ContainerAllocateResponse::default()).expect("written");
+
+        let devices = Devices::new(data.path(), Group::new("agent"));
+        assert!(matches!(devices.reserve(&request).await, Err(DeviceError::Short { .. })));
+        assert!(devices.give(&request).await.is_ok(), "a container restarts in its sandbox without the plugin");
+        assert!(devices.pods().contains("u"));
+
+        earlier.release_failed("u", "a/b", &ids).expect("unchanged");
+        assert!(earlier.pods().contains("u"));
+        earlier.release_failed("u", "a/b", &BTreeSet::from(["1".to_owned()])).expect("written");
+        assert!(earlier.pods().is_empty());
+    }
 }

@@ -63,6 +63,23 @@ pub fn remove(links: Option<&Path>, pod: &Pod, container: &str, id: &str, log: &
     Ok(())
 }
 
+/// Finds the log directory of the pod `uid` below `logs`. The returned pod has only its name.
+pub(super) fn find_pod(logs: &Path, uid: &str) -> io::Result<Option<(Pod, PathBuf)>> {
+    if !logs.try_exists()? {
+        return Ok(None);
+    }
+    let suffix = format!("_{uid}");
+    for entry in fs::read_dir(logs)? {
+        let directory = entry?.file_name().to_string_lossy().into_owned();
+        if let Some((_namespace, name)) = directory.strip_suffix(&suffix).and_then(|rest| rest.split_once('_')) {
+            let mut pod = Pod::default();
+            pod.metadata.name = Some(name.to_owned());
+            return Ok(Some((pod, logs.join(&directory))));
+        }
+    }
+    Ok(None)
+}
+
 /// Removes all logs of a pod below `dir`, and the symlinks to them. Symlinks of other agents on this machine stay.
 ///
 /// # Errors
@@ -115,7 +132,9 @@ mod tests {
         let dir = root.path().join("one/ns_p_u");
         remove(Some(&links), &pod, "a", "c0", &dir.join("a/0.log")).expect("removed");
         assert_eq!((names(&links).len(), names(&dir.join("a"))), (2, vec!["1.log".to_owned()]));
-        remove_all(Some(&links), &pod, &dir).expect("removed");
+        assert!(find_pod(&root.path().join("one"), "other").expect("list").is_none());
+        let (pod, found) = find_pod(&root.path().join("one"), "u").expect("list").expect("found");
+        remove_all(Some(&links), &pod, &found).expect("removed");
         assert_eq!(names(&links), ["p_ns_a-c2.log"], "another agent's log of a pod with the same name");
         assert!(!dir.exists());
         remove_all(Some(&root.path().join("none")), &pod, &dir).expect("nothing there");

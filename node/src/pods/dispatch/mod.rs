@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use super::admission::Allocation;
 use super::sandbox_metadata::{Creator, creator};
 use super::worker::Worker;
-use super::{Context, Wanted};
+use super::{Context, Wanted, log_files};
 use crate::pod_spec::is_over;
 use crate::pod_spec::resources::{self, Amounts, Qos};
 use crate::runtime::{RuntimeError, label};
@@ -41,6 +41,18 @@ impl Running {
     fn counts(&self) -> bool {
         let wanted = self.wanted.borrow();
         !wanted.gone && !is_over(&wanted.pod)
+    }
+}
+
+/// A hash of the states of a pod's sandboxes and containers. It ignores their order, which containerd randomizes.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Fingerprint(u64);
+
+impl Fingerprint {
+    fn include(&mut self, id: &str, state: i32) {
+        let mut hasher = DefaultHasher::new();
+        (id, state).hash(&mut hasher);
+        self.0 = self.0.wrapping_add(hasher.finish());
     }
 }
 
@@ -77,7 +89,7 @@ pub struct Dispatch {
     /// Pods whose deletion is confirmed, but which the watch still shows.
     finished: BTreeSet<String>,
     /// A hash of each pod's runtime state at the last relist.
-    shown: BTreeMap<String, u64>,
+    shown: BTreeMap<String, Fingerprint>,
     /// The runtime's [state](crate::runtime::Runtime::state) at the last relist, if no pod or worker has changed since.
     state: Option<u64>,
     silence: Silence,
@@ -118,9 +130,8 @@ impl Dispatch {
             if self.state.is_none() {
                 self.reconcile();
             }
-            if confirmed && !swept {
-                self.sweep().await;
-                swept = true;
+            if confirmed && !swept && self.silence.logged.is_none() {
+                swept = self.sweep().await;
             }
             tokio::select! {
                 () = changes.changed() => self.state = None,
@@ -185,11 +196,13 @@ impl Dispatch {
     }
 
     /// Removes the directories of pods that were deleted while no agent ran, and the remains of removed volumes. Pods
-    /// that still have a sandbox are terminated as orphans instead.
-    async fn sweep(&self) {
+    /// that still have a sandbox are terminated as orphans instead. Returns false if the runtime did not respond.
+    async fn sweep(&self) -> bool {
         if !self.context.runtime.is_real() {
-            return;
+            return true;
         }
+        let Ok(sandboxes) = self.context.runtime.sandboxes(None).await else { return false };
+
         let data_dir = self.context.data_dir.clone();
         tokio::task::spawn_blocking(move || {
             if let Err(error) = local::sweep(&data_dir) {
@@ -201,17 +214,20 @@ impl Dispatch {
             tracing::warn!(%error, "directories of pods that are gone remain");
             Vec::new()
         });
-        let Ok(sandboxes) = self.context.runtime.sandboxes(None).await else { return };
         let claimed = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(label::POD_UID).cloned());
         let mut claimed: BTreeSet<String> = claimed.chain(self.workers.keys().cloned()).collect();
         claimed.extend(self.bound_uids());
         for uid in self.context.dra.pods().difference(&claimed) {
             self.group.spawn_until_stopped("claims", release_claims(Arc::clone(&self.context), uid.clone()));
         }
+        for uid in self.context.devices.pods().difference(&claimed) {
+            self.group.spawn_until_stopped("devices", release_devices(Arc::clone(&self.context), uid.clone()));
+        }
         // Each in its own task, because an unmount can hang.
         for dirs in on_disk.into_iter().filter(|dirs| !claimed.contains(&dirs.uid())) {
             self.group.spawn_until_stopped("volumes", release_volumes(Arc::clone(&self.context), dirs));
         }
+        true
     }
 
     /// Returns the pods to run, which mirror pods are not.
@@ -330,11 +346,11 @@ impl Dispatch {
         unidentified.retain(|pod| pod.uid.is_empty());
         // The pod list may have arrived or grown since workers were started. A listed pod is not an orphan.
         let listed = self.bound_uids();
-        let mut shown: BTreeMap<String, DefaultHasher> = BTreeMap::new();
+        let mut shown: BTreeMap<String, Fingerprint> = BTreeMap::new();
         let mut orphans: BTreeMap<String, Pod> = BTreeMap::new();
         for sandbox in &sandboxes {
             let Some(uid) = sandbox.labels.get(label::POD_UID) else { continue };
-            (&sandbox.id, sandbox.state).hash(shown.entry(uid.clone()).or_default());
+            shown.entry(uid.clone()).or_default().include(&sandbox.id, sandbox.state);
             let is_unassigned = confirmed && !self.workers.contains_key(uid) && !listed.contains(uid);
             if is_unassigned && creator(sandbox) != Creator::Other {
                 let pod = orphan(sandbox);
@@ -345,9 +361,8 @@ impl Dispatch {
         }
         for container in &containers {
             let Some(uid) = container.labels.get(label::POD_UID) else { continue };
-            (&container.id, container.state).hash(shown.entry(uid.clone()).or_default());
+            shown.entry(uid.clone()).or_default().include(&container.id, container.state);
         }
-        let shown: BTreeMap<String, u64> = shown.into_iter().map(|(uid, hasher)| (uid, hasher.finish())).collect();
         for (uid, running) in &self.workers {
             if self.shown.get(uid) != shown.get(uid) {
                 running.wake.notify_one();
@@ -375,6 +390,17 @@ async fn release_claims(context: Arc<Context>, uid: String) {
     }
 }
 
+/// Frees the devices that plugins allocated to a deleted pod, retrying until the checkpoint is written.
+async fn release_devices(context: Arc<Context>, uid: String) {
+    let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
+    loop {
+        let (devices, pod) = (Arc::clone(&context.devices), uid.clone());
+        let Err(error) = blocking::run(move || devices.release(&pod)).await else { return };
+        tracing::warn!(%error, uid, "devices of a pod that is gone stay allocated, will retry");
+        clock::sleep(backoff.next_delay()).await;
+    }
+}
+
 /// Unpublishes the CSI volumes of a deleted pod, retrying until the drivers are available, and removes its remains.
 async fn release_volumes(context: Arc<Context>, dirs: PodDirs) {
     let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
@@ -383,10 +409,24 @@ async fn release_volumes(context: Arc<Context>, dirs: PodDirs) {
         clock::sleep(backoff.next_delay()).await;
     }
     remove_cgroup(&context, &dirs).await;
+    if let Err(error) = remove_logs(&context, dirs.uid()).await {
+        tracing::warn!(%error, uid = dirs.uid(), "logs of a pod that is gone remain");
+    }
     let uid = dirs.uid();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || dirs.remove()).await {
         tracing::warn!(%error, uid, "directories of a pod that is gone remain");
     }
+}
+
+async fn remove_logs(context: &Context, uid: String) -> std::io::Result<()> {
+    let logs = context.facts.log_dir.clone();
+    let Some((pod, directory)) = blocking::run(move || log_files::find_pod(&logs, &uid)).await? else { return Ok(()) };
+    if let Some(retained) = context.retained_logs.get() {
+        retained.catch_up(directory.clone()).await;
+    }
+
+    let links = context.facts.log_links.clone();
+    blocking::run(move || log_files::remove_all(links.as_deref(), &pod, &directory)).await
 }
 
 async fn remove_cgroup(context: &Context, dirs: &PodDirs) {

@@ -171,6 +171,19 @@ fn pod(name: &str, cpu: &str) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": { "containers": [container] } })).expect("pod")
 }
 
+#[test]
+fn order_of_a_runtime_list_is_no_change() {
+    let fingerprint = |states: [(&str, i32); 2]| {
+        let mut fingerprint = Fingerprint::default();
+        for (id, state) in states {
+            fingerprint.include(id, state);
+        }
+        fingerprint
+    };
+    assert_eq!(fingerprint([("a", 1), ("b", 2)]), fingerprint([("b", 2), ("a", 1)]));
+    assert_ne!(fingerprint([("a", 1), ("b", 2)]), fingerprint([("a", 2), ("b", 1)]));
+}
+
 fn sandbox_of(uid: &str) -> PodSandboxConfig {
     PodSandboxConfig { labels: [(label::POD_UID.to_owned(), uid.to_owned())].into(), ..Default::default() }
 }
