@@ -89,6 +89,10 @@ class Traces:
         return [path.removeprefix(root) for pattern in patterns for path in glob.glob(root + pattern)]
 
     def uid(self, pod: Object) -> str:
-        """On a kubelet, a static pod has another UID than its mirror."""
-        static = pod["metadata"].get("annotations", {}).get("kubernetes.io/config.mirror")
-        return static if static and self.node.side == "kubelet" else pod["metadata"]["uid"]
+        """The UID that the runtime was given, since a static pod may have another one than its mirror."""
+        metadata = pod["metadata"]
+        if "kubernetes.io/config.mirror" in metadata.get("annotations", {}):
+            for identifier in reversed(self.containers(metadata["name"])):
+                if logs := ANNOTATIONS[identifier].get("sandbox-log-directory"):
+                    return logs.rpartition("_")[2]
+        return metadata["uid"]
