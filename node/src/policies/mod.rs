@@ -6,6 +6,7 @@
 //! Invariants: no container starts before the rules for its pod are loaded ([`Guard::admit`]); without policies there
 //! is no table; without servers the rules stay; a policy that cannot be processed still isolates its pods.
 
+mod inherited;
 mod model;
 mod substitute;
 
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use crate::limits;
 use crate::network::{Alarm, HostPorts, kernel};
 use crate::nft::{self, Content, Table};
+use crate::program::ProgramError;
 use crate::readiness::Readiness;
 use model::OverLimits;
 pub(crate) use substitute::effective;
@@ -41,6 +43,13 @@ pub struct Views {
     pub slices: SharedReflector<EndpointSlice>,
     /// Pods of this node.
     pub pods: SharedReflector<Pod>,
+}
+
+impl Views {
+    /// Whether all caches hold complete lists from a server.
+    fn are_confirmed(&self) -> bool {
+        self.policies.is_ready() && self.slices.is_ready() && self.pods.is_ready()
+    }
 }
 
 /// Delays the start of containers until the rules for their pod are loaded. Cheap to clone.
@@ -171,7 +180,9 @@ async fn enforce(views: &Views, inner: &Inner) {
     // A point in time, so that frequent changes cannot postpone it.
     let mut verify_at = clock::now() + limits::PROXY_VERIFY;
     let mut reported = OverLimits::new();
+    let mut is_inherited = !views.are_confirmed() && inherited::may_exist().await;
     loop {
+        is_inherited &= !views.are_confirmed();
         if verify_at <= clock::now() {
             if let Some(tables) = &loaded
                 && !are_intact(tables).await
@@ -197,10 +208,8 @@ async fn enforce(views: &Views, inner: &Inner) {
             );
         }
         reported = over_limit;
-        let text = transaction(loaded.as_ref(), &wanted);
-        if !text.is_empty()
-            && let Err(error) = nft::load(text).await
-        {
+        let result = if is_inherited { extend(&wanted).await } else { load(loaded.as_ref(), &wanted).await };
+        if let Err(error) = result {
             tracing::warn!(error = %Chain(&error), "rules of network policies not loaded, will load all of them again");
             alarm.raise(nft::problem("the rules of NetworkPolicies", &error));
             loaded = None;
@@ -212,14 +221,16 @@ async fn enforce(views: &Views, inner: &Inner) {
         let isolates = !wanted.is_empty();
         inner.isolates.store(isolates, Ordering::Relaxed);
         inner.loaded_generation.send_replace(Some(turn));
-        loaded = Some(wanted);
+        if !is_inherited {
+            loaded = Some(wanted);
+        }
         let settle = tokio::select! {
             () = policies.changed() => true,
             () = slices.changed() => true,
             () = pods.changed() => true,
             // A pod is waiting, so skip the debounce.
             Ok(()) = requests.changed() => false,
-            () = clock::sleep_until(verify_at), if isolates => false,
+            () = clock::sleep_until(verify_at), if isolates || is_inherited => false,
         };
         if settle {
             tokio::select! {
@@ -264,6 +275,18 @@ impl Inner {
         });
         found.collect()
     }
+}
+
+async fn extend(wanted: &Tables) -> Result<(), ProgramError> {
+    for (family, content) in wanted {
+        inherited::extend(*family, content).await?;
+    }
+    Ok(())
+}
+
+async fn load(loaded: Option<&Tables>, wanted: &Tables) -> Result<(), ProgramError> {
+    let text = transaction(loaded, wanted);
+    if text.is_empty() { Ok(()) } else { nft::load(text).await }
 }
 
 /// Returns the transaction from `loaded` to `wanted`; empty if they are equal.

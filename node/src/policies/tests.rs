@@ -65,6 +65,33 @@ fn isolate(group: &Group, readiness: &Readiness) -> (Guard, SharedReflector<Pod>
 }
 
 #[test]
+fn pod_that_the_checkpoint_lacks_stays_isolated_until_a_server_responds() {
+    alone(|| async {
+        let group = Group::new("policies-test");
+        let (guard, _pods) = isolate(&group, &Readiness::default());
+        guard.admit("u1", &["10.244.0.50".to_owned()]).await.expect("in time");
+        group.stop(DEADLINE).await.expect("stops");
+
+        let pods: SharedReflector<Pod> = SharedReflector::detached();
+        pods.seed(vec![pod("u2")]);
+        let views =
+            Views { policies: SharedReflector::detached(), slices: SharedReflector::detached(), pods: pods.clone() };
+        views.policies.replace(vec![policy(json!({}))]);
+        views.slices.replace(Vec::new());
+        let group = Group::new("policies-test");
+        let guard = Guard::enforced();
+        group.spawn_until_stopped("policies", run(views, guard.clone()));
+        eventually(async || guard.admit("u2", &["10.244.0.5".to_owned()]).await.is_ok()).await;
+        until("the starting pod is isolated", |table| table.contains("10.244.0.5 : jump")).await;
+        assert!(table().await.contains("10.244.0.50 : jump"));
+
+        pods.replace(vec![pod("u2")]);
+        until("the deleted pod has no rules", |table| !table.contains("10.244.0.50")).await;
+        group.stop(DEADLINE).await.expect("stops");
+    });
+}
+
+#[test]
 fn the_node_is_not_ready_while_the_kernel_refuses_the_rules() {
     alone(|| async {
         let (group, readiness) = (Group::new("policies-test"), Readiness::default());

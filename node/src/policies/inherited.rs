@@ -1,0 +1,51 @@
+//! Extends the tables of an earlier agent while no server has confirmed the caches.
+//!
+//! Those tables may be newer than the checkpoint. Replacing them would end the isolation of every pod that the
+//! checkpoint lacks, so rules are only added.
+
+use pintle_api::family::Family;
+
+use super::model::{self, TABLE};
+use crate::nft::{self, Content, Shape, Table};
+use crate::program::ProgramError;
+
+/// Whether the kernel may have a table.
+pub(super) async fn may_exist() -> bool {
+    let Ok(chains) = nft::chains().await else { return true };
+    chains.iter().any(|chain| chain.table == TABLE)
+}
+
+/// Isolates the addresses in `wanted` that the kernel's table lacks. A missing or flushed table is replaced.
+pub(super) async fn extend(family: Family, wanted: &Content) -> Result<(), ProgramError> {
+    let table = Table(family, TABLE);
+    let shape = match nft::listed(table, &Shape::default()).await {
+        Ok(Some(shape)) if shape.chains.get("forward").is_some_and(|rules| *rules > 0) => shape,
+        Ok(_) | Err(ProgramError::Failed { .. }) => return nft::load(model::complete(family, wanted)).await,
+        Err(error) => return Err(error),
+    };
+    let ingress = nft::read(&["list", "map", nft::header(family), TABLE, "ingress"]).await?;
+    let egress = nft::read(&["list", "map", nft::header(family), TABLE, "egress"]).await?;
+
+    let text = part_to_skip(wanted, &shape, &ingress, &egress).difference(table, wanted);
+    if text.is_empty() { Ok(()) } else { nft::load(text).await }
+}
+
+/// The part of `wanted` for which the kernel has its own version. `ingress` and `egress` are listings of the maps.
+fn part_to_skip(wanted: &Content, shape: &Shape, ingress: &str, egress: &str) -> Content {
+    let has = |map: &str, address: &str| map.split_whitespace().any(|word| word == address);
+    let mut part = wanted.clone();
+    part.sets.retain(|name, _| shape.sets.contains(name));
+    part.chains.retain(|name, _| shape.chains.contains_key(name));
+    part.elements.retain(|(set, key), _| match set.as_str() {
+        "ingress" => has(ingress, key),
+        "egress" => has(egress, key),
+        _ if !shape.sets.contains(set) => false,
+        // These elements begin with the address of a local pod.
+        name if name == "selves" || name.starts_with("own-") => {
+            let address = key.split(' ').next().unwrap_or_default();
+            has(ingress, address) || has(egress, address)
+        }
+        _ => true,
+    });
+    part
+}
