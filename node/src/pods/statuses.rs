@@ -176,6 +176,15 @@ fn patch(pod: &PodId, status: &PodStatus) -> Result<Value, serde_json::Error> {
         for name in ["nominatedNodeName", "resourceClaimStatuses", "extendedResourceClaimStatus"] {
             fields.remove(name);
         }
+        if let Some(Value::Object(resources)) = fields.get_mut("resources") {
+            // Maps are merged, and a running pod reports fewer resources than a pending one.
+            for side in ["requests", "limits"] {
+                let Value::Object(amounts) = resources.entry(side).or_insert(Value::Null) else { continue };
+                for name in status.allocated_resources.iter().flat_map(|allocated| allocated.keys()) {
+                    amounts.entry(name.as_str()).or_insert(Value::Null);
+                }
+            }
+        }
         if let Some(conditions) = &status.conditions {
             fields.insert("conditions".to_owned(), own_conditions(conditions));
         }
@@ -236,6 +245,20 @@ async fn delete(client: &kube::Client, pod: &PodId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn resources_that_are_no_longer_reported_are_removed() {
+        let pod = PodId { namespace: "ns".into(), name: "p".into(), uid: "u".into() };
+        let all = json!({ "cpu": "1", "ephemeral-storage": "1Mi" });
+        let running = json!({ "allocatedResources": all, "resources": { "requests": { "cpu": "1" } } });
+        let body = patch(&pod, &serde_json::from_value(running.clone()).expect("a status")).expect("json");
+
+        for stored in [json!({}), json!({ "resources": { "requests": all, "limits": all } })] {
+            let schema = pintle_api::schema::message("core.v1.Pod");
+            let patched = pintle_api::patch::strategic(json!({ "status": stored }), &body, schema).expect("valid");
+            assert_eq!(patched["status"]["resources"], running["resources"]);
+        }
+    }
 
     #[test]
     fn a_patch_removes_what_is_absent_and_names_the_pod() {
