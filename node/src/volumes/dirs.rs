@@ -43,13 +43,15 @@ impl PodDirs {
         self
     }
 
-    /// The directories of all pods below `data_dir`.
+    /// The directories of all pods below `data_dir`. Stray files are skipped.
     pub(crate) fn all(data_dir: &Path) -> io::Result<Vec<Self>> {
         let entries = match fs::read_dir(data_dir.join("pods")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?.collect::<io::Result<Vec<_>>>()?,
         };
-        Ok(entries.iter().filter_map(|entry| Self::new(data_dir, &entry.file_name().to_string_lossy())).collect())
+        let is_stray = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| !kind.is_dir() && !kind.is_symlink());
+        let pods = entries.iter().filter(|entry| !is_stray(entry));
+        Ok(pods.filter_map(|entry| Self::new(data_dir, &entry.file_name().to_string_lossy())).collect())
     }
 
     /// Removes the directories of all pods but those whose uid is `claimed`; returns how many.

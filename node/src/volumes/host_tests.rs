@@ -154,6 +154,19 @@ fn uninstalling_keeps_the_administrators_disks() {
 }
 
 #[test]
+fn uninstalling_continues_after_a_damaged_pod() {
+    on_host(|host| {
+        let before = host.disk("data/pods/a/volumes/token");
+        fs::write(host.directory("data/pods/b").join("mounts"), "").expect("written");
+        let after = ["data/pods/c/volumes/token", "data/plugins/d/mount"].map(|name| host.disk(name));
+
+        let error = unmount_all(&host.directory("data")).expect_err("unreadable records");
+        assert!(error.to_string().starts_with("pod b: "), "{error}");
+        assert!(!before.exists() && !after.iter().any(|file| file.exists()));
+    });
+}
+
+#[test]
 fn removal_and_cloning_enter_no_mount() {
     on_host(|host| {
         tree::tests::nest(&host.directory("srv"), 0);

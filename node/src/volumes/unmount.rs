@@ -29,26 +29,40 @@ fn set_propagation(target: &Path, kind: MsFlags) -> nix::Result<()> {
 /// stay, except below `plugins`.
 ///
 /// # Errors
-/// If something stays mounted.
+/// If something stays mounted. The other pods and plugins are still unmounted.
 pub fn unmount_all(data_dir: &Path) -> io::Result<()> {
     let data_dir = match fs::canonicalize(data_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
-    for dirs in PodDirs::all(&data_dir)? {
-        dirs.unmount_own(dirs.root())?;
-    }
-
-    // Drivers choose their own paths there.
-    match fs::read_dir(data_dir.join("plugins")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => (),
-        entries => entries?.try_for_each(|entry| unmount_below(&entry?.path()))?,
-    }
+    unmount_pods(&data_dir).and(unmount_plugins(&data_dir))?;
 
     if shared::is_bound_to_itself(&MountTable::read()?, &data_dir) {
         shared::unshare(&data_dir)?;
     }
     Ok(())
+}
+
+fn unmount_pods(data_dir: &Path) -> io::Result<()> {
+    let mut result = Ok(());
+    for dirs in PodDirs::all(data_dir)? {
+        let name_pod = |error: io::Error| io::Error::new(error.kind(), format!("pod {}: {error}", dirs.uid()));
+        result = result.and(dirs.unmount_own(dirs.root()).map_err(name_pod));
+    }
+    result
+}
+
+/// Unmounts everything below `plugins`, where drivers choose their own paths.
+fn unmount_plugins(data_dir: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(data_dir.join("plugins")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        other => other?,
+    };
+    let mut result = Ok(());
+    for entry in entries {
+        result = result.and(entry.and_then(|entry| unmount_below(&entry.path())));
+    }
+    result
 }
 
 /// Internal. Unmounts everything at and below `root`, which is not followed if it is a symlink. Mounts below the source
