@@ -88,6 +88,8 @@ pub const REFERENCE_SILENCE: Duration = Duration::from_secs(10);
 pub(crate) const VOLUME_RETRY: Duration = Duration::from_millis(500);
 /// Maximum backoff of a volume's teardown, for which the pod's deletion waits.
 pub(crate) const VOLUME_TEARDOWN_RETRY_MAX: Duration = Duration::from_secs(5);
+/// How long the agent watches for the mount of a NodePublishVolume that it gave up. Several times the call's timeout.
+pub(crate) const LATE_PUBLISH_WATCH: Duration = Duration::from_secs(600);
 /// Concurrent operations on one pod's projected volumes and emptyDirs, and again on its other volumes except those of
 /// CSI drivers. Each can hold a thread.
 pub(crate) const VOLUME_OPERATIONS: usize = 8;
@@ -178,6 +180,8 @@ pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 pub const PRESSURE_HOLD: Duration = Duration::from_secs(300);
 /// Measuring the disk usage of pods takes at most 1/N of the time.
 pub const PRESSURE_SHARE: u32 = 20;
+/// Longest delay of an eviction check by the measurement of pods with disk limits. A later check uses a slower result.
+pub(crate) const DISK_USAGE_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait for an evicted pod to stop before the next one is evicted.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 /// Longest pause of disk evictions while an evicted pod's files are being deleted. Millions of files take minutes.

@@ -96,6 +96,22 @@ impl Driver {
         self.hangs.send_replace(hangs);
     }
 
+    async fn publish(&self, request: api::NodePublishVolumeRequest) -> Result<(), Status> {
+        self.hangs.subscribe().wait_for(|hangs| !hangs).await.map_err(internal)?;
+        let pod = request.volume_context.get("csi.storage.k8s.io/pod.name").cloned().unwrap_or_default();
+        let is_ephemeral = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
+        let volume = self.volumes.join(if is_ephemeral { &pod } else { &request.volume_id });
+        if is_ephemeral {
+            fs::create_dir_all(&volume).map_err(internal)?;
+            fs::write(volume.join("told"), request.volume_context.get("word").cloned().unwrap_or_default())
+                .map_err(internal)?;
+        }
+        self.record("publish", &pod);
+        self.published.lock().expect("no panic").insert(pod, request.clone());
+        let from = if volume.is_dir() && !is_ephemeral { self.host_path(&request.staging_target_path) } else { volume };
+        self.bind(&from, &request.target_path)
+    }
+
     fn record(&self, what: &str, volume: &str) {
         self.calls.lock().expect("no panic").push(format!("{what} {volume}"));
     }
@@ -222,19 +238,9 @@ impl Node for Driver {
         request: Request<api::NodePublishVolumeRequest>,
     ) -> Result<Response<api::NodePublishVolumeResponse>, Status> {
         let request = request.into_inner();
-        self.hangs.subscribe().wait_for(|hangs| !hangs).await.map_err(internal)?;
-        let pod = request.volume_context.get("csi.storage.k8s.io/pod.name").cloned().unwrap_or_default();
-        let is_ephemeral = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
-        let volume = self.volumes.join(if is_ephemeral { &pod } else { &request.volume_id });
-        if is_ephemeral {
-            fs::create_dir_all(&volume).map_err(internal)?;
-            fs::write(volume.join("told"), request.volume_context.get("word").cloned().unwrap_or_default())
-                .map_err(internal)?;
-        }
-        self.record("publish", &pod);
-        self.published.lock().expect("no panic").insert(pod, request.clone());
-        let from = if volume.is_dir() && !is_ephemeral { self.host_path(&request.staging_target_path) } else { volume };
-        self.bind(&from, &request.target_path)?;
+        // Like a real mount, this continues if the call is cancelled.
+        let driver = self.clone();
+        tokio::spawn(async move { driver.publish(request).await }).await.map_err(internal)??;
         Ok(Response::new(api::NodePublishVolumeResponse {}))
     }
 

@@ -257,8 +257,18 @@ impl World {
         self.cluster
             .kubectl(&["delete", "pod", "--timeout=60s", "plain"].into_iter().chain(given_up).collect::<Vec<_>>())
             .ok();
+        self.drivers[1].calls();
         self.drivers[1].hang(false);
         self.runs("waits-0");
+
+        step("what the driver publishes for deleted pods is unpublished again");
+        self.cluster.until("only the running pod has a volume", 60, || {
+            let pods = std::fs::read_dir(self.cluster.path("w2/data/pods")).expect("listed").flatten();
+            let with_volume = pods.filter(|pod| pod.path().join("volumes/kubernetes.io~csi/data").exists());
+            (with_volume.count() == 1).then_some(())
+        });
+        let calls = self.drivers[1].calls();
+        assert!(calls.iter().any(|call| call.starts_with("unpublish")), "{calls:?}");
     }
 
     fn a_block_device(&self) {

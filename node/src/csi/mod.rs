@@ -19,6 +19,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
+use pintle_base::clock::Instant;
 use pintle_client::attachments::unique_name;
 use tokio::sync::watch;
 
@@ -41,6 +42,8 @@ pub struct Drivers {
     in_use: watch::Sender<BTreeSet<String>>,
     /// The `volumesInUse` that the API server has accepted.
     reported: watch::Sender<BTreeSet<String>>,
+    /// The NodePublishVolume calls whose outcome is unknown, and since when, by the directory of their record.
+    uncertain: watch::Sender<BTreeMap<PathBuf, (records::Record, Instant)>>,
     /// Per-volume locks, which serialise the calls for each volume.
     locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -57,6 +60,7 @@ impl Drivers {
             node_infos: watch::Sender::default(),
             in_use: watch::Sender::new(in_use),
             reported: watch::Sender::default(),
+            uncertain: watch::Sender::default(),
             locks: Mutex::default(),
         }
     }
@@ -109,7 +113,7 @@ impl PluginHandler for Drivers {
     }
 
     async fn serve(&self, name: &str) {
-        self.unstage_unused(name).await;
+        tokio::join!(self.unstage_unused(name), self.watch_uncertain_publishes(name));
     }
 
     async fn forget(&self, name: &str) {

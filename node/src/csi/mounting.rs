@@ -18,6 +18,7 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::attachments::{attachment_name, unique_name};
+use tokio_util::sync::CancellationToken;
 
 use super::Drivers;
 use super::driver::{Driver, DriverError, MountParams};
@@ -95,12 +96,27 @@ impl Drivers {
         dirs: &PodDirs,
         name: &str,
         source: &Source,
-        mut given: MountParams,
+        given: MountParams,
         ownership: Option<Ownership>,
     ) -> Result<(), MountError> {
+        self.publish_until(dirs, name, source, given, ownership, &CancellationToken::new()).await
+    }
+
+    /// Like [`Self::publish`], but gives up a hung NodePublishVolume after `stop`. The record stays, so the volume is
+    /// unpublished all the same. NodeStageVolume is awaited: a late one would mount a disk that is being detached.
+    pub(crate) async fn publish_until(
+        &self,
+        dirs: &PodDirs,
+        name: &str,
+        source: &Source,
+        mut given: MountParams,
+        ownership: Option<Ownership>,
+        stop: &CancellationToken,
+    ) -> Result<(), MountError> {
         let driver = self.get(&source.driver)?;
+        let silent = || DriverError::Silent { driver: source.driver.clone(), call: "NodePublishVolume" };
         let turn = self.turn(&unique_name(&source.driver, &source.handle));
-        let _turn = turn.lock().await;
+        let _turn = unless_hung_after(stop, turn.lock()).await.ok_or_else(silent)?;
         let spot = self.spot(dirs, source);
         let record = Record {
             driver_name: source.driver.clone(),
@@ -124,11 +140,19 @@ impl Drivers {
         let mut staging = String::new();
         if driver.stages() && !source.is_ephemeral {
             staging = self.paths.known(&spot.staging);
-            self.stage(&driver, source, &given, &spot.staging, record).await?;
+            self.stage(&driver, source, &given, &spot.staging, record.clone()).await?;
         }
         let parent = spot.target.parent().map(Path::to_owned).unwrap_or_default();
         blocking::run(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
-        driver.publish(source, &given, &staging, &self.paths.known(&spot.target)).await?;
+
+        let published = unless_hung_after(stop, driver.publish(source, &given, &staging, &record.target_path)).await;
+        if let Err(error) = published.unwrap_or_else(|| Err(silent())) {
+            if !error.is_final() {
+                self.uncertain.send_modify(|calls| drop(calls.insert(spot.directory, (record, clock::now()))));
+            }
+            return Err(error.into());
+        }
+
         let target = spot.target;
         let dirs = dirs.clone();
         let name = name.to_owned();
@@ -233,19 +257,31 @@ impl Drivers {
     /// Returns the names of a pod's CSI volumes: for a PVC, that of its PersistentVolume.
     pub(crate) async fn published(&self, dirs: &PodDirs) -> Vec<String> {
         let pod = dirs.root().to_owned();
-        let mounted = blocking::run(move || records::of_pod(&pod)).await;
-        mounted.iter().filter_map(|(directory, _)| Some(directory.file_name()?.to_str()?.to_owned())).collect()
+        blocking::run(move || records::volume_names(&pod)).await
     }
 
     /// Unpublishes one of the [`Self::published`] volumes. The caller has unmounted its subPaths.
     pub(crate) async fn release_volume(&self, dirs: &PodDirs, name: &str) -> Result<(), MountError> {
         let directory = records::volume_dir(dirs.root(), name);
         let recorded = directory.clone();
-        let Some(record) = blocking::run(move || records::read(&recorded)).await else { return Ok(()) };
+        // As on a kubelet, an unreadable record keeps the pod: only the driver can undo what it has set up.
+        let record = blocking::run(move || records::try_read(&recorded)).await;
+        let Some(record) = record.map_err(failed("read the volume's mount record"))? else { return Ok(()) };
 
         let driver = self.get(&record.driver_name)?;
         let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
         let _turn = turn.lock().await;
+        self.unpublish_recorded(&driver, directory, &record).await?;
+        if let Err(error) = self.unstage(&driver, &record).await {
+            // The volume is unpublished, so the pod need not wait.
+            stays_staged(&record, &error);
+            driver.left_staged.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Unpublishes a volume, and removes the `directory` of its record. The caller holds the volume's lock.
+    async fn unpublish_recorded(&self, driver: &Driver, directory: PathBuf, record: &Record) -> Result<(), MountError> {
         let target = self.paths.here(Path::new(&record.target_path));
         match driver.unpublish(&record.volume_handle, &record.target_path).await {
             Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
@@ -258,11 +294,47 @@ impl Drivers {
             }
             records::remove(&directory)
         });
-        removed.await.map_err(failed("remove the volume's directory"))?;
-        if let Err(error) = self.unstage(&driver, &record).await {
-            // The volume is unpublished, so the pod need not wait.
-            stays_staged(&record, &error);
-            driver.left_staged.notify_one();
+        removed.await.map_err(failed("remove the volume's directory"))
+    }
+
+    /// Unpublishes what the driver `name` publishes after the volume's teardown. Runs until dropped.
+    pub(super) async fn watch_uncertain_publishes(&self, name: &str) {
+        let mut changes = self.uncertain.subscribe();
+        loop {
+            let mut calls = changes.borrow_and_update().clone();
+            calls.retain(|_, (record, _)| record.driver_name == name);
+            if calls.is_empty() {
+                let _ = changes.changed().await; // `self` holds the sender
+                continue;
+            }
+
+            for (directory, (record, since)) in calls {
+                if let Err(error) = self.undo_late_publish(&directory, &record).await {
+                    let volume = record.volume_handle;
+                    tracing::warn!(error = %Chain(&error), volume, "a volume that was published late stays, will retry");
+                } else if since.elapsed() >= limits::LATE_PUBLISH_WATCH {
+                    self.uncertain
+                        .send_modify(|calls| calls.retain(|path, (_, at)| *path != directory || *at != since));
+                }
+            }
+            clock::sleep(limits::VOLUME_TEARDOWN_RETRY_MAX).await;
+        }
+    }
+
+    async fn undo_late_publish(&self, directory: &Path, record: &Record) -> Result<(), MountError> {
+        let driver = self.get(&record.driver_name)?;
+        let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
+        // Another call for this volume may hang, and must not delay the other volumes.
+        let Ok(_turn) = turn.try_lock() else { return Ok(()) };
+
+        let recorded = directory.to_owned();
+        let target = self.paths.here(Path::new(&record.target_path));
+        // A volume that has a record is in use, or its teardown is still to come.
+        let is_late = blocking::run(move || {
+            matches!(records::try_read(&recorded), Ok(None)) && target.try_exists().unwrap_or(true)
+        });
+        if is_late.await {
+            self.unpublish_recorded(&driver, directory.to_owned(), record).await?;
         }
         Ok(())
     }
@@ -313,6 +385,18 @@ impl Drivers {
     }
 }
 
+/// Awaits `work`, but after `stop` only for as long as a healthy driver takes.
+async fn unless_hung_after<F: Future>(stop: &CancellationToken, work: F) -> Option<F::Output> {
+    let given_up = async {
+        stop.cancelled().await;
+        clock::sleep(limits::DRIVER_SLOW).await;
+    };
+    tokio::select! {
+        output = work => Some(output),
+        () = given_up => None,
+    }
+}
+
 fn stays_staged(volume: &Record, error: &MountError) {
     tracing::warn!(error = %Chain(error), volume = volume.volume_handle, "a volume that no pod uses stays staged, will retry");
 }
@@ -348,5 +432,19 @@ mod tests {
         fs::remove_file(path.join("row")).expect("removed");
         clear(&path).expect("removed");
         assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn corrupt_record_fails_the_release_and_is_named() {
+        let data = tempfile::tempdir().expect("directory");
+        let dirs = PodDirs::new(data.path(), "a").expect("plain");
+        let directory = records::volume_dir(dirs.root(), "pv");
+        fs::create_dir_all(&directory).expect("made");
+        let drivers = Drivers::new(data.path().to_owned(), "node");
+        drivers.release(&dirs).await.expect("nothing is recorded");
+
+        fs::write(directory.join("vol_data.json"), "corrupt").expect("written");
+        let error = drivers.release(&dirs).await.expect_err("unreadable");
+        assert!(Chain(&error).to_string().contains("pv/vol_data.json"), "{error:?}");
     }
 }

@@ -77,13 +77,29 @@ pub fn remove(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Like [`try_read`], but only logs an error.
 pub fn read(directory: &Path) -> Option<Record> {
-    let bytes = fs::read(directory.join(FILE)).ok()?;
-    let read = serde_json::from_slice(&bytes);
-    read.inspect_err(
-        |error| tracing::warn!(%error, directory = %directory.display(), "record of a volume is unreadable"),
-    )
-    .ok()
+    try_read(directory).inspect_err(|error| tracing::warn!(%error, "record of a volume is unreadable")).ok().flatten()
+}
+
+/// Returns `None` if there is no record. An error names the file.
+pub(super) fn try_read(directory: &Path) -> io::Result<Option<Record>> {
+    let path = directory.join(FILE);
+    match fs::read(&path).and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from)) {
+        Ok(record) => Ok(Some(record)),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// The names of a pod's volumes that have a record, even an unreadable one.
+pub(super) fn volume_names(pod: &Path) -> Vec<String> {
+    let recorded = below(&pod.join(OF_PODS)).filter(|directory| !matches!(try_read(directory), Ok(None)));
+    recorded.filter_map(|directory| Some(directory.file_name()?.to_str()?.to_owned())).collect()
 }
 
 fn below(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
@@ -105,7 +121,6 @@ pub fn of_pods(data_dir: &Path) -> Vec<(PathBuf, Record)> {
 /// # Errors
 /// If a record with the volume's name cannot be read, because that pod may still use the volume.
 pub(super) fn is_published(data_dir: &Path, volume: &Record) -> io::Result<bool> {
-    let is_missing = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
     let pods = match fs::read_dir(data_dir.join("pods")) {
         Err(error) if is_missing(&error) => return Ok(false),
         listed => listed?,

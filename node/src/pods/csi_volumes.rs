@@ -12,6 +12,7 @@ use pintle_base::error::Chain;
 use pintle_client::Key;
 use pintle_client::attachments::{attachment_name, unique_name};
 use pintle_rules::claims::{claim_of, size_of};
+use tokio_util::sync::CancellationToken;
 
 use super::references::{Loaded, SECRET_AGE};
 use super::slow::warn_if_slow;
@@ -50,7 +51,7 @@ pub fn source(pod: &Pod, volume: &Volume, loaded: &Loaded) -> Result<Option<Sour
     Ok(Source::of_claimed(&loaded.volume(pod, volume, &claim)?, read_only))
 }
 
-/// Publishes `volume`, or republishes or expands it if necessary.
+/// Publishes `volume`, or republishes or expands it if necessary. A hung publish is given up after `stop`.
 pub async fn set_up(
     context: &Context,
     pod: &Pod,
@@ -58,6 +59,7 @@ pub async fn set_up(
     (volume, source): (&Volume, &Source),
     loaded: &Loaded,
     stage: Stage,
+    stop: &CancellationToken,
 ) -> Result<(), Unready> {
     let failed =
         |text: String| Unready::Failed(format!("MountVolume.SetUp failed for volume \"{}\" : {text}", source.name));
@@ -76,7 +78,7 @@ pub async fn set_up(
         policy.check(source).map_err(failed)?;
         let given = given(context, pod, source, &policy, is_first).await?;
         let ownership = ownership_of(pod).filter(|_| is_first && policy.gives_to_groups(source));
-        let publishing = Box::pin(context.drivers.publish(dirs, &volume.name, source, given, ownership));
+        let publishing = Box::pin(context.drivers.publish_until(dirs, &volume.name, source, given, ownership, stop));
         let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
         let hung = format!(
             "volume \"{name}\" is not mounted after {seconds} s: CSI driver {driver} has not responded, or the volume \

@@ -36,6 +36,7 @@ use crate::{blocking, limits, metrics};
 use disks::{Counted, Devices};
 use images::Images;
 use plan::Candidate;
+use space::{Measurement, Spaces};
 
 #[doc(hidden)]
 pub use crate::compat::pressure::*;
@@ -54,6 +55,8 @@ struct EvictionManager {
     image_gc_due: Instant,
     /// When the pods' ephemeral storage limits are checked next.
     limits_due: Instant,
+    /// The unfinished measurement for that check. The checks of the node do not wait for it.
+    measurement: Option<Measurement>,
     /// When each resource was last short.
     pressed: BTreeMap<Resource, Instant>,
     /// When each soft threshold was first crossed.
@@ -93,6 +96,7 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         image_fs: None,
         image_gc_due: clock::now(),
         limits_due: clock::now(),
+        measurement: None,
         pressed: BTreeMap::new(),
         crossed: BTreeMap::new(),
         evicted: BTreeMap::new(),
@@ -119,10 +123,7 @@ impl EvictionManager {
         self.evicted.retain(|_, at| at.elapsed() < limits::EVICTION_DELETION_WAIT);
         self.removed_layers.retain(|_, layers| layers.at.elapsed() < limits::LAYER_DELETION_WAIT);
         if self.limits_due <= clock::now() {
-            let began = clock::now();
             let evicted = self.enforce_storage_limits().await?;
-            // Measure less often if there are many files.
-            self.limits_due = clock::now() + began.elapsed() * limits::PRESSURE_SHARE;
             // These pods may also be the cause of a shortage.
             self.wait_for_release(&evicted, limits::EVICTION_WAIT).await;
         }
@@ -363,12 +364,19 @@ impl EvictionManager {
         let pods = self.pods.list();
         let limited: Vec<&Pod> =
             pods.iter().map(|pod| &**pod).filter(|pod| plan::is_limited(pod) && self.is_evictable(pod)).collect();
-        if limited.is_empty() {
+        if limited.is_empty() && self.measurement.is_none() {
             return Ok(Vec::new());
         }
 
+        let mut measurement = self.measurement.take().unwrap_or_else(|| self.begin_measurement(&limited, Counted::ALL));
+        let Some((spaces, next_due)) = measurement.result_unless_slow().await else {
+            self.measurement = Some(measurement);
+            return Ok(Vec::new());
+        };
+        self.limits_due = next_due;
+
         let mut uids = Vec::new();
-        for candidate in self.candidates(&limited, Resource::Disk, Counted::ALL).await? {
+        for candidate in self.candidates(&limited, spaces).await? {
             if let Some(why) = plan::excess(&candidate) {
                 let layers = self.layers().await.unwrap_or_default();
                 self.expect_deletion(candidate.pod.metadata.uid.as_deref().unwrap_or_default(), &layers);
@@ -382,7 +390,11 @@ impl EvictionManager {
     async fn reclaim(&mut self, short: Shortage) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
         let there: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| self.is_evictable(pod)).collect();
-        let mut candidates = self.candidates(&there, short.signal.resource(), self.counted).await?;
+        let spaces = match short.signal.resource() {
+            Resource::Disk => self.begin_measurement(&there, self.counted).result().await.0,
+            Resource::Memory | Resource::Pids => Spaces::new(),
+        };
+        let mut candidates = self.candidates(&there, spaces).await?;
 
         // A container that fills the disk often exits because of that.
         let counts_layers = short.signal.resource() == Resource::Disk && self.counted.layers;
@@ -453,28 +465,23 @@ impl EvictionManager {
         Ok(layers)
     }
 
+    fn begin_measurement(&self, pods: &[&Pod], counted: Counted) -> Measurement {
+        let with_directories = pods.iter().filter_map(|&pod| {
+            let dirs = PodDirs::new(&self.context.data_dir, pod.metadata.uid.as_deref()?)?;
+            Some((pod.clone(), dirs, config::log_directory(&self.context.facts, pod)))
+        });
+        Measurement::begin(with_directories.collect(), counted)
+    }
+
     /// Returns `pods` with their usage.
-    async fn candidates<'p>(
-        &self,
-        pods: &[&'p Pod],
-        resource: Resource,
-        counted: Counted,
-    ) -> Result<Vec<Candidate<'p>>, RuntimeError> {
+    async fn candidates<'p>(&self, pods: &[&'p Pod], mut spaces: Spaces) -> Result<Vec<Candidate<'p>>, RuntimeError> {
         let containers = self.context.usage.containers().await?;
         let mut candidates = Vec::new();
         for pod in pods {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             let own = || containers.iter().filter(|container| container.pod_uid == uid);
             let of = |amount: fn(&ContainerUsage) -> u64| own().map(|one| (one.name.clone(), amount(one))).collect();
-            let space = match (resource, PodDirs::new(&self.context.data_dir, uid)) {
-                (Resource::Disk, Some(dirs)) => {
-                    let (pod, logs) = ((*pod).clone(), config::log_directory(&self.context.facts, pod));
-                    tokio::task::spawn_blocking(move || space::of(&pod, &dirs, &logs, counted))
-                        .await
-                        .unwrap_or_default()
-                }
-                _ => space::Space::default(),
-            };
+            let space = spaces.remove(uid).unwrap_or_default();
             let (memory, written) = (of(|one| one.taken.working_set), of(|one| one.written));
             candidates.push(Candidate { pod, memory, written, space });
         }

@@ -3,15 +3,17 @@
 //! Invariant: the walk never follows a pod's symlinks out of its directories, even if the pod changes them meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
+use pintle_base::clock::{self, Instant};
 use rustix::fs::{Mode, OFlags, Stat, fstat, open};
 use rustix::io::Errno;
+use tokio::task::JoinHandle;
 
 use super::disks::Counted;
-use crate::tree;
 use crate::volumes::PodDirs;
+use crate::{limits, tree};
 
 /// A pod's disk usage in bytes, without its containers' writable layers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +33,38 @@ pub struct Space {
 impl Space {
     pub fn sum(&self) -> u64 {
         self.volumes.values().chain(self.logs.values()).sum::<u64>() + self.files
+    }
+}
+
+/// The disk usage of pods, by uid.
+pub(super) type Spaces = BTreeMap<String, Space>;
+
+/// A measurement that runs on a blocking thread. Its result includes when the next one is due.
+pub(super) struct Measurement(JoinHandle<(Spaces, Instant)>);
+
+impl Measurement {
+    /// Starts to measure pods, each given with its log directory.
+    pub(super) fn begin(pods: Vec<(Pod, PodDirs, PathBuf)>, counted: Counted) -> Self {
+        Self(tokio::task::spawn_blocking(move || {
+            let began = clock::now();
+            let spaces: Spaces =
+                pods.iter().map(|(pod, dirs, logs)| (dirs.uid(), of(pod, dirs, logs, counted))).collect();
+            // Measure less often if there are many files.
+            (spaces, clock::now() + began.elapsed() * limits::PRESSURE_SHARE)
+        }))
+    }
+
+    /// Waits for the result, which can be taken once.
+    pub(super) async fn result(&mut self) -> (Spaces, Instant) {
+        (&mut self.0).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the disk usage of pods was not measured");
+            (Spaces::new(), clock::now())
+        })
+    }
+
+    /// Like [`Self::result`], but waits only briefly. After `None`, the measurement continues.
+    pub(super) async fn result_unless_slow(&mut self) -> Option<(Spaces, Instant)> {
+        clock::timeout(limits::DISK_USAGE_WAIT, self.result()).await.ok()
     }
 }
 
@@ -144,5 +178,18 @@ mod tests {
         let space = of(&serde_json::from_value(pod).expect("pod"), &dirs, dir.path(), Counted::ALL);
         assert!(space.sum() >= 4 << 20, "{space:?}");
         assert_eq!(space.inodes, 203);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_measurement_is_not_awaited_and_keeps_its_result() {
+        let mut measurement = Measurement(tokio::spawn(async {
+            clock::sleep(limits::EVICTION_INTERVAL).await;
+            (Spaces::from([("u1".to_owned(), Space::default())]), clock::now())
+        }));
+        assert!(measurement.result_unless_slow().await.is_none());
+
+        clock::sleep(limits::EVICTION_INTERVAL).await;
+        let (spaces, _) = measurement.result_unless_slow().await.expect("finished");
+        assert!(spaces.contains_key("u1"));
     }
 }

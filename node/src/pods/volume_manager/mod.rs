@@ -3,7 +3,7 @@
 //!
 //! Invariants: a volume has at most one operation in flight, which is never cancelled, so a hung volume holds one
 //! thread and is not removed during its setup. No task waits for the pod's worker. A volume whose refresh fails keeps
-//! its files.
+//! its files. Only a hung NodePublishVolume, which holds no thread, is given up for the teardown.
 
 mod setup;
 mod teardown;
@@ -11,6 +11,8 @@ mod teardown;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
@@ -26,9 +28,9 @@ use self::setup::Setup;
 use self::teardown::Teardown;
 use super::Context;
 use super::csi_volumes::Unready;
-use crate::limits;
 use crate::pod_spec::{is_over, resources};
 use crate::volumes::{self, PodDirs, Stage};
+use crate::{blocking, limits};
 
 /// The worker's handle of its pod's volume tasks.
 pub(super) struct VolumeManager {
@@ -60,6 +62,8 @@ struct Task {
     state: watch::Sender<State>,
     /// The volume's name among the pod's CSI volumes. Set before the driver is first called.
     csi_name: OnceLock<String>,
+    /// Whether a setup has completed, and its mount has not been found missing since.
+    is_set_up: AtomicBool,
     ended: CancellationToken,
 }
 
@@ -158,6 +162,18 @@ impl Task {
         }
         state == State::Ready
     }
+
+    /// Turns the start of a CSI volume that is still mounted at `path` into a refresh. As on a kubelet, a new sandbox
+    /// then repeats neither NodePublishVolume nor the `fsGroup` change.
+    async fn csi_stage(&self, stage: Stage, path: PathBuf) -> Stage {
+        if stage == Stage::Refresh || !self.is_set_up.load(Ordering::Relaxed) {
+            return stage;
+        }
+        // If in doubt, publish: the call is idempotent.
+        let is_mounted = blocking::run(move || volumes::is_mounted(&path)).await.unwrap_or(false);
+        self.is_set_up.store(is_mounted, Ordering::Relaxed);
+        if is_mounted { Stage::Refresh } else { Stage::Start }
+    }
 }
 
 impl Shared {
@@ -203,6 +219,7 @@ impl Shared {
             }
         }
 
+        task.is_set_up.store(true, Ordering::Relaxed);
         task.state.send_replace(State::Ready);
         if self.tasks.values().all(|task| *task.state.borrow() != State::Requested) {
             self.wake.notify_one();

@@ -95,12 +95,16 @@ impl Setup<'_> {
         }
 
         if let Some(source) = csi_volumes::source(pod, volume, &loaded)? {
+            let task = &shared.tasks[&volume.name];
+            let checking = task.csi_stage(stage, dirs.volume(&volume.name));
+            let Some(stage) = shared.stop.run_until_cancelled(checking).await else { return Ok(()) };
+
             // In this order, so that a teardown either finds the name and waits, or prevents the call.
-            shared.tasks[&volume.name].csi_name.get_or_init(|| source.name.clone());
+            task.csi_name.get_or_init(|| source.name.clone());
             if shared.stop.is_cancelled() {
                 return Ok(());
             }
-            return csi_volumes::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;
+            return csi_volumes::set_up(context, pod, dirs, (volume, &source), &loaded, stage, &shared.stop).await;
         }
         // Other mounts need no refresh, and touching one would block if its file server hangs.
         if stage == Stage::Refresh {

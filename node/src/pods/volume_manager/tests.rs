@@ -117,3 +117,16 @@ async fn hung_sub_path_keeps_no_empty_dir_and_setup_waits_for_the_teardown() {
     clock::sleep(DEADLINE).await;
     assert!(fixture.manager.request_all() && scratch.exists());
 }
+
+#[tokio::test]
+async fn new_sandbox_publishes_a_csi_volume_only_if_its_mount_is_gone() {
+    let unmounted = tempfile::tempdir().expect("directory");
+    let mounted = || PathBuf::from("/proc");
+    let task = Task::default();
+    assert_eq!(task.csi_stage(Stage::Start, mounted()).await, Stage::Start);
+
+    task.is_set_up.store(true, Ordering::Relaxed);
+    assert_eq!(task.csi_stage(Stage::Start, mounted()).await, Stage::Refresh);
+    assert_eq!(task.csi_stage(Stage::Start, unmounted.path().to_owned()).await, Stage::Start);
+    assert_eq!(task.csi_stage(Stage::Start, mounted()).await, Stage::Start, "that setup has not completed");
+}
