@@ -3,6 +3,9 @@
 //! Those tables may be newer than the checkpoint. Replacing them would end the isolation of every pod that the
 //! checkpoint lacks, so rules are only added.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use pintle_api::family::Family;
 
 use super::model::{self, TABLE};
@@ -16,7 +19,8 @@ pub(super) async fn may_exist() -> bool {
 }
 
 /// Isolates the addresses in `wanted` that the kernel's table lacks. A missing or flushed table is replaced.
-pub(super) async fn extend(family: Family, wanted: &Content) -> Result<(), ProgramError> {
+/// `starting` has the addresses of the pods for which this agent starts containers.
+pub(super) async fn extend(family: Family, wanted: &Content, starting: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
     let table = Table(family, TABLE);
     let shape = match nft::listed(table, &Shape::default()).await {
         Ok(Some(shape)) if shape.chains.get("forward").is_some_and(|rules| *rules > 0) => shape,
@@ -26,8 +30,32 @@ pub(super) async fn extend(family: Family, wanted: &Content) -> Result<(), Progr
     let ingress = nft::read(&["list", "map", nft::header(family), TABLE, "ingress"]).await?;
     let egress = nft::read(&["list", "map", nft::header(family), TABLE, "egress"]).await?;
 
-    let text = part_to_skip(wanted, &shape, &ingress, &egress).difference(table, wanted);
+    let mut text = part_to_skip(wanted, &shape, &ingress, &egress).difference(table, wanted);
+    for address in starting {
+        for (map, listing) in [("ingress", &ingress), ("egress", &egress)] {
+            text.extend(require_both_chains(table, wanted, map, listing, &address.to_string()));
+        }
+    }
     if text.is_empty() { Ok(()) } else { nft::load(text).await }
+}
+
+/// Returns the commands that make an address pass its wanted chain as well as the one in `listing`, if they differ.
+/// The kernel's chain is either newer than the checkpoint or that of the address's former owner, so neither is safe alone.
+fn require_both_chains(table: Table<'_>, wanted: &Content, map: &str, listing: &str, address: &str) -> Option<String> {
+    let own = wanted.elements.get(&(map.to_owned(), address.to_owned()))?.strip_prefix("jump ")?;
+    // An element is listed as `ADDRESS : jump CHAIN,`.
+    let inherited = listing.split_whitespace().skip_while(|word| *word != address).nth(3)?.trim_end_matches(',');
+    // Also true for a chain that an earlier call made.
+    if inherited.ends_with(own) {
+        return None;
+    }
+
+    let both = format!("both-{}-{own}", nft::digest(&[inherited]));
+    let mut text = format!("add chain {table} {both}\nflush chain {table} {both}\n");
+    nft::add_rules(table, &both, &[format!("jump {inherited}"), format!("jump {own}")], &mut text);
+    text += &format!("delete element {table} {map} {{ {address} }}\n");
+    text += &format!("add element {table} {map} {{ {address} : jump {both} }}\n");
+    Some(text)
 }
 
 /// The part of `wanted` for which the kernel has its own version. `ingress` and `egress` are listings of the maps.

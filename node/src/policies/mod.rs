@@ -122,6 +122,10 @@ impl Guard {
                 Some((known, turn)) if *known == addresses => *turn,
                 _ => {
                     let turn = *inner.requested.borrow() + 1;
+                    // An address has one owner, whose policies alone apply to it.
+                    for (former, _) in places.values_mut() {
+                        former.retain(|address| !addresses.contains(address));
+                    }
                     places.insert(uid.to_owned(), (addresses, turn));
                     inner.requested.send_replace(turn);
                     turn
@@ -208,7 +212,11 @@ async fn enforce(views: &Views, inner: &Inner) {
             );
         }
         reported = over_limit;
-        let result = if is_inherited { extend(&wanted).await } else { load(loaded.as_ref(), &wanted).await };
+        let result = if is_inherited {
+            extend(&wanted, &inner.admitted_addresses()).await
+        } else {
+            load(loaded.as_ref(), &wanted).await
+        };
         if let Err(error) = result {
             tracing::warn!(error = %Chain(&error), "rules of network policies not loaded, will load all of them again");
             alarm.raise(nft::problem("the rules of NetworkPolicies", &error));
@@ -259,15 +267,23 @@ impl Inner {
         (tables, over_limit)
     }
 
+    /// Returns the addresses that were passed to [`Guard::admit`].
+    fn admitted_addresses(&self) -> BTreeSet<IpAddr> {
+        self.places.lock().values().flat_map(|(addresses, _)| addresses.iter().copied()).collect()
+    }
+
     /// Returns this node's pods with their addresses in `family`.
     fn addressed(&self, family: Family, pods: &SharedReflector<Pod>) -> Vec<(Arc<Pod>, Vec<IpAddr>)> {
         let pods = pods.list();
+        let taken = self.admitted_addresses();
         let there: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
         let mut places = self.places.lock();
         places.retain(|uid, _| there.contains(uid.as_str()));
         let found = pods.iter().map(|pod| {
             let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
-            let reported = || reported.filter_map(|ip| ip.ip.parse().ok()).collect();
+            // An outdated status may show an address that another pod has by now.
+            let reported =
+                || reported.filter_map(|ip| ip.ip.parse::<IpAddr>().ok()).filter(|ip| !taken.contains(ip)).collect();
             let known = places.get(pod.metadata.uid.as_deref().unwrap_or_default());
             let mut addresses: Vec<IpAddr> = known.map_or_else(reported, |(addresses, _)| addresses.clone());
             addresses.retain(|address| Family::of(*address) == family);
@@ -277,9 +293,9 @@ impl Inner {
     }
 }
 
-async fn extend(wanted: &Tables) -> Result<(), ProgramError> {
+async fn extend(wanted: &Tables, starting: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
     for (family, content) in wanted {
-        inherited::extend(*family, content).await?;
+        inherited::extend(*family, content, starting).await?;
     }
     Ok(())
 }

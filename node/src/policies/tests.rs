@@ -92,6 +92,43 @@ fn pod_that_the_checkpoint_lacks_stays_isolated_until_a_server_responds() {
 }
 
 #[test]
+fn pod_that_reuses_an_address_without_a_server_gets_its_own_policies_too() {
+    alone(|| async {
+        let open = policy(json!({ "ingress": [{}] }));
+        let group = Group::new("policies-test");
+        let policies = SharedReflector::detached();
+        policies.replace(vec![open.clone()]);
+        rules_under(policies.clone(), &group).await;
+        group.stop(DEADLINE).await.expect("stops");
+
+        let mut closed = policy(json!({}));
+        closed.metadata.name = Some("closed".to_owned());
+        closed.metadata.namespace = Some("b".to_owned());
+        policies.replace(vec![open, closed]);
+        let mut former = pod("u1");
+        former.status = serde_json::from_value(json!({ "podIPs": [{ "ip": "10.244.0.5" }] })).expect("a status");
+        let mut new = pod("u2");
+        new.metadata.namespace = Some("b".to_owned());
+        let pods: SharedReflector<Pod> = SharedReflector::detached();
+        pods.seed(vec![former, new.clone()]);
+        let views = Views { policies, slices: SharedReflector::detached(), pods: pods.clone() };
+        views.slices.replace(Vec::new());
+
+        let group = Group::new("policies-test");
+        let guard = Guard::enforced();
+        group.spawn_until_stopped("policies", run(views, guard.clone()));
+        eventually(async || guard.admit("u2", &["10.244.0.5".to_owned()]).await.is_ok()).await;
+        until("both chains apply", |table| table.contains("10.244.0.5 : jump both-")).await;
+        let own = format!("jump to-{}", nft::digest(&["closed", "b"]));
+        assert!(table().await.contains(&own));
+
+        pods.replace(vec![new]);
+        until("only its own chain applies", |table| table.contains(&own) && !table.contains("both-")).await;
+        group.stop(DEADLINE).await.expect("stops");
+    });
+}
+
+#[test]
 fn the_node_is_not_ready_while_the_kernel_refuses_the_rules() {
     alone(|| async {
         let (group, readiness) = (Group::new("policies-test"), Readiness::default());
