@@ -137,10 +137,12 @@ pub(super) fn admit(manifest: &Pod) -> Result<Pod, String> {
     pod.metadata.generation = None;
     pod.metadata.creation_timestamp = Some(time_now());
     // Node shutdown ends critical pods last. Only the built-in classes are known without a server.
-    if let Some(spec) = &mut pod.spec
-        && matches!(spec.priority_class_name.as_deref(), Some("system-node-critical" | "system-cluster-critical"))
-    {
-        spec.priority.get_or_insert(CRITICAL);
+    if let Some(spec) = &mut pod.spec {
+        spec.priority = spec.priority.or(match spec.priority_class_name.as_deref() {
+            Some("system-node-critical") => Some(CRITICAL + 1000),
+            Some("system-cluster-critical") => Some(CRITICAL),
+            _ => None,
+        });
     }
     Ok(pod)
 }

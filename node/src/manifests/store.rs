@@ -133,7 +133,7 @@ impl StaticPods {
         *is_dirty = true;
     }
 
-    fn modify(&self, pod: &Pod, change: impl FnOnce(&mut Pod)) {
+    pub(crate) fn modify(&self, pod: &Pod, change: impl FnOnce(&mut Pod)) {
         let mut is_dirty = self.is_dirty.lock();
         let Some(mut pod) = self.pods.get(&Key::of(&pod.metadata)).map(Arc::unwrap_or_clone) else { return };
         change(&mut pod);

@@ -72,6 +72,16 @@ fn static_pod_must_be_valid_and_reference_no_api_objects() {
 }
 
 #[test]
+fn static_pod_gets_its_defaults_without_a_server() {
+    let container = json!({ "name": "c", "image": "x", "resources": { "limits": { "cpu": "1" } } });
+    let spec = json!({ "containers": [container], "priorityClassName": "system-node-critical" });
+    let text = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "web" }, "spec": spec }).to_string();
+    let pod = json!(files::admit(&files::parse(&text, "f", "w1").expect("a pod")).expect("valid"));
+    assert_eq!(pod["spec"]["priority"], 2_000_001_000);
+    assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], "1");
+}
+
+#[test]
 fn uid_depends_only_on_manifest_and_node() {
     let pod = static_pod();
     assert_eq!(pod.metadata.uid, static_pod().metadata.uid);

@@ -29,7 +29,7 @@ type Deletion = (String, oneshot::Sender<()>);
 
 pub(in crate::pods) struct World {
     pub(super) runtime: Arc<SimulatedRuntime>,
-    pub(super) pods: SharedReflector<Pod>,
+    pub(in crate::pods) pods: SharedReflector<Pod>,
     deletions: mpsc::UnboundedReceiver<Deletion>,
     pub(in crate::pods) group: Group,
 }
