@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+/// The reason of an eviction that makes room for a critical pod.
+pub(crate) const PREEMPTING: &str = "Preempting";
+
 /// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodePressure {

@@ -184,6 +184,9 @@ pub const PRESSURE_SHARE: u32 = 20;
 pub(crate) const DISK_USAGE_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait for an evicted pod to stop before the next one is evicted.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
+/// How long a critical pod waits for the first sync of other pods, and for victims beyond their grace period. A pod
+/// that is stuck must not keep it from starting.
+pub(crate) const PREEMPTION_WAIT: Duration = Duration::from_secs(15);
 /// Longest pause of disk evictions while an evicted pod's files are being deleted. Millions of files take minutes.
 pub(crate) const EVICTION_DELETION_WAIT: Duration = Duration::from_secs(300);
 /// Maximum age of the runtime's figures for writable layers: two of containerd's measuring periods.

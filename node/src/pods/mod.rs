@@ -27,6 +27,7 @@ pub(crate) mod node_logins;
 pub mod observed;
 mod oom;
 mod plan;
+mod preemption;
 mod probers;
 mod probes;
 mod pull_records;
@@ -118,6 +119,7 @@ pub struct Context {
     pub pressed: watch::Sender<NodePressure>,
     /// The resources and host ports allocated to each pod, by uid.
     pub claims: Mutex<BTreeMap<String, Allocation>>,
+    pod_states: preemption::PodStates,
     deferred: Mutex<deferred::Deferred>,
     pull_records: pull_records::PullRecords,
     pub(crate) node_logins: node_logins::NodeLogins,
@@ -176,6 +178,7 @@ impl Context {
             orphans: Mutex::default(),
             pressed: node.pressed,
             claims: Mutex::default(),
+            pod_states: Default::default(),
             deferred: Mutex::default(),
             client,
         }

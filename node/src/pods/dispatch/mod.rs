@@ -299,7 +299,7 @@ impl Dispatch {
         // A pod from the checkpoint was admitted before, so it skips admission.
         let others = self.pods.is_ready().then(|| self.context.others(&uid));
         let class = Qos::of(&pod);
-        if !gone {
+        if !gone && !is_over(&pod) {
             self.context.claims.lock().insert(uid.clone(), Allocation::of(&pod));
         }
         let (wanted, receiver) = watch::channel(Wanted { pod, gone });
@@ -454,5 +454,7 @@ fn orphan(sandbox: &pintle_proto::cri_v1::PodSandbox) -> Pod {
 
 #[cfg(test)]
 mod action_tests;
+#[cfg(test)]
+mod preemption_tests;
 #[cfg(test)]
 pub(super) mod tests;

@@ -481,7 +481,10 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
         kind: "DisruptionTarget",
         status: true,
         reason: Some("TerminationByKubelet"),
-        message: Some(verdict.message.clone()),
+        message: Some(match verdict.reason.as_str() {
+            crate::evictions::PREEMPTING => "Pod was preempted by Kubelet to accommodate a critical pod.".to_owned(),
+            _ => verdict.message.clone(),
+        }),
     });
     conditions.retain(|condition| {
         !RESIZE.contains(&condition.type_.as_str()) || resizing.iter().any(|want| want.kind == condition.type_)

@@ -28,6 +28,7 @@ use super::images::about;
 use super::observed::{Observed, ObservedContainer};
 use super::oom::OomKills;
 use super::plan::{self, Action, Memory, Plan, StopReason, Verdict};
+use super::preemption::{self, State};
 use super::probers::Probers;
 use super::resize::{Given, Sizes};
 use super::restart_all::{self, RestartAll};
@@ -191,6 +192,7 @@ impl Worker {
 
         // A refresh may have obtained new credentials during the cleanup.
         self.forget_credentials();
+        self.context.pod_states.forget(&self.id.uid);
         self.context.terminated.forget(&self.id.uid);
     }
 
@@ -280,6 +282,8 @@ impl Worker {
             return Box::pin(self.clean_up(wanted, &observed, status)).await;
         }
         self.decide_termination(pod, &observed).await?;
+        let state = if plan::is_ending(pod, &observed, &self.memory) { State::Terminating } else { State::Admitted };
+        self.context.pod_states.record(&self.id.uid, state, &self.wanted);
         let ending = pod.metadata.deletion_timestamp.is_some();
         self.probers.follow(pod, &observed);
         if ending || self.memory.verdict.is_some() {
@@ -469,13 +473,7 @@ impl Worker {
             };
             if observed.sandboxes.is_empty() && !pod.status.as_ref().is_some_and(began) {
                 let host = start::host(&self.context, pod, others.clone()).await?;
-                self.memory.verdict = admission::refusal(pod, &host);
-                // The agent's copy of the node may lack labels that the scheduler has seen.
-                if self.memory.verdict.as_ref().is_some_and(admission::is_about_node)
-                    && let Some(node) = self.context.fresh_node().await
-                {
-                    self.memory.verdict = admission::refusal(pod, &Host { node: Some(node), ..host });
-                }
+                self.memory.verdict = Box::pin(self.admit(pod, host)).await;
             }
             self.others = None;
         }
@@ -492,6 +490,26 @@ impl Worker {
                 Some(Verdict { reason: "DeadlineExceeded".to_owned(), message, ..Verdict::default() });
         }
         Ok(())
+    }
+
+    /// Returns why the node rejects the pod. A critical pod waits here for the pods that it preempts.
+    async fn admit(&mut self, pod: &Pod, mut host: Host) -> Option<Verdict> {
+        let deferred = preemption::defer_resource_check(pod, &mut host);
+        let mut refusal = admission::refusal(pod, &host);
+        // The agent's copy of the node may lack labels that the scheduler has seen.
+        if refusal.as_ref().is_some_and(admission::is_about_node)
+            && let Some(node) = self.context.fresh_node().await
+        {
+            refusal = admission::refusal(pod, &Host { node: Some(node), ..host });
+        }
+        if refusal.is_some() {
+            return refusal;
+        }
+
+        let allocatable = deferred?;
+        self.context.pod_states.record(&self.id.uid, State::Preempting, &self.wanted);
+        let preempting = preemption::make_room(&self.context, &self.id.uid, pod, &allocatable);
+        until_deleted(&mut self.wanted, preempting).await.flatten()
     }
 
     fn report(&mut self, pod: &Pod, observed: &Observed) -> PodStatus {

@@ -1,0 +1,87 @@
+//! Tests of critical pods that arrive on a full node, which has one CPU.
+
+use k8s_openapi::api::core::v1::Pod;
+use pintle_base::clock;
+use serde_json::json;
+
+use super::deleted;
+use super::tests::{DEADLINE, Recording};
+use crate::pod_spec::resources::CRITICAL;
+
+fn pod(name: &str, cpu: &str, priority: i32) -> Pod {
+    let container = json!({ "name": "main", "image": "x", "resources": { "requests": { "cpu": cpu } } });
+    let metadata = json!({ "name": name, "namespace": "ns", "uid": name, "resourceVersion": "1" });
+    let spec = json!({ "containers": [container], "priority": priority });
+    serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).expect("pod")
+}
+
+async fn running_pods(agent: &Recording) -> Vec<&'static str> {
+    clock::sleep(DEADLINE).await;
+    let mut names = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        if !agent.world.running(name).await.is_empty() {
+            names.push(name);
+        }
+    }
+    names
+}
+
+async fn full_node() -> Recording {
+    let agent = Recording::start();
+    agent.world.pods.replace(vec![pod("a", "400m", 0), pod("b", "600m", 0)]);
+    assert_eq!(running_pods(&agent).await, ["a", "b"]);
+    agent
+}
+
+#[tokio::test(start_paused = true)]
+async fn critical_pod_preempts_the_smallest_sufficient_pod() {
+    let mut agent = full_node().await;
+    agent.world.pods.apply(pod("c", "400m", CRITICAL));
+    assert_eq!(running_pods(&agent).await, ["b", "c"]);
+    agent.until_sent("Pod was preempted by Kubelet").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_critical_pods_do_not_count_on_the_same_victim() {
+    let agent = full_node().await;
+    agent.world.pods.apply(pod("c", "400m", CRITICAL));
+    agent.world.pods.apply(pod("d", "400m", CRITICAL));
+    assert_eq!(running_pods(&agent).await, ["c", "d"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ordinary_and_oversized_pods_do_not_preempt() {
+    let mut agent = full_node().await;
+    agent.world.pods.apply(pod("c", "400m", CRITICAL - 1));
+    agent.world.pods.apply(pod("d", "2", CRITICAL));
+    assert_eq!(running_pods(&agent).await, ["a", "b"]);
+    agent.until_sent("UnexpectedAdmissionError").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn resources_of_a_terminating_pod_need_no_victim() {
+    let agent = full_node().await;
+    let mut terminating = deleted(&pod("b", "600m", 0));
+    terminating.metadata.resource_version = Some("2".to_owned());
+    agent.world.pods.apply(terminating);
+    agent.world.pods.apply(pod("c", "400m", CRITICAL));
+    assert_eq!(running_pods(&agent).await, ["a", "c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_from_a_checkpoint_does_not_preempt() {
+    let agent = Recording::start();
+    let pods = vec![pod("a", "1", 0), pod("c", "1", CRITICAL)];
+    agent.world.pods.seed(pods.clone());
+    assert_eq!(running_pods(&agent).await, ["a", "c"]);
+    agent.world.pods.replace(pods);
+    assert_eq!(running_pods(&agent).await, ["a", "c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn completed_pod_takes_no_room_after_a_restart() {
+    let agent = Recording::start();
+    let status = serde_json::from_value(json!({ "phase": "Succeeded" })).expect("a status");
+    agent.world.pods.replace(vec![Pod { status, ..pod("a", "1", 0) }, pod("b", "500m", 0), pod("c", "500m", CRITICAL)]);
+    assert_eq!(running_pods(&agent).await, ["b", "c"]);
+}
