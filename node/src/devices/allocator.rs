@@ -97,7 +97,11 @@ impl DeviceAllocator {
                 tracing::warn!(%error, directory = %directory.display(), "device checkpoint is corrupt; allocations are lost");
                 Kept::default()
             }),
-            Err(_) => Kept::default(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Kept::default(),
+            Err(error) => {
+                tracing::warn!(%error, directory = %directory.display(), "device checkpoint is unreadable; allocations are lost");
+                Kept::default()
+            }
         };
         Self { directory: directory.to_owned(), kept }
     }

@@ -336,7 +336,7 @@ impl Devices {
         let request = api::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
         let request = api::AllocateRequest { container_requests: vec![request] };
         let response = call_plugin(resource, client.allocate(request)).await?;
-        let response = response.container_responses.into_iter().next().unwrap_or_default();
+        let response = container_response(resource, response)?;
 
         let shared = Arc::clone(&self.allocator);
         let [uid, container, resource] = [wish.uid, wish.container, resource].map(str::to_owned);
@@ -358,6 +358,17 @@ impl Devices {
     pub fn release(&self, uid: &str) -> io::Result<()> {
         self.allocator.commit(|allocator| allocator.release(uid))
     }
+}
+
+/// Fails on an empty response, with which the container would start without its devices.
+fn container_response(
+    resource: &str,
+    response: api::AllocateResponse,
+) -> Result<api::ContainerAllocateResponse, DeviceError> {
+    response.container_responses.into_iter().next().ok_or_else(|| DeviceError::Refused {
+        resource: resource.to_owned(),
+        message: "its Allocate response has no container".to_owned(),
+    })
 }
 
 async fn call_plugin<T>(
@@ -437,6 +448,11 @@ impl PluginHandler for Registered {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn empty_allocate_response_is_an_error() {
+        assert!(container_response("a/b", api::AllocateResponse::default()).is_err());
+    }
 
     #[tokio::test]
     async fn allocation_from_before_a_reboot_waits_for_its_plugin() {
