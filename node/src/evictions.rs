@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 
 /// The reason of an eviction that makes room for a critical pod.
 pub(crate) const PREEMPTING: &str = "Preempting";
+/// The message of the victim's condition `DisruptionTarget`.
+pub(crate) const PREEMPTED_CONDITION: &str = "Pod was preempted by Kubelet to accommodate a critical pod.";
 
 /// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

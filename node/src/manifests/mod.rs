@@ -131,12 +131,14 @@ fn must_terminate(pod: &Pod, manifests: &Manifests, may_rerun: bool) -> bool {
     }
 }
 
-/// Whether a terminated static pod starts anew: if its restart policy is `Always`, or the node terminated it.
+/// Whether a terminated static pod starts anew: if its restart policy is `Always`, or the node rejected or ended it.
 fn is_to_run_again(pod: &Pod) -> bool {
     let always =
         pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).is_none_or(|policy| policy == "Always");
     let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
-    is_over(pod) && (always || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
+    let message = pod.status.as_ref().and_then(|status| status.message.as_deref());
+    let is_rejected = message.is_some_and(|message| message.starts_with("Pod was rejected:"));
+    is_over(pod) && (always || is_rejected || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
 }
 
 #[cfg(test)]

@@ -65,6 +65,13 @@ fn pods_follow_their_files() {
 }
 
 #[test]
+fn rejected_static_pod_is_retried_whatever_its_restart_policy() {
+    let mut pod = with_status(static_pod(), json!({ "phase": "Failed", "message": "Pod was rejected: no room" }));
+    pod.spec.as_mut().expect("a spec").restart_policy = Some("Never".to_owned());
+    assert!(is_to_run_again(&pod));
+}
+
+#[test]
 fn static_pod_must_be_valid_and_reference_no_api_objects() {
     let error = |volume| files::admit(&files::parse(&text(volume), "f", "w1").expect("a pod")).expect_err("refused");
     assert!(error(json!({ "name": "../v" })).contains("spec.volumes[0].name"));

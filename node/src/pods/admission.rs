@@ -80,7 +80,6 @@ pub fn is_extended(name: &str) -> bool {
 
 /// Returns why the node rejects the pod, or `None` if it is admitted.
 pub fn refusal(pod: &Pod, host: &Host) -> Option<Verdict> {
-    let refused = |(reason, message): Why| Verdict { reason, message, rejected: true, ..Verdict::default() };
     oversized(pod)
         .or_else(|| pressed(pod, host))
         .or_else(|| forbidden_sysctl(pod, &host.sysctls))
@@ -92,6 +91,34 @@ pub fn refusal(pod: &Pod, host: &Host) -> Option<Verdict> {
         .or_else(|| taken_port(pod, host))
         .or_else(|| untolerated_taint(pod, host))
         .map(refused)
+}
+
+/// Like [`refusal`] while the agent has only its checkpoint, whose pods and Node may be outdated.
+pub(super) fn refusal_without_server(pod: &Pod, mut host: Host) -> Option<Verdict> {
+    let mut why = oversized(pod)
+        .or_else(|| forbidden_sysctl(pod, &host.sysctls))
+        .or_else(|| other_system(pod))
+        .or_else(|| strict_groups(pod, &host))
+        .or_else(|| apparmor(pod, &host));
+
+    // Only a static pod is retried, should the checkpoint turn out to be wrong.
+    if is_static(pod) {
+        why = why.or_else(|| affinity_mismatch(pod, &host)).or_else(|| taken_port(pod, &host));
+        host.others = Allocation::default();
+        if lack(pod, &host).is_some_and(|(name, _)| !is_extended(&name)) {
+            why = why.or_else(|| insufficient_resources(pod, &host));
+        }
+    }
+    why.map(refused)
+}
+
+fn refused((reason, message): Why) -> Verdict {
+    Verdict { reason, message, rejected: true, ..Verdict::default() }
+}
+
+/// Whether the pod's requests and host ports fit beside those of the other pods.
+pub(super) fn has_room(pod: &Pod, host: &Host) -> bool {
+    lack(pod, host).is_none() && taken_port(pod, host).is_none()
 }
 
 /// Whether the rejection is due to the Node's labels or taints, of which the agent's copy may be stale.

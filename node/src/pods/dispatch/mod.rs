@@ -21,7 +21,7 @@ use tokio::sync::{Notify, watch};
 
 use super::admission::Allocation;
 use super::sandbox_metadata::{Creator, creator};
-use super::worker::Worker;
+use super::worker::{Arrival, Worker};
 use super::{Context, Wanted, log_files};
 use crate::pod_spec::is_over;
 use crate::pod_spec::resources::{self, Amounts, Qos};
@@ -279,6 +279,7 @@ impl Dispatch {
         // Before admission: the pod that frees resources and the one that gets them can arrive in one batch of events.
         let counts = |uid: &String| self.workers.get(uid).is_some_and(Running::counts);
         self.context.claims.lock().retain(|uid, _| counts(uid));
+        new.sort_by_key(|(_, pod)| admission_order(pod));
         for (uid, pod) in new {
             if let Err(panic) = task::catch(|| self.begin(uid.clone(), Arc::clone(&pod), false)) {
                 self.failures.entry(uid).or_insert_with(|| Failure::panicked("agent", reference(pod.as_ref()), &panic));
@@ -296,15 +297,15 @@ impl Dispatch {
     }
 
     fn begin(&mut self, uid: String, pod: Arc<Pod>, gone: bool) {
-        // A pod from the checkpoint was admitted before, so it skips admission.
-        let others = self.pods.is_ready().then(|| self.context.others(&uid));
+        let earlier_pods = self.context.claims.lock().keys().filter(|other| **other != uid).cloned().collect();
+        let arrival = Arrival { earlier_pods, others: self.context.others(&uid), is_confirmed: self.pods.is_ready() };
         let class = Qos::of(&pod);
         if !gone && !is_over(&pod) {
             self.context.claims.lock().insert(uid.clone(), Allocation::of(&pod));
         }
         let (wanted, receiver) = watch::channel(Wanted { pod, gone });
         let wake = Arc::new(Notify::new());
-        let worker = Worker::new(Arc::clone(&self.context), receiver, Arc::clone(&wake), others, &self.group);
+        let worker = Worker::new(Arc::clone(&self.context), receiver, Arc::clone(&wake), arrival, &self.group);
         let Some(worker) = worker else {
             tracing::error!(uid, "pod has an impossible uid and is ignored");
             return;
@@ -379,6 +380,13 @@ impl Dispatch {
         }
         Ok(())
     }
+}
+
+/// A pod is admitted against those before it. So the pods that an earlier agent admitted come first, then static pods,
+/// then the others by age.
+fn admission_order(pod: &Pod) -> (bool, bool, Option<jiff::Timestamp>) {
+    let is_new = pod.status.as_ref().is_none_or(|status| status.start_time.is_none());
+    (is_new, !manifests::is_static(pod), pod.metadata.creation_timestamp.as_ref().map(|time| time.0))
 }
 
 /// Unprepares the ResourceClaims of a deleted pod, retrying until the drivers are available.

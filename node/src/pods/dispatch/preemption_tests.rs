@@ -1,4 +1,4 @@
-//! Tests of critical pods that arrive on a full node, which has one CPU.
+//! Tests of admission and preemption on a node with one CPU.
 
 use k8s_openapi::api::core::v1::Pod;
 use pintle_base::clock;
@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::deleted;
 use super::tests::{DEADLINE, Recording};
+use crate::evictions::PREEMPTED_CONDITION;
 use crate::pod_spec::resources::CRITICAL;
 
 fn pod(name: &str, cpu: &str, priority: i32) -> Pod {
@@ -84,4 +85,39 @@ async fn completed_pod_takes_no_room_after_a_restart() {
     let status = serde_json::from_value(json!({ "phase": "Succeeded" })).expect("a status");
     agent.world.pods.replace(vec![Pod { status, ..pod("a", "1", 0) }, pod("b", "500m", 0), pod("c", "500m", CRITICAL)]);
     assert_eq!(running_pods(&agent).await, ["b", "c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_pod_counts_the_pods_that_an_earlier_agent_admitted() {
+    for (priority, survivor) in [(0, "b"), (CRITICAL, "a")] {
+        let agent = Recording::start();
+        let status = serde_json::from_value(json!({ "startTime": "2020-01-01T00:00:00Z" })).expect("a status");
+        agent.world.pods.replace(vec![pod("a", "1", priority), Pod { status, ..pod("b", "1", 0) }]);
+        assert_eq!(running_pods(&agent).await, [survivor]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_pod_takes_no_room() {
+    let agent = Recording::start();
+    agent.world.pods.replace(vec![pod("a", "2", 0), pod("b", "2", CRITICAL), pod("c", "1", 0), pod("d", "1", 0)]);
+    assert_eq!(running_pods(&agent).await, ["c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_preemption_continues_without_a_server() {
+    let agent = Recording::start();
+    let condition = json!({ "type": "DisruptionTarget", "status": "True", "message": PREEMPTED_CONDITION });
+    let status = serde_json::from_value(json!({ "conditions": [condition] })).expect("a status");
+    agent.world.pods.seed(vec![Pod { status, ..pod("a", "1", 0) }, pod("c", "1", CRITICAL)]);
+    assert_eq!(running_pods(&agent).await, ["c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forbidden_sysctl_is_rejected_without_a_server() {
+    let agent = Recording::start();
+    let mut forbidden = json!(pod("a", "0", 0));
+    forbidden["spec"]["securityContext"] = json!({ "sysctls": [{ "name": "kernel.msgmax", "value": "1" }] });
+    agent.world.pods.seed(vec![serde_json::from_value(forbidden).expect("pod"), pod("b", "0", 0)]);
+    assert_eq!(running_pods(&agent).await, ["b"]);
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants: only pods that their worker has admitted, and that are not terminating, count as using resources;
 //! nothing is evicted unless that makes the pod fit. A pod that has run before, or that arrives before a server has
-//! confirmed the pod list, skips admission and so never preempts.
+//! confirmed the pod list, never preempts.
 
 mod victims;
 
@@ -19,7 +19,7 @@ use self::victims::{Candidate, Shortage};
 use super::admission::{self, Allocation, Host};
 use super::plan::Verdict;
 use super::{Context, Wanted};
-use crate::evictions::{Eviction, PREEMPTING};
+use crate::evictions::{Eviction, PREEMPTED_CONDITION, PREEMPTING};
 use crate::limits;
 use crate::manifests::is_static;
 use crate::pod_spec::resources::{Amounts, CRITICAL, Qos};
@@ -27,8 +27,8 @@ use crate::pod_spec::resources::{Amounts, CRITICAL, Qos};
 /// Whether a pod keeps its resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It has none yet, and is about to choose victims.
-    Preempting,
+    /// It has none yet: it waits for the admission of earlier pods, or is about to choose victims.
+    Undecided,
     Admitted,
     Terminating,
     /// Final, because the pod's worker learns of it only later.
@@ -51,6 +51,37 @@ impl PodStates {
     pub(super) fn forget(&self, uid: &str) {
         self.0.lock().remove(uid);
     }
+}
+
+/// Waits until each of the pods is admitted or rejected, and returns what they occupy then.
+pub(super) async fn allocation_after_admission(context: &Context, uids: &[String]) -> Allocation {
+    let are_decided = || {
+        uids.iter().all(|uid| {
+            let state = context.pod_states.0.lock().get(uid).map(|(state, _)| *state);
+            state.is_some_and(|state| state != State::Undecided) || !context.claims.lock().contains_key(uid)
+        })
+    };
+    wait_until(limits::PREEMPTION_WAIT, are_decided).await;
+
+    let claims = context.claims.lock();
+    let mut total = Allocation::default();
+    for claim in uids.iter().filter_map(|uid| claims.get(uid)) {
+        total.add(claim);
+    }
+    total
+}
+
+/// Returns the eviction of a pod whose status shows that an earlier agent began to preempt it.
+pub(super) fn interrupted_eviction(pod: &Pod) -> Option<Eviction> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    let disruption = conditions.iter().find(|condition| condition.type_ == "DisruptionTarget")?;
+    let is_victim = disruption.status == "True" && disruption.message.as_deref() == Some(PREEMPTED_CONDITION);
+    is_victim.then(|| eviction(grace_seconds(pod)))
+}
+
+fn eviction(grace: u32) -> Eviction {
+    let message = "Preempted in order to admit critical pod".to_owned();
+    Eviction { reason: PREEMPTING, message, grace: grace.into() }
 }
 
 /// If the pod must preempt, makes it fit into `host`, so that admission checks everything else first. Then returns the
@@ -104,7 +135,7 @@ fn evict_victims(context: &Context, uid: &str, pod: &Pod, allocatable: &Amounts)
     let mut longest_grace = 0;
     for (other_uid, claim) in &claims {
         let Some((state, wanted)) = states.get(other_uid) else { continue };
-        if *state == State::Preempting {
+        if *state == State::Undecided {
             continue;
         }
         let other = Arc::clone(&wanted.borrow().pod);
@@ -128,8 +159,7 @@ fn evict_victims(context: &Context, uid: &str, pod: &Pod, allocatable: &Amounts)
         longest_grace = grace.max(longest_grace);
 
         tracing::info!(victim, "preempting a pod to admit a critical pod");
-        let message = "Preempted in order to admit critical pod".to_owned();
-        context.evictions.request(victim, Eviction { reason: PREEMPTING, message, grace: grace.into() });
+        context.evictions.request(victim, eviction(grace));
     }
     if let Some((state, _)) = states.get_mut(uid) {
         *state = State::Admitted;

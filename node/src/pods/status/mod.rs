@@ -482,7 +482,7 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
         status: true,
         reason: Some("TerminationByKubelet"),
         message: Some(match verdict.reason.as_str() {
-            crate::evictions::PREEMPTING => "Pod was preempted by Kubelet to accommodate a critical pod.".to_owned(),
+            crate::evictions::PREEMPTING => crate::evictions::PREEMPTED_CONDITION.to_owned(),
             _ => verdict.message.clone(),
         }),
     });

@@ -83,6 +83,16 @@ enum Next {
     End,
 }
 
+/// The state of the node when a pod arrived, against which it is admitted.
+pub struct Arrival {
+    /// The uids of the pods that were there before. Some of them may yet be rejected.
+    pub earlier_pods: Vec<String>,
+    /// Their total allocation.
+    pub others: Allocation,
+    /// Whether a server has confirmed the pod list.
+    pub is_confirmed: bool,
+}
+
 pub struct Worker {
     context: Arc<Context>,
     id: PodId,
@@ -108,8 +118,8 @@ pub struct Worker {
     in_backoff: BTreeSet<String>,
     /// The pod with its allocated resources, from which projected files are refreshed.
     latest: watch::Sender<Arc<Pod>>,
-    /// The allocation of the other pods when this one arrived; `None` once it has been admitted.
-    others: Option<Allocation>,
+    /// `None` once the pod has been admitted or rejected.
+    admission: Option<Arrival>,
     /// The final status, set when cleanup begins.
     parting: Option<PodStatus>,
     /// The resources allocated to the pod's containers.
@@ -139,7 +149,7 @@ impl Worker {
         context: Arc<Context>,
         wanted: watch::Receiver<Wanted>,
         wake: Arc<Notify>,
-        others: Option<Allocation>,
+        arrival: Arrival,
         group: &Group,
     ) -> Option<Self> {
         let id = PodId::of(&wanted.borrow().pod);
@@ -169,7 +179,7 @@ impl Worker {
             earlier_stop: None,
             lost_sandbox: None,
             in_backoff: BTreeSet::new(),
-            others,
+            admission: Some(arrival),
             parting: None,
             sizes: None,
             limits: None,
@@ -455,8 +465,10 @@ impl Worker {
         if self.memory.verdict.is_some() || is_over(pod) {
             return Ok(());
         }
-        if let Some((Eviction { reason, message, grace }, cause)) = self.context.evictions.take_with_cause(&self.id.uid)
-        {
+        let requested = self.context.evictions.take_with_cause(&self.id.uid);
+        let eviction =
+            requested.or_else(|| preemption::interrupted_eviction(pod).map(|eviction| (eviction, Cause::Node)));
+        if let Some((Eviction { reason, message, grace }, cause)) = eviction {
             self.context.recorder.warning(reference(pod), reason, message.clone());
             self.memory.verdict = Some(Verdict {
                 reason: reason.to_owned(),
@@ -467,17 +479,24 @@ impl Worker {
             });
             return Ok(());
         }
-        if let Some(others) = &self.others {
+        if let Some(arrival) = &self.admission {
             let began = |status: &PodStatus| {
                 status.container_statuses.iter().flatten().any(|container| container.container_id.is_some())
             };
             if observed.sandboxes.is_empty() && !pod.status.as_ref().is_some_and(began) {
-                let host = start::host(&self.context, pod, others.clone()).await?;
-                self.memory.verdict = Box::pin(self.admit(pod, host)).await;
+                let host = start::host(&self.context, pod, arrival.others.clone()).await?;
+                self.memory.verdict = if arrival.is_confirmed {
+                    let earlier_pods = arrival.earlier_pods.clone();
+                    Box::pin(self.admit(pod, host, &earlier_pods)).await
+                } else {
+                    admission::refusal_without_server(pod, host)
+                };
             }
-            self.others = None;
+            self.admission = None;
         }
         if let Some(verdict) = &self.memory.verdict {
+            // At once, because later pods would be rejected until the API shows this one's end.
+            self.context.claims.lock().remove(&self.id.uid);
             self.context.recorder.warning(reference(pod), &verdict.reason, verdict.message.clone());
             return Ok(());
         }
@@ -493,7 +512,12 @@ impl Worker {
     }
 
     /// Returns why the node rejects the pod. A critical pod waits here for the pods that it preempts.
-    async fn admit(&mut self, pod: &Pod, mut host: Host) -> Option<Verdict> {
+    async fn admit(&mut self, pod: &Pod, mut host: Host, earlier_pods: &[String]) -> Option<Verdict> {
+        if !admission::has_room(pod, &host) {
+            self.context.pod_states.record(&self.id.uid, State::Undecided, &self.wanted);
+            host.others = preemption::allocation_after_admission(&self.context, earlier_pods).await;
+        }
+
         let deferred = preemption::defer_resource_check(pod, &mut host);
         let mut refusal = admission::refusal(pod, &host);
         // The agent's copy of the node may lack labels that the scheduler has seen.
@@ -507,7 +531,10 @@ impl Worker {
         }
 
         let allocatable = deferred?;
-        self.context.pod_states.record(&self.id.uid, State::Preempting, &self.wanted);
+        // A pod that was deleted during the waits above needs no victims.
+        if self.wanted.borrow().pod.metadata.deletion_timestamp.is_some() {
+            return None;
+        }
         let preempting = preemption::make_room(&self.context, &self.id.uid, pod, &allocatable);
         until_deleted(&mut self.wanted, preempting).await.flatten()
     }
