@@ -56,6 +56,24 @@ impl Hierarchy {
         Cgroup::candidates(root, uid).into_iter().find(|cgroup| self.exists(cgroup))
     }
 
+    /// The memory of `cgroup` in bytes, without the caches that the kernel drops before it kills a process.
+    pub(super) fn unreclaimable_memory(&self, cgroup: &Cgroup) -> Option<u64> {
+        let directory = self.directory("memory", &cgroup.relative());
+        let read = |file: &str| fs::read_to_string(directory.join(file)).ok();
+        let stat = read("memory.stat")?;
+        let sum = |keys: &[&str]| -> u64 {
+            let rows = stat.lines().filter_map(|line| line.split_once(' '));
+            rows.filter(|(key, _)| keys.contains(key)).filter_map(|(_, value)| value.parse::<u64>().ok()).sum()
+        };
+
+        if !self.unified {
+            // v1 does not say how much kernel memory is reclaimable, so none is counted.
+            return Some(sum(&["total_active_anon", "total_inactive_anon", "total_unevictable"]));
+        }
+        let used: u64 = read("memory.current")?.trim().parse().ok()?;
+        Some(used.saturating_sub(sum(&["active_file", "inactive_file", "slab_reclaimable"])))
+    }
+
     /// The directories of the cgroups directly below `cgroup`.
     pub(super) fn children(&self, cgroup: &Cgroup) -> Vec<PathBuf> {
         children(&self.directory("memory", &cgroup.relative())).unwrap_or_default()

@@ -26,6 +26,7 @@ use self::hugepages::PageSize;
 pub(crate) use self::limits::Limits;
 pub(crate) use self::name::Cgroup;
 use crate::pod_spec::resources::{self, Amounts, Qos};
+use crate::pressure_signals::Observation;
 use crate::readiness::Readiness;
 use crate::runtime::{CgroupDriver, Runtime};
 use crate::{blocking, metrics};
@@ -95,6 +96,34 @@ impl Cgroups {
         let file = self.hierarchy.directory("memory", &cgroup.relative()).join("memory.events");
         let events = tokio::fs::read_to_string(file).await.unwrap_or_default();
         events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
+    }
+
+    /// The working set of a pod in bytes, including the tmpfs files that its earlier containers wrote.
+    pub(crate) async fn pod_memory(&self, uid: &str) -> Option<u64> {
+        let cgroup = self.pod_cgroup(uid).await?;
+        let directory = self.hierarchy.directory("memory", &cgroup.relative());
+        u64::try_from(blocking::run(move || Self::working_set(&directory)).await?).ok()
+    }
+
+    /// The number of a pod's processes and threads.
+    pub(crate) async fn pod_processes(&self, uid: &str) -> Option<u64> {
+        let cgroup = self.pod_cgroup(uid).await?;
+        let file = self.hierarchy.directory("pids", &cgroup.relative()).join("pids.current");
+        tokio::fs::read_to_string(file).await.ok()?.trim().parse().ok()
+    }
+
+    /// The memory that is available below the limit of all pods together, if they have one.
+    pub(crate) async fn memory_for_pods(&self) -> Option<Observation> {
+        let whole = u64::try_from(self.root_limits.memory?).ok()?;
+        let mut used: Option<u64> = None;
+        for driver in CgroupDriver::ALL {
+            let cgroup = Cgroup::new(driver, &Qos::Guaranteed.cgroup(&self.root));
+            if !cgroup.is_root() {
+                let hierarchy = self.hierarchy.clone();
+                used = used.max(blocking::run(move || hierarchy.unreclaimable_memory(&cgroup)).await);
+            }
+        }
+        Some(Observation { left: whole.saturating_sub(used?), whole })
     }
 
     /// Creates the cgroup for a new sandbox of `pod`. Nothing of the pod may be running.

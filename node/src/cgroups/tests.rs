@@ -159,3 +159,20 @@ async fn extreme_pods_get_cgroup_limits_that_cover_their_containers() {
         }
     }
 }
+
+#[tokio::test]
+async fn memory_for_pods_counts_caches_as_available() {
+    let root = tempfile::tempdir().expect("directory");
+    let limited =
+        || Cgroups { hierarchy: Hierarchy::below(root.path()), ..Cgroups::new("/k", &Amounts::default(), Some(100)) };
+    assert_eq!(limited().memory_for_pods().await, None);
+
+    write(root.path(), "memory/k/memory.stat", "total_inactive_anon 30\ntotal_active_file 60\n");
+    assert_eq!(limited().memory_for_pods().await, Some(Observation { left: 70, whole: 100 }));
+
+    write(root.path(), "cgroup.controllers", "memory\n");
+    write(root.path(), "k/memory.current", "90\n");
+    write(root.path(), "k/memory.stat", "anon 60\nactive_file 20\ninactive_file 10\n");
+    assert_eq!(limited().memory_for_pods().await, Some(Observation { left: 40, whole: 100 }));
+    assert_eq!(node(root.path()).memory_for_pods().await, None);
+}

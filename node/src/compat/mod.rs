@@ -12,18 +12,21 @@ use futures::future::BoxFuture;
 use pintle_base::task::Group;
 use pintle_client::Connection;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
+use tokio_util::sync::CancellationToken;
 
 use self::options::{AgentOptions, AgentSettings};
 use crate::AgentError;
 use crate::csi::Drivers;
-use crate::csi::driver::{Driver, DriverError, NodeInfo};
-use crate::csi::source::{Policy, SecretName};
+use crate::csi::driver::{Driver, DriverError, MountParams, NodeInfo};
+use crate::csi::mounting::{MountError, Ownership};
+use crate::csi::source::{Policy, SecretName, Source};
 use crate::devices::allocator::{DeviceAllocator, DeviceRequest};
 use crate::pods::Context;
 use crate::pods::observed::Observed;
 use crate::pods::references::References;
 use crate::pressure::{Eviction, Evictions};
 use crate::runtime::RuntimeError;
+use crate::volumes::PodDirs;
 
 /// Runs an agent until `group` stops. Containers keep running.
 ///
@@ -313,6 +316,21 @@ impl Driver {
 }
 
 impl Drivers {
+    /// Stages and publishes `source` as the pod's volume `name`.
+    ///
+    /// # Errors
+    /// [`MountError`]; the call can be retried without cleanup.
+    pub async fn publish(
+        &self,
+        dirs: &PodDirs,
+        name: &str,
+        source: &Source,
+        given: MountParams,
+        ownership: Option<Ownership>,
+    ) -> Result<(), MountError> {
+        self.publish_until(dirs, name, source, given, ownership, &CancellationToken::new()).await
+    }
+
     #[deprecated(note = "renamed to `refresh_volume_limit`")]
     pub async fn ask_for_room(&self, name: &str) {
         self.refresh_volume_limit(name).await;

@@ -87,22 +87,9 @@ impl Drivers {
         }
     }
 
-    /// Stages and publishes `source` as the pod's volume `name`.
+    /// Stages and publishes `source` as the pod's volume `name`. Can be retried without cleanup.
     ///
-    /// # Errors
-    /// [`MountError`]; the call can be retried without cleanup.
-    pub async fn publish(
-        &self,
-        dirs: &PodDirs,
-        name: &str,
-        source: &Source,
-        given: MountParams,
-        ownership: Option<Ownership>,
-    ) -> Result<(), MountError> {
-        self.publish_until(dirs, name, source, given, ownership, &CancellationToken::new()).await
-    }
-
-    /// Like [`Self::publish`], but gives up a hung NodePublishVolume after `stop`. The record stays, so the volume is
+    /// Gives up a hung NodePublishVolume after `stop`. The record stays, so the volume is
     /// unpublished all the same. NodeStageVolume is awaited: a late one would mount a disk that is being detached.
     pub(crate) async fn publish_until(
         &self,

@@ -266,6 +266,21 @@ impl References {
         self.load_named(pod, names_of_volume(pod, volume), age).await
     }
 
+    /// Reads the outdated cached objects of a volume again. Unlike [`Self::load_volume`], it waits for a slow server.
+    pub(super) async fn reload_volume(&self, pod: &Pod, volume: &Volume) -> Result<(), ReferenceError> {
+        let is_outdated = |entry: &CacheEntry| entry.at.is_none_or(|at| at.elapsed() >= limits::REFERENCE_AGE);
+        for (kind, name) in names_of_volume(pod, volume) {
+            let namespace = namespace(pod, kind).to_owned();
+            let key = (kind, namespace.clone(), name.clone());
+            let is_due = self.known.lock().get(&key).is_some_and(is_outdated);
+            if is_due && is_name(&name) {
+                let fetched = self.fetch(kind, &namespace, &name).await;
+                self.remember(key, fetched.map_err(|source| ReferenceError { kind, namespace, name, source })?);
+            }
+        }
+        Ok(())
+    }
+
     async fn load_named(
         &self,
         pod: &Pod,
@@ -358,22 +373,24 @@ impl References {
             },
         };
         match (fetched, remembered) {
-            (Ok(data), _) => {
-                let data = data.map(Arc::new);
-                let mut known = self.known.lock();
-                if known.len() >= limits::REFERENCES_CACHED && !known.contains_key(&key) {
-                    let oldest = known.iter().min_by_key(|(_, entry)| entry.at).map(|(key, _)| key.clone());
-                    oldest.map(|oldest| known.remove(&oldest));
-                }
-                known.insert(key, CacheEntry { at: Some(clock::now()), data: data.clone() });
-                self.changed.notify_one();
-                Ok(data)
-            }
+            (Ok(data), _) => Ok(self.remember(key, data)),
             (Err(_), Some((_, data))) => Ok(data),
             (Err(source), None) => {
                 Err(ReferenceError { kind, namespace: namespace.to_owned(), name: name.to_owned(), source })
             }
         }
+    }
+
+    fn remember(&self, key: (Kind, String, String), data: Option<Data>) -> Option<Arc<Data>> {
+        let data = data.map(Arc::new);
+        let mut known = self.known.lock();
+        if known.len() >= limits::REFERENCES_CACHED && !known.contains_key(&key) {
+            let oldest = known.iter().min_by_key(|(_, entry)| entry.at).map(|(key, _)| key.clone());
+            oldest.map(|oldest| known.remove(&oldest));
+        }
+        known.insert(key, CacheEntry { at: Some(clock::now()), data: data.clone() });
+        self.changed.notify_one();
+        data
     }
 
     async fn fetch(&self, kind: Kind, namespace: &str, name: &str) -> Result<Option<Data>, kube::Error> {
@@ -586,5 +603,24 @@ mod tests {
         let pod = serde_json::json!({ "spec": { "containers": [], "imagePullSecrets": [{ "name": "registry" }] } });
         let pod: Pod = serde_json::from_value(pod).expect("pod");
         assert!(names(&pod, Part::Containers).contains(&(Kind::Secret, "registry".to_owned())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reload_waits_for_a_slow_server() {
+        let service = tower::service_fn(|_: Request<kube::client::Body>| async {
+            clock::sleep(2 * limits::REFERENCE_WAIT).await;
+            let body = json!({ "metadata": {}, "data": { "new": "" } });
+            Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(body.to_string()))))
+        });
+        let references = References::new(kube::Client::new(service, "default"));
+        let saved = Saved { namespace: "ns".to_owned(), name: "c".to_owned(), data: BTreeMap::new() };
+        references.restore(Kind::ConfigMap, vec![saved]);
+        let pod: Pod = serde_json::from_value(json!({ "metadata": { "namespace": "ns" } })).expect("pod");
+        let volume: Volume =
+            serde_json::from_value(json!({ "name": "v", "configMap": { "name": "c" } })).expect("volume");
+
+        references.reload_volume(&pod, &volume).await.expect("reloaded");
+        let loaded = references.load_volume(&pod, &volume, limits::REFERENCE_AGE).await.expect("cached");
+        assert!(loaded.config_map("c").expect("exists").contains_key("new"));
     }
 }

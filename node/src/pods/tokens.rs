@@ -136,6 +136,21 @@ impl Tokens {
         Ok(tokens)
     }
 
+    /// Renews the tokens of a volume that are due. Unlike [`Self::of_volume`], it waits for a slow server.
+    pub(super) async fn renew_volume(&self, pod: &Pod, volume: &Volume) -> Result<(), TokenError> {
+        for spec in token_specs(volume) {
+            let key = (pod.metadata.uid.clone().unwrap_or_default(), spec.clone());
+            let now = clock::wall();
+            let is_due = self.held.lock().get(&key).is_some_and(|held| held.renew_at <= now);
+            if is_due {
+                let (token, life) = self.request(pod, &spec).await?;
+                self.held.lock().entry(key).and_modify(|held| *held = Held::new(token, now, life));
+                self.changed.notify_one();
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the tokens for a CSI driver's `tokenRequests`, as the JSON that drivers expect.
     pub async fn for_driver(&self, pod: &Pod, wishes: &[TokenSpec]) -> Result<String, TokenError> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -346,5 +361,20 @@ mod tests {
     fn long_lived_token_is_renewed_after_a_day() {
         let day = Duration::from_secs(86_400);
         assert_eq!(Held::new(String::new(), UNIX_EPOCH, day * 365).renew_at, UNIX_EPOCH + day);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_waits_for_a_slow_server() {
+        let service = tower::service_fn(|_: Request<kube::client::Body>| async {
+            clock::sleep(2 * limits::REFERENCE_WAIT).await;
+            let body = json!({ "metadata": {}, "status": { "token": "new" } });
+            Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(body.to_string()))))
+        });
+        let tokens = Tokens::new(kube::Client::new(service, "default"));
+        tokens.restore(old(-1, 200));
+        let volumes = pod().spec.and_then(|spec| spec.volumes).expect("volumes");
+
+        tokens.renew_volume(&pod(), &volumes[0]).await.expect("renewed");
+        assert_eq!(token(&tokens).await.as_deref(), Some("new"));
     }
 }

@@ -27,7 +27,7 @@ pub use crate::evictions::{Eviction, Evictions, NodePressure};
 use crate::pod_spec::is_over;
 use crate::pods::terminated::Release;
 use crate::pods::{Context, config};
-use crate::pressure_signals::{self, Observations, Resource, Shortage, Signal};
+use crate::pressure_signals::{self, Observation, Observations, Resource, Shortage, Signal};
 pub use crate::pressure_signals::{Settings, Soft};
 use crate::runtime::{RuntimeError, label};
 use crate::usage::ContainerUsage;
@@ -57,6 +57,8 @@ struct EvictionManager {
     limits_due: Instant,
     /// The unfinished measurement for that check. The checks of the node do not wait for it.
     measurement: Option<Measurement>,
+    /// The latest reading of the memory that `reserved` leaves to pods.
+    memory_for_pods: Option<Observation>,
     /// When each resource was last short.
     pressed: BTreeMap<Resource, Instant>,
     /// When each soft threshold was first crossed.
@@ -97,6 +99,7 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         image_gc_due: clock::now(),
         limits_due: clock::now(),
         measurement: None,
+        memory_for_pods: None,
         pressed: BTreeMap::new(),
         crossed: BTreeMap::new(),
         evicted: BTreeMap::new(),
@@ -309,7 +312,11 @@ impl EvictionManager {
         let Soft { thresholds, patience, grace } = &self.settings.soft;
         let soft = thresholds.shortages(observations);
         self.crossed.retain(|signal, _| soft.iter().any(|short| short.signal == *signal));
-        let mut found = self.settings.thresholds.shortages(observations);
+
+        // Pods reach their common limit while the machine still has its reserved memory.
+        let of_pods: Observations = self.memory_for_pods.iter().map(|memory| (Signal::Memory, *memory)).collect();
+        let mut found = self.settings.thresholds.shortages(&of_pods);
+        found.extend(self.settings.thresholds.shortages(observations));
         for short in soft {
             let since = *self.crossed.entry(short.signal).or_insert_with(clock::now);
             let is_hard = found.iter().any(|hard| hard.signal == short.signal);
@@ -320,7 +327,8 @@ impl EvictionManager {
         found
     }
 
-    async fn read_signals(&self) -> Observations {
+    async fn read_signals(&mut self) -> Observations {
+        self.memory_for_pods = self.context.cgroups.memory_for_pods().await;
         let data_dir = self.context.data_dir.clone();
         let image_fs = self.image_fs.clone();
         blocking::run(move || pressure_signals::read(&data_dir, image_fs.as_deref())).await
@@ -402,6 +410,8 @@ impl EvictionManager {
         for candidate in &mut candidates {
             let uid = candidate.pod.metadata.uid.as_deref().unwrap_or_default();
             candidate.written = layers.bytes.get(uid).cloned().unwrap_or_default();
+            candidate.pod_memory = self.context.cgroups.pod_memory(uid).await;
+            candidate.processes = self.context.cgroups.pod_processes(uid).await.unwrap_or(0);
         }
 
         let chosen = match short.signal {
@@ -483,7 +493,7 @@ impl EvictionManager {
             let of = |amount: fn(&ContainerUsage) -> u64| own().map(|one| (one.name.clone(), amount(one))).collect();
             let space = spaces.remove(uid).unwrap_or_default();
             let (memory, written) = (of(|one| one.taken.working_set), of(|one| one.written));
-            candidates.push(Candidate { pod, memory, written, space });
+            candidates.push(Candidate { pod, memory, written, space, pod_memory: None, processes: 0 });
         }
         Ok(candidates)
     }

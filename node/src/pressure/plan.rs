@@ -24,14 +24,17 @@ pub struct Candidate<'p> {
     /// Bytes in each container's writable layer.
     pub written: BTreeMap<String, u64>,
     pub space: Space,
+    /// Bytes of memory in the pod's cgroup, if that is known.
+    pub pod_memory: Option<u64>,
+    pub processes: u64,
 }
 
 impl Candidate<'_> {
     pub fn taken(&self, resource: Resource) -> u64 {
         match resource {
-            Resource::Memory => self.memory.values().sum(),
+            Resource::Memory => self.pod_memory.unwrap_or_else(|| self.memory.values().sum()),
             Resource::Disk => self.written.values().sum::<u64>() + self.space.sum(),
-            Resource::Pids => 0, // the runtime does not report it
+            Resource::Pids => self.processes,
         }
     }
 
@@ -195,7 +198,7 @@ mod tests {
 
     fn taking(pod: &Pod, memory: u64) -> Candidate<'_> {
         let memory = BTreeMap::from([("c".to_owned(), memory)]);
-        Candidate { pod, memory, written: BTreeMap::new(), space: Space::default() }
+        Candidate { pod, memory, written: BTreeMap::new(), space: Space::default(), pod_memory: None, processes: 0 }
     }
 
     #[test]
@@ -337,6 +340,19 @@ mod tests {
             .expect("pod");
             let space = Space { logs: [("i".to_owned(), 2 << 20)].into(), ..Space::default() };
             assert_eq!(excess(&Candidate { space, ..taking(&pod, 0) }).is_some(), policy.is_some());
+        }
+    }
+
+    #[test]
+    fn pods_are_ranked_by_the_usage_of_their_cgroups() {
+        let bystander = pod("bystander", 0, json!({}));
+        let cause = pod("cause", 0, json!({}));
+        let candidates = [
+            Candidate { pod_memory: Some(20), processes: 2, ..taking(&bystander, 20) },
+            Candidate { pod_memory: Some(900), processes: 900, ..taking(&cause, 10) },
+        ];
+        for resource in [Resource::Memory, Resource::Pids] {
+            assert_eq!(first(&candidates, resource).expect("a pod").pod, &cause);
         }
     }
 }

@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use parking_lot::Mutex;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
+use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_rules::claims::claim_of;
 use tokio::sync::{Notify, OwnedMutexGuard, Semaphore, watch};
@@ -54,6 +55,8 @@ struct Shared {
     local_permits: Semaphore,
     /// Bounds those on other volumes, which can hang, so that one pod cannot use up the agent's threads.
     external_permits: Semaphore,
+    /// Bounds the requests that precede refreshes.
+    fetch_permits: Semaphore,
 }
 
 /// The state of one volume's task.
@@ -95,6 +98,7 @@ impl VolumeManager {
             stop: CancellationToken::new(),
             local_permits: Semaphore::new(limits::VOLUME_OPERATIONS),
             external_permits: Semaphore::new(limits::VOLUME_OPERATIONS),
+            fetch_permits: Semaphore::new(limits::VOLUME_OPERATIONS),
         });
         for name in shared.tasks.keys() {
             group.spawn_until_stopped("volume", Arc::clone(&shared).run_task(name.clone()));
@@ -203,6 +207,11 @@ impl Shared {
                 () = clock::sleep(delay), if is_refreshed => (),
                 Ok(()) = renewals.changed(), if is_refreshed => (),
             }
+            tokio::select! {
+                () = self.stop.cancelled() => break,
+                true = async { state.wait_for(|state| *state == State::Requested).await.is_ok() } => continue,
+                () = Box::pin(self.update_caches(&name)) => (),
+            }
             self.refresh_volume(&name).await;
         }
         task.ended.cancel();
@@ -224,6 +233,32 @@ impl Shared {
         if self.tasks.values().all(|task| *task.state.borrow() != State::Requested) {
             self.wake.notify_one();
         }
+    }
+
+    /// Fetches what a refresh needs. The refresh itself cannot be cancelled, so it soon falls back to the caches, and
+    /// would never get anything from a slow server.
+    async fn update_caches(&self, name: &str) {
+        let pod = self.pod();
+        let Some(volume) = find_volume(&pod, name).filter(|_| !is_over(&pod)) else { return };
+        let updating = async {
+            let Context { tokens, references, .. } = &*self.context;
+            let _permit = self.fetch_permits.acquire().await;
+            tokens.renew_volume(&pod, volume).await.map_err(|error| Chain(&error).to_string())?;
+            references.reload_volume(&pod, volume).await.map_err(|error| Chain(&error).to_string())
+        };
+
+        let error = match clock::timeout(limits::REFERENCE_READ, updating).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error,
+            Err(_) => "the API server has not responded".to_owned(),
+        };
+        tracing::warn!(
+            pod = pod.metadata.name,
+            namespace = pod.metadata.namespace,
+            volume = name,
+            error,
+            "volume may be outdated, will retry"
+        );
     }
 
     async fn refresh_volume(&self, name: &str) {
