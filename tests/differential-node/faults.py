@@ -34,9 +34,12 @@ class Barrier:
         self.arrivals[name].set()
         self.opened.wait()
 
-    def open_after(self, action: Callable[[], object]) -> None:
+    def await_arrivals(self) -> None:
         for arrival in self.arrivals.values():
             arrival.wait()
+
+    def open_after(self, action: Callable[[], object]) -> None:
+        self.await_arrivals()
         action()
         self.opened.set()
 

@@ -9,6 +9,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+import gate
+import snapshot
 from node_api import Failure, Object
 from stage import Scenario
 
@@ -38,6 +40,7 @@ class Store:
 
     def unpack_sample(self) -> None:
         for name, record in json.loads(lzma.decompress(SAMPLE.read_bytes())).items():
+            record["facts"] = snapshot.without(gate.HOST_FACTS, record["facts"])
             self.file("kubelet", name).write_text(json.dumps(record))
 
     def pack_sample(self, scenarios: list[Scenario]) -> None:

@@ -8,6 +8,7 @@ import traceback
 from datetime import datetime
 from pathlib import Path
 
+import gate
 import recording
 import snapshot
 from common import log
@@ -22,7 +23,7 @@ CONCURRENT = 16
 STAGGER_SECONDS = 0.5
 
 
-def play_all(scenarios: list[Scenario], node: SingleNode, store: recording.Store, patience: float) -> None:
+def play_all(scenarios: list[Scenario], node: SingleNode, store: recording.Store, patience: float, is_sample: bool = False) -> None:
     # This also pulls the common image, which would otherwise show in the Events of whichever pod came first.
     await_recovery(node)
     occurrence = Occurrence([each.name for each in scenarios])
@@ -36,7 +37,7 @@ def play_all(scenarios: list[Scenario], node: SingleNode, store: recording.Store
     stages = {}
     for each in scenarios:
         reference = store.load("kubelet", each) if node.side == "agent" else None
-        stages[each.name] = Stage(each.name, node, occurrence, functools.partial(awaits, each.name, reference))
+        stages[each.name] = Stage(each.name, node, occurrence, functools.partial(awaits, each.name, reference), is_sample)
     watches = watch(node, stages)
 
     fault = scenarios[0].fault
@@ -46,6 +47,10 @@ def play_all(scenarios: list[Scenario], node: SingleNode, store: recording.Store
         thread.start()
         time.sleep(STAGGER_SECONDS)
     if fault:
+        if is_sample:
+            # A killed agent loses the Events that it has not sent yet.
+            occurrence.begun.await_arrivals()
+            await_recovery(node)
         occurrence.direct(fault, node)
     for thread in threads:
         thread.join()
@@ -67,6 +72,8 @@ def watch(node: SingleNode, stages: dict[str, Stage]) -> list[threading.Thread]:
             for each in stages.values():
                 each.backlog_seen = time.monotonic()
         if stage := stages.get(event["metadata"]["namespace"]):
+            if stage.is_sample and gate.LOST_CONNECTION.search(event.get("message", "")):
+                return
             stage.events[event["metadata"]["name"]] = event
 
     return [node.api.watch("/api/v1/pods", on_pod), node.api.watch("/api/v1/events", on_event)]

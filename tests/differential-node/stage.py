@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+import gate
 import leftovers
 import snapshot
 from faults import Fault, Occurrence
@@ -64,8 +65,10 @@ def scenario(fault: Fault | None = None, gate: bool = False) -> Callable[[Callab
 class Stage:
     """Unless a call names others, the pod is "pod" and the container is "main"."""
 
-    def __init__(self, name: str, node: SingleNode, occurrence: Occurrence, awaits: Callable[[str, Object, float], bool]) -> None:
+    def __init__(self, name: str, node: SingleNode, occurrence: Occurrence, awaits: Callable[[str, Object, float], bool], is_sample: bool = False) -> None:
         self.namespace = name
+        self.is_sample = is_sample
+        self.slowdown = gate.SLOWDOWN if is_sample else 1
         self.node = node
         self.api = node.api
         self.occurrence = occurrence
@@ -79,7 +82,7 @@ class Stage:
         # When a kubelet last delivered an Event late. More may then be queued.
         self.backlog_seen = 0.0
         self.pinned: dict[str, Object] = {}
-        self.racy: list[str] = []
+        self.racy: list[str] = list(gate.HOST_FACTS) if is_sample else []
         self.facts: Object = {}
         self.traces = leftovers.Traces(node, name)
         self.undo = contextlib.ExitStack()
@@ -117,7 +120,7 @@ class Stage:
 
     def until(self, what: str, probe: Callable[[], T], seconds: float = WAIT_SECONDS, interval: float = POLL_SECONDS) -> T:
         """Returns the first true result of `probe`, or fails the scenario."""
-        deadline = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds * self.slowdown
         while not (result := probe()):
             self.expect(time.monotonic() < deadline, what)
             time.sleep(interval)
@@ -169,7 +172,12 @@ class Stage:
 
     def logs(self, pod: str = "pod", name: str = "main", **options: Any) -> str:
         """The log, or "HTTP 400" and the like."""
-        code, text = self.api.call("GET", self.path("Pod", f"{pod}/log?") + urllib.parse.urlencode({"container": name, **options}))
+        path = self.path("Pod", f"{pod}/log?") + urllib.parse.urlencode({"container": name, **options})
+        deadline = time.monotonic() + WAIT_SECONDS
+        code, text = self.api.call("GET", path)
+        while self.is_sample and code in gate.NO_SESSION and time.monotonic() < deadline:
+            time.sleep(1)
+            code, text = self.api.call("GET", path)
         return text if code == 200 else f"HTTP {code}"
 
     def host(self, script: str) -> str:
@@ -199,7 +207,7 @@ class Stage:
         start = changed = time.monotonic()
         facts = self.look(label)
         while time.monotonic() - max(changed, self.backlog_seen) < QUIET_SECONDS or self.awaits(label, facts, time.monotonic() - start):
-            self.expect(max(changed, self.backlog_seen) - start < WAIT_SECONDS, "the pods come to rest")
+            self.expect(max(changed, self.backlog_seen) - start < WAIT_SECONDS * self.slowdown, "the pods come to rest")
             time.sleep(1)
             if (latest := self.look(label)) != facts:
                 facts = latest

@@ -9,13 +9,16 @@ from kubectl import until
 MOUNT = Path("/sys/fs/cgroup")
 # With cgroup v2, a cgroup that has processes cannot give controllers to its children.
 DAEMONS = "system"
-# By default, a whole machine would get as much CPU as one busy thread of the host. This is as much as four.
-CPU_WEIGHT = {"cpu.shares": "4096", "cpu.weight": "400"}
+# By default, a whole machine would get as much CPU as one busy thread of the host.
+CPU_THREADS = 4
+# With cgroup v2, the subtree competes with whole slices of weight 100, which count as four threads here.
+THREAD_WEIGHT = {"cpu.shares": 1024, "cpu.weight": 25}
 JOIN = 'while [ "$1" != -- ]; do echo $$ > "$1/cgroup.procs" || exit; shift; done; shift; exec "$@"'
 
 
 class CgroupTree:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, cpu_threads: int = CPU_THREADS) -> None:
+        self.cpu_threads = cpu_threads
         self.roots = [parent / name for parent in parents()]
 
     def create(self) -> None:
@@ -26,9 +29,9 @@ class CgroupTree:
                 for file in ("cpuset.cpus", "cpuset.mems"):
                     (cgroup / file).write_text((cgroup.parent / file).read_text())
         for root in self.roots:
-            for file, weight in CPU_WEIGHT.items():
+            for file, weight in THREAD_WEIGHT.items():
                 if (root / file).exists():
-                    (root / file).write_text(weight)
+                    (root / file).write_text(str(weight * self.cpu_threads))
 
     def joined(self, child: str = DAEMONS) -> list[str]:
         """The prefix that runs a command in the subtree."""

@@ -8,7 +8,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from cgroup_tree import CgroupTree
+from cgroup_tree import CPU_THREADS, CgroupTree
 from common import PINTLE, ROOT, output, run
 from kubectl import until
 
@@ -32,14 +32,16 @@ KUBELET = {
 class Machine:
     """`address` is in a /24 whose first address belongs to `bridge`. `binaries` come first in the machine's PATH."""
 
-    def __init__(self, name: str, directory: Path, bridge: str, address: str, binaries: list[Path], disk_mib: int = 0) -> None:
+    def __init__(
+        self, name: str, directory: Path, bridge: str, address: str, binaries: list[Path], disk_mib: int = 0, cpu_threads: int = CPU_THREADS,
+    ) -> None:
         self.name = name
         self.directory = directory
         self.bridge = bridge
         self.address = address
         self.binaries = binaries
         self.link = f"{bridge}{name}"
-        self.cgroups = CgroupTree(f"pintle-machine-{os.getpid()}-{self.link}")
+        self.cgroups = CgroupTree(f"pintle-machine-{os.getpid()}-{self.link}", cpu_threads)
         self.directory.mkdir()
         if disk_mib:
             run("mkfs.ext4", "-q", "-m0", "-O", "^has_journal", directory / "disk.img", f"{disk_mib}M", stdout=subprocess.DEVNULL)
@@ -124,6 +126,8 @@ class Machine:
         """Kills process 1, and with it everything on the machine."""
         # The kernel would remove the link too late for the next boot.
         subprocess.run(["ip", "link", "delete", self.link], stderr=subprocess.DEVNULL)
+        # A process of the host may get the ID next, and `path` and `shell` would then reach the host.
+        self.pid = "stopped"
         self.process.kill()
         self.process.wait()
         self.cgroups.remove()

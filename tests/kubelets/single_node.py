@@ -9,11 +9,13 @@ The caller needs root, a network namespace of its own, and scripts/lib and tests
 
 import contextlib
 import json
+import os
 import re
 import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from cgroup_tree import CPU_THREADS, CgroupTree
 from common import PINTLE, TOOLS, output, run
 from kubectl import until
 from machine import Daemon, Machine
@@ -54,6 +56,8 @@ class SingleNode:
     containerd_directory: Path | None = None
     # More keys for the configuration of the agent or the kubelet.
     settings: Object = field(default_factory=dict)
+    # On a busy host, the node gets as much CPU as so many threads.
+    cpu_threads: int = CPU_THREADS
 
     def __enter__(self) -> "SingleNode":
         self.gateway = f"10.198.{self.number}.1"
@@ -72,7 +76,7 @@ class SingleNode:
             self.start_server(undo)
 
             binaries = [path for path in (self.containerd_directory, TOOLS / "upstream") if path]
-            self.machine = Machine(NODE, self.directory / NODE, bridge, self.address, binaries, self.disk_mib)
+            self.machine = Machine(NODE, self.directory / NODE, bridge, self.address, binaries, self.disk_mib, self.cpu_threads)
             undo.callback(self.machine.stop)
             self.machine.path(STATIC_PODS).mkdir(parents=True, exist_ok=True)
             self.machine.write(f"/etc/containerd/certs.d/{HOST}/hosts.toml", f'server = "http://{HOST}"\n[host]\n')
@@ -95,8 +99,14 @@ class SingleNode:
         text = re.sub(r"(?m)^node-grace-seconds:.*\n", "", config.read_text()).replace("0.0.0.0", self.gateway)
         # Only the node is to write the status of its pods, even after an outage.
         config.write_text(f"{text}node-grace-seconds: 600\n")
+
+        # The server has work only when it is asked. It must outweigh its node, or Events queue up and sessions break.
+        cgroups = CgroupTree(f"pintle-server-{os.getpid()}-{self.number}", 2 * self.cpu_threads)
+        undo.callback(cgroups.remove)
+        cgroups.create()
+        command = [*cgroups.joined(), "setpriv", "--pdeathsig", "KILL", str(PINTLE), "server", f"--config={config}"]
         with open(self.directory / "server.log", "ab") as log:
-            self.server = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", PINTLE, "server", f"--config={config}"], stdout=log, stderr=log)
+            self.server = subprocess.Popen(command, stdout=log, stderr=log)
         undo.callback(self.server.wait)
         undo.callback(self.server.kill)
         self.api = Api(self.kubeconfig)
