@@ -394,8 +394,7 @@ pub fn plan(pod: &Pod, observed: &Observed, memory: &Memory, now: i64) -> Plan {
     if holds_for_restart(pod, observed, memory, now, &mut plan) {
         return plan;
     }
-    let apps_began = members::apps(pod).any(|container| observed.current(&container.name).is_some());
-    if init(pod, observed, memory, now, apps_began, &mut plan) {
+    if init(pod, observed, memory, now, &mut plan) {
         for container in members::apps(pod) {
             tend(pod, &container, observed, memory, now, &mut plan);
         }
@@ -479,24 +478,22 @@ fn prune(pod: &Pod, observed: &Observed, plan: &mut Plan) {
 }
 
 /// Plans the init containers. Returns true once the app containers may start.
-fn init(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, apps_began: bool, plan: &mut Plan) -> bool {
-    for (index, container) in members::init(pod).enumerate() {
+fn init(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, plan: &mut Plan) -> bool {
+    for container in members::init(pod) {
         let current = observed.current(&container.name);
         if container.role == Role::Sidecar {
             tend(pod, &container, observed, memory, now, plan);
             let up = current.is_some_and(|current| current.running() && started(&container, memory, &current.id));
             // A sidecar that has started once does not hold up the later containers again.
-            let was_up =
-                apps_began || members::init(pod).skip(index + 1).any(|next| observed.current(&next.name).is_some());
-            if !up && !was_up {
+            if !up && !has_successor(pod, observed, &container.name) {
                 return false;
             }
             continue;
         }
         match current {
             Some(current) if current.exited() && current.exit_code == 0 => (),
-            // Once an app container has started, initialisation is complete, even if its records are lost.
-            _ if apps_began => (),
+            // It has succeeded, even if that record is lost.
+            _ if has_successor(pod, observed, &container.name) => (),
             _ => {
                 tend(pod, &container, observed, memory, now, plan);
                 return false;
@@ -504,6 +501,12 @@ fn init(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, apps_began: b
         }
     }
     true
+}
+
+/// Whether the current sandbox has a container that comes after the init container `name`.
+pub(super) fn has_successor(pod: &Pod, observed: &Observed, name: &str) -> bool {
+    let later = members::init(pod).skip_while(|other| other.name != name).skip(1);
+    later.chain(members::apps(pod)).any(|next| observed.current(&next.name).is_some())
 }
 
 /// True if the startup probe, if any, has passed.

@@ -421,3 +421,9 @@ fn crashed_sidecar_does_not_hold_up_later_containers() {
     check(spec.clone(), &observed(&["i exited 1"]), "start i 1");
     check(spec, &observed(&["i exited 1", "j exited 0"]), "start i 1, start a 0, start b 0");
 }
+
+#[test]
+fn removed_init_container_does_not_run_again_beside_the_next_one() {
+    check(two(), &observed(&["j running"]), "");
+    check(two(), &observed(&["j exited 0"]), "start a 0, start b 0");
+}

@@ -78,7 +78,7 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
         host_ips: Some(facts.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
         pod_ip: ips.first().cloned(),
         pod_ips: (!ips.is_empty()).then(|| ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect()),
-        start_time: old.start_time.clone().or_else(|| time(facts.now)),
+        start_time: start_time(&old, facts),
         qos_class: Some(old.qos_class.clone().unwrap_or_else(|| Qos::of(pod).as_str().to_owned())),
         observed_generation: pod.metadata.generation,
         allocated_resources: resources::allocated(pod),
@@ -101,7 +101,7 @@ fn rejected(pod: &Pod, old: &PodStatus, verdict: &Verdict, facts: &Facts<'_>) ->
         phase: Some("Failed".to_owned()),
         reason: Some(verdict.reason.clone()),
         message: Some(format!("Pod was rejected: {}", verdict.message)),
-        start_time: old.start_time.clone().or_else(|| time(facts.now)),
+        start_time: start_time(old, facts),
         qos_class: Some(old.qos_class.clone().unwrap_or_else(|| Qos::of(pod).as_str().to_owned())),
         observed_generation: pod.metadata.generation,
         conditions: Some(others.cloned().collect()),
@@ -109,9 +109,18 @@ fn rejected(pod: &Pod, old: &PodStatus, verdict: &Verdict, facts: &Facts<'_>) ->
     }
 }
 
+/// Returns the earliest known start time. The API may lack it so far, and so may the checkpoint of a restarted agent.
+fn start_time(old: &PodStatus, facts: &Facts<'_>) -> Option<Time> {
+    let known = facts.reported.into_iter().chain([old]).filter_map(|status| status.start_time.clone());
+    let first_sandbox = || facts.observed.sandboxes.iter().filter_map(|sandbox| time(sandbox.created_at)).min();
+    known.min().or_else(first_sandbox).or_else(|| time(facts.now))
+}
+
 fn ips(pod: &Pod, old: &PodStatus, phase: &str, facts: &Facts<'_>) -> Vec<String> {
     let host_network = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-    let known = || old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
+    // A short-lived pod may end before the API shows its address.
+    let last = facts.reported.and_then(|reported| reported.pod_ips.as_ref()).or(old.pod_ips.as_ref());
+    let known = || last.into_iter().flatten().map(|ip| ip.ip.clone()).collect();
     let observed = facts.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
     match (host_network, facts.observed.sandbox()) {
         (true, Some(_)) => facts.host_ips.to_vec(),
@@ -276,11 +285,14 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.observed, facts.memory, container)) {
             // The last known status of a container whose record the runtime has already dropped.
             let ready = container.role == Role::Init && old.ready;
-            return ContainerStatus { ready, started: Some(false), ..old.clone() };
+            let mut last = ContainerStatus { ready, started: Some(false), ..old.clone() };
+            if !ending {
+                end_unseen(&mut last);
+            }
+            return last;
         }
-        let apps_began = || members::apps(pod).any(|app| facts.observed.current(&app.name).is_some());
-        if container.role == Role::Init && apps_began() {
-            // Its record is lost, but the app containers would not be running if it had not succeeded.
+        if container.role == Role::Init && plan::has_successor(pod, facts.observed, &container.name) {
+            // Its record is lost, but no later container would have started if it had not succeeded.
             status.state = old.and_then(|old| old.state.clone()).filter(|state| state.terminated.is_some());
             status.state.get_or_insert_with(|| {
                 ended_state(ContainerStateTerminated {
@@ -377,9 +389,9 @@ fn exited(
     status: &mut ContainerStatus,
 ) {
     let end = terminated(latest, facts);
+    let has_trouble = facts.memory.trouble.contains_key(&container.name);
     if restart_all::is_superseded(latest) {
         status.last_state = Some(ended_state(end));
-        let has_trouble = facts.memory.trouble.contains_key(&container.name);
         status.state = Some(if has_trouble {
             waiting(container, pod, facts)
         } else {
@@ -388,16 +400,17 @@ fn exited(
         return;
     }
     status.ready = container.role == Role::Init && end.exit_code == 0;
-    let again = (plan::restarts(pod, container, end.exit_code) || facts.memory.owes_restart(pod, latest))
+    let restarts_by_policy = plan::restarts(pod, container, end.exit_code);
+    let again = (restarts_by_policy || facts.memory.owes_restart(pod, latest))
         && !plan::is_ending(pod, facts.observed, facts.memory);
     let held = facts.memory.may_restart_at(&container.name, latest.finished_at).filter(|(at, _)| *at > facts.now);
-    let trouble = facts.memory.trouble.get(&container.name);
-    match (again, held, trouble) {
-        (true, Some((_, delay)), _) => {
+    match (again, held) {
+        (true, Some((_, delay))) => {
             status.last_state = Some(ended_state(end));
             status.state = Some(waiting_state("CrashLoopBackOff", Some(crash_message(pod, container, delay))));
         }
-        (true, None, Some(_)) => {
+        // The API never lets a container leave the state `terminated` against its restart policy.
+        (true, None) if has_trouble || !restarts_by_policy => {
             status.last_state = Some(ended_state(end));
             status.state = Some(waiting(container, pod, facts));
         }

@@ -308,7 +308,9 @@ fn pod_stays_running_while_a_stopped_container_awaits_its_restart() {
     let lost = Observed { sandboxes: Vec::new(), containers: vec![container("a", State::Running, 0)] };
     let mut memory = Memory::default();
     memory.expect_restarts(&pod, &lost, &plan::Action::StopPod);
-    assert_eq!(observe(&pod, false, vec![container("a", State::Exited, 0)], &memory)["phase"], "Running");
+    let status = observe(&pod, false, vec![container("a", State::Exited, 0)], &memory);
+    assert_eq!(status["phase"], "Running");
+    assert_eq!(states(&status), ["a waiting ContainerCreating"], "the API would not let it leave `terminated`");
 }
 
 #[test]
@@ -339,4 +341,33 @@ fn ephemeral_container_is_never_ready() {
     let spec = json!({ "containers": [{ "name": "a" }], "ephemeralContainers": [{ "name": "e" }] });
     let status = shown(spec, vec![container("e", State::Running, 0)], &Memory::default());
     assert_eq!(status["ephemeralContainerStatuses"][0]["ready"], false);
+}
+
+#[test]
+fn short_lived_pod_keeps_the_address_and_start_time_that_the_api_lacks() {
+    let pod = pod(json!({ "restartPolicy": "Never", "containers": [{ "name": "a" }] }));
+    let running = observe(&pod, true, vec![container("a", State::Running, 0)], &Memory::default());
+    let running: PodStatus = serde_json::from_value(running).expect("status");
+    let facts = Facts {
+        observed: &Observed { sandboxes: Vec::new(), containers: vec![container("a", State::Exited, 0)] },
+        memory: &Memory::default(),
+        runtime: "containerd",
+        host_ips: &[],
+        termination_messages: &BTreeMap::new(),
+        reported: Some(&running),
+        now: 9_000_000_000,
+    };
+    let status = compute(&pod, &facts);
+    assert_eq!(status.pod_ip.as_deref(), Some("10.244.0.5"));
+    assert_eq!(status.start_time, running.start_time);
+}
+
+#[test]
+fn lost_container_that_does_not_restart_is_terminated() {
+    let mut pod = pod(json!({ "restartPolicy": "Never", "containers": [{ "name": "a" }, { "name": "b" }] }));
+    let running = |name: &str| container(name, State::Running, 0);
+    let before = observe(&pod, true, vec![running("a"), running("b")], &Memory::default());
+    pod.status = serde_json::from_value(before).expect("status");
+    let status = observe(&pod, true, vec![running("b")], &Memory::default());
+    assert_eq!(states(&status), ["a terminated 137", "b running null"]);
 }

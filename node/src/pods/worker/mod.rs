@@ -106,6 +106,8 @@ pub struct Worker {
     reported: Option<PodStatus>,
     /// The pod's resource version at which a status overwritten by others was last restored.
     restored: Option<String>,
+    /// Whether the next status is sent even if it has not changed, because the API shows another one.
+    must_resend: bool,
     termination_messages: BTreeMap<String, String>,
     /// The id of the image whose arrival last ended a pull backoff, by container name.
     arrived_images: BTreeMap<String, String>,
@@ -173,6 +175,7 @@ impl Worker {
             oom_kills: OomKills::default(),
             reported: None,
             restored: None,
+            must_resend: false,
             termination_messages: BTreeMap::new(),
             arrived_images: BTreeMap::new(),
             volumes,
@@ -390,6 +393,7 @@ impl Worker {
             return Ok(observed);
         }
         if self.context.runtime.is_real() {
+            mark_sandboxes_without_address(pod, &mut observed);
             let count = if self.oom_kills.needs_count(&observed) {
                 Some(self.context.cgroups.oom_kills(&self.id.uid).await)
             } else {
@@ -552,13 +556,14 @@ impl Worker {
         };
         let mut status = status::compute(pod, &facts);
         if let Some(reported) = &self.reported {
-            keep_times(&mut status, reported);
+            keep_transition_times(&mut status, reported, pod);
         }
         if let Some(arrived) = self.arrived.take_if(|_| status.phase.as_deref() == Some("Running")) {
             metrics::pod_started(arrived.elapsed());
         }
         let known = self.wanted.borrow().pod.status.as_ref() == Some(&status);
-        let is_new = self.reported.as_ref() != Some(&status) && !(self.reported.is_none() && known);
+        let must_resend = std::mem::take(&mut self.must_resend);
+        let is_new = self.reported.as_ref().map_or(!known, |reported| *reported != status || (must_resend && !known));
 
         let denial = self.context.statuses.take_denial(&self.id);
         if let Some(message) = &denial {
@@ -845,7 +850,7 @@ impl Worker {
             () = clock::sleep(limit) => {
                 if foreign && limit == RESTORE_AFTER {
                     self.restored.clone_from(&pod.metadata.resource_version);
-                    self.reported = None;
+                    self.must_resend = true;
                 }
             }
             () = self.wake.notified() => (),
@@ -878,18 +883,32 @@ impl Worker {
     }
 }
 
-/// Preserves the timestamps that were already reported.
-fn keep_times(status: &mut PodStatus, reported: &PodStatus) {
-    if reported.start_time.is_some() {
-        status.start_time.clone_from(&reported.start_time);
+/// Treats a sandbox whose network namespace has been removed as dead, so that it is replaced.
+fn mark_sandboxes_without_address(pod: &Pod, observed: &mut Observed) {
+    // An orphan has no spec.
+    if pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true)) {
+        for sandbox in observed.sandboxes.iter_mut().filter(|sandbox| sandbox.ips.is_empty()) {
+            sandbox.ready = false;
+        }
     }
+}
+
+/// Preserves the reported time of each condition, unless somebody else has changed the condition since then.
+fn keep_transition_times(status: &mut PodStatus, reported: &PodStatus, pod: &Pod) {
+    let stored = pod.status.as_ref().and_then(|stored| stored.conditions.as_deref()).unwrap_or_default();
     for condition in status.conditions.iter_mut().flatten() {
         let old = reported
             .conditions
             .iter()
             .flatten()
             .find(|old| old.type_ == condition.type_ && old.status == condition.status);
-        if let Some(old) = old {
+        let Some(old) = old else { continue };
+        let was_overwritten = stored.iter().any(|other| {
+            other.type_ == old.type_
+                && other.status != old.status
+                && other.last_transition_time > old.last_transition_time
+        });
+        if !was_overwritten {
             condition.last_transition_time.clone_from(&old.last_transition_time);
         }
     }
@@ -961,6 +980,35 @@ mod tests {
             let containers = vec![ObservedContainer { name: "a".into(), state, ..Default::default() }];
             let observed = Observed { sandboxes: Vec::new(), containers };
             assert_eq!(pending_deadline(&pod, &observed, &Memory::default()), want);
+        }
+    }
+
+    #[test]
+    fn sandbox_without_an_address_is_dead_unless_the_pod_uses_the_host_network() {
+        for (host_network, ips, want) in
+            [(false, vec![], false), (true, vec![], true), (false, vec!["10.0.0.1".to_owned()], true)]
+        {
+            let pod: Pod = serde_json::from_value(json!({ "spec": { "hostNetwork": host_network, "containers": [] } }))
+                .expect("pod");
+            let sandboxes = vec![ObservedSandbox { ready: true, ips, ..ObservedSandbox::default() }];
+            let mut observed = Observed { sandboxes, containers: Vec::new() };
+            mark_sandboxes_without_address(&pod, &mut observed);
+            assert_eq!(observed.sandbox().is_some(), want);
+        }
+    }
+
+    #[test]
+    fn transition_time_survives_a_slow_server_but_not_a_change_by_others() {
+        let ready = |value: &str, second: u8| -> PodStatus {
+            let time = format!("2020-01-01T00:00:0{second}Z");
+            let condition = json!({ "type": "Ready", "status": value, "lastTransitionTime": time });
+            serde_json::from_value(json!({ "conditions": [condition] })).expect("status")
+        };
+        for (stored, want) in [(1, 2), (3, 4)] {
+            let pod = Pod { status: Some(ready("False", stored)), ..Pod::default() };
+            let mut status = ready("True", 4);
+            keep_transition_times(&mut status, &ready("True", 2), &pod);
+            assert_eq!(status, ready("True", want));
         }
     }
 
