@@ -138,6 +138,7 @@ async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32)
             .map_err(|error| format!("make log directory: {error}"))?;
         config.linux.get_or_insert_default().cgroup_parent = cgroup.path();
     }
+    context.guard.record_new_sandbox(pod.metadata.uid.as_deref().unwrap_or_default());
     context.runtime.run_sandbox(config, &handler).await.map(drop).map_err(|error| Chain(&error).to_string())
 }
 

@@ -1,7 +1,7 @@
 //! Extends the tables of an earlier agent while no server has confirmed the caches.
 //!
 //! Those tables may be newer than the checkpoint. Replacing them would end the isolation of every pod that the
-//! checkpoint lacks, so rules are only added.
+//! checkpoint lacks, so rules are only added. Sets lose only the addresses that have a new owner.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -37,6 +37,40 @@ pub(super) async fn extend(family: Family, wanted: &Content, starting: &BTreeSet
         }
     }
     if text.is_empty() { Ok(()) } else { nft::load(text).await }
+}
+
+/// Replaces the elements that the former owners of the `reassigned` addresses left in sets. Call it after [`extend`].
+pub(super) async fn update_sets(
+    family: Family,
+    wanted: &Content,
+    reassigned: &BTreeSet<IpAddr>,
+) -> Result<(), ProgramError> {
+    let listing = match nft::read(&["list", "table", nft::header(family), TABLE]).await {
+        // There is no table.
+        Err(ProgramError::Failed { .. }) => return Ok(()),
+        listing => listing?,
+    };
+    let mut before = set_elements(&listing);
+    let mut after = Content { elements: wanted.elements.clone(), ..Content::default() };
+    for content in [&mut before, &mut after] {
+        content.elements.retain(|(set, key), _| model::is_pod_element(set, key, reassigned));
+    }
+
+    let text = before.difference(Table(family, TABLE), &after);
+    if text.is_empty() { Ok(()) } else { nft::load(text).await }
+}
+
+/// Parses the sets in a table's listing, which have the form `set NAME { type TYPE elements = { KEY, KEY } }`.
+fn set_elements(listing: &str) -> Content {
+    let mut content = Content::default();
+    for (name, rest) in listing.split("\tset ").skip(1).filter_map(|set| set.split_once(' ')) {
+        let Some((body, _)) = rest.split_once('}') else { continue };
+        let Some((_, keys)) = body.split_once("elements = {") else { continue };
+        for key in keys.split(',') {
+            content.elements.insert((name.to_owned(), key.trim().to_owned()), String::new());
+        }
+    }
+    content
 }
 
 /// Returns the commands that make an address pass its wanted chain as well as the one in `listing`, if they differ.

@@ -62,6 +62,8 @@ pub struct Guard {
 struct Inner {
     /// Pod addresses that the API may not show yet, by uid, with the generation in which they were added.
     places: Mutex<BTreeMap<String, (Vec<IpAddr>, u64)>>,
+    /// The uids of the pods for which this agent has created a sandbox.
+    new_sandboxes: Mutex<BTreeSet<String>>,
     requested: watch::Sender<u64>,
     /// The latest generation whose rules are loaded; `None` while the policies are unknown.
     loaded_generation: watch::Sender<Option<u64>>,
@@ -87,6 +89,7 @@ impl Guard {
     pub(crate) fn reporting(readiness: Readiness) -> Self {
         let inner = Inner {
             places: Mutex::default(),
+            new_sandboxes: Mutex::default(),
             requested: watch::Sender::new(0),
             loaded_generation: watch::Sender::new(None),
             silent: AtomicBool::new(false),
@@ -99,6 +102,13 @@ impl Guard {
     /// Makes containers also wait for the rules of their host ports.
     pub(crate) fn with_host_ports(self, host_ports: Option<HostPorts>) -> Self {
         Self { host_ports, ..self }
+    }
+
+    /// Records that the pod gets new addresses, which other pods may have had before.
+    pub(crate) fn record_new_sandbox(&self, uid: &str) {
+        if let Some(inner) = &self.policies {
+            inner.new_sandboxes.lock().insert(uid.to_owned());
+        }
     }
 
     /// Returns once the rules for the pod with these addresses are loaded.
@@ -198,7 +208,7 @@ async fn enforce(views: &Views, inner: &Inner) {
         }
         let turn = *requests.borrow_and_update();
         let current = effective(&views.policies);
-        let (wanted, over_limit) = isolation.build(|filter| {
+        let (mut wanted, over_limit) = isolation.build(|filter| {
             let admitted = filter.admit_or(&current, |policy| Some(substitute::of(policy)));
             inner.wanted(&admitted, views)
         });
@@ -212,8 +222,11 @@ async fn enforce(views: &Views, inner: &Inner) {
             );
         }
         reported = over_limit;
+
+        let reassigned = inner.reassigned_addresses(views);
+        wanted.values_mut().for_each(|content| model::remove_peers(content, &reassigned));
         let result = if is_inherited {
-            extend(&wanted, &inner.admitted_addresses()).await
+            extend(&wanted, &inner.admitted_addresses(), &reassigned).await
         } else {
             load(loaded.as_ref(), &wanted).await
         };
@@ -272,18 +285,36 @@ impl Inner {
         self.places.lock().values().flat_map(|(addresses, _)| addresses.iter().copied()).collect()
     }
 
+    /// Returns the addresses that pods got after the checkpoint; none once a server has confirmed the caches.
+    fn reassigned_addresses(&self, views: &Views) -> BTreeSet<IpAddr> {
+        let mut reassigned: BTreeSet<IpAddr> = BTreeSet::new();
+        if views.are_confirmed() {
+            return reassigned;
+        }
+        for pod in views.pods.list() {
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            if !self.new_sandboxes.lock().contains(uid) {
+                continue;
+            }
+            let reported: Vec<IpAddr> = reported_addresses(&pod).collect();
+            let places = self.places.lock();
+            let Some((addresses, _)) = places.get(uid) else { continue };
+            reassigned.extend(addresses.iter().copied().filter(|address| !reported.contains(address)));
+        }
+        reassigned
+    }
+
     /// Returns this node's pods with their addresses in `family`.
     fn addressed(&self, family: Family, pods: &SharedReflector<Pod>) -> Vec<(Arc<Pod>, Vec<IpAddr>)> {
         let pods = pods.list();
         let taken = self.admitted_addresses();
         let there: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
+        self.new_sandboxes.lock().retain(|uid| there.contains(uid.as_str()));
         let mut places = self.places.lock();
         places.retain(|uid, _| there.contains(uid.as_str()));
         let found = pods.iter().map(|pod| {
-            let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
             // An outdated status may show an address that another pod has by now.
-            let reported =
-                || reported.filter_map(|ip| ip.ip.parse::<IpAddr>().ok()).filter(|ip| !taken.contains(ip)).collect();
+            let reported = || reported_addresses(pod).filter(|ip| !taken.contains(ip)).collect();
             let known = places.get(pod.metadata.uid.as_deref().unwrap_or_default());
             let mut addresses: Vec<IpAddr> = known.map_or_else(reported, |(addresses, _)| addresses.clone());
             addresses.retain(|address| Family::of(*address) == family);
@@ -293,9 +324,22 @@ impl Inner {
     }
 }
 
-async fn extend(wanted: &Tables, starting: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
+fn reported_addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
+    let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+    reported.filter_map(|ip| ip.ip.parse().ok())
+}
+
+async fn extend(
+    wanted: &Tables,
+    starting: &BTreeSet<IpAddr>,
+    reassigned: &BTreeSet<IpAddr>,
+) -> Result<(), ProgramError> {
     for (family, content) in wanted {
         inherited::extend(*family, content, starting).await?;
+    }
+    // The kernel may have a table even if the checkpoint isolates no pod.
+    for family in reassigned.iter().copied().map(Family::of).collect::<BTreeSet<_>>() {
+        inherited::update_sets(family, wanted.get(&family).unwrap_or(&Content::default()), reassigned).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the rules and sets of a namespace are bounded. What does not fit is left out, and so allows no traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -118,6 +118,20 @@ pub(super) fn build(
         }
     }
     builder.built
+}
+
+/// Removes `addresses` from the sets of peer pods.
+pub(super) fn remove_peers(content: &mut Content, addresses: &BTreeSet<IpAddr>) {
+    if !addresses.is_empty() {
+        content.elements.retain(|(set, key), _| set.starts_with("own-") || !is_pod_element(set, key, addresses));
+    }
+}
+
+/// Whether the element stands for a pod with one of `addresses`, or for a named port of such a pod.
+pub(super) fn is_pod_element(set: &str, key: &str, addresses: &BTreeSet<IpAddr>) -> bool {
+    let address = key.split(' ').next().unwrap_or_default();
+    matches!(set.split_once('-'), Some(("pods" | "served" | "own", _)))
+        && address.parse::<IpAddr>().is_ok_and(|address| addresses.contains(&address))
 }
 
 /// Whether the pod has its own addresses: it is not on the host network and has not terminated.

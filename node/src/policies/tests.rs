@@ -1,6 +1,7 @@
 //! The rules of network policies in a kernel's tables, in a network namespace of the test's own.
 
 use pintle_base::task::Group;
+use pintle_rules::policies::PEER;
 use serde_json::{Value, json};
 
 use super::*;
@@ -125,6 +126,51 @@ fn pod_that_reuses_an_address_without_a_server_gets_its_own_policies_too() {
         pods.replace(vec![new]);
         until("only its own chain applies", |table| table.contains(&own) && !table.contains("both-")).await;
         group.stop(DEADLINE).await.expect("stops");
+    });
+}
+
+#[test]
+fn reused_address_loses_its_former_peer_entries_and_named_ports_without_a_server() {
+    alone(|| async {
+        let ports = json!([{ "port": "web" }]);
+        let peers = json!([{ "podSelector": {} }]);
+        let policy = policy(json!({ "policyTypes": ["Ingress", "Egress"],
+            "ingress": [{ "from": peers, "ports": ports }], "egress": [{ "to": peers, "ports": ports }] }));
+        let slices: SharedReflector<EndpointSlice> = SharedReflector::detached();
+        slices.replace(Vec::new());
+        for (id, _) in pintle_rules::policies::peers(&policy) {
+            let slice = json!({ "metadata": { "name": id, "namespace": "a", "labels": { PEER: id } },
+                "addressType": "IPv4", "ports": [{ "name": "web", "protocol": "TCP", "port": 8081 }],
+                "endpoints": [{ "addresses": ["10.244.0.5"] }, { "addresses": ["10.244.1.9"] }] });
+            slices.apply(serde_json::from_value(slice).expect("a slice"));
+        }
+        let policies: SharedReflector<NetworkPolicy> = SharedReflector::detached();
+        policies.replace(vec![policy]);
+
+        // Each round is a run of the agent. Only the second creates a sandbox.
+        for (uid, port, is_new) in [("u1", 8081, false), ("u2", 8082, true)] {
+            let spec = json!({ "containers": [{ "name": "c", "ports": [{ "name": "web", "containerPort": port }] }] });
+            let pods: SharedReflector<Pod> = SharedReflector::detached();
+            pods.seed(vec![Pod { spec: serde_json::from_value(spec).expect("a spec"), ..pod(uid) }]);
+            let views = Views { policies: policies.clone(), slices: slices.clone(), pods };
+            let group = Group::new("policies-test");
+            let guard = Guard::enforced();
+            group.spawn_until_stopped("policies", run(views, guard.clone()));
+            if is_new {
+                guard.record_new_sandbox(uid);
+            }
+            eventually(async || guard.admit(uid, &["10.244.0.5".to_owned()]).await.is_ok()).await;
+            until("the named port is open", |table| table.contains(&format!(" . {port}"))).await;
+
+            let table = table().await;
+            let sets = table.split("\tset ").filter_map(|set| set.split('}').next());
+            for set in sets.filter(|set| set.starts_with("pods-") || set.starts_with("served-")) {
+                assert_eq!(set.contains("10.244.0.5"), !is_new, "{set}");
+                assert!(set.contains("10.244.1.9"), "{set}");
+            }
+            assert_eq!(table.matches(" . 8081").count(), if is_new { 1 } else { 3 }, "{table}");
+            group.stop(DEADLINE).await.expect("stops");
+        }
     });
 }
 
