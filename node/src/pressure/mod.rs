@@ -107,7 +107,7 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         counted: Counted::ALL,
         removed_layers: BTreeMap::new(),
     };
-    manager.pods.ready().await;
+    wait_for_pod_list(&manager.pods).await;
     let mut was_failing = false;
     loop {
         // The Node's conditions are also set while the runtime cannot measure containers.
@@ -118,6 +118,14 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
         }
         was_failing = result.is_err();
         clock::sleep(limits::EVICTION_INTERVAL).await;
+    }
+}
+
+/// Prefers a server's list to the checkpoint's. But the checkpoint's pods run without a server, and may be filling the
+/// disk that the server needs.
+async fn wait_for_pod_list(pods: &SharedReflector<Pod>) {
+    if clock::timeout(limits::EVICTION_INTERVAL, pods.ready()).await.is_err() {
+        pods.known().await;
     }
 }
 
@@ -517,5 +525,15 @@ mod tests {
         }
         assert_eq!(surplus(0, 100, (100, 80)), 0);
         assert_eq!(surplus(0, 0, (85, 80)), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn eviction_starts_from_a_checkpoint_without_a_server() {
+        let pods = SharedReflector::<Pod>::detached();
+        let deadline = 2 * limits::EVICTION_INTERVAL;
+        assert!(clock::timeout(deadline, wait_for_pod_list(&pods)).await.is_err());
+
+        pods.seed(Vec::new());
+        assert!(clock::timeout(deadline, wait_for_pod_list(&pods)).await.is_ok());
     }
 }
