@@ -271,7 +271,8 @@ impl Agent {
             slices: views.slices.clone(),
             pods: views.all_pods.clone(),
         };
-        self.group.spawn_until_stopped("network-policies", policies::run(views, guard.clone()));
+        let task = policies::run_with(views, guard.clone(), Some(self.runtime()));
+        self.group.spawn_until_stopped("network-policies", task);
         guard
     }
 

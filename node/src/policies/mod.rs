@@ -30,10 +30,12 @@ use pintle_dataplane::isolation::Isolation;
 use tokio::sync::watch;
 
 use crate::limits;
-use crate::network::{Alarm, HostPorts, kernel};
+use crate::manifests::is_static;
+use crate::network::{Alarm, HostPorts, host_ports, kernel};
 use crate::nft::{self, Content, Table};
 use crate::program::ProgramError;
 use crate::readiness::Readiness;
+use crate::runtime::Runtime;
 use model::OverLimits;
 pub(crate) use substitute::effective;
 
@@ -62,6 +64,8 @@ pub struct Guard {
 struct Inner {
     /// Pod addresses that the API may not show yet, by uid, with the generation in which they were added.
     places: Mutex<BTreeMap<String, (Vec<IpAddr>, u64)>>,
+    /// The addresses of the sandboxes that this agent found at its start, by uid; `None` until they are read.
+    adopted: watch::Sender<Option<BTreeMap<String, Vec<IpAddr>>>>,
     /// The uids of the pods for which this agent has created a sandbox.
     new_sandboxes: Mutex<BTreeSet<String>>,
     requested: watch::Sender<u64>,
@@ -89,6 +93,7 @@ impl Guard {
     pub(crate) fn reporting(readiness: Readiness) -> Self {
         let inner = Inner {
             places: Mutex::default(),
+            adopted: watch::Sender::new(None),
             new_sandboxes: Mutex::default(),
             requested: watch::Sender::new(0),
             loaded_generation: watch::Sender::new(None),
@@ -170,6 +175,11 @@ impl Guard {
 
 /// Keeps the kernel's table equal to the API's policies. Runs until dropped.
 pub async fn run(views: Views, guard: Guard) {
+    run_with(views, guard, None).await;
+}
+
+/// As [`run`]. The `runtime` has the addresses of running pods, whose status an earlier agent may have left outdated.
+pub(crate) async fn run_with(views: Views, guard: Guard, runtime: Option<Arc<dyn Runtime>>) {
     let Some(inner) = guard.policies else { return };
     tokio::join!(
         pintle_dataplane::settled(&views.policies),
@@ -180,7 +190,34 @@ pub async fn run(views: Views, guard: Guard) {
         // The policies are known now, so pods must wait even if the first load never succeeds.
         inner.loaded_generation.send_replace(Some(0));
     }
-    supervise("agent", "network-policies", || enforce(&views, &inner)).await;
+
+    let enforcing = async {
+        // Policies must apply even if the runtime hangs, and before the wait of a starting pod ends.
+        let mut adopted = inner.adopted.subscribe();
+        if clock::timeout(limits::POLICY_WAIT / 2, adopted.wait_for(Option::is_some)).await.is_err() {
+            tracing::warn!("sandboxes not listed; until then, NetworkPolicies use the addresses in the pods' status");
+        }
+        supervise("agent", "network-policies", || enforce(&views, &inner)).await;
+    };
+    tokio::join!(adopt_sandboxes(runtime, &inner), enforcing);
+}
+
+async fn adopt_sandboxes(runtime: Option<Arc<dyn Runtime>>, inner: &Inner) {
+    let Some(runtime) = runtime else {
+        inner.adopted.send_replace(Some(BTreeMap::new()));
+        return;
+    };
+    let addresses = loop {
+        match host_ports::sandbox_addresses(runtime.as_ref()).await {
+            Ok(addresses) => break addresses,
+            // The heartbeat reports a runtime that is down.
+            Err(error) => tracing::debug!(error = %Chain(&error), "sandboxes not listed, will retry"),
+        }
+        clock::sleep(limits::RELIST).await;
+    };
+    inner.adopted.send_replace(Some(addresses));
+    // Wakes `enforce`.
+    inner.requested.send_modify(|_| ());
 }
 
 async fn enforce(views: &Views, inner: &Inner) {
@@ -296,7 +333,8 @@ impl Inner {
             if !self.new_sandboxes.lock().contains(uid) {
                 continue;
             }
-            let reported: Vec<IpAddr> = reported_addresses(&pod).collect();
+            // A static pod's status changes without a server, so it does not show what the peers were made from.
+            let reported: Vec<IpAddr> = if is_static(&pod) { Vec::new() } else { reported_addresses(&pod).collect() };
             let places = self.places.lock();
             let Some((addresses, _)) = places.get(uid) else { continue };
             reassigned.extend(addresses.iter().copied().filter(|address| !reported.contains(address)));
@@ -312,11 +350,19 @@ impl Inner {
         self.new_sandboxes.lock().retain(|uid| there.contains(uid.as_str()));
         let mut places = self.places.lock();
         places.retain(|uid, _| there.contains(uid.as_str()));
+        let adopted = self.adopted.borrow().clone().unwrap_or_default();
+        let running: BTreeSet<IpAddr> = adopted.values().flatten().copied().collect();
+
         let found = pods.iter().map(|pod| {
-            // An outdated status may show an address that another pod has by now.
-            let reported = || reported_addresses(pod).filter(|ip| !taken.contains(ip)).collect();
-            let known = places.get(pod.metadata.uid.as_deref().unwrap_or_default());
-            let mut addresses: Vec<IpAddr> = known.map_or_else(reported, |(addresses, _)| addresses.clone());
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            let mut addresses: Vec<IpAddr> = match (places.get(uid), adopted.get(uid)) {
+                (Some((admitted, _)), _) => admitted.clone(),
+                (None, Some(own)) => own.iter().copied().filter(|ip| !taken.contains(ip)).collect(),
+                // An outdated status may show an address that another pod has by now.
+                (None, None) => {
+                    reported_addresses(pod).filter(|ip| !taken.contains(ip) && !running.contains(ip)).collect()
+                }
+            };
             addresses.retain(|address| Family::of(*address) == family);
             (Arc::clone(pod), addresses)
         });

@@ -1,12 +1,14 @@
 //! The rules of network policies in a kernel's tables, in a network namespace of the test's own.
 
 use pintle_base::task::Group;
+use pintle_proto::cri_v1::{PodSandboxConfig, PodSandboxMetadata};
 use pintle_rules::policies::PEER;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::nft::testing::{DEADLINE, alone, eventually, occupy, sh};
 use crate::program;
+use crate::runtime::{SimulatedRuntime, label};
 
 fn pod(uid: &str) -> Pod {
     let meta = json!({ "name": uid, "namespace": "a", "uid": uid });
@@ -171,6 +173,40 @@ fn reused_address_loses_its_former_peer_entries_and_named_ports_without_a_server
             assert_eq!(table.matches(" . 8081").count(), if is_new { 1 } else { 3 }, "{table}");
             group.stop(DEADLINE).await.expect("stops");
         }
+    });
+}
+
+#[test]
+fn running_pod_is_isolated_at_its_sandbox_address_despite_an_outdated_status() {
+    alone(|| async {
+        let runtime = Arc::<SimulatedRuntime>::default();
+        runtime.set_pod_cidr("10.244.7.0/24");
+        let config = PodSandboxConfig {
+            metadata: Some(PodSandboxMetadata {
+                name: "u1".into(),
+                uid: "u1".into(),
+                namespace: "a".into(),
+                attempt: 1,
+            }),
+            labels: [(label::POD_UID.to_owned(), "u1".to_owned())].into(),
+            ..Default::default()
+        };
+        runtime.run_sandbox(config, "").await.expect("a sandbox");
+
+        let status = serde_json::from_value(json!({ "podIPs": [{ "ip": "10.244.0.5" }] })).expect("a status");
+        let views = Views {
+            policies: SharedReflector::detached(),
+            slices: SharedReflector::detached(),
+            pods: SharedReflector::detached(),
+        };
+        views.policies.replace(vec![policy(json!({}))]);
+        views.slices.replace(Vec::new());
+        views.pods.replace(vec![Pod { status, ..pod("u1") }]);
+        let group = Group::new("policies-test");
+        group.spawn_until_stopped("policies", run_with(views, Guard::enforced(), Some(runtime as Arc<dyn Runtime>)));
+
+        until("the sandbox is isolated", |table| table.contains("10.244.7.") && !table.contains("10.244.0.5")).await;
+        group.stop(DEADLINE).await.expect("stops");
     });
 }
 

@@ -225,6 +225,13 @@ fn reported_sandboxes(pods: &BTreeMap<String, Arc<Pod>>) -> Vec<Sandbox> {
     pods.iter().filter(|(_, pod)| !is_over(pod)).map(of).collect()
 }
 
+/// The addresses of each pod's newest ready sandbox, by uid.
+pub(crate) async fn sandbox_addresses(runtime: &dyn Runtime) -> Result<BTreeMap<String, Vec<IpAddr>>, RuntimeError> {
+    let mut sandboxes = ready_sandboxes(runtime, &Selection::AllBut(BTreeSet::new()), &[]).await?;
+    sandboxes.retain(|sandbox| !sandbox.addresses.is_empty());
+    Ok(sandboxes.into_iter().map(|sandbox| (sandbox.uid, sandbox.addresses)).collect())
+}
+
 /// The ready sandboxes of `pods`, oldest first. The addresses of `known` ones are not requested again.
 async fn ready_sandboxes(
     runtime: &dyn Runtime,

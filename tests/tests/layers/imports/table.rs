@@ -104,10 +104,11 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          devices dra images nft options
          join runtime
          cgroups containerd network
-         balancers policies
+         balancers
          proxy
          psi volumes
          csi manifests usage
+         policies
          pods
          pod_resources pressure
          checkpoint cleanup machine
