@@ -270,7 +270,8 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
     let mut leave = vec![
         // Within the machine, replies need no help, and the source would become cluster DNS's address.
         format!("oifname lo meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} return"),
-        format!("meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} masquerade"),
+        // Random ports, as in kube-proxy: simultaneous connections could get the same one, and lose a packet.
+        format!("meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} masquerade fully-random"),
         format!("ct status dnat {ip} saddr . {ip} daddr @{HAIRPINS} masquerade"),
     ];
     if !settings.pod_cidr.is_empty() && !settings.cluster_cidr.is_empty() {
@@ -348,6 +349,13 @@ mod tests {
             cluster_cidr: "10.244.0.0/16".into(),
             pod_cidr: "10.244.0.0/24".into(),
             ..Settings::default()
+        }
+    }
+
+    #[test]
+    fn masqueraded_service_connections_get_random_ports() {
+        if let Some(table) = loaded(TABLE, &[complete(&settings(), &model(&[2]))]) {
+            assert!(table.contains("masquerade fully-random"), "{table}");
         }
     }
 
