@@ -63,7 +63,7 @@ def config_objects() -> dict[str, Object]:
 
 
 def claim(**fields: object) -> dict[str, Object]:
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Mi"}}, **fields}
+    spec: Object = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Mi"}}, **fields}
     return {f"{NAMESPACE}/persistentvolumeclaims": {"spec": spec}}
 
 
