@@ -42,6 +42,7 @@ struct Waiting {
     changed: Notify,
     /// When and why the last status of a pod was denied.
     denied: Mutex<BTreeMap<PodId, (Instant, String)>>,
+    denial_recorded: Notify,
 }
 
 /// The handle of the status manager. Cheap to clone.
@@ -88,11 +89,35 @@ impl Statuses {
         denied.remove(pod).map(|(_, message)| message)
     }
 
+    /// Waits until the pod's status has been denied and is due again. Takes at least the retry interval, so that a
+    /// caller that does not take the denial cannot spin. Safe to cancel.
+    pub(super) async fn wait_for_denial(&self, pod: &PodId) {
+        loop {
+            let recorded = self.waiting.denial_recorded.notified();
+            if self.denial_age(pod).is_some() {
+                break;
+            }
+            recorded.await;
+        }
+        clock::sleep(limits::STATUS_DENIED_RETRY).await;
+
+        // A status that was in flight may have been denied meanwhile.
+        if let Some(age) = self.denial_age(pod) {
+            clock::sleep(limits::STATUS_DENIED_RETRY.saturating_sub(age)).await;
+        }
+    }
+
+    fn denial_age(&self, pod: &PodId) -> Option<Duration> {
+        self.waiting.denied.lock().get(pod).map(|(at, _)| at.elapsed())
+    }
+
     fn record_denial(&self, pod: PodId, message: String) {
         let mut denied = self.waiting.denied.lock();
         // A worker that has ended never takes its entry.
         denied.retain(|_, (at, _)| at.elapsed() < limits::STATUS_DENIED_KEPT);
         denied.insert(pod, (clock::now(), message));
+        drop(denied);
+        self.waiting.denial_recorded.notify_waiters();
     }
 
     async fn run(self) {
@@ -306,6 +331,15 @@ mod tests {
         clock::sleep(limits::STATUS_DENIED_RETRY).await;
         assert_eq!(statuses.take_denial(&pod("denied")).as_deref(), Some("by a policy"));
         assert_eq!(statuses.take_denial(&pod("gone")), None);
+
+        // The wait begins before the response arrives, as in a pod worker.
+        for (name, is_denied) in [("denied", true), ("gone", false)] {
+            let id = pod(name);
+            statuses.post(id.clone(), PodStatus::default());
+            let woken = clock::timeout(limits::STATUS_DENIED_RETRY * 2, statuses.wait_for_denial(&id)).await;
+            assert_eq!(woken.is_ok(), is_denied, "{name}");
+            assert_eq!(statuses.take_denial(&id).is_some(), is_denied, "{name}");
+        }
         group.stop(Duration::from_secs(5)).await.expect("stops");
     }
 }

@@ -854,6 +854,7 @@ impl Worker {
                 }
             }
             () = self.wake.notified() => (),
+            () = self.context.statuses.wait_for_denial(&self.id) => (),
             changed = self.wanted.changed() => {
                 if changed.is_err() {
                     std::future::pending::<()>().await; // the agent is stopping
