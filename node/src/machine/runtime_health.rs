@@ -9,6 +9,9 @@ use crate::runtime::RuntimeError;
 
 /// The conditions that CRI requires of a runtime. Others, such as containerd's deprecation warnings, are advice.
 const REQUIRED: [&str; 2] = ["RuntimeReady", "NetworkReady"];
+/// The agent does not restore the file while it runs, because a plugin such as Cilium renames it on purpose.
+const NETWORK_FIX: &str = "; if this lasts, check the pods of your CNI plugin, or with the built-in pod network, run \
+    `systemctl restart pintle-agent`, which restores a missing 10-pintle.conflist in `cni-conf-dir`";
 
 /// Evaluates the runtime's conditions, and logs each advisory one once while it lasts.
 #[derive(Default)]
@@ -21,7 +24,8 @@ impl Conditions {
         let (mut problems, mut advisory) = (Vec::new(), BTreeSet::new());
         for RuntimeCondition { r#type: kind, reason, message, .. } in conditions.iter().filter(|one| !one.status) {
             if REQUIRED.contains(&kind.as_str()) {
-                problems.push(format!("container runtime: {kind} is false: {reason} {message}"));
+                let fix = if kind == "NetworkReady" { NETWORK_FIX } else { "" };
+                problems.push(format!("container runtime: {kind} is false: {reason} {message}{fix}"));
             } else if advisory.insert(kind.clone()) && !self.logged.contains(kind) {
                 tracing::warn!(condition = kind, reason, detail = message, "the container runtime reports a warning");
             }
@@ -66,6 +70,15 @@ mod tests {
         assert!(conditions.logged.contains(&warning.r#type));
         let problems = conditions.problems(&[condition("NetworkReady", false), warning]);
         assert!(matches!(&problems[..], [only] if only.contains("NetworkReady is false")), "{problems:?}");
+    }
+
+    #[test]
+    fn network_that_is_not_ready_comes_with_its_fix() {
+        for (kind, want) in [("NetworkReady", true), ("RuntimeReady", false)] {
+            let condition = RuntimeCondition { r#type: kind.into(), ..Default::default() };
+            let problems = Conditions::default().problems(&[condition]);
+            assert_eq!(problems.concat().contains("10-pintle.conflist"), want, "{problems:?}");
+        }
     }
 
     #[test]
