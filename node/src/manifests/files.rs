@@ -51,7 +51,7 @@ impl Manifests {
 }
 
 /// Blocks.
-pub(super) fn read(directory: &Path, node_name: &str) -> Manifests {
+pub(super) fn read(directory: &Path, node_name: &str, data_dir: &Path) -> Manifests {
     let mut manifests = Manifests::default();
     let files = match list(directory) {
         Ok(files) => files,
@@ -67,7 +67,7 @@ pub(super) fn read(directory: &Path, node_name: &str) -> Manifests {
             continue;
         }
         let text = pintle_base::text::read(&path).map_err(|error| Chain(&error).to_string());
-        match text.and_then(|text| parse(&text, &file, node_name)) {
+        match text.and_then(|text| parse(&text, &file, node_name, data_dir)) {
             Ok(pod) => {
                 let earlier = manifests.pods.insert(Key::of(&pod.metadata), pod);
                 if let Some(other) = earlier.as_ref().and_then(|pod| annotation(pod, MANIFEST)) {
@@ -85,7 +85,7 @@ fn list(directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
 }
 
 /// Returns the pod of a manifest. As with the kubelet, the node name is appended to make its name unique.
-pub(super) fn parse(text: &str, file: &str, node_name: &str) -> Result<Pod, String> {
+pub(super) fn parse(text: &str, file: &str, node_name: &str, data_dir: &Path) -> Result<Pod, String> {
     let tree: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     if tree["kind"] != "Pod" {
         return Err(format!("its kind is {}, not Pod", tree["kind"]));
@@ -110,8 +110,9 @@ pub(super) fn parse(text: &str, file: &str, node_name: &str) -> Result<Pod, Stri
 
     let digest = |text: &str| hex::encode(&Sha256::digest(text)[..16]);
     annotate(&mut pod, MIRROR, &digest(text));
-    // Not random, so that an agent that could not save its static pods still finds their containers.
-    annotate(&mut pod, HASH, &digest(&format!("{node_name}\n{text}")));
+    // Not random, so that an agent that could not save its static pods still finds their containers. The uid names the
+    // pod's cgroup, so it must differ between the clusters on one machine, whose nodes may have the same names.
+    annotate(&mut pod, HASH, &digest(&format!("{node_name}\n{}\n{text}", data_dir.display())));
     annotate(&mut pod, "kubernetes.io/config.source", "file");
     annotate(&mut pod, MANIFEST, file);
     Ok(pod)

@@ -91,7 +91,8 @@ impl Manager {
     async fn read_manifests(&self) -> Manifests {
         let Some(directory) = self.directory.clone() else { return Manifests::default() };
         let node_name = self.node_name.clone();
-        blocking::run(move || files::read(&directory, &node_name)).await
+        let data_dir = self.store.data_dir.clone();
+        blocking::run(move || files::read(&directory, &node_name, &data_dir)).await
     }
 
     fn sync_static_pods(&self, manifests: &Manifests, may_rerun: bool) {

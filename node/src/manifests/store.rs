@@ -24,7 +24,7 @@ const FILE: &str = "static-pods.json";
 #[derive(Clone)]
 pub(crate) struct StaticPods {
     pub(crate) pods: SharedReflector<Pod>,
-    data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
     /// Whether the file is outdated. Locked during each change of `pods`.
     is_dirty: Arc<Mutex<bool>>,
 }

@@ -1,6 +1,7 @@
 //! Tests of static pods from their files to their mirror pods.
 
 use std::fs;
+use std::path::Path;
 
 use pintle_base::task::Group;
 use pintle_client::object::time_now;
@@ -9,13 +10,17 @@ use serde_json::{Value, json};
 use super::*;
 use crate::volumes::PodDirs;
 
+fn data_dir() -> &'static Path {
+    Path::new("/data")
+}
+
 fn text(volume: Value) -> String {
     let spec = json!({ "containers": [{ "name": "c", "image": "x" }], "volumes": [volume] });
     json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "web" }, "spec": spec }).to_string()
 }
 
 fn manifest(node_name: &str) -> Pod {
-    files::parse(&text(json!({ "name": "v" })), "web.yaml", node_name).expect("a pod")
+    files::parse(&text(json!({ "name": "v" })), "web.yaml", node_name, data_dir()).expect("a pod")
 }
 
 fn static_pod() -> Pod {
@@ -37,7 +42,7 @@ fn with_status(pod: Pod, status: Value) -> Pod {
 fn pods_follow_their_files() {
     let directory = tempfile::tempdir().expect("directory");
     let write = |file: &str, text: &str| fs::write(directory.path().join(file), text).expect("written");
-    let read = || files::read(directory.path(), "w1");
+    let read = || files::read(directory.path(), "w1", data_dir());
     let pod = static_pod();
     write("web.yaml", &text(json!({ "name": "v" })));
     write("notes.txt", "nothing");
@@ -61,7 +66,7 @@ fn pods_follow_their_files() {
     assert!(!must_terminate(&pod, &read(), true), "somebody is writing it");
     fs::remove_file(directory.path().join("web.yaml")).expect("removed");
     assert!(must_terminate(&pod, &read(), false));
-    assert!(!must_terminate(&pod, &files::read(&directory.path().join("none"), "w1"), true));
+    assert!(!must_terminate(&pod, &files::read(&directory.path().join("none"), "w1", data_dir()), true));
 }
 
 #[test]
@@ -73,7 +78,9 @@ fn rejected_static_pod_is_retried_whatever_its_restart_policy() {
 
 #[test]
 fn static_pod_must_be_valid_and_reference_no_api_objects() {
-    let error = |volume| files::admit(&files::parse(&text(volume), "f", "w1").expect("a pod")).expect_err("refused");
+    let error = |volume| {
+        files::admit(&files::parse(&text(volume), "f", "w1", data_dir()).expect("a pod")).expect_err("refused")
+    };
     assert!(error(json!({ "name": "../v" })).contains("spec.volumes[0].name"));
     assert!(error(json!({ "name": "v", "secret": { "secretName": "s" } })).contains("may not reference"));
 }
@@ -83,7 +90,7 @@ fn static_pod_gets_its_defaults_without_a_server() {
     let container = json!({ "name": "c", "image": "x", "resources": { "limits": { "cpu": "1" } } });
     let spec = json!({ "containers": [container], "priorityClassName": "system-node-critical" });
     let text = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "web" }, "spec": spec }).to_string();
-    let pod = json!(files::admit(&files::parse(&text, "f", "w1").expect("a pod")).expect("valid"));
+    let pod = json!(files::admit(&files::parse(&text, "f", "w1", data_dir()).expect("a pod")).expect("valid"));
     assert_eq!(pod["spec"]["priority"], 2_000_001_000);
     assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], "1");
 }
@@ -93,6 +100,12 @@ fn uid_depends_only_on_manifest_and_node() {
     let pod = static_pod();
     assert_eq!(pod.metadata.uid, static_pod().metadata.uid);
     assert_ne!(pod.metadata.uid, files::admit(&manifest("w2")).expect("valid").metadata.uid);
+}
+
+#[test]
+fn clusters_on_one_machine_share_no_uid() {
+    let other = files::parse(&text(json!({ "name": "v" })), "web.yaml", "w1", Path::new("/other")).expect("a pod");
+    assert_ne!(static_pod().metadata.uid, files::admit(&other).expect("valid").metadata.uid);
 }
 
 #[test]
@@ -131,7 +144,7 @@ async fn pod_of_an_earlier_release_keeps_the_uid_of_its_mirror_pod() {
 
 #[tokio::test]
 async fn static_pod_replaces_its_mirror_pod_in_the_view_but_no_other_pod() {
-    let store = StaticPods::new(std::path::Path::new("/nowhere"));
+    let store = StaticPods::new(Path::new("/nowhere"));
     let bound = SharedReflector::detached();
     let group = Group::new("test");
     let all = view::start(&store, &bound, &group);
