@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use pintle_proto::cri_v1::{HugepageLimit, LinuxContainerResources};
 use tokio::sync::{Mutex, watch};
 
@@ -36,6 +36,8 @@ const COMPONENT: &str = "cgroups";
 /// How often the runtime's driver and the shared cgroups are checked, and how soon again after a failure.
 const CHECK: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
+/// How long the runtime may still work on a cancelled start, and so recreate the cgroup of a stopped pod.
+const LATE_START: Duration = Duration::from_secs(600);
 
 /// The cgroups of one node.
 pub(crate) struct Cgroups {
@@ -50,6 +52,8 @@ pub(crate) struct Cgroups {
     burstable: watch::Sender<i64>,
     /// The limits last given to the shared cgroups.
     applied: Mutex<BTreeMap<Cgroup, Limits>>,
+    /// When the cgroups of pods were removed, by uid, for [`LATE_START`].
+    removed: Mutex<BTreeMap<String, Instant>>,
     readiness: Readiness,
 }
 
@@ -64,6 +68,7 @@ impl Cgroups {
             page_sizes: Vec::new(),
             burstable: watch::Sender::new(resources::shares(0)),
             applied: Mutex::default(),
+            removed: Mutex::default(),
             readiness: Readiness::default(),
         }
     }
@@ -129,6 +134,7 @@ impl Cgroups {
     /// Creates the cgroup for a new sandbox of `pod`. Nothing of the pod may be running.
     pub(crate) async fn create_pod(&self, driver: CgroupDriver, pod: &Pod, uid: &str) -> io::Result<Cgroup> {
         let _timer = metrics::time_cgroup("create");
+        self.removed.lock().await.remove(uid);
         self.apply_shared(driver).await?;
         let cgroup = Cgroup::new(driver, &Qos::of(pod).cgroup_parent(&self.root, uid));
         for other in Cgroup::candidates(&self.root, uid) {
@@ -178,10 +184,30 @@ impl Cgroups {
     /// Removes the cgroup of a pod whose sandbox has stopped.
     pub(crate) async fn remove_pod(&self, uid: &str) -> io::Result<()> {
         let _timer = metrics::time_cgroup("destroy");
+        self.removed.lock().await.insert(uid.to_owned(), clock::now());
         for cgroup in Cgroup::candidates(&self.root, uid) {
             self.remove(cgroup).await?;
         }
         Ok(())
+    }
+
+    /// Removes the cgroups that have come back since [`Self::remove_pod`]: runc creates the missing parent of a
+    /// container's cgroup, even if that start has been cancelled.
+    async fn remove_recreated(&self) {
+        let uids: Vec<String> = self.removed.lock().await.keys().cloned().collect();
+        for uid in uids {
+            // Held during the removal, because a static pod can start again with the same uid.
+            let mut removed = self.removed.lock().await;
+            let Some(since) = removed.get(&uid).copied() else { continue };
+
+            if let Some(cgroup) = self.pod_cgroup(&uid).await {
+                if let Err(error) = self.remove(cgroup).await {
+                    tracing::warn!(%error, uid, "the cgroup of a stopped pod remains, will retry");
+                }
+            } else if since.elapsed() >= LATE_START {
+                removed.remove(&uid);
+            }
+        }
     }
 
     /// Kills what is left in the cgroup of a pod that the runtime has stopped. A runtime that crashes during a start can
@@ -235,6 +261,7 @@ impl Cgroups {
     pub(crate) async fn run(&self, runtime: &dyn Runtime, pods: impl Fn() -> Vec<String>) {
         let mut shares = self.burstable.subscribe();
         let (mut last_driver, mut has_failed) = (None, false);
+        let mut next_removal = clock::now();
         loop {
             // The heartbeat reports a runtime that is down.
             let Ok(driver) = runtime.cgroup_driver().await else {
@@ -257,6 +284,10 @@ impl Cgroups {
             }
             has_failed = applied.is_err();
             self.restore_oom_groups(pods()).await;
+            if next_removal <= clock::now() {
+                self.remove_recreated().await;
+                next_removal = clock::now() + CHECK;
+            }
             tokio::select! {
                 () = clock::sleep(if has_failed { RETRY } else { CHECK }) => (),
                 _ = shares.changed() => (),

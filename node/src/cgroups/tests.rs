@@ -176,3 +176,24 @@ async fn memory_for_pods_counts_caches_as_available() {
     assert_eq!(limited().memory_for_pods().await, Some(Observation { left: 40, whole: 100 }));
     assert_eq!(node(root.path()).memory_for_pods().await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn cgroup_that_a_cancelled_start_recreates_is_removed() {
+    let root = tempfile::tempdir().expect("directory");
+    write(root.path(), "cgroup.controllers", "cpu memory\n");
+    let cgroups = node(root.path());
+    cgroups.remove_pod("deleted").await.expect("removed");
+    cgroups.remove_pod("restarted").await.expect("removed");
+    // This fails for lack of the kernel's files, but the pod has begun to start again.
+    let _ = cgroups.create_pod(CgroupDriver::Cgroupfs, &Pod::default(), "restarted").await;
+
+    let directories = ["deleted", "restarted", "foreign"]
+        .map(|uid| cgroups.hierarchy.directory("memory", &format!("k/besteffort/pod{uid}")));
+    for directory in &directories {
+        fs::create_dir_all(directory).expect("mkdir");
+    }
+
+    let runtime = SimulatedRuntime::default();
+    clock::timeout(2 * CHECK, cgroups.run(&runtime, Vec::new)).await.expect_err("runs until dropped");
+    assert_eq!(directories.map(|directory| directory.exists()), [false, true, true]);
+}
