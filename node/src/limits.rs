@@ -84,6 +84,8 @@ pub const REFERENCES_CACHED: usize = 2048;
 pub const REFERENCE_WAIT: Duration = Duration::from_secs(2);
 /// After such a timeout, cached values are used for this long without contacting a server.
 pub const REFERENCE_SILENCE: Duration = Duration::from_secs(10);
+/// How long a pod's deletion waits for its RunPodSandbox. A cancelled call can leave a shim that no CRI call removes.
+pub(crate) const SANDBOX_START_WAIT: Duration = Duration::from_secs(30);
 /// Initial backoff of a volume's setup or teardown. Most failures are short-lived races.
 pub(crate) const VOLUME_RETRY: Duration = Duration::from_millis(500);
 /// Maximum backoff of a volume's teardown, for which the pod's deletion waits.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -85,7 +86,15 @@ pub(super) async fn supports_recursive_read_only(context: &Context, pod: &Pod) -
 }
 
 /// Prepares the pod's devices, then creates the sandbox. The volumes must be ready.
-pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
+///
+/// Sets `is_creating` before it creates anything. From then on, dropping the future can make the runtime leak a shim.
+pub async fn sandbox(
+    context: &Context,
+    pod: &Arc<Pod>,
+    dirs: &PodDirs,
+    attempt: u32,
+    is_creating: &AtomicBool,
+) -> Result<(), String> {
     if context.runtime.is_real() {
         reserve_devices(context, pod).await?;
         context.dra.prepare(pod).await.map_err(|text| {
@@ -94,7 +103,7 @@ pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt:
             text
         })?;
     }
-    run_sandbox(context, pod, dirs, attempt).await.map_err(|text| {
+    run_sandbox(context, pod, dirs, attempt, is_creating).await.map_err(|text| {
         let text = format!("Failed to create pod sandbox: {text}");
         context.recorder.warning(reference(pod.as_ref()), "FailedCreatePodSandBox", text.clone());
         text
@@ -114,7 +123,13 @@ async fn reserve_devices(context: &Context, pod: &Pod) -> Result<(), String> {
     Ok(())
 }
 
-async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
+async fn run_sandbox(
+    context: &Context,
+    pod: &Pod,
+    dirs: &PodDirs,
+    attempt: u32,
+    is_creating: &AtomicBool,
+) -> Result<(), String> {
     let handler = handler(context, pod).await?;
     let given = given(context, pod, dirs, &handler).await?;
     let mut config = config::sandbox(pod, attempt, &context.facts, &given).map_err(|error| error.to_string())?;
@@ -131,6 +146,7 @@ async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32)
         context.recorder.warning(reference(pod), "SandboxMetadataOmitted", text);
     }
     let _turn = context.starts.acquire().await;
+    is_creating.store(true, Ordering::Relaxed);
     if context.runtime.is_real() {
         let cgroup = create_cgroup(context, pod, dirs).await?;
         tokio::fs::create_dir_all(&config.log_directory)

@@ -72,6 +72,8 @@ pub(crate) struct Faults {
     /// By name, with the time after which a pull fails.
     pub(crate) absent_images: BTreeMap<String, Duration>,
     pub(crate) ignores_sigterm: bool,
+    /// Taken by a RunPodSandbox call that has waited this long.
+    pub(crate) sandbox_delay: Option<Duration>,
     /// How many of the next ListImages calls fail.
     pub(crate) failing_image_lists: usize,
 }
@@ -199,6 +201,14 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn run_sandbox(&self, config: api::PodSandboxConfig, _handler: &str) -> Result<String, RuntimeError> {
+        #[cfg(test)]
+        {
+            let delay = self.faults.lock().sandbox_delay;
+            if let Some(delay) = delay {
+                clock::sleep(delay).await;
+                self.faults.lock().sandbox_delay = None;
+            }
+        }
         let id = rng::uuid().replace('-', "");
         let mut state = self.lock();
         let network = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());

@@ -78,3 +78,16 @@ async fn deletion_shortens_the_stop_of_one_container() {
     assert_eq!(agent.world.running("a").await.len(), 2, "the new grace period holds");
     agent.world.until_empty().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn deletion_does_not_cancel_the_creation_of_a_sandbox() {
+    let agent = Recording::start();
+    agent.world.runtime.faults.lock().sandbox_delay = Some(2 * MOMENT);
+    agent.world.pods.replace(vec![pod("x")]);
+    clock::sleep(MOMENT).await;
+
+    agent.world.pods.replace(Vec::new());
+    clock::sleep(2 * MOMENT).await;
+    assert_eq!(agent.world.runtime.faults.lock().sandbox_delay, None, "the call was cancelled");
+    assert!(agent.world.running("a").await.is_empty());
+}

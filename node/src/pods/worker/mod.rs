@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -600,8 +601,7 @@ impl Worker {
                     }
                 }
                 Action::RunSandbox { attempt } => {
-                    let starting = start::sandbox(&self.context, pod, &self.dirs, attempt);
-                    let Some(result) = until_deleted(&mut self.wanted, starting).await else { return Ok(()) };
+                    let Some(result) = self.start_sandbox(pod, attempt).await else { return Ok(()) };
                     if let Some(volumes) = &self.volumes {
                         volumes.forget_requests();
                     }
@@ -644,6 +644,19 @@ impl Worker {
                 }
             }
         }
+    }
+
+    /// Returns `None` if the pod was deleted meanwhile.
+    async fn start_sandbox(&mut self, pod: &Arc<Pod>, attempt: u32) -> Option<Result<(), String>> {
+        let is_creating = AtomicBool::new(false);
+        let mut starting = Box::pin(start::sandbox(&self.context, pod, &self.dirs, attempt, &is_creating));
+        let result = until_deleted(&mut self.wanted, &mut starting).await;
+
+        if result.is_none() && is_creating.load(Ordering::Relaxed) {
+            // The next sync removes whatever this creates.
+            let _ = clock::timeout(limits::SANDBOX_START_WAIT, starting).await;
+        }
+        result
     }
 
     /// Stops a container that is to be replaced; false if the pod began to terminate meanwhile.
