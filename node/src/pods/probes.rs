@@ -14,6 +14,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use pintle_base::clock;
 use pintle_dataplane::tls;
 use tokio::net::TcpStream;
+use url::{Position, Url};
 
 use crate::limits;
 use crate::pod_spec::env;
@@ -310,51 +311,38 @@ pub async fn http_request(
     for _ in 0..limits::PROBE_REDIRECTS {
         let response = get_once(host, port, &path, https, headers).await?;
         let location = response.location.as_ref().filter(|_| (300..400).contains(&response.status));
-        let Some(Ok(uri)) = location.map(|location| resolve(location, &path, https).parse::<http::Uri>()) else {
+        let current = http_url(host, port, &path, https);
+        let Some(next) = location.and_then(|location| redirect_target(&current, location)) else {
             return Ok(response);
         };
-        match uri.host() {
-            // A redirect to another host is not followed; it counts as this container's response.
-            Some(other) if other.trim_matches(['[', ']']) != host => return Ok(response),
-            Some(_) => {
-                https = uri.scheme_str() == Some("https");
-                port = uri.port_u16().unwrap_or(if https { 443 } else { 80 });
-            }
-            None => (),
-        }
-        path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
+
+        https = next.scheme() == "https";
+        port = next.port_or_known_default().unwrap_or(port);
+        path = next[Position::BeforePath..Position::AfterQuery].to_owned();
     }
     Err(format!("stopped after {} redirects", limits::PROBE_REDIRECTS))
 }
 
-/// Turns the `Location` in the response to `target` into a URL or an absolute path.
-fn resolve(location: &str, target: &str, https: bool) -> String {
-    if location.starts_with("//") {
-        return format!("{}:{location}", if https { "https" } else { "http" });
-    }
-    let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
-    if has_scheme || location.is_empty() || location.starts_with('/') {
-        return location.to_owned();
-    }
+/// Resolves the `Location` in the response to `current`. `None` if the redirect is not followed, because it is invalid
+/// or leaves the host.
+fn redirect_target(current: &str, location: &str) -> Option<Url> {
+    let current = Url::parse(current).ok()?;
+    let next = current.join(location).ok()?;
+    let is_http = matches!(next.scheme(), "http" | "https");
+    (!location.is_empty() && is_http && next.host() == current.host()).then_some(next)
+}
 
-    let base = target.split_once('?').map_or(target, |(path, _query)| path);
-    let (path, query) = location.split_at(location.find(['?', '#']).unwrap_or(location.len()));
-    if path.is_empty() {
-        return format!("{base}{query}");
+fn http_url(host: &str, port: u16, path: &str, https: bool) -> String {
+    let scheme = if https { "https" } else { "http" };
+    format!("{scheme}://{}{path}", authority(host, port))
+}
+
+fn authority(host: &str, port: u16) -> String {
+    if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
-    let mut segments: Vec<&str> = base.split('/').skip(1).collect();
-    segments.pop();
-    for segment in path.split('/') {
-        if segment == ".." {
-            segments.pop();
-        } else if segment != "." {
-            segments.push(segment);
-        }
-    }
-    if matches!(path.rsplit('/').next(), Some("." | "..")) {
-        segments.push("");
-    }
-    format!("/{}{query}", segments.join("/"))
 }
 
 /// Turns the `path` of a probe or hook into a request target. As in the kubelet, it is read as a URL with an optional
@@ -383,16 +371,15 @@ async fn get_once(
     https: bool,
     headers: &[HTTPHeader],
 ) -> Result<HttpResponse, String> {
-    let scheme = if https { "https" } else { "http" };
-    let shown = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { format!("[{host}]") } else { host.to_owned() };
-    let failed = |what: &dyn std::fmt::Display| format!("Get \"{scheme}://{shown}:{port}{path}\": {what}");
+    let authority = authority(host, port);
+    let failed = |what: &dyn std::fmt::Display| format!("Get \"{}\": {what}", http_url(host, port, path, https));
     let stream = TcpStream::connect((host, port))
         .await
-        .map_err(|error| failed(&format!("dial tcp {shown}:{port}: connect: {error}")))?;
+        .map_err(|error| failed(&format!("dial tcp {authority}: connect: {error}")))?;
     let mut request = http::Request::get(path).header("Connection", "close");
     let own = |name: &str| headers.iter().any(|header| header.name.eq_ignore_ascii_case(name));
     if !own("host") {
-        request = request.header("Host", format!("{shown}:{port}"));
+        request = request.header("Host", authority);
     }
     if !own("user-agent") {
         request = request.header("User-Agent", format!("kube-probe/1.{}", pintle_api::KUBERNETES_MINOR));
@@ -451,16 +438,19 @@ mod tests {
     #[test]
     fn relative_redirects_are_resolved() {
         for (location, want) in [
-            ("login", "/a/login"),
-            ("./c/?to=http://h/", "/a/c/?to=http://h/"),
-            ("../../c", "/c"),
-            (".", "/a/"),
-            ("?r", "/a/b?r"),
-            ("/c", "/c"),
-            ("//h/c", "http://h/c"),
-            ("https://h/c", "https://h/c"),
+            ("login", Some("http://h:81/a/login")),
+            ("./c/?to=http://h/", Some("http://h:81/a/c/?to=http://h/")),
+            ("../../c", Some("http://h:81/c")),
+            (".", Some("http://h:81/a/")),
+            ("?r", Some("http://h:81/a/b?r")),
+            ("/c/../d e", Some("http://h:81/d%20e")),
+            ("//h/c", Some("http://h/c")),
+            ("https://h/c", Some("https://h/c")),
+            ("//other/c", None),
+            ("ftp://h/c", None),
+            ("", None),
         ] {
-            assert_eq!(resolve(location, "/a/b?q=/", false), want);
+            assert_eq!(redirect_target("http://h:81/a/b?q=/", location).as_ref().map(Url::as_str), want);
         }
     }
 
