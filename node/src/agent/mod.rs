@@ -369,7 +369,9 @@ impl Agent {
             pintle_dataplane::settled(&services).await;
             // A saved static pod may have lost its manifest. But a directory that hangs must not block the other pods.
             bound.known().await;
-            let _ = pintle_base::clock::timeout(crate::limits::STATIC_POD_INTERVAL, static_pods.synced()).await;
+            if pintle_base::clock::timeout(crate::limits::STATIC_POD_INTERVAL, static_pods.synced()).await.is_err() {
+                tracing::warn!("static pod manifests are not read yet, starting other pods; check their directory");
+            }
             keeping.await;
             dispatch.run().await;
         });

@@ -132,7 +132,7 @@ fn must_terminate(pod: &Pod, manifests: &Manifests, may_rerun: bool) -> bool {
     }
 }
 
-/// Whether a terminated static pod starts anew: if its restart policy is `Always`, or the node rejected or ended it.
+/// Whether a terminated static pod is restarted: if its restart policy is `Always`, or the node rejected or ended it.
 fn is_to_run_again(pod: &Pod) -> bool {
     let always =
         pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).is_none_or(|policy| policy == "Always");
