@@ -23,13 +23,13 @@ CONCURRENT = 16
 STAGGER_SECONDS = 0.5
 
 
-def play_all(scenarios: list[Scenario], node: SingleNode, store: recording.Store, patience: float, is_sample: bool = False) -> None:
+def play_all(scenarios: list[Scenario], node: SingleNode, store: recording.Store, match_timeout: float, is_sample: bool = False) -> None:
     # This also pulls the common image, which would otherwise show in the Events of whichever pod came first.
     await_recovery(node)
     occurrence = Occurrence([each.name for each in scenarios])
 
     def awaits(name: str, reference: Object | None, label: str, facts: Object, seconds: float) -> bool:
-        if not reference or seconds > patience:
+        if not reference or seconds > match_timeout:
             return False
         expected = {key: value for key, value in reference["facts"].items() if key.startswith(f"{label}/")}
         return any(not recording.permission(name, line) for line in recording.differing(expected, facts))

@@ -7,7 +7,7 @@ name=$1 directory=$2
 echo "$name" > /proc/sys/kernel/hostname
 ip link set lo up
 
-# Mounted anew, /sys shows only this machine's interfaces and cgroups.
+# A new mount of /sys shows only this machine's interfaces and cgroups.
 hierarchies=$(awk '$3 ~ /^cgroup2?$/ && $2 ~ "^/sys/fs/cgroup" { sub(/,release_agent=[^,]*/, ""); print $2, $3, $4 }' /proc/mounts | sort -u)
 links=$(find /sys/fs/cgroup -maxdepth 1 -type l -printf '%l %p\n')
 while mountpoint -q /sys; do umount --lazy /sys; done

@@ -13,5 +13,5 @@ fn sample_of_scenarios_matches_the_kubelet() {
     let mut command = Command::new("timeout");
     // SIGINT lets the script remove its nodes.
     command.args(["--signal=INT", "--kill-after=60", "900"]).arg(root().join("tests/differential-node/run"));
-    println!("{}", ran(command.args(["--sample", "--patience=180"]).env("PINTLE", pintle())).ok());
+    println!("{}", ran(command.args(["--sample", "--match-timeout=180"]).env("PINTLE", pintle())).ok());
 }
