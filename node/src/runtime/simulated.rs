@@ -72,6 +72,7 @@ pub(crate) struct Faults {
     /// By name, with the time after which a pull fails.
     pub(crate) absent_images: BTreeMap<String, Duration>,
     pub(crate) ignores_sigterm: bool,
+    pub(crate) fails_sandbox_lists: bool,
     /// Taken by a RunPodSandbox call that has waited this long.
     pub(crate) sandbox_delay: Option<Duration>,
     /// How many of the next ListImages calls fail.
@@ -250,6 +251,10 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<api::PodSandbox>, RuntimeError> {
+        #[cfg(test)]
+        if self.faults.lock().fails_sandbox_lists {
+            return Err(RuntimeError::Unavailable { call: "ListPodSandbox", message: "restarting".to_owned() });
+        }
         let state = self.lock();
         let ours = state.sandboxes.iter().filter(|(_, sandbox)| matches(&sandbox.config.labels, pod_uid));
         Ok(ours

@@ -44,6 +44,16 @@ async fn readiness_is_reported_during_a_pull() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readiness_is_reported_while_the_runtime_is_down() {
+    let mut agent = Recording::start();
+    agent.world.pods.replace(vec![pod("x")]);
+    clock::sleep(MOMENT).await;
+
+    agent.world.runtime.faults.lock().fails_sandbox_lists = true;
+    agent.until_sent(r#""name":"first","ready":true"#).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn eviction_interrupts_a_pull() {
     let agent = pulling(HOUR).await;
     agent.context.evictions.request("a", Eviction { reason: "Evicted", message: String::new(), grace: 0 });

@@ -171,6 +171,25 @@ fn pod(name: &str, cpu: &str) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": { "containers": [container] } })).expect("pod")
 }
 
+#[tokio::test(start_paused = true)]
+async fn pod_from_an_old_checkpoint_does_not_overwrite_its_start_time() {
+    const EARLIER: &str = "2020-01-01T00:00:00Z";
+    for (stored, want) in [(Some(EARLIER), EARLIER), (None, "startTime")] {
+        let mut agent = Recording::start();
+        agent.world.pods.seed(vec![pod("a", "100m")]);
+        clock::sleep(DEADLINE).await;
+        let sent: String = std::iter::from_fn(|| agent.bodies.try_recv().ok()).collect();
+        assert!(sent.contains("containerStatuses") && !sent.contains("startTime"), "{sent}");
+
+        let mut listed = pod("a", "100m");
+        listed.metadata.resource_version = Some("2".to_owned());
+        let status = json!({ "startTime": stored, "containerStatuses": [] });
+        listed.status = serde_json::from_value(status).expect("status");
+        agent.world.pods.replace(vec![listed]);
+        agent.until_sent(want).await;
+    }
+}
+
 #[test]
 fn order_of_a_runtime_list_is_no_change() {
     let fingerprint = |states: [(&str, i32); 2]| {

@@ -99,6 +99,10 @@ pub struct Worker {
     oom_kills: OomKills,
     /// The status last queued for sending.
     reported: Option<PodStatus>,
+    /// The runtime's state behind that status. Kept only while probes run.
+    last_observed: Option<Observed>,
+    /// Whether the pod arrived before a server had confirmed the pod list.
+    is_from_checkpoint: bool,
     /// The pod's resource version at which a status overwritten by others was last restored.
     restored: Option<String>,
     /// Whether the next status is sent even if it has not changed, because the API shows another one.
@@ -169,6 +173,8 @@ impl Worker {
             probers,
             oom_kills: OomKills::default(),
             reported: None,
+            last_observed: None,
+            is_from_checkpoint: !arrival.is_confirmed,
             restored: None,
             must_resend: false,
             termination_messages: BTreeMap::new(),
@@ -282,7 +288,11 @@ impl Worker {
     async fn sync(&mut self, wanted: &Wanted) -> Result<Next, SyncError> {
         let _timer = metrics::time_pod_sync();
         let pod = self.with_saved_status(&wanted.pod);
-        let observed = self.observe(&pod).await?;
+        let observed = self.observe(&pod).await;
+        if observed.is_err() {
+            self.report_readiness(&pod);
+        }
+        let observed = observed?;
         let pod = &self.allocate_resources(&pod, &observed).await?;
         let before = self.latest.send_replace(Arc::clone(pod));
         self.memory.forget_replaced_images(&before, pod);

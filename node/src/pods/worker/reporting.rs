@@ -46,10 +46,32 @@ impl Worker {
         if is_new && self.context.static_pods.holds(pod) {
             self.context.static_pods.set_status(pod, status.clone());
         } else if is_new || denial.is_some() {
-            self.context.statuses.post(self.id.clone(), status.clone());
+            let mut update = status.clone();
+            if self.is_from_checkpoint && is_first_status(pod, &status) {
+                // The API may have a start time that the checkpoint lacks. If it has none, the status is resent.
+                update.start_time = None;
+            }
+            self.context.statuses.post(self.id.clone(), update);
         }
         self.reported = Some(status.clone());
+        self.last_observed = (!self.memory.probed.is_empty()).then(|| observed.clone());
         status
+    }
+
+    /// Reports a change of readiness while the runtime is down. Containers and network probes run without it.
+    pub(super) fn report_readiness(&mut self, pod: &Pod) {
+        let probed = self.probers.found();
+        let is_ready = |results: &plan::Probed| results.started && results.ready;
+        if probed.values().map(is_ready).eq(self.memory.probed.values().map(is_ready)) {
+            return;
+        }
+        let Some(observed) = self.last_observed.take() else { return };
+        self.memory.probed = probed;
+
+        // The allocated resources of the last sync, with the current readiness gates.
+        let mut allocated = Pod::clone(&self.latest.borrow());
+        allocated.status.clone_from(&pod.status);
+        self.report(&allocated, &observed);
     }
 
     pub(super) fn notice_lost_sandbox(&mut self, pod: &Pod, observed: &Observed) {
@@ -100,6 +122,11 @@ impl Worker {
             self.termination_messages.insert(ended.id.clone(), message.await.unwrap_or_default());
         }
     }
+}
+
+/// Whether `status` adds the first container statuses to `pod`, so that the watch will show a newer pod.
+fn is_first_status(pod: &Pod, status: &PodStatus) -> bool {
+    status.container_statuses.is_some() && pod.status.as_ref().is_none_or(|old| old.container_statuses.is_none())
 }
 
 /// Preserves the reported time of each condition, unless somebody else has changed the condition since then.
