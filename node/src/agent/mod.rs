@@ -311,6 +311,7 @@ impl Agent {
         let mut context = blocking::run(move || {
             let mut context = Context::new(client, statuses, recorder, services, runtime, setup);
             context.cgroups.configure(pids_limit, huge_pages.into_keys(), readiness);
+            context.cgroups.persist_removals(&context.data_dir);
             context
         })
         .await;

@@ -9,6 +9,7 @@ mod hierarchy;
 pub(crate) mod hugepages;
 mod limits;
 mod name;
+mod removals;
 mod systemd;
 
 use std::collections::BTreeMap;
@@ -17,14 +18,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use pintle_base::clock::{self, Instant};
-use pintle_proto::cri_v1::{HugepageLimit, LinuxContainerResources};
+use pintle_base::clock;
+use pintle_proto::cri_v1::{HugepageLimit, LinuxContainerResources, PodSandboxState};
 use tokio::sync::{Mutex, watch};
 
 pub(crate) use self::hierarchy::Hierarchy;
 use self::hugepages::PageSize;
 pub(crate) use self::limits::Limits;
 pub(crate) use self::name::Cgroup;
+use self::removals::Removals;
 use crate::pod_spec::resources::{self, Amounts, Qos};
 use crate::pressure_signals::Observation;
 use crate::readiness::Readiness;
@@ -53,7 +55,7 @@ pub(crate) struct Cgroups {
     /// The limits last given to the shared cgroups.
     applied: Mutex<BTreeMap<Cgroup, Limits>>,
     /// When the cgroups of pods were removed, by uid, for [`LATE_START`].
-    removed: Mutex<BTreeMap<String, Instant>>,
+    removed: Mutex<Removals>,
     readiness: Readiness,
 }
 
@@ -82,6 +84,11 @@ impl Cgroups {
     ) {
         self.page_sizes = page_sizes.filter(|_| self.hierarchy.has_controller("hugetlb")).collect();
         (self.pod_pids, self.readiness) = (pod_pids, readiness);
+    }
+
+    /// Keeps the record of removed cgroups in `data_dir`, so that it outlives the agent. Blocks.
+    pub(crate) fn persist_removals(&mut self, data_dir: &Path) {
+        self.removed = Mutex::new(Removals::open(data_dir));
     }
 
     /// The limits of the cgroup of `pod`.
@@ -134,7 +141,7 @@ impl Cgroups {
     /// Creates the cgroup for a new sandbox of `pod`. Nothing of the pod may be running.
     pub(crate) async fn create_pod(&self, driver: CgroupDriver, pod: &Pod, uid: &str) -> io::Result<Cgroup> {
         let _timer = metrics::time_cgroup("create");
-        self.removed.lock().await.remove(uid);
+        self.removed.lock().await.forget(uid).await;
         self.apply_shared(driver).await?;
         let cgroup = Cgroup::new(driver, &Qos::of(pod).cgroup_parent(&self.root, uid));
         for other in Cgroup::candidates(&self.root, uid) {
@@ -184,7 +191,11 @@ impl Cgroups {
     /// Removes the cgroup of a pod whose sandbox has stopped.
     pub(crate) async fn remove_pod(&self, uid: &str) -> io::Result<()> {
         let _timer = metrics::time_cgroup("destroy");
-        self.removed.lock().await.insert(uid.to_owned(), clock::now());
+        self.removed.lock().await.record(uid).await;
+        self.remove_candidates(uid).await
+    }
+
+    async fn remove_candidates(&self, uid: &str) -> io::Result<()> {
         for cgroup in Cgroup::candidates(&self.root, uid) {
             self.remove(cgroup).await?;
         }
@@ -193,19 +204,31 @@ impl Cgroups {
 
     /// Removes the cgroups that have come back since [`Self::remove_pod`]: runc creates the missing parent of a
     /// container's cgroup, even if that start has been cancelled.
-    async fn remove_recreated(&self) {
-        let uids: Vec<String> = self.removed.lock().await.keys().cloned().collect();
+    async fn remove_recreated(&self, runtime: &dyn Runtime) {
+        let uids = self.removed.lock().await.uids();
         for uid in uids {
+            let Some(since) = self.removed.lock().await.time_of(&uid) else { continue };
+            // On v1, a cgroup may come back in only some hierarchies. The last pass covers them all.
+            let is_last_pass = since.elapsed() >= LATE_START;
+            if !is_last_pass && self.pod_cgroup(&uid).await.is_none() {
+                continue;
+            }
+
+            // The record can be stale, as after a rollback, and stopping a slice would kill the pod.
+            let Ok(sandboxes) = runtime.sandboxes(Some(uid.as_str())).await else { return };
+            if sandboxes.iter().any(|sandbox| sandbox.state == PodSandboxState::SandboxReady as i32) {
+                continue;
+            }
+
             // Held during the removal, because a static pod can start again with the same uid.
             let mut removed = self.removed.lock().await;
-            let Some(since) = removed.get(&uid).copied() else { continue };
-
-            if let Some(cgroup) = self.pod_cgroup(&uid).await {
-                if let Err(error) = self.remove(cgroup).await {
-                    tracing::warn!(%error, uid, "the cgroup of a stopped pod remains, will retry");
-                }
-            } else if since.elapsed() >= LATE_START {
-                removed.remove(&uid);
+            if removed.time_of(&uid) != Some(since) {
+                continue;
+            }
+            if let Err(error) = self.remove_candidates(&uid).await {
+                tracing::warn!(%error, uid, "the cgroup of a stopped pod remains, will retry");
+            } else if is_last_pass {
+                removed.forget(&uid).await;
             }
         }
     }
@@ -285,7 +308,7 @@ impl Cgroups {
             has_failed = applied.is_err();
             self.restore_oom_groups(pods()).await;
             if next_removal <= clock::now() {
-                self.remove_recreated().await;
+                self.remove_recreated(runtime).await;
                 next_removal = clock::now() + CHECK;
             }
             tokio::select! {

@@ -3,11 +3,12 @@
 use std::fs;
 
 use pintle_base::testing::skip;
+use pintle_proto::cri_v1::{LinuxSandboxSecurityContext, NamespaceMode, NamespaceOption, PodSandboxConfig};
 use serde_json::json;
 
 use super::*;
 use crate::pod_spec::extreme_pods::PODS;
-use crate::runtime::SimulatedRuntime;
+use crate::runtime::{SimulatedRuntime, label};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -196,4 +197,40 @@ async fn cgroup_that_a_cancelled_start_recreates_is_removed() {
     let runtime = SimulatedRuntime::default();
     clock::timeout(2 * CHECK, cgroups.run(&runtime, Vec::new)).await.expect_err("runs until dropped");
     assert_eq!(directories.map(|directory| directory.exists()), [false, true, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recreated_cgroup_is_removed_after_an_agent_restart() {
+    let root = tempfile::tempdir().expect("directory");
+    let start_agent = || {
+        let mut cgroups = node(root.path());
+        cgroups.persist_removals(root.path());
+        cgroups
+    };
+    let earlier = start_agent();
+    for uid in ["deleted", "partial", "running"] {
+        earlier.remove_pod(uid).await.expect("removed");
+    }
+    let directories = [("memory", "deleted"), ("pids", "partial"), ("memory", "running"), ("memory", "foreign")]
+        .map(|(controller, uid)| earlier.hierarchy.directory(controller, &format!("k/pod{uid}")));
+    for directory in &directories {
+        fs::create_dir_all(directory).expect("mkdir");
+    }
+
+    let runtime = SimulatedRuntime::default();
+    let mut sandbox = PodSandboxConfig::default();
+    sandbox.labels.insert(label::POD_UID.to_owned(), "running".to_owned());
+    let namespace_options = Some(NamespaceOption { network: NamespaceMode::Node as i32, ..Default::default() });
+    sandbox.linux.get_or_insert_default().security_context =
+        Some(LinuxSandboxSecurityContext { namespace_options, ..Default::default() });
+    runtime.run_sandbox(sandbox, "").await.expect("started");
+
+    let cgroups = start_agent();
+    cgroups.remove_recreated(&runtime).await;
+    assert!(!directories[0].exists());
+
+    clock::sleep(LATE_START).await;
+    cgroups.remove_recreated(&runtime).await;
+    assert_eq!(directories.map(|directory| directory.exists()), [false, false, true, true]);
+    assert_eq!(Removals::open(root.path()).uids(), ["running"]);
 }
