@@ -241,6 +241,9 @@ pub const VOLUME_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 pub const ATTACHMENT_WAIT: Duration = Duration::from_secs(5);
 /// Time after which a pod reports that it is waiting for a CSI call, or for a volume's file system.
 pub const DRIVER_SLOW: Duration = Duration::from_secs(10);
+/// How long after the agent's start the Node still offers the devices of a plugin that has not registered again. A
+/// running plugin takes seconds, and pods that were bound during the restart are not rejected meanwhile.
+pub(crate) const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(30);
 /// Maximum number of devices per plugin.
 pub const DEVICES: usize = 4096;
 /// Timeout of a device plugin call for a container. The kubelet's value.

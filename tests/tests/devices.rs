@@ -4,7 +4,9 @@
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use pintle_base::clock;
 use pintle_base::testing::skip;
 use pintle_proto::device_plugins as api;
 use pintle_proto::device_plugins::device_plugin_server::{DevicePlugin, DevicePluginServer};
@@ -67,6 +69,7 @@ impl DevicePlugin for Plugin {
                 host_path: "/dev/null".into(),
                 permissions: "rw".into(),
             }],
+            mounts: vec![api::Mount { container_path: "/shared".into(), host_path: "/etc".into(), read_only: true }],
             ..Default::default()
         };
         let container_responses = request.into_inner().container_requests.into_iter().map(output).collect();
@@ -88,13 +91,13 @@ fn short(directory: &Path, name: &str) -> (std::fs::File, PathBuf) {
     (opened, path.into())
 }
 
-async fn register(directory: &Path) -> Result<(), Status> {
+async fn register(directory: &Path, endpoint: &str) -> Result<(), Status> {
     let (_open, socket) = short(directory, "kubelet.sock");
     let channel = tonic::transport::Endpoint::from_shared(format!("unix://{}", socket.display())).expect("an address");
     let channel = channel.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let request = api::RegisterRequest {
         version: "v1beta1".into(),
-        endpoint: "probe.sock".into(),
+        endpoint: endpoint.into(),
         resource_name: RESOURCE.into(),
         options: None,
     };
@@ -134,7 +137,7 @@ fn a_device_has_one_user_at_a_time() {
         runtime.spawn(serving.serve_with_incoming(calls));
     };
     serve();
-    let registered = || runtime.block_on(register(&directory)).ok();
+    let registered = || runtime.block_on(register(&directory, "probe.sock")).ok();
     cluster.until("the plugin is registered", 60, registered);
 
     println!("step: the node counts its devices, and the scheduler keeps to them");
@@ -146,9 +149,12 @@ fn a_device_has_one_user_at_a_time() {
     cluster.until("the devices are counted", 60, || (amounts() == ["3", "2"]).then_some(()));
     let pod = |name: &str| {
         let resources = json!({"limits": {RESOURCE: 1}});
-        let script = "test -c /dev/probe && echo $PROBES && exec sleep 100000";
-        let container = json!({"name": "c", "image": "pintle.local/busybox:1", "command": ["sh", "-c", script], "resources": resources});
-        let spec = json!({"terminationGracePeriodSeconds": 1, "containers": [container]});
+        // The pod's volume must cover the plugin's read-only mount.
+        let mounts = json!([{"name": "v", "mountPath": "/shared"}]);
+        let volumes = json!([{"name": "v", "emptyDir": {}}]);
+        let script = "test -c /dev/probe && test ! -e /shared/passwd && echo $PROBES && exec sleep 100000";
+        let container = json!({"name": "c", "image": "pintle.local/busybox:1", "command": ["sh", "-c", script], "resources": resources, "volumeMounts": mounts});
+        let spec = json!({"terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
         cluster.kubectl_with(&["apply", "-f", "-"], &pod.to_string()).ok();
     };
@@ -197,4 +203,20 @@ fn a_device_has_one_user_at_a_time() {
         assert_eq!(reported(pod).expect("reported"), [has(pod), "b".to_owned()]);
     }
     assert!(reported("two").is_err_and(|error| error.to_string().contains("pod two in namespace default not found")));
+
+    println!("step: a second process registers before it listens, and the first takes over when it ends");
+    let (second_devices, second_list) = watch::channel(vec![("a", true), ("b", true), ("c", true)]);
+    let second_socket = socket.with_file_name("second.sock");
+    let listening = async {
+        clock::sleep(Duration::from_millis(300)).await;
+        let calls = UnixListenerStream::new(UnixListener::bind(&second_socket).expect("a socket"));
+        let serving = tonic::transport::Server::builder().add_service(DevicePluginServer::new(Plugin(second_list)));
+        runtime.spawn(serving.serve_with_incoming(calls));
+    };
+    let (result, ()) = runtime.block_on(async { tokio::join!(register(&directory, "second.sock"), listening) });
+    result.expect("registered");
+    cluster.until("the second process counts", 60, || (amounts() == ["3", "3"]).then_some(()));
+    std::fs::remove_file(&second_socket).expect("removed");
+    drop(second_devices);
+    cluster.until("the first process counts", 60, || (amounts() == ["3", "1"]).then_some(()));
 }

@@ -8,11 +8,13 @@
 //! the container is created.
 
 pub mod allocator;
+mod plugin;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -25,9 +27,10 @@ use pintle_proto::device_plugins::device_plugin_client::DevicePluginClient;
 use pintle_proto::device_plugins::registration_server::{Registration, RegistrationServer};
 use tokio::sync::watch;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use self::allocator::{DeviceAllocator, DeviceRequest, SharedAllocator};
+use self::plugin::{DeviceList, Endpoint, Plugin, Reported};
 use crate::plugins::registry::{PluginHandler, PluginInfo};
 use crate::plugins::{KubeletPaths, channel, server};
 use crate::{blocking, limits};
@@ -47,36 +50,6 @@ pub(crate) struct Instance {
     pub id: String,
     /// Empty if the plugin reports none, or has not registered with this process yet.
     pub numa_nodes: Vec<i64>,
-}
-
-/// What a plugin reports about a device.
-struct Reported {
-    is_healthy: bool,
-    numa_nodes: Vec<i64>,
-}
-
-impl Reported {
-    fn of(device: &api::Device) -> Self {
-        let numa_nodes = device.topology.iter().flat_map(|topology| &topology.nodes).map(|node| node.id).collect();
-        Self { is_healthy: device.health == "Healthy", numa_nodes }
-    }
-}
-
-struct Plugin {
-    client: DevicePluginClient<Channel>,
-    options: api::DevicePluginOptions,
-    /// By id.
-    devices: BTreeMap<String, Reported>,
-    /// Incremented on each registration, so that updates from an earlier one are ignored.
-    term: u64,
-    /// Serialises allocations from this plugin.
-    turn: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl Plugin {
-    fn healthy(&self) -> impl Iterator<Item = (&String, &Reported)> {
-        self.devices.iter().filter(|(_, device)| device.is_healthy)
-    }
 }
 
 /// The devices of one node.
@@ -168,41 +141,37 @@ impl Devices {
             return Err(format!("{resource:?} is not an extended resource name"));
         }
         let mut client = DevicePluginClient::new(channel(socket));
-        let options =
-            clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.get_device_plugin_options(api::Empty {})).await;
-        let options = options.map_err(|_| "it does not respond".to_owned())?;
-        let options = options.map_err(|status| status.message().to_owned())?.into_inner();
+        let options = plugin_options(&mut client).await?;
         let (shared, name) = (Arc::clone(&self.allocator), resource.to_owned());
         let written = blocking::run(move || shared.commit(|allocator| allocator.know(&name))).await;
         written.map_err(|error| error.to_string())?;
+
+        let endpoint = Endpoint { socket: socket.to_owned(), client, options };
         let term = {
             let mut plugins = self.plugins.lock();
-            let before = plugins.remove(resource);
-            let term = before.as_ref().map_or(0, |before| before.term + 1);
-            let (devices, turn) = before.map(|before| (before.devices, before.turn)).unwrap_or_default();
-            plugins.insert(resource.to_owned(), Plugin { client: client.clone(), options, devices, term, turn });
-            term
+            let plugin = plugins.entry(resource.to_owned()).or_insert_with(|| Plugin::new(endpoint.clone()));
+            plugin.register(endpoint.clone())
         };
         let (devices, resource) = (Arc::clone(self), resource.to_owned());
-        self.group.spawn_until_stopped("devices", async move { devices.follow(resource, client, term).await });
+        self.group.spawn_until_stopped("devices", async move { devices.follow(resource, endpoint, term).await });
         Ok(())
     }
 
-    /// Runs ListAndWatch until the plugin registers again. Reconnects if the stream breaks.
-    async fn follow(&self, resource: String, mut client: DevicePluginClient<Channel>, term: u64) {
+    /// Runs ListAndWatch until the endpoint is replaced or its socket is gone. Reconnects if the stream breaks.
+    async fn follow(&self, resource: String, mut endpoint: Endpoint, term: u64) {
+        let bound = bind_time(&endpoint.socket).await;
         let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::DEVICE_CALL);
+        let mut is_lost = false;
         loop {
-            let ended = match client.list_and_watch(api::Empty {}).await {
+            let ended = match endpoint.client.list_and_watch(api::Empty {}).await {
                 Ok(stream) => {
                     let mut stream = stream.into_inner();
                     loop {
                         match stream.message().await {
                             Ok(Some(list)) => {
                                 backoff.reset();
-                                let devices = list.devices.into_iter().take(limits::DEVICES);
-                                let devices =
-                                    devices.map(|device| (device.id.clone(), Reported::of(&device))).collect();
-                                if !self.set(&resource, term, |known| *known = devices) {
+                                is_lost = false;
+                                if !self.update(&resource, term, Some(device_list(&resource, &list.devices))) {
                                     return;
                                 }
                             }
@@ -213,31 +182,26 @@ impl Devices {
                 }
                 Err(status) => status.message().to_owned(),
             };
-            // The devices stay in the capacity, but cannot be allocated.
-            let mut is_news = false;
-            let is_current = self.set(&resource, term, |known| {
-                is_news = known.values().any(|device| device.is_healthy);
-                known.values_mut().for_each(|device| device.is_healthy = false);
-            });
-            if !is_current {
+            if !self.update(&resource, term, None) {
                 return;
             }
-            if is_news {
-                tracing::warn!(resource, error = ended, "lost a device plugin, will reconnect");
+            if !std::mem::replace(&mut is_lost, true) {
+                tracing::warn!(resource, error = ended, "lost a device plugin");
             }
+
             clock::sleep(backoff.next_delay()).await;
+            // A new socket has its own registration, which may be for another resource.
+            if bind_time(&endpoint.socket).await != bound {
+                return;
+            }
         }
     }
 
-    /// Updates the plugin's devices. Returns false if it has registered again since `term`.
-    fn set(&self, resource: &str, term: u64, change: impl FnOnce(&mut BTreeMap<String, Reported>)) -> bool {
-        {
-            let mut plugins = self.plugins.lock();
-            let Some(plugin) = plugins.get_mut(resource).filter(|plugin| plugin.term == term) else { return false };
-            change(&mut plugin.devices);
-        }
+    /// Calls [`Plugin::update`], and publishes the new counts.
+    fn update(&self, resource: &str, term: u64, devices: Option<DeviceList>) -> bool {
+        let is_known = self.plugins.lock().get_mut(resource).is_some_and(|plugin| plugin.update(term, devices));
         self.count();
-        true
+        is_known
     }
 
     /// Allocates a container's devices, or reuses its earlier allocation. Returns the merged Allocate responses.
@@ -248,8 +212,8 @@ impl Devices {
         let mut needed = api::ContainerAllocateResponse::default();
         for (resource, wanted) in &wish.amounts {
             let Some((response, ids)) = self.allocate(wish, resource, *wanted).await? else { continue };
-            let plugin = self.plugins.lock().get(resource).map(|plugin| (plugin.client.clone(), plugin.options));
-            if let Some((mut client, options)) = plugin
+            let plugin = self.plugins.lock().get(resource).map(|plugin| plugin.current.clone());
+            if let Some(Endpoint { mut client, options, .. }) = plugin
                 && options.pre_start_required
             {
                 let request = api::PreStartContainerRequest { devices_ids: ids.into_iter().collect() };
@@ -261,6 +225,7 @@ impl Devices {
             needed.devices.extend(response.devices);
             needed.cdi_devices.extend(response.cdi_devices);
         }
+        remove_duplicates(&mut needed);
         for path in needed.mounts.iter_mut().map(|mount| &mut mount.host_path) {
             *path = self.paths.here(Path::new(path)).to_string_lossy().into_owned();
         }
@@ -316,7 +281,7 @@ impl Devices {
 
         let plugin = self.plugins.lock().get(resource).map(|plugin| {
             let healthy: BTreeSet<String> = plugin.healthy().map(|(id, _)| id.clone()).collect();
-            (plugin.client.clone(), plugin.options, healthy)
+            (plugin.current.client.clone(), plugin.current.options, healthy)
         });
         let Some((mut client, options, healthy)) = plugin else {
             return if self.knows(resource) {
@@ -358,6 +323,45 @@ impl Devices {
     pub fn release(&self, uid: &str) -> io::Result<()> {
         self.allocator.commit(|allocator| allocator.release(uid))
     }
+}
+
+/// Calls GetDevicePluginOptions. Like the kubelet, it waits for a plugin that registers before it listens.
+async fn plugin_options(client: &mut DevicePluginClient<Channel>) -> Result<api::DevicePluginOptions, String> {
+    let mut problem = "it does not respond".to_owned();
+    let attempts = async {
+        loop {
+            match client.get_device_plugin_options(api::Empty {}).await {
+                Ok(options) => return Ok(options.into_inner()),
+                Err(status) if status.code() == Code::Unavailable => status.message().clone_into(&mut problem),
+                Err(status) => return Err(status.message().to_owned()),
+            }
+            clock::sleep(limits::PLUGIN_SCAN_INTERVAL).await;
+        }
+    };
+    let options = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, attempts).await;
+    options.map_err(|_| problem)?
+}
+
+/// Tells a socket from a later one at the same path, which often has the same inode.
+async fn bind_time(socket: &Path) -> Option<SystemTime> {
+    tokio::fs::metadata(socket).await.ok()?.modified().ok()
+}
+
+fn device_list(resource: &str, devices: &[api::Device]) -> DeviceList {
+    if devices.len() > limits::DEVICES {
+        tracing::warn!(resource, limit = limits::DEVICES, "a plugin has too many devices; the rest are not offered");
+    }
+    devices.iter().take(limits::DEVICES).map(|device| (device.id.clone(), Reported::of(device))).collect()
+}
+
+/// Plugins repeat what their devices share. The first entry counts, as in the kubelet.
+fn remove_duplicates(response: &mut api::ContainerAllocateResponse) {
+    let mut seen = BTreeSet::new();
+    response.mounts.retain(|mount| seen.insert(mount.container_path.clone()));
+    seen.clear();
+    response.devices.retain(|device| seen.insert(device.container_path.clone()));
+    seen.clear();
+    response.cdi_devices.retain(|device| seen.insert(device.name.clone()));
 }
 
 /// Fails on an empty response, with which the container would start without its devices.
@@ -452,6 +456,34 @@ mod tests {
     #[test]
     fn empty_allocate_response_is_an_error() {
         assert!(container_response("a/b", api::AllocateResponse::default()).is_err());
+    }
+
+    #[test]
+    fn repeated_mount_is_made_once() {
+        let mount = |path: &str| api::Mount { container_path: path.to_owned(), ..Default::default() };
+        let mut response =
+            api::ContainerAllocateResponse { mounts: ["/a", "/b", "/a"].map(mount).into(), ..Default::default() };
+        remove_duplicates(&mut response);
+        assert_eq!(response.mounts, ["/a", "/b"].map(mount));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replaced_socket_is_not_followed() {
+        let data = tempfile::tempdir().expect("directory");
+        let socket = data.path().join("plugin.sock");
+        // Refuses connections, like the socket of a dead plugin.
+        let file = std::fs::File::create(&socket).expect("created");
+        let client = DevicePluginClient::new(channel(&socket));
+        let endpoint = Endpoint { socket, client, options: api::DevicePluginOptions::default() };
+        let mut plugin = Plugin::new(endpoint.clone());
+        let term = plugin.register(endpoint.clone());
+        let devices = Devices::new(data.path(), Group::new("agent"));
+        devices.plugins.lock().insert("a/b".to_owned(), plugin);
+
+        let mut following = Box::pin(devices.follow("a/b".to_owned(), endpoint, term));
+        assert!(clock::timeout(limits::DEVICE_CALL, &mut following).await.is_err(), "it reconnects");
+        file.set_modified(SystemTime::UNIX_EPOCH).expect("changed");
+        assert!(clock::timeout(4 * limits::DEVICE_CALL, following).await.is_ok());
     }
 
     #[tokio::test]

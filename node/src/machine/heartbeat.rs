@@ -107,6 +107,7 @@ impl Heartbeat {
         let mut in_use = self.drivers.in_use();
         let mut problems = self.readiness.changes();
         let mut runtime_conditions = Conditions::default();
+        let started = clock::now();
         loop {
             let plugged = (in_use.borrow_and_update().clone(), self.devices.borrow_and_update().clone());
             let mut situation = self.situation(&mut runtime_conditions).await;
@@ -130,6 +131,9 @@ impl Heartbeat {
                 }
             }
             node::offer_patched(&mut status, &old, |resource| self.plugins.knows(resource));
+            if started.elapsed() >= limits::DEVICE_PLUGIN_GRACE {
+                node::zero_absent_plugins(&mut status, &old, |resource| self.plugins.knows(resource));
+            }
             let withdrawn = node::withdrawn(&old, &status);
             let owes = node::offers_more(&old, &status) || !withdrawn.is_empty();
             let age = reported.at.map(|at| at.elapsed());

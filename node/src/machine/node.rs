@@ -184,6 +184,15 @@ pub fn offer_patched(status: &mut NodeStatus, old: &NodeStatus, is_of_plugin: im
     status.allocatable.get_or_insert_default().extend(patched);
 }
 
+/// Reports nothing allocatable for device plugins that have not registered again, so that pods go to other nodes.
+pub(super) fn zero_absent_plugins(status: &mut NodeStatus, old: &NodeStatus, is_of_plugin: impl Fn(&str) -> bool) {
+    for name in old.capacity.iter().flat_map(BTreeMap::keys) {
+        if is_of_plugin(name) && !has(&status.capacity, name) {
+            status.allocatable.get_or_insert_default().insert(name.clone(), Quantity("0".to_owned()));
+        }
+    }
+}
+
 /// Returns the extended resources that are still allocatable but no longer in the capacity.
 pub fn withdrawn<'a>(old: &'a NodeStatus, new: &NodeStatus) -> Vec<&'a str> {
     let offered = old.allocatable.iter().flatten().map(|(name, _)| name.as_str());
@@ -287,6 +296,23 @@ mod tests {
         assert!(!offers_more(&old, &new) && withdrawn(&old, &new).is_empty());
         old.capacity = ours().capacity;
         assert_eq!(withdrawn(&old, &ours()), ["example.com/gold"]);
+    }
+
+    #[test]
+    fn devices_of_an_absent_plugin_are_not_allocatable() {
+        let offering = |names: &[&str]| {
+            let amounts: BTreeMap<_, _> = names.iter().map(|name| ((*name).to_owned(), Quantity("2".into()))).collect();
+            NodeStatus { capacity: Some(amounts.clone()), allocatable: Some(amounts), ..NodeStatus::default() }
+        };
+        let old = offering(&["plugin/absent", "plugin/present", "patched/gold"]);
+        let mut new = offering(&["plugin/present"]);
+
+        zero_absent_plugins(&mut new, &old, |name| name.starts_with("plugin/"));
+        assert_eq!(
+            serde_json::json!(new.allocatable),
+            serde_json::json!({ "plugin/absent": "0", "plugin/present": "2" })
+        );
+        assert!(offers_more(&old, &new), "reported at once");
     }
 
     #[test]

@@ -230,10 +230,10 @@ pub fn container(
         command,
         args,
         working_dir: text(container.working_dir.as_ref()),
-        // The pod's own variables come last, and win.
+        // The pod's own variables, mounts and devices come last, and win.
         envs: needed_envs.chain(envs).collect(),
-        mounts: mounts.chain(needed_mounts).collect(),
-        devices: parts.devices.into_iter().chain(needed_devices).collect(),
+        mounts: needed_mounts.chain(mounts).collect(),
+        devices: needed_devices.chain(parts.devices).collect(),
         cdi_devices: cdi_devices.collect(),
         labels,
         annotations: annotations.collect(),
