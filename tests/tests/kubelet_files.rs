@@ -1,7 +1,7 @@
 //! What add-ons expect of a node: container logs below `/var/log`, and the control-plane label.
 
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, can_run_containers};
+use pintle_tests::{Background, Cluster, can_run_containers, pintle};
 use serde_json::json;
 
 #[test]
@@ -36,12 +36,37 @@ fn only_the_node_of_a_server_has_the_control_plane_label() {
     let label = "node-role.kubernetes.io/control-plane";
     let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("the boot ID");
     let former = json!({"name": "s9", "labels": {label: ""}, "annotations": {"pintle.io/control-plane-labelled": ""}});
-    for metadata in [json!({"name": "a-worker"}), former, json!({"name": "s1"})] {
+    for metadata in [json!({"name": "a-worker"}), former] {
         let status = json!({"nodeInfo": {"bootID": boot_id.trim()}});
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status});
         cluster.kubectl_with(&["create", "--validate=false", "-f", "-"], &node.to_string()).ok();
     }
+    let _agent = start_agent_named_s1(&cluster, "s1/agent.yaml");
     cluster.until("s1 alone has the label", 60, || {
         (cluster.kubectl(&["get", "nodes", "-l", label, "-o", "name"]).ok().trim() == "node/s1").then_some(())
     });
+}
+
+#[test]
+fn name_and_boot_id_of_a_server_do_not_earn_the_control_plane_label() {
+    let arguments = ["--port", "0", "--servers", "1", "--agents", "0", "--runtime", "simulated"];
+    let cluster = Cluster::up_steady("role-proof", &arguments);
+    let own_agent = json!({"data-dir": cluster.path("empty")});
+    std::fs::write(cluster.path("s1/agent.yaml"), own_agent.to_string()).expect("write");
+    let _agent = start_agent_named_s1(&cluster, "elsewhere.yaml");
+    cluster.until("the label is withheld", 60, || {
+        cluster.kubectl(&["get", "events", "-A"]).ok().contains("has no node certificate").then_some(())
+    });
+    let labelled = cluster.kubectl(&["get", "nodes", "-l", "node-role.kubernetes.io/control-plane", "-o", "name"]);
+    assert_eq!(labelled.ok().trim(), "");
+}
+
+fn start_agent_named_s1<'a>(cluster: &'a Cluster, config_file: &str) -> Background<'a> {
+    let settings = json!({
+        "name": "s1", "runtime": "simulated", "node-ip": "10.0.0.7", "data-dir": cluster.path("agent"),
+        "servers": [cluster.state()["servers"][0]["api"]], "token": cluster.pintle(&["token", "create"]).ok().trim(),
+    });
+    let file = cluster.path(config_file);
+    std::fs::write(&file, settings.to_string()).expect("write");
+    Background::start(cluster, cluster.command(&pintle()).args(["agent", "--config"]).arg(&file))
 }

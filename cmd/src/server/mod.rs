@@ -17,7 +17,7 @@ mod security;
 mod warm_up;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +53,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::address::{Installed, Role};
+use crate::install::AGENT_CONFIG;
 use crate::{VERSION, backup, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
@@ -136,11 +137,12 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
     let installed = Installed::detect(&args.config);
     let config = Arc::new(args.config()?);
     let repair = Repair::new(&config.data_dir, crate::restart::inherited());
-    repair.supervise(Box::pin(run_member(config, installed, log_flags, &repair))).await
+    repair.supervise(Box::pin(run_member(config, &args.config, installed, log_flags, &repair))).await
 }
 
 async fn run_member(
     config: Arc<ServerConfig>,
+    config_file: &Path,
     installed: Option<Installed>,
     log_flags: Vec<String>,
     repair: &Repair,
@@ -198,7 +200,7 @@ async fn run_member(
                 records.open_audit_spool();
             }
             let api = start_api(&config, &parts, guards, listener, &server)?;
-            let controllers = start_services(&config, &parts, &api, &records, &server)?;
+            let controllers = start_services(&config, config_file, &parts, &api, &records, &server)?;
             users = Some(key_users(api, controllers));
         }
         let ServerConfig { name, listen_api: api, listen_client: client, listen_peer: peer, .. } = &*config;
@@ -234,6 +236,7 @@ async fn run_member(
 /// Starts everything that runs on top of the API server.
 fn start_services(
     config: &Arc<ServerConfig>,
+    config_file: &Path,
     parts: &Parts,
     api: &ApiServer,
     records: &Arc<Records>,
@@ -261,7 +264,9 @@ fn start_services(
 
     let client = Clients::in_process(api.local(component("system:pintle:node-role"))).unfenced();
     let recorder = Recorder::start(client.clone(), "pintle", &config.name, group);
-    group.spawn_until_stopped("node-role", node_role::run(parts.clone(), cluster.reflectors.clone(), client, recorder));
+    let agent_config = config_file.with_file_name(AGENT_CONFIG);
+    let label_own_node = node_role::run(parts.clone(), agent_config, cluster.reflectors.clone(), client, recorder);
+    group.spawn_until_stopped("node-role", label_own_node);
 
     if let Some(directory) = config.manifests_dir.clone() {
         let client = Clients::in_process(api.local(component("system:pintle:manifests"))).unfenced();

@@ -1,14 +1,16 @@
 //! Gives the label `node-role.kubernetes.io/control-plane` to the Nodes that run on servers.
 //!
 //! NodeRestriction refuses that label from a node, so each server labels its own: the Node with its name and its
-//! machine's boot ID. A name or an address alone is no proof, because a joining node chooses both.
+//! machine's boot ID. A joining node can copy both, so the proof is that Node's certificate on the server's own disk.
 //!
 //! Invariants: a label that an administrator has set or removed stays that way; no label is set while it would
 //! contradict the required node affinity of a DaemonSet, or of a pod on the node.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Patch, PatchParams};
@@ -17,17 +19,27 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::reference;
 use pintle_client::{Recorder, Reflectors};
+use pintle_cluster::blocking::blocking;
 use pintle_cluster::parts::Parts;
 use pintle_controllers::control_plane::{LABEL, MARKER, displaced_workload};
+use pintle_node::join::Identity;
 use serde_json::json;
+
+use crate::agent::AgentConfig;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The further wait while a workload prevents the label, because each attempt looks at all pods.
+/// The further wait while the label is withheld, because each attempt reads files and looks at all pods.
 const WITHHELD_DELAY: Duration = Duration::from_secs(55);
 
-/// Runs until dropped.
-pub(super) async fn run(parts: Parts, reflectors: Reflectors, client: kube::Client, recorder: Recorder) {
+/// Runs until dropped. `agent_config` is where the agent of this machine, if any, has its configuration.
+pub(super) async fn run(
+    parts: Parts,
+    agent_config: PathBuf,
+    reflectors: Reflectors,
+    client: kube::Client,
+    recorder: Recorder,
+) {
     let boot_id = tokio::fs::read_to_string(BOOT_ID).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the boot ID, so this server's Node gets no control-plane label");
         String::new()
@@ -44,13 +56,18 @@ pub(super) async fn run(parts: Parts, reflectors: Reflectors, client: kube::Clie
         let mut is_withheld = false;
         for node in nodes.list() {
             let Some(change) = server.plan(&node) else { continue };
-            if change == Change::Add
-                && let Some(workload) = displaced_workload(&node, &daemon_sets.list(), &pods.list())
-            {
-                let message = format!("The label {LABEL} is not set: the node affinity of {workload} excludes it");
-                recorder.warning(reference(node.as_ref()), "ControlPlaneLabelWithheld", message);
-                is_withheld = true;
-                continue;
+            if change == Change::Add {
+                let obstacle = match verify_local_agent(&parts, agent_config.clone(), node.name_any()).await {
+                    Ok(()) => displaced_workload(&node, &daemon_sets.list(), &pods.list())
+                        .map(|workload| format!("the node affinity of {workload} excludes it")),
+                    Err(error) => Some(format!("the server cannot verify that this is its own node: {error:#}")),
+                };
+                if let Some(obstacle) = obstacle {
+                    let message = format!("The label {LABEL} is not set: {obstacle}");
+                    recorder.warning(reference(node.as_ref()), "ControlPlaneLabelWithheld", message);
+                    is_withheld = true;
+                    continue;
+                }
             }
             apply(&client, &recorder, &node, change).await;
         }
@@ -58,6 +75,30 @@ pub(super) async fn run(parts: Parts, reflectors: Reflectors, client: kube::Clie
             clock::sleep(WITHHELD_DELAY).await;
         }
     }
+}
+
+async fn verify_local_agent(parts: &Parts, agent_config: PathBuf, node: String) -> Result<()> {
+    let ca_bundle = parts.identity.authority().certificate.clone();
+    blocking(move || check_agent_certificate(&agent_config, &node, &ca_bundle)).await
+}
+
+/// Succeeds if the agent of this machine has joined this cluster as `node`. Its configured name would prove less,
+/// because another machine may have taken that name first. Blocks.
+fn check_agent_certificate(agent_config: &Path, node: &str, ca_bundle: &str) -> Result<()> {
+    // A parser's message may quote the join token, which must not get into an Event.
+    let unreadable = || format!("{} is unreadable or invalid", agent_config.display());
+    let config = if agent_config.try_exists().with_context(unreadable)? {
+        AgentConfig::read(agent_config).ok().with_context(unreadable)?
+    } else {
+        AgentConfig::default()
+    };
+
+    let directory = config.data_dir.display();
+    let identity = Identity::load(&config.data_dir)?.with_context(|| format!("{directory} has no node certificate"))?;
+    let user = identity.user()?;
+    ensure!(user.strip_prefix("system:node:") == Some(node), "the certificate in {directory} is for {user}");
+    ensure!(identity.shares_ca_with(ca_bundle.as_bytes()), "the certificate in {directory} is for another cluster");
+    Ok(())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +172,8 @@ async fn apply(client: &kube::Client, recorder: &Recorder, node: &Node, change: 
 
 #[cfg(test)]
 mod tests {
+    use pintle_common::pki::{Authority, Subject};
+
     use super::*;
 
     fn server() -> Server {
@@ -156,6 +199,26 @@ mod tests {
         assert_eq!(server().plan(&node("b", "here", &[])), None);
         assert_eq!(server().plan(&node("worker", "here", &[MARKER])), None);
         assert_eq!(Server { boot_id: String::new(), ..server() }.plan(&node("a", "", &[])), None);
+    }
+
+    #[test]
+    fn local_agent_must_have_joined_this_cluster_as_the_node() {
+        let directory = tempfile::tempdir().expect("tempdir");
+        let directory = directory.path();
+        let own = Authority::load_or_create(&directory.join("own"), "own").expect("a CA");
+        let foreign = Authority::load_or_create(&directory.join("foreign"), "foreign").expect("a CA");
+        let config = directory.join("agent.yaml");
+        std::fs::write(&config, json!({"name": "a", "data-dir": directory}).to_string()).expect("write");
+        let check = || check_agent_certificate(&config, "a", &own.certificate);
+        check().expect_err("the agent has not joined");
+
+        for (ca, name, want) in [(&own, "b", false), (&foreign, "a", false), (&own, "a", true)] {
+            let user = format!("system:node:{name}");
+            let leaf = ca.issue(&Subject { common_name: &user, organizations: &[], names: &[] }).expect("issued");
+            let identity = Identity::new(ca.certificate.clone().into(), leaf.certificate.into(), leaf.key);
+            identity.store(directory).expect("stored");
+            assert_eq!(check().is_ok(), want, "{name}");
+        }
     }
 
     #[test]

@@ -94,6 +94,12 @@ impl Identity {
         hash_of_pem(&self.ca)
     }
 
+    /// Internal. Whether this identity belongs to the cluster with the CA `bundle`.
+    #[doc(hidden)]
+    pub fn shares_ca_with(&self, bundle: &[u8]) -> bool {
+        share_key(&self.ca, bundle)
+    }
+
     pub(super) fn with_ca(&self, ca: Vec<u8>) -> Self {
         Self { ca, ..self.clone() }
     }
