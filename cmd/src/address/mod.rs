@@ -130,7 +130,13 @@ pub(crate) async fn wait_for_due_change(configured: IpAddr, group: &Group) {
     let decide = move || Ok(plan::decide(configured, &files::read_record(directory())?, &host::addresses()?));
     if let Ok(Decision::Replace(new)) = blocking(decide).await {
         tracing::info!(old = %configured, new = %new.network.addr(), "pods wait for the change of the address");
-        let _ = clock::timeout(START_TIMEOUT, group.stopping()).await;
+        if clock::timeout(START_TIMEOUT, group.stopping()).await.is_err() {
+            tracing::warn!(
+                old = %configured,
+                new = %new.network.addr(),
+                "the address was not replaced in time, so pods start with the old one; see `pintle status`"
+            );
+        }
     }
 }
 
@@ -192,7 +198,7 @@ impl Watcher {
 
         match decision {
             // A DHCP client may add the new address just before it deletes the old one. That is no second address.
-            Decision::Save(updated) if record.seen.is_none() || self.repeats > 0 => {
+            Decision::Save(updated) if record.assignment.is_none() || self.repeats > 0 => {
                 let follow = updated.follow;
                 blocking(move || files::write_record(directory(), &updated)).await?;
                 tracing::info!(address = %old, follow, file = RECORD, "recorded the machine's address");

@@ -14,19 +14,19 @@ pub(super) struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) follow: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) seen: Option<Seen>,
+    pub(super) assignment: Option<Assignment>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last_change: Option<Change>,
 }
 
 impl Record {
-    pub(super) const FIXED: Self = Self { follow: Some(false), seen: None, last_change: None };
+    pub(super) const FIXED: Self = Self { follow: Some(false), assignment: None, last_change: None };
 }
 
 /// Where the machine last had its configured address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) struct Seen {
+pub(super) struct Assignment {
     address: Ipv4Addr,
     interface: String,
     had_default_route: bool,
@@ -77,10 +77,10 @@ pub(super) fn decide(configured: Ipv4Addr, record: &Record, host: &[HostAddress]
         return own.map_or(Decision::Lost("address.yaml has `follow: false`"), |_| Decision::Keep);
     }
     // Somebody else has changed the configuration, and so has chosen the address.
-    if record.seen.as_ref().is_some_and(|seen| seen.address != configured) {
+    if record.assignment.as_ref().is_some_and(|assignment| assignment.address != configured) {
         return Decision::Save(Record::FIXED);
     }
-    let Some(own) = own else { return successor(configured, record.seen.as_ref(), host) };
+    let Some(own) = own else { return successor(configured, record.assignment.as_ref(), host) };
     if record.follow.is_none() && !is_default_choice(own, host) {
         return Decision::Save(Record::FIXED);
     }
@@ -93,15 +93,15 @@ impl Record {
     /// This record for a machine whose configured address is `own`.
     pub(super) fn observing(&self, own: &HostAddress, host: &[HostAddress]) -> Self {
         let address = own.network.addr();
-        let before = self.seen.as_ref().filter(|seen| seen.interface == own.interface);
-        let seen = Seen {
+        let before = self.assignment.as_ref().filter(|assignment| assignment.interface == own.interface);
+        let assignment = Assignment {
             address,
             interface: own.interface.clone(),
             // The route may go before the address does.
-            had_default_route: own.has_default_route || before.is_some_and(|seen| seen.had_default_route),
+            had_default_route: own.has_default_route || before.is_some_and(|assignment| assignment.had_default_route),
             others: ordinary_on(&own.interface, host).filter(|other| *other != address).collect(),
         };
-        Self { follow: Some(true), seen: Some(seen), last_change: self.last_change }
+        Self { follow: Some(true), assignment: Some(assignment), last_change: self.last_change }
     }
 }
 
@@ -115,12 +115,12 @@ fn is_default_choice(own: &HostAddress, host: &[HostAddress]) -> bool {
     is_primary && (own.has_default_route || !host.iter().any(|it| it.is_broadcast && it.has_default_route))
 }
 
-fn successor(lost: Ipv4Addr, seen: Option<&Seen>, host: &[HostAddress]) -> Decision {
-    let fits = |address: &HostAddress| match seen {
-        Some(seen) => {
-            address.interface == seen.interface
-                && (address.has_default_route || !seen.had_default_route)
-                && !seen.others.contains(&address.network.addr())
+fn successor(lost: Ipv4Addr, assignment: Option<&Assignment>, host: &[HostAddress]) -> Decision {
+    let fits = |address: &HostAddress| match assignment {
+        Some(assignment) => {
+            address.interface == assignment.interface
+                && (address.has_default_route || !assignment.had_default_route)
+                && !assignment.others.contains(&address.network.addr())
         }
         // An address in another network may belong to a VPN that is down, or to a NAT router.
         None => address.has_default_route && address.network.contains(&lost),
