@@ -61,7 +61,7 @@ pub(crate) async fn run(mut options: NodeOptions, connection: Connection, group:
         tracing::info!(cidr, "the pod network is up");
         cidr = tokio::select! {
             cidr = network::pod_cidr(&nodes, &name, &cidr) => cidr,
-            never = network::mtu::follow(&options, &cidr) => match never {},
+            never = network::mtu::follow(&options, &cidr, |_| ()) => match never {},
         };
         settings.send_modify(|settings| settings.pod_cidr.clone_from(&cidr));
     }

@@ -116,7 +116,7 @@ impl Agent {
     pub(super) async fn follow_range(&self, nodes: &SharedReflector<Node>, mut network: Network) {
         loop {
             let configured = network.settings.borrow().pod_cidr.clone();
-            let follow_mtu = network::mtu::follow(&self.options, &configured);
+            let follow_mtu = network::mtu::follow(&self.options, &configured, |mtu| self.report_mtu(mtu));
             let cidr = tokio::select! {
                 cidr = network::pod_cidr(nodes, &self.options.node_name, &network.cidr) => cidr,
                 never = follow_mtu, if self.runtime().is_real() && self.options.network.own => match never {},
@@ -127,6 +127,14 @@ impl Agent {
         }
     }
 
+    fn report_mtu(&self, mtu: u32) {
+        let message = format!(
+            "New pods get the MTU {mtu}. Recreate the running pods, because large UDP datagrams between pods with \
+             different MTUs are lost. pod-mtu in the agent's configuration prevents such changes"
+        );
+        self.recorder.warning(resolvers::node_reference(&self.options), "MTUChanged", message);
+    }
+
     /// Starts the tasks that keep the host configured for pod traffic. Called before any pod is started or stopped.
     async fn start_machine_tasks(&self) {
         if !self.runtime().is_real() {
@@ -134,6 +142,9 @@ impl Agent {
         }
         let options = || Arc::clone(&self.options);
         self.group.spawn_until_stopped("sysctls", kernel::run(options(), self.readiness.clone()));
+        if self.options.network.dns {
+            self.group.spawn_until_stopped("dns-addresses", network::maintain_dns_addresses(options()));
+        }
         if !self.options.network.own {
             self.group.spawn_until_stopped("network-handover", network::hand_over(options()));
             return;

@@ -87,13 +87,7 @@ pub(super) async fn follow(
 ) {
     let mut conflicts = Warnings::new(recorder.clone(), "PortConflict");
     let mut warnings = Warnings::new(recorder, "DNSUnavailable");
-    // Like the kubelet, use the name as the uid: `kubectl describe node` looks for that.
-    let node = ObjectReference {
-        kind: Some("Node".to_owned()),
-        name: Some(options.node_name.clone()),
-        uid: Some(options.node_name.clone()),
-        ..ObjectReference::default()
-    };
+    let node = node_reference(&options);
     let file = options.resolv_conf.display().to_string();
     loop {
         clock::sleep(limits::HOST_POLL).await;
@@ -141,6 +135,16 @@ pub(super) async fn follow(
             ));
         }
         warnings.report(problems.into_iter().map(|problem| (node.clone(), problem)));
+    }
+}
+
+/// The subject of this node's Events. Like the kubelet's, it has the name as its uid, for `kubectl describe node`.
+pub(super) fn node_reference(options: &NodeOptions) -> ObjectReference {
+    ObjectReference {
+        kind: Some("Node".to_owned()),
+        name: Some(options.node_name.clone()),
+        uid: Some(options.node_name.clone()),
+        ..ObjectReference::default()
     }
 }
 

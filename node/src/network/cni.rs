@@ -3,7 +3,7 @@
 //! Add-ons such as service meshes chain their plugins by appending them to the file. Those entries are kept.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
@@ -112,12 +112,20 @@ pub fn write(conf_dir: &Path, data_dir: &Path, bridge: &str, cidr: &str, mtu: u3
     }
     fs::create_dir_all(conf_dir)?;
     let partial = partial(conf_dir);
-    fs::write(&partial, format!("{conf:#}\n"))?;
+    let mut file = fs::File::create(&partial)?;
+    // Chained entries may hold credentials, and cannot be recreated after a power failure.
+    if !previous.is_null() {
+        file.set_permissions(fs::metadata(&path)?.permissions())?;
+    }
+    file.write_all(format!("{conf:#}\n").as_bytes())?;
+    file.sync_all()?;
     fs::rename(partial, path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]
@@ -158,7 +166,9 @@ mod tests {
 
         configure(1500);
         assert_eq!(fs::read_to_string(&path).expect("read"), installed, "the file is not rewritten");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("chmod");
         configure(1400);
+        assert_eq!(fs::metadata(&path).expect("stat").permissions().mode() & 0o777, 0o600);
         conf["plugins"][0]["mtu"] = json!(1400);
         assert_eq!(written(dir.path()), conf);
     }

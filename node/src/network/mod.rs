@@ -37,7 +37,7 @@ use pintle_netlink::{self as netlink, address};
 use crate::blocking;
 #[doc(hidden)]
 pub use crate::compat::network::*;
-use crate::limits::ROUTES_VERIFY;
+use crate::limits::{NETWORK_VERIFY, ROUTES_VERIFY};
 use crate::options::{NetworkOptions, NodeOptions};
 use crate::readiness::Readiness;
 pub(crate) use alarm::Alarm;
@@ -129,6 +129,27 @@ async fn try_bring_up(options: &NodeOptions, cidr: &str) -> Result<(), SetupErro
     let configured =
         if options.network.own { write_cni_config(options, cidr, mtu).await } else { remove_cni_config(options).await };
     configured.map_err(SetupError::Configuration)
+}
+
+/// Restores the addresses of cluster DNS, which a network manager removes when it reconfigures the loopback device.
+/// The sockets stay bound meanwhile. Runs until dropped.
+pub(crate) async fn maintain_dns_addresses(options: Arc<NodeOptions>) {
+    loop {
+        clock::sleep(NETWORK_VERIFY).await;
+        for dns in options.dns_addresses() {
+            if let Err(error) = restore_dns_address(dns).await {
+                tracing::warn!(error = %Chain(&error), %dns, "address of cluster DNS not restored, will retry");
+            }
+        }
+    }
+}
+
+async fn restore_dns_address(dns: IpAddr) -> Result<(), netlink::Error> {
+    if address::interface_of(dns).await?.is_none() {
+        tracing::warn!(%dns, "another program removed an address of cluster DNS, adding it again");
+        address::replace("lo", dns, address::Options::default()).await?;
+    }
+    Ok(())
 }
 
 async fn write_cni_config(options: &NodeOptions, cidr: &str, mtu: u32) -> io::Result<()> {
@@ -229,6 +250,18 @@ mod tests {
             };
             tokio::join!(bring_up_reporting(&options, "10.244.1.0/24", &readiness), operator);
             assert!(!is_reported());
+        });
+    }
+
+    #[test]
+    fn missing_addresses_of_cluster_dns_are_restored() {
+        alone(|| async {
+            let options = NodeOptions::new("w1", "/nowhere".into(), [10, 0, 0, 1].into(), RuntimeChoice::Simulated);
+            let is_restored = async || ip("address show dev lo").await.contains("10.96.0.10/32");
+            tokio::select! {
+                () = maintain_dns_addresses(Arc::new(options)) => panic!("the task ended"),
+                () = eventually(is_restored) => (),
+            }
         });
     }
 

@@ -55,14 +55,17 @@ async fn of_interface(own: IpAddr) -> Option<u32> {
     (interface.mtu <= LARGEST).then_some(interface.mtu)
 }
 
-/// Applies changes of the MTU. Runs until dropped.
-pub(crate) async fn follow(options: &NodeOptions, cidr: &str) -> Infallible {
+/// Applies changes of the MTU, and passes each new value to `on_change`. Runs until dropped.
+pub(crate) async fn follow(options: &NodeOptions, cidr: &str, on_change: impl Fn(u32)) -> Infallible {
     loop {
         if let Some(mtu) = of_pods(options).await
             && in_cni_config(options).await.is_some_and(|written| written != mtu)
         {
             match write_cni_config(options, cidr, mtu).await {
-                Ok(()) => tracing::warn!(mtu, "the network's MTU changed; running pods keep theirs until recreated"),
+                Ok(()) => {
+                    tracing::warn!(mtu, "the network's MTU changed; running pods keep theirs until recreated");
+                    on_change(mtu);
+                }
                 Err(error) => tracing::warn!(%error, mtu, "new MTU not written to the CNI configuration, will retry"),
             }
         }
@@ -104,10 +107,14 @@ mod tests {
 
             tunnel::End { node: options.node_ip, block: cidr.parse().expect("CIDR") }.open().await.expect("tunnel");
             sh("ip link set lan mtu 1450").await;
-            let is_applied =
-                async || written() == Some(1450) && sh("ip link show pintle-vx").await.contains("mtu 1400");
+            let reported = std::cell::Cell::new(0);
+            let is_applied = async || {
+                reported.get() == 1450
+                    && written() == Some(1450)
+                    && sh("ip link show pintle-vx").await.contains("mtu 1400")
+            };
             tokio::select! {
-                never = follow(&options, cidr) => match never {},
+                never = follow(&options, cidr, |mtu| reported.set(mtu)) => match never {},
                 () = eventually(is_applied) => (),
             }
         });
