@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::Path;
 
+use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_proto::csi_v1 as api;
 use pintle_proto::csi_v1::node_client::NodeClient;
@@ -35,9 +36,8 @@ pub enum DriverError {
 impl DriverError {
     /// Whether the error is final. After any other error the operation may still be running, or be half done.
     pub fn is_final(&self) -> bool {
-        use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
-        // A broken connection shows up as `Unknown`.
-        let open = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown];
+        use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
+        let open = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable];
         matches!(self, Self::Refused { code, .. } if !open.contains(code))
     }
 }
@@ -49,8 +49,10 @@ pub struct Driver {
     name: String,
     client: NodeClient<Channel>,
     can: BTreeSet<i32>,
-    /// Notified when unstaging an unused volume has failed.
+    /// Notified when an unused volume may have stayed staged.
     pub(super) left_staged: Notify,
+    /// Where the driver has staged volumes since it registered, by their handles.
+    pub(super) staging_paths: Mutex<BTreeMap<String, String>>,
 }
 
 /// The parameters of a mount, beside the volume's source.
@@ -79,6 +81,7 @@ impl Driver {
             client: NodeClient::new(channel(socket)),
             can: BTreeSet::new(),
             left_staged: Notify::new(),
+            staging_paths: Mutex::default(),
         };
         let mut client = driver.client.clone();
         let capabilities = client.node_get_capabilities(api::NodeGetCapabilitiesRequest {});
@@ -121,7 +124,7 @@ impl Driver {
     ) -> Result<T, DriverError> {
         match clock::timeout(limits::DRIVER_CALL, future).await {
             Ok(Ok(future)) => Ok(future.into_inner()),
-            Ok(Err(status)) => Err(DriverError::Refused { code: status.code(), message: status.message().to_owned() }),
+            Ok(Err(status)) => Err(error_of(&status)),
             Err(_) => Err(DriverError::Silent { driver: self.name.clone(), call }),
         }
     }
@@ -207,6 +210,14 @@ impl Driver {
     }
 }
 
+/// tonic reports a broken connection as `Unknown` or `Internal`, which are final if the driver sends them. Only a status
+/// that arose on this side has a source.
+fn error_of(status: &tonic::Status) -> DriverError {
+    let is_local = std::error::Error::source(status).is_some();
+    let code = if is_local { tonic::Code::Unavailable } else { status.code() };
+    DriverError::Refused { code, message: status.message().to_owned() }
+}
+
 /// Maps a PersistentVolume's access mode to CSI's. Only some drivers distinguish one pod from several on the same node.
 fn access_mode(mode: &str, tells_pods: bool) -> api::volume_capability::access_mode::Mode {
     use api::volume_capability::access_mode::Mode;
@@ -225,6 +236,12 @@ mod tests {
     use pintle_proto::csi_v1::volume_capability::access_mode::Mode;
 
     use super::*;
+
+    #[test]
+    fn unknown_is_final_only_if_the_driver_sends_it() {
+        assert!(error_of(&tonic::Status::unknown("malformed handle")).is_final());
+        assert!(!error_of(&tonic::Status::from_error("connection reset".into())).is_final());
+    }
 
     #[test]
     fn access_modes_have_the_specifications_names() {

@@ -2,6 +2,7 @@
 //!
 //! [`driver`] makes the calls, [`source`] describes a volume, [`mounting`] stages and publishes volumes, [`records`]
 //! stores which are mounted, [`object`] writes the CSINode, and [`volume_limits`] refreshes its volume limits.
+//! `unstaging` releases unused volumes, and `uncertain` undoes the mounts that complete too late.
 //!
 //! Invariants: every volume that a driver has mounted is recorded on disk, and is unpublished before its pod is deleted
 //! from the API; a volume is in the Node's `volumesInUse` before it is mounted, so that it is not detached meanwhile.
@@ -11,6 +12,10 @@ pub mod mounting;
 pub mod object;
 mod records;
 pub mod source;
+#[cfg(test)]
+mod tests;
+mod uncertain;
+mod unstaging;
 pub mod volume_limits;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +24,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
-use pintle_base::clock::Instant;
-use pintle_client::attachments::unique_name;
+use pintle_base::clock::{self, Instant};
 use tokio::sync::watch;
 
 use self::driver::{Driver, DriverError, NodeInfo};
@@ -40,27 +44,32 @@ pub struct Drivers {
     node_infos: watch::Sender<BTreeMap<String, NodeInfo>>,
     /// Volumes that are mounted, or about to be.
     in_use: watch::Sender<BTreeSet<String>>,
+    /// A record of each volume in `in_use`.
+    held: Mutex<BTreeMap<String, records::Record>>,
     /// The `volumesInUse` that the API server has accepted.
     reported: watch::Sender<BTreeSet<String>>,
-    /// The NodePublishVolume calls whose outcome is unknown, and since when, by the directory of their record.
-    uncertain: watch::Sender<BTreeMap<PathBuf, (records::Record, Instant)>>,
+    /// The calls whose outcome is unknown, and since when, by the directory of their record.
+    uncertain: watch::Sender<BTreeMap<PathBuf, (uncertain::MountCall, Instant)>>,
     /// Per-volume locks, which serialise the calls for each volume.
     locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Drivers {
     pub fn new(data_dir: PathBuf, node_name: &str) -> Self {
+        let calls = uncertain::recover_calls(&data_dir).into_iter();
+        let calls = calls.map(|call| (call.directory.clone(), (call, clock::now()))).collect();
         let records = records::of_pods(&data_dir).into_iter().chain(records::staged(&data_dir));
-        let in_use = records.map(|(_, record)| unique_name(&record.driver_name, &record.volume_handle)).collect();
+        let held: BTreeMap<_, _> = records.map(|(_, record)| (record.unique_name(), record)).collect();
         Self {
             paths: KubeletPaths::new(&data_dir),
             data_dir,
             node_name: node_name.to_owned(),
             known: RwLock::default(),
             node_infos: watch::Sender::default(),
-            in_use: watch::Sender::new(in_use),
+            in_use: watch::Sender::new(held.keys().cloned().collect()),
+            held: Mutex::new(held),
             reported: watch::Sender::default(),
-            uncertain: watch::Sender::default(),
+            uncertain: watch::Sender::new(calls),
             locks: Mutex::default(),
         }
     }
@@ -113,7 +122,7 @@ impl PluginHandler for Drivers {
     }
 
     async fn serve(&self, name: &str) {
-        tokio::join!(self.unstage_unused(name), self.watch_uncertain_publishes(name));
+        tokio::join!(self.unstage_unused(name), self.watch_uncertain_calls(name));
     }
 
     async fn forget(&self, name: &str) {

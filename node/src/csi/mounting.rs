@@ -1,4 +1,4 @@
-//! Stages, publishes, unpublishes and unstages CSI volumes.
+//! Stages, publishes and unpublishes CSI volumes.
 //!
 //! A volume that several pods of the node use is staged once, and published for each of them:
 //!
@@ -14,17 +14,16 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use pintle_base::backoff::Backoff;
 use pintle_base::clock;
-use pintle_base::error::Chain;
 use pintle_client::attachments::{attachment_name, unique_name};
 use tokio_util::sync::CancellationToken;
 
 use super::Drivers;
 use super::driver::{Driver, DriverError, MountParams};
-use super::records::{self, Record};
+use super::records::{self, PublishState, Record};
 use super::source::Source;
-use crate::volumes::{PodDirs, has_selinux_labels, is_mounted, link_volume, ownership};
+use super::uncertain::{Method, MountCall};
+use crate::volumes::{PodDirs, has_selinux_labels, is_in_mount_table, is_mounted, link_volume, ownership};
 use crate::{blocking, limits};
 
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +38,7 @@ pub enum MountError {
     },
 }
 
-fn failed(what: &'static str) -> impl FnOnce(io::Error) -> MountError {
+pub(super) fn failed(what: &'static str) -> impl FnOnce(io::Error) -> MountError {
     move |source| MountError::Io { what, source }
 }
 
@@ -76,8 +75,9 @@ impl Drivers {
 
     /// Adds the volume to `volumesInUse` and waits until a server has accepted that. Continues after a timeout, because
     /// an unreachable server detaches nothing either.
-    async fn hold(&self, source: &Source) {
-        let volume = unique_name(&source.driver, &source.handle);
+    async fn hold(&self, record: &Record) {
+        let volume = record.unique_name();
+        self.held.lock().insert(volume.clone(), record.clone());
         self.in_use.send_if_modified(|in_use| in_use.insert(volume.clone()));
         let mut reported = self.reported.subscribe();
         let node_infos =
@@ -113,13 +113,13 @@ impl Drivers {
             attachment: attachment_name(&source.driver, &source.handle, &self.node_name),
             volume_lifecycle_mode: if source.is_ephemeral { "Ephemeral" } else { "Persistent" }.to_owned(),
             target_path: self.paths.known(&spot.target),
+            publish_state: None,
         };
         let (directory, saved) = (spot.directory.clone(), record.clone());
-        blocking::run(move || records::write(&directory, &saved))
-            .await
-            .map_err(failed("write the volume's mount record"))?;
+        let begun = blocking::run(move || records::begin_publish(&directory, &saved)).await;
+        let is_first = begun.map_err(failed("write the volume's mount record"))?;
         if given.is_attached {
-            self.hold(source).await; // until the record is removed
+            self.hold(&record).await; // until the record is removed
         }
         if !driver.gives_to_groups() {
             given.group = None;
@@ -127,15 +127,25 @@ impl Drivers {
         let mut staging = String::new();
         if driver.stages() && !source.is_ephemeral {
             staging = self.paths.known(&spot.staging);
-            self.stage(&driver, source, &given, &spot.staging, record.clone()).await?;
+            if let Err(error) = self.stage(&driver, source, &given, &spot.staging, record.clone()).await {
+                if is_first {
+                    mark_never_published(spot, record).await;
+                }
+                return Err(error);
+            }
         }
         let parent = spot.target.parent().map(Path::to_owned).unwrap_or_default();
         blocking::run(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
 
-        let published = unless_hung_after(stop, driver.publish(source, &given, &staging, &record.target_path)).await;
-        if let Err(error) = published.unwrap_or_else(|| Err(silent())) {
-            if !error.is_final() {
-                self.uncertain.send_modify(|calls| drop(calls.insert(spot.directory, (record, clock::now()))));
+        let call = MountCall { method: Method::Publish, directory: spot.directory.clone(), record: record.clone() };
+        let response = async {
+            let publishing = driver.publish(source, &given, &staging, &record.target_path);
+            unless_hung_after(stop, publishing).await.unwrap_or_else(|| Err(silent()))
+        };
+        let published = self.track_call(call, response).await;
+        if let Err(error) = published {
+            if is_first && error.is_final() {
+                mark_never_published(spot, record).await;
             }
             return Err(error.into());
         }
@@ -161,7 +171,7 @@ impl Drivers {
         finished.await.map_err(failed("apply fsGroup and link the volume into the pod"))
     }
 
-    /// Stages the volume at `path`. The caller holds the volume's lock.
+    /// Stages the volume at `path`, unless that has been done. The caller holds the volume's lock.
     async fn stage(
         &self,
         driver: &Driver,
@@ -172,13 +182,22 @@ impl Drivers {
     ) -> Result<(), MountError> {
         let (directory, known) =
             (records::staging(&self.data_dir, &source.driver, &source.handle), self.paths.known(path));
+        let was_staged = driver.staging_paths.lock().get(&source.handle) == Some(&known);
+        let point = path.to_owned();
+        // If the mount has gone, the driver would publish an empty directory.
+        if was_staged && (source.is_block || blocking::run(move || is_in_mount_table(&point)).await.unwrap_or(false)) {
+            return Ok(());
+        }
+        driver.staging_paths.lock().remove(&source.handle);
+
         let (paths, record) = ((path.to_owned(), directory.clone()), Record { target_path: known.clone(), ..record });
+        let call = MountCall { method: Method::Stage, directory: directory.clone(), record: record.clone() };
         let made = blocking::run(move || {
-            let is_first = records::read(&paths.1).is_none();
+            let is_first = matches!(records::try_read(&paths.1), Ok(None));
             fs::create_dir_all(paths.0).and_then(|()| records::write(&paths.1, &record)).map(|()| is_first)
         });
         let is_first = made.await.map_err(failed("make the directory in which the volume is staged"))?;
-        let staged = driver.stage(source, given, &known).await;
+        let staged = self.track_call(call, driver.stage(source, given, &known)).await;
         // The driver may refuse to unstage a volume it never staged, which would then stay attached for ever.
         if is_first && staged.as_ref().is_err_and(DriverError::is_final) {
             let path = path.to_owned();
@@ -186,7 +205,9 @@ impl Drivers {
                 tracing::warn!(%error, volume = source.handle, "cannot clean up after a failed NodeStageVolume; the volume will be unstaged");
             }
         }
-        Ok(staged?)
+        staged?;
+        driver.staging_paths.lock().insert(source.handle.clone(), known);
+        Ok(())
     }
 
     /// Calls NodeExpandVolume for a mounted volume. Returns false if the driver does not support that.
@@ -255,25 +276,29 @@ impl Drivers {
         let record = blocking::run(move || records::try_read(&recorded)).await;
         let Some(record) = record.map_err(failed("read the volume's mount record"))? else { return Ok(()) };
 
-        let driver = self.get(&record.driver_name)?;
-        let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
+        let turn = self.turn(&record.unique_name());
         let _turn = turn.lock().await;
-        self.unpublish_recorded(&driver, directory, &record).await?;
-        if let Err(error) = self.unstage(&driver, &record).await {
+        self.unpublish_recorded(directory, &record).await?;
+        if !self.try_unstage(&record).await {
             // The volume is unpublished, so the pod need not wait.
-            stays_staged(&record, &error);
-            driver.left_staged.notify_one();
+            self.request_unstaging(&record.driver_name);
         }
         Ok(())
     }
 
     /// Unpublishes a volume, and removes the `directory` of its record. The caller holds the volume's lock.
-    async fn unpublish_recorded(&self, driver: &Driver, directory: PathBuf, record: &Record) -> Result<(), MountError> {
+    pub(super) async fn unpublish_recorded(&self, directory: PathBuf, record: &Record) -> Result<(), MountError> {
         let target = self.paths.here(Path::new(&record.target_path));
-        match driver.unpublish(&record.volume_handle, &record.target_path).await {
-            Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
-            other => other?,
+        let point = target.clone();
+        let may_be_published = record.publish_state != Some(PublishState::NeverPublished);
+        if may_be_published || blocking::run(move || records::is_listed(&point)).await {
+            let driver = self.get(&record.driver_name)?;
+            match driver.unpublish(&record.volume_handle, &record.target_path).await {
+                Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
+                other => other?,
+            }
         }
+
         let removed = blocking::run(move || {
             clear(&target)?;
             if let Some(parent) = target.parent().filter(|parent| *parent != directory) {
@@ -283,92 +308,16 @@ impl Drivers {
         });
         removed.await.map_err(failed("remove the volume's directory"))
     }
+}
 
-    /// Unpublishes what the driver `name` publishes after the volume's teardown. Runs until dropped.
-    pub(super) async fn watch_uncertain_publishes(&self, name: &str) {
-        let mut changes = self.uncertain.subscribe();
-        loop {
-            let mut calls = changes.borrow_and_update().clone();
-            calls.retain(|_, (record, _)| record.driver_name == name);
-            if calls.is_empty() {
-                let _ = changes.changed().await; // `self` holds the sender
-                continue;
-            }
-
-            for (directory, (record, since)) in calls {
-                if let Err(error) = self.undo_late_publish(&directory, &record).await {
-                    let volume = record.volume_handle;
-                    tracing::warn!(error = %Chain(&error), volume, "a volume that was published late stays, will retry");
-                } else if since.elapsed() >= limits::LATE_PUBLISH_WATCH {
-                    self.uncertain
-                        .send_modify(|calls| calls.retain(|path, (_, at)| *path != directory || *at != since));
-                }
-            }
-            clock::sleep(limits::VOLUME_TEARDOWN_RETRY_MAX).await;
-        }
-    }
-
-    async fn undo_late_publish(&self, directory: &Path, record: &Record) -> Result<(), MountError> {
-        let driver = self.get(&record.driver_name)?;
-        let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
-        // Another call for this volume may hang, and must not delay the other volumes.
-        let Ok(_turn) = turn.try_lock() else { return Ok(()) };
-
-        let recorded = directory.to_owned();
-        let target = self.paths.here(Path::new(&record.target_path));
-        // A volume that has a record is in use, or its teardown is still to come.
-        let is_late = blocking::run(move || {
-            matches!(records::try_read(&recorded), Ok(None)) && target.try_exists().unwrap_or(true)
-        });
-        if is_late.await {
-            self.unpublish_recorded(&driver, directory.to_owned(), record).await?;
-        }
-        Ok(())
-    }
-
-    /// Unstages a volume if no pod on this node uses it any more. The caller holds the volume's lock.
-    async fn unstage(&self, driver: &Driver, volume: &Record) -> Result<(), MountError> {
-        let data_dir = self.data_dir.clone();
-        let record = volume.clone();
-        let (is_used, staged) =
-            blocking::run(move || (records::is_published(&data_dir, &record), records::staged(&data_dir))).await;
-        if is_used.map_err(failed("read the mount records of other pods"))? {
-            return Ok(());
-        }
-        for (directory, staged) in staged.into_iter().filter(|(_, staged)| staged.is_same_volume(volume)) {
-            driver.unstage(&staged.volume_handle, &staged.target_path).await?;
-            let path = self.paths.here(Path::new(&staged.target_path));
-            let removed = blocking::run(move || clear(&path).and_then(|()| records::remove(&directory)));
-            removed.await.map_err(failed("remove the directory in which the volume was staged"))?;
-        }
-        let volume = unique_name(&volume.driver_name, &volume.volume_handle);
-        self.in_use.send_if_modified(|in_use| in_use.remove(&volume));
-        Ok(())
-    }
-
-    /// Unstages unused volumes: those an earlier agent left, and those the driver failed to unstage. Runs until
-    /// dropped.
-    pub(super) async fn unstage_unused(&self, name: &str) {
-        let Ok(driver) = self.get(name) else { return };
-        let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
-        loop {
-            let mut is_done = true;
-            let data_dir = self.data_dir.clone();
-            let staged = blocking::run(move || records::staged(&data_dir)).await.into_iter().map(|(_, volume)| volume);
-            for volume in staged.filter(|volume| volume.driver_name == name) {
-                let turn = self.turn(&unique_name(&volume.driver_name, &volume.volume_handle));
-                let _turn = turn.lock().await;
-                if let Err(error) = self.unstage(&driver, &volume).await {
-                    stays_staged(&volume, &error);
-                    is_done = false;
-                }
-            }
-            if is_done {
-                backoff.reset();
-                driver.left_staged.notified().await;
-            }
-            clock::sleep(backoff.next_delay()).await;
-        }
+/// Exempts a volume from NodeUnpublishVolume, as a kubelet does. A driver that has refused the volume, for example for a
+/// malformed handle, may refuse that call too, and the pod could then never be deleted.
+async fn mark_never_published(paths: VolumePaths, record: Record) {
+    let volume = record.volume_handle.clone();
+    let record = Record { publish_state: Some(PublishState::NeverPublished), ..record };
+    let marked = blocking::run(move || clear(&paths.target).and_then(|()| records::write(&paths.directory, &record)));
+    if let Err(error) = marked.await {
+        tracing::warn!(%error, volume, "cannot clean up after a failed mount; the volume will be unpublished");
     }
 }
 
@@ -384,15 +333,11 @@ async fn unless_hung_after<F: Future>(stop: &CancellationToken, work: F) -> Opti
     }
 }
 
-fn stays_staged(volume: &Record, error: &MountError) {
-    tracing::warn!(error = %Chain(error), volume = volume.volume_handle, "a volume that no pod uses stays staged, will retry");
-}
-
 /// Removes a former mount point. Drivers should do that, but some do not.
 ///
 /// # Errors
 /// Also if it is still mounted or not empty, because it may hold data.
-fn clear(path: &Path) -> io::Result<()> {
+pub(super) fn clear(path: &Path) -> io::Result<()> {
     if is_mounted(path)? {
         return Err(io::Error::other(format!("{} is still mounted", path.display())));
     }
@@ -406,6 +351,8 @@ fn clear(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use pintle_base::error::Chain;
+
     use super::*;
 
     #[test]

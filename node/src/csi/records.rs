@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use pintle_base::durable;
-use pintle_client::attachments::digest;
+use pintle_client::attachments::{digest, unique_name};
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "vol_data.json";
@@ -32,9 +32,24 @@ pub struct Record {
     pub volume_lifecycle_mode: String,
     /// The mount path, as the driver sees it.
     pub target_path: String,
+    /// Absent if the volume may be published.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish_state: Option<PublishState>,
+}
+
+/// Not a boolean, because drivers read a record as a map of strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PublishState {
+    /// NodePublishVolume has not been called, or each call has had a final error.
+    NeverPublished,
 }
 
 impl Record {
+    /// The volume's name in `volumesInUse`.
+    pub fn unique_name(&self) -> String {
+        unique_name(&self.driver_name, &self.volume_handle)
+    }
+
     pub fn is_same_volume(&self, other: &Self) -> bool {
         (&self.driver_name, &self.volume_handle) == (&other.driver_name, &other.volume_handle)
     }
@@ -65,12 +80,26 @@ pub fn write(directory: &Path, record: &Record) -> io::Result<()> {
     durable::replace_private(&directory.join(FILE), &serde_json::to_vec(record)?)
 }
 
-/// Removes a record and its directory, which must otherwise be empty.
+/// Writes a pod's record before an attempt to publish. Returns whether the volume is certainly not published yet.
+pub(super) fn begin_publish(directory: &Path, record: &Record) -> io::Result<bool> {
+    let is_first = match try_read(directory) {
+        Ok(None) => true,
+        // A republish thus needs no disk space.
+        Ok(Some(earlier)) if earlier == *record => return Ok(false),
+        Ok(Some(earlier)) => earlier.publish_state == Some(PublishState::NeverPublished),
+        Err(_) => false,
+    };
+    write(directory, record).map(|()| is_first)
+}
+
+/// Removes a record, and its directory unless the driver has left files there.
 pub fn remove(directory: &Path) -> io::Result<()> {
     let files = [NEW, FILE].map(|file| fs::remove_file(directory.join(file)));
     for done in files.into_iter().chain([fs::remove_dir(directory)]) {
         match done {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => {
+                return Err(error);
+            }
             _ => (),
         }
     }
@@ -102,7 +131,12 @@ pub(super) fn volume_names(pod: &Path) -> Vec<String> {
     recorded.filter_map(|directory| Some(directory.file_name()?.to_str()?.to_owned())).collect()
 }
 
-fn below(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+/// Whether `path` is in its parent's listing. Unlike `stat`, that cannot hang on a mount at `path`.
+pub(super) fn is_listed(path: &Path) -> bool {
+    path.parent().is_some_and(|parent| below(parent).any(|entry| entry == path))
+}
+
+pub(super) fn below(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
@@ -116,7 +150,7 @@ pub fn of_pods(data_dir: &Path) -> Vec<(PathBuf, Record)> {
     below(&data_dir.join("pods")).flat_map(|pod| of_pod(&pod)).collect()
 }
 
-/// Whether a pod has a record of `volume`.
+/// Whether a pod has a record of `volume`, or its mount point without a record.
 ///
 /// # Errors
 /// If a record with the volume's name cannot be read, because that pod may still use the volume.
@@ -126,7 +160,9 @@ pub(super) fn is_published(data_dir: &Path, volume: &Record) -> io::Result<bool>
         listed => listed?,
     };
     for pod in pods {
-        let bytes = match fs::read(volume_dir(&pod?.path(), &volume.name).join(FILE)) {
+        let directory = volume_dir(&pod?.path(), &volume.name);
+        let bytes = match fs::read(directory.join(FILE)) {
+            Err(error) if is_missing(&error) && is_listed(&directory.join("mount")) => return Ok(true),
             Err(error) if is_missing(&error) => continue,
             other => other?,
         };

@@ -247,6 +247,13 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
     }
 }
 
+/// Whether `path` is a mount point. Only its parent is resolved, so a hung mount at `path` does not block this.
+pub(crate) fn is_in_mount_table(path: &Path) -> io::Result<bool> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(false) };
+    let path = fs::canonicalize(parent)?.join(name);
+    Ok(mounts_below(&path)?.contains(&path))
+}
+
 /// Whether the file system that `path` is on stores SELinux labels.
 pub(crate) fn has_selinux_labels(path: &Path) -> io::Result<bool> {
     let path = match fs::canonicalize(path) {
