@@ -94,19 +94,18 @@ pub fn refusal(pod: &Pod, host: &Host) -> Option<Verdict> {
 }
 
 /// Like [`refusal`] while the agent has only its checkpoint, whose pods and Node may be outdated.
-pub(super) fn refusal_without_server(pod: &Pod, mut host: Host) -> Option<Verdict> {
+pub(super) fn refusal_without_server(pod: &Pod, host: &Host) -> Option<Verdict> {
     let mut why = oversized(pod)
         .or_else(|| forbidden_sysctl(pod, &host.sysctls))
         .or_else(|| other_system(pod))
-        .or_else(|| strict_groups(pod, &host))
-        .or_else(|| apparmor(pod, &host));
+        .or_else(|| strict_groups(pod, host))
+        .or_else(|| apparmor(pod, host));
 
     // Only a static pod is retried, should the checkpoint turn out to be wrong.
     if is_static(pod) {
-        why = why.or_else(|| affinity_mismatch(pod, &host)).or_else(|| taken_port(pod, &host));
-        host.others = Allocation::default();
-        if lack(pod, &host).is_some_and(|(name, _)| !is_extended(&name)) {
-            why = why.or_else(|| insufficient_resources(pod, &host));
+        why = why.or_else(|| affinity_mismatch(pod, host)).or_else(|| taken_port(pod, host));
+        if lack(pod, host).is_some_and(|(name, _)| !is_extended(&name)) {
+            why = why.or_else(|| insufficient_resources(pod, host));
         }
     }
     why.map(refused)

@@ -1,4 +1,4 @@
-//! Saves the status of a terminated pod before its containers are removed.
+//! Saves the status of a terminated pod before its containers are removed, or if they do not show why it ended.
 //!
 //! Neither the API nor the checkpoint may have the pod's end by then, and the next agent would run the pod again. The
 //! phase is in the file's name, because a full disk may have room only for an empty file.
@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
+use crate::evictions::PREEMPTING;
 use crate::volumes::PodDirs;
 
 /// Stands for the phase in the name of a file that is not in use yet.
@@ -17,6 +18,13 @@ const RESERVED: &str = "reserved";
 
 fn path(dirs: &PodDirs, phase: &str) -> PathBuf {
     dirs.root().join(format!("{phase}.json"))
+}
+
+/// Whether the next agent would take the pod's exited containers for crashed or completed. A node shutdown does not
+/// count: if no server has learnt of it, no replacement exists, and the pod should run again.
+pub(super) fn must_be_saved(status: &PodStatus) -> bool {
+    status.phase.as_deref() == Some("Failed")
+        && matches!(status.reason.as_deref(), Some(PREEMPTING | "DeadlineExceeded"))
 }
 
 /// Creates the file in advance, because a full disk may allow only a rename. Blocks.
@@ -51,6 +59,15 @@ pub(super) fn load(dirs: &PodDirs, pod: &Pod) -> Option<PodStatus> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn preemption_and_deadline_outlast_the_agent_but_a_shutdown_does_not() {
+        for (reason, want) in [(PREEMPTING, true), ("DeadlineExceeded", true), ("Terminated", false)] {
+            let status =
+                PodStatus { phase: Some("Failed".into()), reason: Some(reason.into()), ..PodStatus::default() };
+            assert_eq!(must_be_saved(&status), want, "{reason}");
+        }
+    }
 
     #[test]
     fn the_phase_survives_without_the_files_content() {

@@ -50,6 +50,7 @@ mod worker;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
@@ -120,6 +121,8 @@ pub struct Context {
     /// The resources and host ports allocated to each pod, by uid.
     pub claims: Mutex<BTreeMap<String, Allocation>>,
     pod_states: preemption::PodStates,
+    /// Whether the workers have their pods from a server, rather than from the checkpoint.
+    pods_confirmed: AtomicBool,
     deferred: Mutex<deferred::Deferred>,
     pull_records: pull_records::PullRecords,
     pub(crate) node_logins: node_logins::NodeLogins,
@@ -179,6 +182,7 @@ impl Context {
             pressed: node.pressed,
             claims: Mutex::default(),
             pod_states: Default::default(),
+            pods_confirmed: AtomicBool::new(false),
             deferred: Mutex::default(),
             client,
         }

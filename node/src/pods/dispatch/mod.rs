@@ -7,6 +7,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -127,7 +128,7 @@ impl Dispatch {
         self.start_cgroups();
         loop {
             let confirmed = self.pods.is_ready();
-            if self.state.is_none() {
+            if self.state.is_none() || (confirmed && !self.context.pods_confirmed.load(Ordering::Acquire)) {
                 self.reconcile();
             }
             if confirmed && !swept && self.silence.logged.is_none() {
@@ -249,6 +250,8 @@ impl Dispatch {
     }
 
     fn reconcile(&mut self) {
+        // Read first, because the server's list can arrive at any time.
+        let is_list_confirmed = self.pods.is_ready();
         let pods = self.wanted_pods();
         let present: BTreeSet<String> = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
         self.finished.retain(|uid| present.contains(uid));
@@ -262,7 +265,7 @@ impl Dispatch {
         let mut new = Vec::new();
         for pod in pods {
             let Some(uid) = pod.metadata.uid.clone() else { continue };
-            let is_confirmed = self.pods.is_ready() || manifests::is_static(&pod);
+            let is_confirmed = is_list_confirmed || manifests::is_static(&pod);
             match self.workers.get(&uid) {
                 Some(running) => {
                     let same = running.wanted.borrow().pod.metadata.resource_version == pod.metadata.resource_version;
@@ -288,6 +291,12 @@ impl Dispatch {
             }
         }
         self.publish_orphans();
+
+        if is_list_confirmed && !self.context.pods_confirmed.swap(true, Ordering::AcqRel) {
+            for running in self.workers.values() {
+                running.wake.notify_one();
+            }
+        }
     }
 
     fn publish_orphans(&self) {

@@ -70,13 +70,41 @@ async fn resources_of_a_terminating_pod_need_no_victim() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pod_from_a_checkpoint_does_not_preempt() {
+async fn pod_from_a_checkpoint_waits_for_a_server_if_it_does_not_fit() {
+    for (priority, survivor) in [(0, "a"), (CRITICAL, "b")] {
+        let agent = Recording::start();
+        let pods = vec![pod("a", "600m", 0), pod("b", "600m", priority), pod("c", "400m", 0)];
+        agent.world.pods.seed(pods.clone());
+        assert_eq!(running_pods(&agent).await, ["a", "c"]);
+        agent.world.pods.replace(pods);
+        assert_eq!(running_pods(&agent).await, [survivor, "c"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_checkpoint_rejects_no_pod() {
     let agent = Recording::start();
-    let pods = vec![pod("a", "1", 0), pod("c", "1", CRITICAL)];
+    agent.world.pods.seed(vec![pod("a", "1", 0), pod("b", "1", 0)]);
+    assert_eq!(running_pods(&agent).await, ["a"]);
+    agent.world.pods.replace(vec![pod("b", "1", 0)]);
+    assert_eq!(running_pods(&agent).await, ["b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn static_pod_starts_without_a_server_and_preempts_later() {
+    let agent = Recording::start();
+    let pods = vec![pod("a", "400m", 0), pod("b", "600m", 0)];
     agent.world.pods.seed(pods.clone());
-    assert_eq!(running_pods(&agent).await, ["a", "c"]);
+    assert_eq!(running_pods(&agent).await, ["a", "b"]);
+
+    for (name, cpu) in [("c", "400m"), ("d", "700m")] {
+        let mut own = pod(name, cpu, 0);
+        own.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), name.to_owned())].into());
+        agent.context.static_pods.pods.apply(own);
+        assert_eq!(running_pods(&agent).await, ["a", "b", "c"]);
+    }
     agent.world.pods.replace(pods);
-    assert_eq!(running_pods(&agent).await, ["a", "c"]);
+    assert_eq!(running_pods(&agent).await, ["b", "c"]);
 }
 
 #[tokio::test(start_paused = true)]

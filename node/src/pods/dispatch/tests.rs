@@ -434,3 +434,23 @@ async fn failed_image_garbage_collection_is_retried_before_its_interval() {
     assert!(clock::timeout(crate::limits::IMAGE_GC_INTERVAL / 2, Box::pin(manager)).await.is_err());
     assert_eq!(world.runtime.faults.lock().failing_image_lists, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn image_from_a_checkpoint_replaces_no_running_container() {
+    let runtime: Arc<SimulatedRuntime> = Arc::default();
+    let earlier = World::new(Arc::clone(&runtime));
+    earlier.pods.replace(vec![pod("a", "100m")]);
+    let containers = vec![earlier.until_running("a").await];
+    earlier.stop().await;
+
+    let mut other = pod("a", "100m");
+    other.spec.as_mut().expect("spec").containers[0].image = Some("y".to_owned());
+    let world = World::new(runtime);
+    world.pods.seed(vec![other.clone()]);
+    clock::sleep(DEADLINE).await;
+    assert_eq!(world.running("a").await, containers);
+
+    world.pods.replace(vec![other]);
+    clock::sleep(DEADLINE).await;
+    assert_ne!(world.running("a").await, containers);
+}

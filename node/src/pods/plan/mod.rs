@@ -111,6 +111,8 @@ pub struct Memory {
     pub pending: Option<Pending>,
     /// Whether the runtime supports recursive read-only mounts. Only looked up for a pod that asks for one.
     pub recursive_read_only: Option<bool>,
+    /// Whether no server has confirmed the pod list yet, so that the pod's spec may be older than its containers.
+    pub(super) is_unconfirmed: bool,
     crashes: BTreeMap<String, Crashes>,
     /// The ids of app containers that were stopped in order to restart them.
     interrupted: BTreeSet<String>,
@@ -562,7 +564,8 @@ fn later(memory: &Memory, name: &str, now: i64, plan: &mut Plan, start: Action) 
 
 fn stop_reason(pod: &Pod, container: &Member<'_>, current: &ObservedContainer, memory: &Memory) -> Option<StopReason> {
     // An init container runs to its end with the old image. If it were stopped, it might seem to have succeeded.
-    if container.role != Role::Init && !current.hash.is_empty() && current.hash != hash(container) {
+    let follows_spec = container.role != Role::Init && !memory.is_unconfirmed;
+    if follows_spec && !current.hash.is_empty() && current.hash != hash(container) {
         return Some(StopReason::SpecChanged);
     }
     if resize::action(pod, container, current, &memory.given) == Some(ResizeAction::Restart) {

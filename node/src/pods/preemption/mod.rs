@@ -1,8 +1,8 @@
 //! Preemption at admission: evicts pods to make room for a static or critical pod that does not fit.
 //!
 //! Invariants: only pods that their worker has admitted, and that are not terminating, count as using resources;
-//! nothing is evicted unless that makes the pod fit. A pod that has run before, or that arrives before a server has
-//! confirmed the pod list, never preempts.
+//! nothing is evicted unless that makes the pod fit. Nothing is preempted before a server has confirmed the pod list,
+//! or for a pod that an earlier agent started.
 
 mod victims;
 
@@ -65,7 +65,7 @@ pub(super) async fn allocation_after_admission(context: &Context, uids: &[String
 
     let claims = context.claims.lock();
     let mut total = Allocation::default();
-    for claim in uids.iter().filter_map(|uid| claims.get(uid)) {
+    for claim in uids.iter().filter(|uid| !context.terminated.contains(uid)).filter_map(|uid| claims.get(uid)) {
         total.add(claim);
     }
     total
@@ -97,14 +97,7 @@ pub(super) fn defer_resource_check(pod: &Pod, host: &mut Host) -> Option<Amounts
 
 /// Evicts pods as needed, and waits for their resources. Returns the pod's rejection if no set of victims is enough.
 pub(super) async fn make_room(context: &Context, uid: &str, pod: &Pod, allocatable: &Amounts) -> Option<Verdict> {
-    // A pod that its worker has not seen yet may be rejected, or may have ended while no agent ran.
-    wait_until(limits::PREEMPTION_WAIT, || {
-        let claims = context.claims.lock().clone();
-        let states = context.pod_states.0.lock();
-        claims.keys().all(|other| states.contains_key(other))
-    })
-    .await;
-
+    wait_for_states(context).await;
     let grace = match evict_victims(context, uid, pod, allocatable) {
         Ok(grace) => Duration::from_secs(grace.into()),
         Err(shortage) => return Some(rejection(&shortage)),
@@ -125,6 +118,24 @@ pub(super) async fn make_room(context: &Context, uid: &str, pod: &Pod, allocatab
     None
 }
 
+/// Evicts the pods that a static pod would have preempted, had a server been reachable when it started.
+pub(super) async fn end_overcommitment(context: &Context, uid: &str, pod: &Pod) {
+    wait_for_states(context).await;
+    if let Err(shortage) = evict_victims(context, uid, pod, &context.allocatable) {
+        tracing::warn!(shortage = shortage.describe(), "a static pod overcommits the node, and preemption cannot help");
+    }
+}
+
+/// A pod that its worker has not seen yet may be rejected, or may have ended while no agent ran.
+async fn wait_for_states(context: &Context) {
+    wait_until(limits::PREEMPTION_WAIT, || {
+        let claims = context.claims.lock().clone();
+        let states = context.pod_states.0.lock();
+        claims.keys().all(|other| states.contains_key(other))
+    })
+    .await;
+}
+
 /// Admits the pod at the cost of its victims. Returns the longest grace period of the pods that now terminate.
 fn evict_victims(context: &Context, uid: &str, pod: &Pod, allocatable: &Amounts) -> Result<u32, Shortage> {
     let claims = context.claims.lock().clone();
@@ -135,7 +146,7 @@ fn evict_victims(context: &Context, uid: &str, pod: &Pod, allocatable: &Amounts)
     let mut longest_grace = 0;
     for (other_uid, claim) in &claims {
         let Some((state, wanted)) = states.get(other_uid) else { continue };
-        if *state == State::Undecided {
+        if *state == State::Undecided || other_uid == uid {
             continue;
         }
         let other = Arc::clone(&wanted.borrow().pod);

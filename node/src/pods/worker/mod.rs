@@ -13,6 +13,7 @@ mod termination;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -121,6 +122,8 @@ pub struct Worker {
     latest: watch::Sender<Arc<Pod>>,
     /// `None` once the pod has been admitted or rejected.
     admission: Option<Arrival>,
+    /// The part of the admission that waits for a server.
+    postponed: Option<termination::Postponed>,
     /// The final status, set when cleanup begins.
     parting: Option<PodStatus>,
     /// The resources allocated to the pod's containers.
@@ -184,6 +187,7 @@ impl Worker {
             lost_sandbox: None,
             in_backoff: BTreeSet::new(),
             admission: Some(arrival),
+            postponed: None,
             parting: None,
             sizes: None,
             limits: None,
@@ -217,6 +221,8 @@ impl Worker {
         let mut recorded = None;
         let mut failure = None;
         loop {
+            // In this order, because the dispatcher sets the flag after it has sent the server's pod.
+            self.memory.is_unconfirmed = !self.context.pods_confirmed.load(Ordering::Acquire);
             let wanted = self.wanted.borrow_and_update().clone();
             // Boxed, so that an idle worker does not hold the memory of a sync's future.
             let synced = match catch_async(Box::pin(self.sync(&wanted))).await {
@@ -301,6 +307,9 @@ impl Worker {
         }
         self.decide_termination(pod, &observed).await?;
         let state = if plan::is_ending(pod, &observed, &self.memory) { State::Terminating } else { State::Admitted };
+        if self.admission.is_some() && state != State::Terminating {
+            return Ok(Next::Wait(Arc::clone(pod), limits::START_RECHECK));
+        }
         self.context.pod_states.record(&self.id.uid, state, &self.wanted);
         let ending = pod.metadata.deletion_timestamp.is_some();
         self.probers.follow(pod, &observed);

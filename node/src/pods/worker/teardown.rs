@@ -54,6 +54,13 @@ impl Worker {
             return Ok(());
         }
 
+        if !is_over(pod)
+            && self.reported.as_ref().is_some_and(final_status::must_be_saved)
+            && let Err(error) = self.save_status().await
+        {
+            tracing::warn!(%error, "the pod's final status was not saved");
+        }
+
         self.free_volumes().await;
         let mut result = Ok(());
         if level >= Release::Logs {
