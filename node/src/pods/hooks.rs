@@ -47,14 +47,14 @@ async fn try_run(handler: &LifecycleHandler, target: &Target, limit: Duration) -
 
 async fn connect(tcp: &TCPSocketAction, target: &Target) -> Result<(), String> {
     let port = probes::port(&tcp.port, &target.container).ok_or("port not found in the container")?;
-    let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
+    let host = destination(tcp.host.as_deref(), target)?;
     TcpStream::connect((host, port)).await.map(|_| ()).map_err(|error| error.to_string())
 }
 
 /// Sends the hook's HTTP request. Any response counts as success.
 async fn send_http(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
     let port = probes::port(&get.port, &target.container).ok_or("port not found in the container")?;
-    let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
+    let host = destination(get.host.as_deref(), target)?;
     let https = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
     let path = get.path.as_deref().unwrap_or("/");
     let mut headers = get.http_headers.clone().unwrap_or_default();
@@ -72,6 +72,11 @@ async fn send_http(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
         }
         response => response.map(|_| ()),
     }
+}
+
+fn destination<'a>(host: Option<&'a str>, target: &'a Target) -> Result<&'a str, &'static str> {
+    let host = host.filter(|host| !host.is_empty()).unwrap_or(&target.ip);
+    if host.is_empty() { Err("the pod has no address") } else { Ok(host) }
 }
 
 #[cfg(test)]

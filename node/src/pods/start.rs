@@ -429,7 +429,7 @@ pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, ob
     let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else {
         return true;
     };
-    let target = target(context, container, observed.sandbox(), id);
+    let target = target(context, pod, container, observed.sandbox(), id);
     let Err(text) = hooks::run(hook, &target, limits::POST_START).await else { return true };
     // A hook's output may be secret, so it goes to the node's log and not into the event.
     tracing::warn!(container = %container.name, error = text, "postStart hook failed");
@@ -437,10 +437,16 @@ pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, ob
     false
 }
 
-/// Builds the target of a container's hooks and probes.
-pub fn target(context: &Context, container: &Container, sandbox: Option<&ObservedSandbox>, id: String) -> Target {
-    let ip = sandbox.and_then(|sandbox| sandbox.ips.first().cloned());
-    let ip = ip.or_else(|| context.host_ips.first().cloned()).unwrap_or_default();
+/// Builds the target of a container's hooks. Its address is empty if the pod has lost its sandbox: the old one may
+/// belong to another pod by now.
+pub fn target(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    sandbox: Option<&ObservedSandbox>,
+    id: String,
+) -> Target {
+    let ip = around(context, sandbox, pod).pod_ips.into_iter().next().unwrap_or_default();
     Target { runtime: Arc::clone(&context.runtime), container_id: id, ip, container: container.clone() }
 }
 

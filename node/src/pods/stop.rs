@@ -96,7 +96,7 @@ impl Ending<'_> {
         if left.is_zero() {
             return;
         }
-        let target = target(self.context, spec, self.observed.sandbox(), current.id.clone());
+        let target = target(self.context, self.pod, spec, self.observed.sandbox(), current.id.clone());
         let ended = tokio::select! {
             ended = hooks::run(hook, &target, left) => ended,
             () = expired(self.deadline.clone()) => match hook.sleep {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use pintle_base::clock;
 use serde_json::json;
 
@@ -10,6 +10,7 @@ use super::deleted;
 use super::tests::{DEADLINE, Recording};
 use crate::evictions::Eviction;
 use crate::limits;
+use crate::pods::start;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Long enough for a worker to begin its next action.
@@ -100,4 +101,14 @@ async fn deletion_does_not_cancel_the_creation_of_a_sandbox() {
     clock::sleep(2 * MOMENT).await;
     assert_eq!(agent.world.runtime.faults.lock().sandbox_delay, None, "the call was cancelled");
     assert!(agent.world.running("a").await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_goes_to_the_node_only_for_a_pod_on_the_host_network() {
+    let agent = Recording::start();
+    for (host_network, want) in [(false, ""), (true, "10.0.0.1")] {
+        let mut pod = pod("x");
+        pod.spec.as_mut().expect("spec").host_network = Some(host_network);
+        assert_eq!(start::target(&agent.context, &pod, &Container::default(), None, String::new()).ip, want);
+    }
 }
