@@ -131,7 +131,9 @@ pub(crate) fn options(config: &AgentConfig) -> Result<NodeOptions> {
     if family == Family::V6 && address.first.is_ipv4() && config.runtime == Runtime::Cri {
         bail!("cluster-cidr is IPv6-only, and node-ip is {}; write this node's IPv6 address", address.first);
     }
-    let mut options = NodeOptions::new(&config.name, config.data_dir.clone(), address.first, runtime);
+    // The runtime gets paths below the data and log directories, and has another working directory.
+    let data_dir = std::path::absolute(&config.data_dir).context("find data-dir")?;
+    let mut options = NodeOptions::new(&config.name, data_dir, address.first, runtime);
     options.node_ipv6 = address.ipv6;
     options.servers.clone_from(&config.servers);
     let (pin, token) = match config.token.split('.').collect::<Vec<_>>()[..] {
@@ -151,8 +153,8 @@ pub(crate) fn options(config: &AgentConfig) -> Result<NodeOptions> {
     }
     match &config.log_dir {
         Some(directory) => {
-            options.log_dir.clone_from(directory);
-            options.log_links = pintle_node::plugins::var_log::links(directory);
+            options.log_dir = std::path::absolute(directory).context("find log-dir")?;
+            options.log_links = pintle_node::plugins::var_log::links(&options.log_dir);
         }
         None if config.runtime == Runtime::Cri => {
             (options.log_dir, options.log_links) = ("/var/log/pods".into(), Some("/var/log/containers".into()));
@@ -574,6 +576,15 @@ mod tests {
 
     fn settings(config: &AgentConfig) -> Result<NodeOptions> {
         with_pod_settings(config, default_options())
+    }
+
+    #[test]
+    fn relative_directories_become_absolute() {
+        let arguments = ["--name=w1", "--server=10.0.0.1:6443", "--node-ip=10.0.0.2", "--data-dir=data"];
+        let mut config = load(&arguments).expect("valid");
+        config.log_dir = Some("logs".into());
+        let options = options(&config).expect("valid");
+        assert!(options.data_dir.is_absolute() && options.log_dir.is_absolute());
     }
 
     #[test]
