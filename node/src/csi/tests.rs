@@ -70,6 +70,24 @@ async fn late_mount_is_undone_after_agent_restarts() {
 }
 
 #[tokio::test]
+async fn late_publish_is_undone_with_its_directories_beside_a_hung_unpublish() {
+    let world = World::start().await;
+    for (pod, handle) in [("a", "u"), ("b", "v"), ("c", "v")] {
+        world.mock.inject(&format!("publish {handle}"), Fault::Fails(Code::DeadlineExceeded));
+        assert!(!world.publish(pod, &source(handle)).await);
+        world.release(pod).await;
+        fs::remove_dir_all(world.dirs(pod).root()).expect("removed");
+        fs::create_dir_all(records::volume_dir(world.dirs(pod).root(), handle).join("mount")).expect("made");
+    }
+    let kept = world.dirs("b").root().join("Failed.json");
+    fs::write(&kept, "").expect("written");
+
+    world.mock.inject("unpublish u", Fault::Hangs);
+    world.serve_until(|| !world.volume_dir("b").exists() && !world.dirs("c").root().exists()).await;
+    assert!(kept.exists());
+}
+
+#[tokio::test]
 async fn publish_that_completes_without_an_agent_is_unpublished() {
     let mut world = World::start().await;
     world.mock.inject("publish v", Fault::Fails(Code::DeadlineExceeded));

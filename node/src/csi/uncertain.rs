@@ -4,10 +4,13 @@
 //! Invariant: a call is on disk from before it starts until its outcome is known or its watch has ended. The file is not
 //! synced: a power cut that loses it also ends the call.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::attachments::digest;
@@ -108,22 +111,37 @@ impl Drivers {
         result
     }
 
-    /// Watches the uncertain calls to the driver `name`. Runs until dropped.
+    /// Watches the uncertain calls to the driver `name`, each by itself, because undoing one can hang. Runs until
+    /// dropped.
     pub(super) async fn watch_uncertain_calls(&self, name: &str) {
         let mut changes = self.uncertain.subscribe();
+        let mut running = FuturesUnordered::new();
+        let mut watched = BTreeSet::new();
         loop {
-            let mut calls = changes.borrow_and_update().clone();
-            calls.retain(|_, (call, _)| call.record.driver_name == name);
-            if calls.is_empty() {
-                let _ = changes.changed().await; // `self` holds the sender
-                continue;
+            let calls = changes.borrow_and_update().clone();
+            for (directory, (call, _)) in calls {
+                if call.record.driver_name == name && watched.insert(directory.clone()) {
+                    running.push(self.watch_call(directory));
+                }
             }
 
-            for (call, _) in calls.into_values() {
-                if let Err(error) = self.undo_if_late(&call).await {
-                    let volume = call.record.volume_handle;
-                    tracing::warn!(error = %Chain(&error), volume, "a volume that was mounted late stays, will retry");
+            tokio::select! {
+                Some(directory) = running.next() => {
+                    watched.remove(&directory);
                 }
+                _ = changes.changed() => (), // `self` holds the sender
+            }
+        }
+    }
+
+    /// Returns the call's `directory` when its watch has ended.
+    async fn watch_call(&self, directory: PathBuf) -> PathBuf {
+        loop {
+            let latest = self.uncertain.borrow().get(&directory).cloned();
+            let Some((call, _)) = latest else { return directory };
+            if let Err(error) = self.undo_if_late(&call).await {
+                let volume = call.record.volume_handle;
+                tracing::warn!(error = %Chain(&error), volume, "a volume that was mounted late stays, will retry");
             }
             clock::sleep(limits::VOLUME_TEARDOWN_RETRY_MAX).await;
         }
@@ -132,15 +150,18 @@ impl Drivers {
     /// Also ends the watch when it is due.
     async fn undo_if_late(&self, call: &MountCall) -> Result<(), MountError> {
         let turn = self.turn(&call.record.unique_name());
-        // Another call for this volume may hang, and must not delay the other volumes.
-        let Ok(_turn) = turn.try_lock() else { return Ok(()) };
+        let _turn = turn.lock().await;
 
         let checked = call.clone();
         let data_dir = self.data_dir.clone();
         if blocking::run(move || checked.has_completed_late(&data_dir)).await {
             let MountCall { method, directory, record } = call.clone();
             match method {
-                Method::Publish => self.unpublish_recorded(directory, &record).await?,
+                Method::Publish => {
+                    self.unpublish_recorded(directory.clone(), &record).await?;
+                    let pods = self.data_dir.join("pods");
+                    blocking::run(move || remove_empty_parents(&directory, &pods)).await;
+                }
                 Method::Stage => {
                     let written = blocking::run(move || records::write(&directory, &record)).await;
                     written.map_err(failed("write the volume's mount record"))?;
@@ -160,5 +181,12 @@ impl Drivers {
         self.uncertain.send_if_modified(|calls| calls.remove(&call.directory).is_some());
         // A file that stays only makes the next agent watch the call again.
         let _ = tokio::fs::remove_file(call.call_file(&self.data_dir)).await;
+    }
+}
+
+/// Removes the directories below `pods` that a late publish has recreated for a deleted pod. Blocks.
+fn remove_empty_parents(directory: &Path, pods: &Path) {
+    for parent in directory.ancestors().skip(1).take_while(|parent| parent.starts_with(pods) && *parent != pods) {
+        let _ = fs::remove_dir(parent); // one with content is left to the pod's worker, or to the next agent
     }
 }
