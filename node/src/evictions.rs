@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+/// The reason of an eviction in a graceful node shutdown.
+pub(crate) const NODE_SHUTDOWN: &str = "Terminated";
 /// The reason of an eviction that makes room for a critical pod.
 pub(crate) const PREEMPTING: &str = "Preempting";
 /// The message of the victim's condition `DisruptionTarget`.

@@ -10,7 +10,10 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
-use crate::evictions::PREEMPTING;
+use super::observed::Observed;
+use super::plan;
+use crate::evictions::{NODE_SHUTDOWN, PREEMPTING};
+use crate::pod_spec::members;
 use crate::volumes::PodDirs;
 
 /// Stands for the phase in the name of a file that is not in use yet.
@@ -20,11 +23,23 @@ fn path(dirs: &PodDirs, phase: &str) -> PathBuf {
     dirs.root().join(format!("{phase}.json"))
 }
 
-/// Whether the next agent would take the pod's exited containers for crashed or completed. A node shutdown does not
-/// count: if no server has learnt of it, no replacement exists, and the pod should run again.
-pub(super) fn must_be_saved(status: &PodStatus) -> bool {
-    status.phase.as_deref() == Some("Failed")
-        && matches!(status.reason.as_deref(), Some(PREEMPTING | "DeadlineExceeded"))
+/// Whether the next agent would take the pod's exited containers for crashed or completed.
+pub(super) fn must_be_saved(pod: &Pod, observed: &Observed, status: &PodStatus) -> bool {
+    match (status.phase.as_deref(), status.reason.as_deref()) {
+        (Some("Failed"), Some(PREEMPTING | "DeadlineExceeded")) => true,
+        // If no server has learnt of the shutdown, no replacement exists. So a pod that can run again should.
+        (Some("Failed"), Some(NODE_SHUTDOWN)) => has_decisive_exit(pod, observed),
+        _ => false,
+    }
+}
+
+/// Whether the pod runs to completion, and the exit code of one of its containers would count towards its result.
+fn has_decisive_exit(pod: &Pod, observed: &Observed) -> bool {
+    let can_complete = members::apps(pod).all(|app| !plan::restarts(pod, &app, 0));
+    let has_final_exit = members::apps(pod).any(|app| {
+        observed.latest(&app.name).is_some_and(|last| last.exited() && !plan::restarts(pod, &app, last.exit_code))
+    });
+    can_complete && has_final_exit
 }
 
 /// Creates the file in advance, because a full disk may allow only a rename. Blocks.
@@ -58,14 +73,29 @@ pub(super) fn load(dirs: &PodDirs, pod: &Pod) -> Option<PodStatus> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::pods::observed::{ObservedContainer, State};
 
     #[test]
-    fn preemption_and_deadline_outlast_the_agent_but_a_shutdown_does_not() {
-        for (reason, want) in [(PREEMPTING, true), ("DeadlineExceeded", true), ("Terminated", false)] {
+    fn failure_outlasts_the_agent_unless_the_pod_restarts_after_a_shutdown() {
+        for (reason, policy, exit_code, want) in [
+            (PREEMPTING, "Always", 0, true),
+            ("DeadlineExceeded", "Always", 0, true),
+            (NODE_SHUTDOWN, "Always", 0, false),
+            (NODE_SHUTDOWN, "OnFailure", 143, false),
+            (NODE_SHUTDOWN, "OnFailure", 0, true),
+            (NODE_SHUTDOWN, "Never", 143, true),
+            (NODE_SHUTDOWN, "Never", 0, true),
+        ] {
+            let spec = json!({ "restartPolicy": policy, "containers": [{ "name": "a" }] });
+            let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("pod");
+            let exited = ObservedContainer { name: "a".into(), state: State::Exited, exit_code, ..Default::default() };
+            let observed = Observed { sandboxes: Vec::new(), containers: vec![exited] };
             let status =
                 PodStatus { phase: Some("Failed".into()), reason: Some(reason.into()), ..PodStatus::default() };
-            assert_eq!(must_be_saved(&status), want, "{reason}");
+            assert_eq!(must_be_saved(&pod, &observed, &status), want, "{reason}, {policy}, {exit_code}");
         }
     }
 

@@ -9,7 +9,7 @@ use pintle_base::clock;
 use pintle_client::SharedReflector;
 
 use super::Context;
-use crate::evictions::Eviction;
+use crate::evictions::{Eviction, NODE_SHUTDOWN};
 use crate::limits;
 use crate::pod_spec::is_over;
 use crate::pod_spec::resources::CRITICAL;
@@ -58,7 +58,7 @@ async fn end(
                 context.evictions.request(
                     &uid,
                     Eviction {
-                        reason: "Terminated",
+                        reason: NODE_SHUTDOWN,
                         message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
                         grace: i64::try_from(left.as_secs()).unwrap_or(i64::MAX).max(1),
                     },

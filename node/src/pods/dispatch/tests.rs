@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::*;
 use crate::csi::Drivers;
 use crate::devices::Devices;
-use crate::evictions::Eviction;
+use crate::evictions::{Eviction, NODE_SHUTDOWN};
 use crate::pods::config::{DnsSettings, NodeFacts};
 use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
@@ -453,4 +453,25 @@ async fn image_from_a_checkpoint_replaces_no_running_container() {
     world.pods.replace(vec![other]);
     clock::sleep(DEADLINE).await;
     assert_ne!(world.running("a").await, containers);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_shutdown_does_not_fail_a_pod_whose_success_the_api_lacks() {
+    let mut job = pod("a", "100m");
+    let spec = job.spec.as_mut().expect("spec");
+    spec.restart_policy = Some("Never".to_owned());
+    spec.containers[0].command = Some(vec!["true".to_owned()]);
+    let mut agent = Recording::start();
+    agent.world.pods.replace(vec![job.clone()]);
+    agent.until_sent("Succeeded").await;
+
+    // The update wakes the worker between two relists, before the dispatcher can drop the eviction.
+    clock::sleep(crate::limits::RELIST / 2).await;
+    agent.context.evictions.request("a", Eviction { reason: NODE_SHUTDOWN, message: String::new(), grace: 1 });
+    job.metadata.resource_version = Some("2".to_owned());
+    agent.world.pods.apply(job);
+
+    clock::sleep(DEADLINE).await;
+    let sent: String = std::iter::from_fn(|| agent.bodies.try_recv().ok()).collect();
+    assert!(!sent.contains("DisruptionTarget"), "{sent}");
 }

@@ -2,8 +2,9 @@
 //!
 //! Invariants: only pods that their worker has admitted, and that are not terminating, count as using resources;
 //! nothing is evicted unless that makes the pod fit. Nothing is preempted before a server has confirmed the pod list,
-//! or for a pod that an earlier agent started.
+//! or for a pod that an earlier agent started, unless its preemption is [`pending`].
 
+pub(super) mod pending;
 mod victims;
 
 use std::collections::BTreeMap;

@@ -55,7 +55,7 @@ impl Worker {
         }
 
         if !is_over(pod)
-            && self.reported.as_ref().is_some_and(final_status::must_be_saved)
+            && self.reported.as_ref().is_some_and(|status| final_status::must_be_saved(pod, observed, status))
             && let Err(error) = self.save_status().await
         {
             tracing::warn!(%error, "the pod's final status was not saved");

@@ -10,7 +10,7 @@ use crate::pod_spec::is_over;
 use crate::pods::admission::{self, Allocation, Host};
 use crate::pods::observed::Observed;
 use crate::pods::plan::{self, Verdict};
-use crate::pods::preemption::{self, State};
+use crate::pods::preemption::{self, State, pending};
 use crate::pods::{deferred, start};
 use crate::runtime::RuntimeError;
 
@@ -30,7 +30,11 @@ impl Worker {
         if self.memory.verdict.is_some() || is_over(pod) {
             return Ok(());
         }
-        let requested = self.context.evictions.take_with_cause(&self.id.uid);
+        let mut requested = self.context.evictions.take_with_cause(&self.id.uid);
+        // A finished pod keeps its result, even if the API lacks it so far.
+        if self.context.terminated.contains(&self.id.uid) {
+            requested = None;
+        }
         let eviction =
             requested.or_else(|| preemption::interrupted_eviction(pod).map(|eviction| (eviction, Cause::Node)));
         if let Some((Eviction { reason, message, grace }, cause)) = eviction {
@@ -78,6 +82,9 @@ impl Worker {
                 if !plan::is_ending(pod, observed, &self.memory) {
                     Box::pin(preemption::end_overcommitment(&self.context, &self.id.uid, pod)).await;
                 }
+                if self.context.runtime.is_real() {
+                    pending::unmark(&self.dirs).await;
+                }
             }
             Some(Postponed::Preemption) | None => (),
         }
@@ -98,6 +105,16 @@ impl Worker {
                 self.memory.verdict = Box::pin(self.admit(pod, host, &earlier_pods)).await;
             } else {
                 postponed = Box::pin(self.admit_without_server(pod, host, earlier_pods)).await;
+            }
+        }
+
+        if is_static(pod) && self.context.runtime.is_real() {
+            if postponed == Some(Postponed::Preemption) {
+                pending::mark(&self.dirs).await;
+            } else if pending::is_marked(&self.dirs).await {
+                postponed = Some(Postponed::Preemption);
+                // A server may have responded already.
+                self.wake.notify_one();
             }
         }
 
