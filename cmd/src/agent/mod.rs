@@ -399,7 +399,7 @@ pub struct AgentConfig {
     /// When pod traffic between two nodes goes through a tunnel.
     /// `auto` (the default) only across routers, or `always`.
     pub tunnel: Tunnel,
-    /// The MTU of new pods. Unset: that of the interface with `node-ip` or of the default route, whichever is smaller.
+    /// The MTU of pods. Unset: that of the interface with `node-ip` or of the default route, whichever is smaller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_mtu: Option<u32>,
     /// The port on which this agent serves Ingresses; 0 disables it.

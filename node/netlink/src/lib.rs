@@ -13,6 +13,8 @@ pub mod neighbour;
 pub mod nftables;
 pub mod route;
 mod socket;
+#[doc(hidden)]
+pub mod veth;
 
 use std::net::IpAddr;
 

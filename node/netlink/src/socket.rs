@@ -3,6 +3,7 @@
 //! Messages are encoded and decoded by their own types, not as `RouteNetlinkMessage`, which would link the code of all
 //! message types into the binary.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
@@ -11,6 +12,7 @@ use netlink_packet_core::{
     NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NlasIterator,
 };
 use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::sched::{CloneFlags, setns};
 use pintle_base::clock;
 
 use crate::error::{Error, Failure};
@@ -69,6 +71,15 @@ impl Socket {
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_netlink_get_strict_chk(true);
         Ok(Self(socket))
+    }
+
+    /// Opens a socket in another network namespace. Uses a new thread, so that no thread of a pool is left in there.
+    pub(crate) fn open_in(namespace: File) -> io::Result<Self> {
+        let thread = std::thread::Builder::new().spawn(move || -> io::Result<Self> {
+            setns(namespace, CloneFlags::CLONE_NEWNET)?;
+            Self::open(NETLINK_ROUTE)
+        })?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Identifies the socket's network namespace. Unlike an inode number, it is never reused.

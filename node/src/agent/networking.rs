@@ -116,7 +116,7 @@ impl Agent {
     pub(super) async fn follow_range(&self, nodes: &SharedReflector<Node>, mut network: Network) {
         loop {
             let configured = network.settings.borrow().pod_cidr.clone();
-            let follow_mtu = network::mtu::follow(&self.options, &configured, |mtu| self.report_mtu(mtu));
+            let follow_mtu = network::mtu::follow(&self.options, &configured, |change| self.report_mtu(change));
             let cidr = tokio::select! {
                 cidr = network::pod_cidr(nodes, &self.options.node_name, &network.cidr) => cidr,
                 never = follow_mtu, if self.runtime().is_real() && self.options.network.own => match never {},
@@ -127,12 +127,13 @@ impl Agent {
         }
     }
 
-    fn report_mtu(&self, mtu: u32) {
-        let message = format!(
-            "New pods get the MTU {mtu}. Recreate the running pods, because large UDP datagrams between pods with \
-             different MTUs are lost. pod-mtu in the agent's configuration prevents such changes"
-        );
-        self.recorder.warning(resolvers::node_reference(&self.options), "MTUChanged", message);
+    fn report_mtu(&self, change: &network::mtu::Change) {
+        let node = resolvers::node_reference(&self.options);
+        if change.has_failed() {
+            self.recorder.warning(node, "MTUChanged", change.to_string());
+        } else {
+            self.recorder.normal(node, "MTUChanged", change.to_string());
+        }
     }
 
     /// Starts the tasks that keep the host configured for pod traffic. Called before any pod is started or stopped.

@@ -72,6 +72,11 @@ pub fn written_mtu(conf_dir: &Path) -> Option<u32> {
     written(conf_dir)["plugins"][0]["mtu"].as_u64()?.try_into().ok()
 }
 
+/// The MTU that a chained plugin, such as tuning, sets in every pod.
+pub fn chained_mtu(conf_dir: &Path) -> Option<u32> {
+    chained_plugins(&written(conf_dir)).iter().rev().find_map(|plugin| plugin["mtu"].as_u64())?.try_into().ok()
+}
+
 /// The pod ranges in the written configuration; none if there is none.
 pub fn written_ranges(conf_dir: &Path) -> Vec<IpNet> {
     let conf = written(conf_dir);

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 /// How often the host's resolvers and MTU are read. DHCP clients and VPNs change them without notice.
 pub(crate) const HOST_POLL: Duration = Duration::from_secs(2);
+/// How long pods are checked after a change of the MTU. A sandbox that was being created still gets the old one.
+pub(crate) const MTU_SETTLE: Duration = Duration::from_secs(60);
+/// The interval of those checks, and of retries for a pod whose MTU could not be set. Each may scan all processes.
+pub(crate) const MTU_RECHECK: Duration = Duration::from_secs(10);
 /// How often the Event of a lasting network problem is repeated, because Events expire and can be lost.
 pub(crate) const WARNING_REPEAT: Duration = Duration::from_secs(300);
 /// Objects that get an Event from one node about its ports, so that they do not fill the queue of Events.

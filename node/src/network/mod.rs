@@ -14,6 +14,7 @@ pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod mtu;
 pub(crate) mod names;
+mod pod_links;
 mod removal;
 mod routes;
 pub(crate) mod tunnel;

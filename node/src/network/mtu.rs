@@ -1,16 +1,17 @@
-//! Gives new pods and the tunnel the MTU of the node's network.
+//! Gives pods and the tunnel the MTU of the node's network.
 //!
 //! A pod with a larger MTU invites packets that do not fit, and its connections hang wherever ICMP is filtered.
 
 use std::convert::Infallible;
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use pintle_api::family::Family;
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_netlink::{address, link, route};
 
-use super::{cni, limits, tunnel, write_cni_config};
+use super::{cni, limits, pod_links, tunnel, write_cni_config};
 use crate::blocking;
 use crate::options::NodeOptions;
 
@@ -35,7 +36,7 @@ pub(super) async fn of_pods(options: &NodeOptions) -> Option<u32> {
         // A machine need not have a default route.
         found.extend(route::mtu_to(Family::of(own).choose(OUTSIDE_V4, OUTSIDE_V6)).await.ok().flatten());
     }
-    // The bridge silently drops jumbo frames for pods that started without them, so those wait for a reboot.
+    // The bridge silently drops jumbo frames for pods that keep a smaller MTU, so jumbo frames wait for a reboot.
     if !found.is_empty() && matches!(link::get(&options.network.bridge).await, Ok(Some(_))) {
         found.push(in_cni_config(options).await.unwrap_or(ETHERNET).max(ETHERNET));
     }
@@ -55,18 +56,79 @@ async fn of_interface(own: IpAddr) -> Option<u32> {
     (interface.mtu <= LARGEST).then_some(interface.mtu)
 }
 
-/// Applies changes of the MTU, and passes each new value to `on_change`. Runs until dropped.
-pub(crate) async fn follow(options: &NodeOptions, cidr: &str, on_change: impl Fn(u32)) -> Infallible {
+/// A change of the MTU. Displays as the message of its Event.
+pub(crate) struct Change {
+    mtu: u32,
+    pods: pod_links::Outcome,
+}
+
+impl Change {
+    pub(crate) fn has_failed(&self) -> bool {
+        !self.pods.errors.is_empty()
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pod_links::Outcome { changed, kept, errors } = &self.pods;
+        write!(f, "The MTU of pods is now {}. Running pods: {changed} changed, {kept} with their own MTU", self.mtu)?;
+        if let Some(error) = errors.first() {
+            write!(f, ", {} failed and may lose large UDP datagrams. Will retry: {error}", errors.len())?;
+        }
+        Ok(())
+    }
+}
+
+/// The progress of giving one MTU to the running pods.
+struct Rollout {
+    mtu: u32,
+    started: Instant,
+    /// `None` once the rollout is complete.
+    next_check: Option<Instant>,
+    /// The errors of the last check, which are not reported again.
+    errors: Vec<String>,
+}
+
+impl Rollout {
+    fn new(mtu: u32) -> Self {
+        Self { mtu, started: clock::now(), next_check: Some(clock::now()), errors: Vec::new() }
+    }
+
+    /// Checks the pods if that is due, and returns what there is to report.
+    async fn advance(&mut self, options: &NodeOptions, is_new_config: bool) -> Option<Change> {
+        if clock::now() < self.next_check? {
+            return None;
+        }
+        let conf_dir = options.network.cni_conf_dir.clone();
+        let chained = blocking::run(move || cni::chained_mtu(&conf_dir)).await;
+        let pods = pod_links::resize(&options.network.bridge, self.mtu, chained).await;
+
+        let is_complete = pods.errors.is_empty() && self.started.elapsed() >= limits::MTU_SETTLE;
+        self.next_check = if is_complete { None } else { Some(clock::now() + limits::MTU_RECHECK) };
+        let should_report = is_new_config || pods.changed > 0 || pods.errors != self.errors;
+        self.errors.clone_from(&pods.errors);
+        should_report.then_some(Change { mtu: self.mtu, pods })
+    }
+}
+
+/// Applies changes of the MTU, also those from before the call, and passes each to `on_change`. Runs until dropped.
+pub(crate) async fn follow(options: &NodeOptions, cidr: &str, on_change: impl Fn(&Change)) -> Infallible {
+    let mut rollout: Option<Rollout> = None;
     loop {
-        if let Some(mtu) = of_pods(options).await
-            && in_cni_config(options).await.is_some_and(|written| written != mtu)
+        if let Some(wanted) = of_pods(options).await
+            && let Some(written) = in_cni_config(options).await
         {
-            match write_cni_config(options, cidr, mtu).await {
-                Ok(()) => {
-                    tracing::warn!(mtu, "the network's MTU changed; running pods keep theirs until recreated");
-                    on_change(mtu);
+            // Running pods get what new pods get, even if the configuration cannot be written.
+            let mtu = update_cni_config(options, cidr, written, wanted).await;
+            let is_new_config = mtu != written;
+            rollout = rollout.filter(|current| current.mtu == mtu && !is_new_config);
+            let current = rollout.get_or_insert_with(|| Rollout::new(mtu));
+            if let Some(change) = current.advance(options, is_new_config).await {
+                tracing::info!(mtu, changed = change.pods.changed, kept = change.pods.kept, "the MTU of pods changed");
+                for error in &change.pods.errors {
+                    tracing::warn!(%error, mtu, "MTU of a running pod not set, will retry");
                 }
-                Err(error) => tracing::warn!(%error, mtu, "new MTU not written to the CNI configuration, will retry"),
+                on_change(&change);
             }
         }
 
@@ -78,6 +140,17 @@ pub(crate) async fn follow(options: &NodeOptions, cidr: &str, on_change: impl Fn
         }
         clock::sleep(limits::HOST_POLL).await;
     }
+}
+
+/// Returns the MTU that the configuration has afterwards.
+async fn update_cni_config(options: &NodeOptions, cidr: &str, written: u32, mtu: u32) -> u32 {
+    if written != mtu
+        && let Err(error) = write_cni_config(options, cidr, mtu).await
+    {
+        tracing::warn!(%error, mtu, "new MTU not written to the CNI configuration, will retry");
+        return written;
+    }
+    mtu
 }
 
 #[cfg(test)]
@@ -106,16 +179,24 @@ mod tests {
             assert_eq!(written(), Some(1460));
 
             tunnel::End { node: options.node_ip, block: cidr.parse().expect("CIDR") }.open().await.expect("tunnel");
-            sh("ip link set lan mtu 1450").await;
+            let pod = pod_links::tests::Pod::start("port").await;
             let reported = std::cell::Cell::new(0);
             let is_applied = async || {
                 reported.get() == 1450
                     && written() == Some(1450)
                     && sh("ip link show pintle-vx").await.contains("mtu 1400")
             };
+            let story = async {
+                // As after a restart, the configuration is up to date and the pod is not.
+                eventually(async || reported.get() == 1460).await;
+                assert_eq!(pod.mtus().await, [1460, 1460]);
+                sh("ip link set lan mtu 1450").await;
+                eventually(is_applied).await;
+                assert_eq!(pod.mtus().await, [1450, 1450]);
+            };
             tokio::select! {
-                never = follow(&options, cidr, |mtu| reported.set(mtu)) => match never {},
-                () = eventually(is_applied) => (),
+                never = follow(&options, cidr, |change| reported.set(change.mtu)) => match never {},
+                () = story => (),
             }
         });
     }

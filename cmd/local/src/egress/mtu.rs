@@ -1,4 +1,4 @@
-//! Gives the nodes' default routes the MTU of the host's, from where the agents pass it on to new pods.
+//! Gives the nodes' default routes the MTU of the host's, from where the agents pass it on to pods.
 //!
 //! The links keep their MTU: a bridge silently drops frames that are too large, whereas a route reports them.
 

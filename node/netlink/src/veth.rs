@@ -1,0 +1,146 @@
+//! Internal. Veth pairs that connect a bridge to other network namespaces.
+//!
+//! `IFLA_TARGET_NETNSID` only serves to read a peer. In a change, the kernel looks up the index in the socket's
+//! namespace, and moves that unrelated interface to the target. So a change needs a socket in the peer's namespace.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+
+use libc::{RTM_GETLINK, RTM_GETNSID, RTM_NEWLINK};
+use netlink_packet_core::{Emitable, NlasIterator, parse_i32, parse_u32};
+use netlink_packet_route::link::{LinkAttribute, LinkMessage, LinkMessageBuffer};
+use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+
+use crate::error::{Error, Failure};
+use crate::link;
+use crate::socket::{self, Socket};
+
+/// The attribute that holds a namespace's ID.
+const NETNSA_NSID: u16 = 1;
+
+/// An interface that is linked to one in another namespace, its peer.
+#[derive(Debug, Default)]
+pub struct Port {
+    pub name: String,
+    pub mtu: u32,
+    pub alias: String,
+    index: u32,
+    bridge_index: u32,
+    peer_index: u32,
+    peer_namespace: i32,
+}
+
+/// The paths of network namespaces, by the ID that they have in the caller's.
+pub struct Namespaces(BTreeMap<i32, PathBuf>);
+
+/// Lists the ports whose peers are in other namespaces: `ip link show master BRIDGE`.
+pub async fn ports(bridge: &str) -> Result<Vec<Port>, Error> {
+    link::run(format!("list the ports of bridge {bridge}"), bridge, |socket, index| {
+        let mut ports = Vec::new();
+        for payload in socket.dump(RTM_GETLINK, &message(0, vec![LinkAttribute::Controller(index)]))? {
+            ports.extend(decode(&payload)?.filter(|port| port.bridge_index == index));
+        }
+        Ok(ports)
+    })
+    .await
+}
+
+/// Finds the namespaces that are mounted in `/run/netns` or have a process.
+pub async fn namespaces() -> Result<Namespaces, Error> {
+    socket::run("list network namespaces".to_owned(), |socket| {
+        let mounted = fs::read_dir("/run/netns").into_iter().flatten().flatten().map(|entry| entry.path());
+        let of_processes = fs::read_dir("/proc")?.flatten().map(|entry| entry.path().join("ns/net"));
+        let mut paths = BTreeMap::new();
+        for path in mounted.chain(of_processes) {
+            // Processes exit, and not every entry is a namespace. `set_peer_mtu` reports one that it misses.
+            if let Ok(file) = File::open(&path)
+                && let Ok(Some(id)) = namespace_id(socket, &file)
+            {
+                paths.entry(id).or_insert(path);
+            }
+        }
+        Ok(Namespaces(paths))
+    })
+    .await
+}
+
+impl Port {
+    /// Sets both values with one request: `ip link set NAME mtu MTU alias ALIAS`.
+    pub async fn set_mtu_and_alias(&self, mtu: u32, alias: &str) -> Result<(), Error> {
+        let request = message(self.index, vec![LinkAttribute::Mtu(mtu), LinkAttribute::IfAlias(alias.to_owned())]);
+        let operation = format!("set the alias and MTU {mtu} of interface {}", self.name);
+        socket::run(operation, move |socket| socket.change(RTM_NEWLINK, 0, &request)).await
+    }
+
+    /// Returns the peer's MTU, or `None` if the two are not a pair, as with a VLAN and its parent.
+    pub async fn peer_mtu(&self) -> Result<Option<u32>, Error> {
+        let index = self.index;
+        let request = message(self.peer_index, vec![LinkAttribute::IfNetnsId(self.peer_namespace)]);
+        socket::run(format!("read the peer of interface {}", self.name), move |socket| {
+            let peer = decode(&socket.get(RTM_GETLINK, &request)?)?;
+            Ok(peer.filter(|peer| peer.peer_index == index).map(|peer| peer.mtu))
+        })
+        .await
+    }
+
+    /// Sets the peer's MTU: `ip -n NAMESPACE link set PEER mtu MTU`.
+    pub async fn set_peer_mtu(&self, mtu: u32, namespaces: &Namespaces) -> Result<(), Error> {
+        let id = self.peer_namespace;
+        let path = namespaces.0.get(&id).cloned();
+        let request = message(self.peer_index, vec![LinkAttribute::Mtu(mtu)]);
+        socket::run(format!("set MTU {mtu} on the peer of interface {}", self.name), move |socket| {
+            let not_found = || io::Error::other("network namespace not found in /run/netns or /proc");
+            let namespace = File::open(path.ok_or_else(not_found)?)?;
+            // The process ID in the path may have been reused.
+            if namespace_id(socket, &namespace)? != Some(id) {
+                return Err(not_found().into());
+            }
+            Socket::open_in(namespace)?.change(RTM_NEWLINK, 0, &request)
+        })
+        .await
+    }
+}
+
+fn message(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.attributes = attributes;
+    message
+}
+
+/// Returns `None` for an interface that is not linked to one in another namespace.
+fn decode(payload: &[u8]) -> Result<Option<Port>, Failure> {
+    let message = LinkMessageBuffer::new_checked(payload)?;
+    let mut port = Port { index: message.link_index(), peer_namespace: -1, ..Port::default() };
+    for attribute in message.attributes() {
+        let attribute = attribute?;
+        match attribute.kind() {
+            libc::IFLA_IFNAME => port.name = socket::text(attribute.value()),
+            libc::IFLA_IFALIAS => port.alias = socket::text(attribute.value()),
+            libc::IFLA_MTU => port.mtu = parse_u32(attribute.value())?,
+            libc::IFLA_MASTER => port.bridge_index = parse_u32(attribute.value())?,
+            libc::IFLA_LINK => port.peer_index = parse_u32(attribute.value())?,
+            libc::IFLA_LINK_NETNSID => port.peer_namespace = parse_i32(attribute.value())?,
+            _ => (),
+        }
+    }
+    Ok((port.peer_index != 0 && port.peer_namespace >= 0).then_some(port))
+}
+
+/// Returns the ID that `namespace` has in the socket's namespace, if it has one.
+fn namespace_id(socket: &Socket, namespace: &File) -> Result<Option<i32>, Failure> {
+    let mut request = NsidMessage::default();
+    request.attributes.push(NsidAttribute::Fd(namespace.as_raw_fd() as u32));
+    let payload = socket.get(RTM_GETNSID, &request)?;
+    for attribute in NlasIterator::new(payload.get(request.header.buffer_len()..).unwrap_or_default()) {
+        let attribute = attribute?;
+        if attribute.kind() == NETNSA_NSID {
+            let id = parse_i32(attribute.value())?;
+            return Ok((id >= 0).then_some(id));
+        }
+    }
+    Ok(None)
+}
