@@ -128,6 +128,12 @@ struct Entry {
     payload: Vec<u8>,
 }
 
+/// Whether an interface has a global address of either family.
+pub(crate) fn has_global(socket: &Socket, index: u32) -> Result<bool, Failure> {
+    let mut addresses = global(socket, Family::V4, index)?.chain(global(socket, Family::V6, index)?);
+    Ok(addresses.next().is_some())
+}
+
 fn global(socket: &Socket, family: Family, index: u32) -> Result<impl Iterator<Item = Entry>, Failure> {
     let entries = dump(socket, family, index)?.into_iter();
     Ok(entries.filter(move |entry| entry.header.index == index && entry.header.scope == AddressScope::Universe))

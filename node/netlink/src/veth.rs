@@ -15,8 +15,8 @@ use netlink_packet_route::link::{LinkAttribute, LinkMessage, LinkMessageBuffer};
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 
 use crate::error::{Error, Failure};
-use crate::link;
 use crate::socket::{self, Socket};
+use crate::{address, link};
 
 /// The attribute that holds a namespace's ID.
 const NETNSA_NSID: u16 = 1;
@@ -86,19 +86,47 @@ impl Port {
         .await
     }
 
+    /// Whether the peer has an address, and is the only Ethernet interface that is up in its namespace. Otherwise its
+    /// frames may go to another network stack, such as gVisor's or a virtual machine's.
+    pub async fn peer_is_endpoint(&self, namespaces: &Namespaces) -> Result<bool, Error> {
+        let peer_index = self.peer_index;
+        let operation = format!("inspect the namespace behind interface {}", self.name);
+        self.run_in_peer_namespace(operation, namespaces, move |socket| {
+            for payload in socket.dump(RTM_GETLINK, &LinkMessage::default())? {
+                let other = LinkMessageBuffer::new_checked(&payload)?;
+                let is_up = other.flags() & libc::IFF_UP as u32 != 0;
+                if other.link_index() != peer_index && other.link_layer_type() == libc::ARPHRD_ETHER && is_up {
+                    return Ok(false);
+                }
+            }
+            address::has_global(socket, peer_index)
+        })
+        .await
+    }
+
     /// Sets the peer's MTU: `ip -n NAMESPACE link set PEER mtu MTU`.
     pub async fn set_peer_mtu(&self, mtu: u32, namespaces: &Namespaces) -> Result<(), Error> {
+        let request = message(self.peer_index, vec![LinkAttribute::Mtu(mtu)]);
+        let operation = format!("set MTU {mtu} on the peer of interface {}", self.name);
+        self.run_in_peer_namespace(operation, namespaces, move |socket| socket.change(RTM_NEWLINK, 0, &request)).await
+    }
+
+    async fn run_in_peer_namespace<T: Send + 'static>(
+        &self,
+        operation: String,
+        namespaces: &Namespaces,
+        requests: impl FnOnce(&Socket) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Error> {
         let id = self.peer_namespace;
         let path = namespaces.0.get(&id).cloned();
-        let request = message(self.peer_index, vec![LinkAttribute::Mtu(mtu)]);
-        socket::run(format!("set MTU {mtu} on the peer of interface {}", self.name), move |socket| {
+        socket::run(operation, move |socket| {
             let not_found = || io::Error::other("network namespace not found in /run/netns or /proc");
             let namespace = File::open(path.ok_or_else(not_found)?)?;
             // The process ID in the path may have been reused.
             if namespace_id(socket, &namespace)? != Some(id) {
                 return Err(not_found().into());
             }
-            Socket::open_in(namespace)?.change(RTM_NEWLINK, 0, &request)
+            requests(&Socket::open_in(namespace)?)
         })
         .await
     }

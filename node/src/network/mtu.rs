@@ -186,7 +186,7 @@ mod tests {
                     && written() == Some(1450)
                     && sh("ip link show pintle-vx").await.contains("mtu 1400")
             };
-            let story = async {
+            let scenario = async {
                 // As after a restart, the configuration is up to date and the pod is not.
                 eventually(async || reported.get() == 1460).await;
                 assert_eq!(pod.mtus().await, [1460, 1460]);
@@ -196,7 +196,7 @@ mod tests {
             };
             tokio::select! {
                 never = follow(&options, cidr, |change| reported.set(change.mtu)) => match never {},
-                () = story => (),
+                () = scenario => (),
             }
         });
     }

@@ -14,7 +14,7 @@ const PENDING: &str = "pintle-pending-mtu=";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub changed: usize,
-    /// Pods whose MTU somebody else has set.
+    /// Pods whose MTU somebody else has set, or that have their own network stack.
     pub kept: usize,
     pub errors: Vec<String>,
 }
@@ -62,6 +62,11 @@ async fn resize_pair(port: &Port, mtu: u32, chained: Option<u32>, namespaces: &N
         return Ok(false);
     }
 
+    // A guest does not notice the change, and would lose every packet above a smaller MTU.
+    if pending.is_empty() && !port.peer_is_endpoint(namespaces).await? {
+        return Ok(false);
+    }
+
     // This also completes an interrupted change, whose marker it replaces.
     let marked = format!("{alias}{PENDING}{mtu}");
     port.set_mtu_and_alias(in_pod, &marked).await?;
@@ -95,7 +100,9 @@ pub(super) mod tests {
             let pid = process.id().expect("running");
             eventually(async || sh(&format!("cat /proc/{pid}/comm")).await.trim() == "sleep").await;
             sh(&format!("ip link add {port} up master pintle0 type veth peer name eth0 netns {pid}")).await;
-            Self { process, port }
+            let pod = Self { process, port };
+            pod.run("ip address add 10.244.1.2/24 dev eth0").await;
+            pod
         }
 
         async fn run(&self, command: &str) -> String {
@@ -128,6 +135,21 @@ pub(super) mod tests {
                 assert_eq!(foreign.mtus().await, [1500, 1500]);
                 assert_eq!(link::get("pintle0").await.expect("read").expect("bridge").mtu, mtu);
             }
+        });
+    }
+
+    #[test]
+    fn pods_with_their_own_network_stack_keep_their_mtu() {
+        alone(|| async {
+            sh("ip link add pintle0 up type bridge").await;
+            let sandboxed = Pod::start("sandboxed").await;
+            let guest = Pod::start("guest").await;
+            sandboxed.run("ip address flush dev eth0").await;
+            guest.run("ip link add vm0 up type bridge").await;
+
+            assert_eq!(resize("pintle0", 1400, None).await, Outcome { kept: 2, ..Outcome::default() });
+            assert_eq!(sandboxed.mtus().await, [1500, 1500]);
+            assert_eq!(guest.mtus().await, [1500, 1500]);
         });
     }
 

@@ -70,7 +70,7 @@ impl Worker {
     async fn resume_postponed(&mut self, pod: &Pod, observed: &Observed) {
         match self.postponed {
             Some(Postponed::Admission) => {
-                // The pod arrives anew, after those that were admitted meanwhile.
+                // The pod arrives again, after those that were admitted meanwhile.
                 let mut claims = self.context.claims.lock();
                 let earlier_pods = claims.keys().filter(|uid| **uid != self.id.uid).cloned().collect();
                 let others = deferred::sum(&claims, &self.id.uid);
