@@ -46,8 +46,8 @@ use pintle_proto::cri_v1::{Device, MountPropagation};
 
 use crate::pod_spec::{env, resources};
 
-pub(crate) use dirs::{has_selinux_labels, is_in_mount_table};
 pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};
+pub(crate) use dirs::{has_selinux_labels, is_in_mount_table};
 pub use payload::{Payload, PayloadError};
 pub use shared::{share, unshare};
 #[doc(hidden)]
