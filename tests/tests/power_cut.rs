@@ -118,7 +118,7 @@ impl Powered {
             seen = serde_json::from_str(&output.stdout).unwrap_or_default();
             let Some(hashes) = seen.as_array() else { return false };
             let of = |one: &Value| (one["HashKV"]["hash"].clone(), one["HashKV"]["header"]["revision"].clone());
-            let first = of(&hashes[0]);
+            let Some(first) = hashes.first().map(of) else { return false };
             hashes.len() == self.disks.len() && first.0.is_u64() && hashes.iter().all(|one| of(one) == first)
         });
         println!("    agreed: {seen}");

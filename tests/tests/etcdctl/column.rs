@@ -315,6 +315,8 @@ impl Server {
         let (address, peer) = (format!("127.0.0.1:{}", ports[0]), format!("127.0.0.1:{}", ports[1]));
         let mut arguments = vec![
             "--name=m".to_owned(),
+            // On a busy machine, a full-cost password hash can outlast the client's timeout.
+            "--bcrypt-cost=4".to_owned(),
             format!("--data-dir={}", directory.join("data").display()),
             format!("--listen-peer-urls=http://{peer}"),
             format!("--initial-advertise-peer-urls=http://{peer}"),
