@@ -119,7 +119,7 @@ def an_installed_coredns_gets_the_queries(scene: Scene) -> None:
     select({"app": "coredns"})
     for pod in ("web", "client", "on-host"):
         until(f"CoreDNS answers {pod}", lambda: resolve(pod, "corefile.example") == "192.0.2.7")
-        response = scene.attempt("exec", pod, "--", "dig", "+short", "+tries=1", "web.default.svc.cluster.local")
+        response = scene.attempt("exec", pod, "--", "dig", "+short", "+time=1", "+tries=1", "web.default.svc.cluster.local")
         assert response.stdout.strip() == web, f"{pod}: {response.stdout}{response.stderr}"
     scene.kubectl("delete", "-n=kube-system", "pod/coredns")
     until("the agent answers while CoreDNS is down", lambda: resolve("client", "web.default.svc.cluster.local") == web)
