@@ -1,7 +1,8 @@
 //! Internal. The status of each host and path of an Ingress (ADR 72). Pure.
 //!
 //! Flow: each node's proxy has a [`Report`] → the leader polls the agents, and merges their reports into one [`Status`]
-//! in an annotation of the Ingress → Events, the dashboard's Health and `pintle why` show that status.
+//! in an annotation of the Ingress → Events, the dashboard's Health and `pintle why` show that status. The backends of
+//! Gateways are reported in the same way, and end in the [`ROUTE_CONDITION`] of their HTTPRoutes.
 //!
 //! Invariant: a status that is missing, or is about another version of the Ingress, is unknown and never fine.
 
@@ -15,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 /// Annotation of an Ingress: its [`Status`] as JSON.
 pub const ANNOTATION: &str = "pintle.io/status";
+/// The condition of an HTTPRoute that says whether the proxies reach its backends. If it has a message, its reason is
+/// that of a [`Problem`], which is a warning while the condition is true.
+pub const ROUTE_CONDITION: &str = "pintle.io/BackendsReachable";
 /// The agent's path below `nodes/NAME/proxy`. The query `known=A,B` lists the digests that the caller has.
 pub const PATH: &str = "/ingress-status";
 
@@ -45,8 +49,18 @@ pub struct Report {
     pub enforces_policies: bool,
 }
 
-/// By UID.
+/// By UID. Each backend of Gateways is listed too, under its [`backend_id`], as an Ingress with a single route.
 pub type Ingresses = BTreeMap<String, IngressReport>;
+
+/// Identifies a backend of Gateways. Agents do not know the names of HTTPRoutes, so they report on backends.
+pub fn backend_id(namespace: &str, service: &str, port: u16) -> String {
+    format!("{namespace}/{service}:{port}")
+}
+
+/// The namespace in a [`backend_id`]; `None` for a UID.
+pub fn backend_namespace(id: &str) -> Option<&str> {
+    id.split_once('/').map(|(namespace, _)| namespace)
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
@@ -59,7 +73,7 @@ pub struct IngressReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ConnectionFailure {
-    /// The UID of the Ingress.
+    /// Its key in [`Ingresses`].
     pub ingress: String,
     pub service: String,
     pub port: String,

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::IngressClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use pintle_api::ingress::class_options::{POLICY_LABELS, POLICY_MODE, POLICY_NAMESPACE};
 use pintle_api::ingress::{CONTROLLER, hosts};
 
 use crate::policies::Peer;
@@ -25,13 +26,6 @@ pub const MARK: u32 = 0x20;
 pub const ENDPOINT: &str = "pintle-ingress.kube-system.svc";
 pub const ADDRESS_TYPE: &str = "FQDN";
 
-/// Annotation of the IngressClass `pintle`. With `Enforce`, policies also apply to the proxy of a pod's own node.
-pub const MODE: &str = "pintle.io/network-policies";
-/// Annotations of an IngressClass that pintle serves, which give the proxy another identity: a namespace, and pod
-/// labels as `KEY=VALUE,KEY=VALUE`.
-pub const NAMESPACE: &str = "pintle.io/policy-namespace";
-pub const LABELS: &str = "pintle.io/policy-labels";
-
 pub const DEFAULT_NAMESPACE: &str = "kube-system";
 pub const DEFAULT_LABELS: &str = "app.kubernetes.io/name=pintle-ingress";
 
@@ -40,7 +34,7 @@ type Labels = BTreeMap<String, String>;
 /// Whether policies apply to the proxy of a pod's own node. Clusters of older releases lack the annotation.
 pub fn is_enforced_locally(classes: &[Arc<IngressClass>]) -> bool {
     let class = classes.iter().find(|class| class.metadata.name.as_deref() == Some(hosts::CLASS));
-    class.and_then(|class| annotation(class, MODE)) == Some("Enforce")
+    class.and_then(|class| annotation(class, POLICY_MODE)) == Some("Enforce")
 }
 
 /// The addresses of a node's proxy, in both families: the node's own, and those of its pod bridge and its end of the
@@ -73,8 +67,8 @@ impl Identity {
     pub fn all(classes: &[Arc<IngressClass>], namespace_labels: &dyn Fn(&str) -> Option<Labels>) -> Vec<Self> {
         let mut written = vec![(DEFAULT_NAMESPACE, DEFAULT_LABELS)];
         for class in classes {
-            let namespace = annotation(class, NAMESPACE).unwrap_or(DEFAULT_NAMESPACE);
-            let labels = annotation(class, LABELS).unwrap_or(DEFAULT_LABELS);
+            let namespace = annotation(class, POLICY_NAMESPACE).unwrap_or(DEFAULT_NAMESPACE);
+            let labels = annotation(class, POLICY_LABELS).unwrap_or(DEFAULT_LABELS);
             let is_ours = class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER);
             if is_ours && !written.contains(&(namespace, labels)) {
                 written.push((namespace, labels));
@@ -118,7 +112,7 @@ mod tests {
     use super::*;
 
     fn is_selected(controller: &str, namespaces: Value, pods: Value) -> bool {
-        let annotations = json!({ NAMESPACE: "ingress-nginx", LABELS: "app=nginx, tier=edge" });
+        let annotations = json!({ POLICY_NAMESPACE: "ingress-nginx", POLICY_LABELS: "app=nginx, tier=edge" });
         let class = json!({ "metadata": { "annotations": annotations }, "spec": { "controller": controller } });
         let classes = [Arc::new(serde_json::from_value(class).expect("class"))];
         let peer = Peer {

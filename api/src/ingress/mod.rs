@@ -3,6 +3,8 @@
 
 mod access;
 mod annotations;
+#[doc(hidden)]
+pub mod class_options;
 pub mod hosts;
 pub mod settings;
 pub mod template;

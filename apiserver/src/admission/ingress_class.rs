@@ -5,7 +5,10 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use pintle_api::ingress::hosts;
+use pintle_api::ingress::class_options::{
+    ACCESS_LOG, POLICY_LABELS, POLICY_MODE, POLICY_NAMESPACE, PROXY_PROTOCOL_FROM, TRUSTED_PROXIES,
+};
+use pintle_api::ingress::{CONTROLLER, hosts};
 use pintle_api::meta::Meta;
 use pintle_api::names;
 use pintle_api::status::Status;
@@ -16,25 +19,25 @@ use crate::types::Review;
 /// The error completes "the annotation … ".
 type Validator = fn(&str) -> Result<(), String>;
 
-/// `pintle-dataplane` reads these in `ingress/class_options.rs`.
-const OPTIONS: [(&str, Validator); 3] = [
-    ("pintle.io/trusted-proxies", validate_ranges),
-    ("pintle.io/proxy-protocol-from", validate_ranges),
-    ("pintle.io/access-log", validate_boolean),
+const OPTIONS: [(&str, Validator); 6] = [
+    (TRUSTED_PROXIES, validate_ranges),
+    (PROXY_PROTOCOL_FROM, validate_ranges),
+    (ACCESS_LOG, validate_boolean),
+    (POLICY_MODE, validate_policy_mode),
+    (POLICY_NAMESPACE, validate_namespace),
+    (POLICY_LABELS, validate_labels),
 ];
 
-/// `pintle-rules` reads these in `proxy_policies.rs`. Every class may have an identity.
-const POLICY_MODE: (&str, Validator) = ("pintle.io/network-policies", validate_policy_mode);
-const IDENTITY: [(&str, Validator); 2] =
-    [("pintle.io/policy-namespace", validate_namespace), ("pintle.io/policy-labels", validate_labels)];
-
 pub(super) fn check(_: &Chain, review: &Review<'_>) -> Result<(), Status> {
-    for (name, validate) in OPTIONS.into_iter().chain([POLICY_MODE]).chain(IDENTITY) {
+    for (name, validate) in OPTIONS {
         let stored = review.old.as_deref().and_then(|old| Meta::of(old).annotation(name));
         let Some(value) = Meta::of(&review.object).annotation(name).filter(|value| stored != Some(*value)) else {
             continue;
         };
-        let result = if review.name == hosts::CLASS || IDENTITY.iter().any(|(own, _)| *own == name) {
+        let is_identity = [POLICY_NAMESPACE, POLICY_LABELS].contains(&name);
+        let result = if is_identity && review.object["spec"]["controller"] != CONTROLLER {
+            Err(format!("is read only from an IngressClass with the controller {CONTROLLER}"))
+        } else if is_identity || review.name == hosts::CLASS {
             validate(value)
         } else {
             Err(format!("applies to the whole cluster, and is read from the IngressClass {}", hosts::CLASS))
@@ -121,9 +124,11 @@ mod tests {
             ("nginx", "policy-namespace", "a,b", false),
             ("nginx", "policy-labels", "app.kubernetes.io/name=ingress-nginx, tier=edge", true),
             ("nginx", "policy-labels", "tier: edge", false),
+            ("foreign", "policy-namespace", "ingress-nginx", false),
         ] {
             let name = format!("pintle.io/{option}");
-            let object = json!({"metadata": {"name": class, "annotations": {name: value}}});
+            let spec = json!({"controller": if class == "foreign" { "k8s.io/ingress-nginx" } else { CONTROLLER }});
+            let object = json!({"metadata": {"name": class, "annotations": {name: value}}, "spec": spec});
             let review = creation(kind("networking.k8s.io", "ingressclasses"), &object, &user);
             assert_eq!(check(&chain, &review).is_ok(), is_admitted, "{class} {option} {value}");
         }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy};
+use pintle_api::ingress::class_options::POLICY_MODE;
 use pintle_client::LabelQuery;
 use pintle_rules::ingress_status::{Problem, reason};
 use pintle_rules::policies::{self, Direction, Party, Ports};
-use pintle_rules::proxy_policies::{Identity, MODE};
+use pintle_rules::proxy_policies::Identity;
 
 use crate::endpoints::select;
 use crate::limits;
@@ -75,7 +76,7 @@ impl Policies {
         Some(Problem {
             reason: reason::BLOCKED.to_owned(),
             message: format!(
-                "{message}; requests through a pod's own node still pass, until the IngressClass pintle has {MODE}=Enforce"
+                "{message}; requests through a pod's own node still pass, until the IngressClass pintle has {POLICY_MODE}=Enforce"
             ),
             failing: blocked.iter().any(|(node, _)| Some(node) != spec.node_name.as_ref()),
         })

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use pintle_api::family::Family;
+use pintle_api::ingress::class_options::{ACCESS_LOG, PROXY_PROTOCOL_FROM, TRUSTED_PROXIES};
 use pintle_api::ingress::hosts;
 use pintle_client::{Key, ingresses};
 use pintle_rules::gateways;
@@ -14,10 +15,6 @@ use super::access_log::AccessLog;
 use super::settings::Settings;
 use super::trust::{Trust, parse_ranges};
 use crate::endpoints::Slices;
-
-pub const TRUSTED_PROXIES: &str = "pintle.io/trusted-proxies";
-pub const PROXY_PROTOCOL_FROM: &str = "pintle.io/proxy-protocol-from";
-pub const ACCESS_LOG: &str = "pintle.io/access-log";
 
 #[derive(Default)]
 pub struct ClassOptions {

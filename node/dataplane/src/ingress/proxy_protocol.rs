@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pintle_api::ingress::class_options::PROXY_PROTOCOL_FROM;
 use pintle_base::clock::{self, Instant};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -68,7 +69,7 @@ fn reject(peer: SocketAddr, reason: &'static str) -> io::Error {
     let mut logged = LOGGED.lock();
     if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged = Some(clock::now());
-        tracing::warn!(%peer, reason, "closed a connection from an address in pintle.io/proxy-protocol-from");
+        tracing::warn!(%peer, reason, "closed a connection from an address in {PROXY_PROTOCOL_FROM}");
     }
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }

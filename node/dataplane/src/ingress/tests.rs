@@ -12,11 +12,11 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use pintle_api::ingress::class_options::{ACCESS_LOG, PROXY_PROTOCOL_FROM, TRUSTED_PROXIES};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::class_options::{ACCESS_LOG, PROXY_PROTOCOL_FROM, TRUSTED_PROXIES};
 use super::respond::ClientConnection;
 use super::*;
 use crate::permits::Permits;
