@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::exit::{self, Exit};
-use pintle_netlink::floating::{self, Neighbours};
+use pintle_netlink::floating::{self, Neighbours, Rival};
 use pintle_netlink::link::{self, Link};
 use pintle_raft as raft;
 
@@ -81,9 +81,24 @@ async fn hold(address: IpAddr) {
     let began = clock::now();
     let mut holder = Holder::default();
     let mut segment: Option<(Link, Neighbours)> = None;
+    let mut rival = Rival::default();
     loop {
-        let sightings = segment.as_ref().map(|(_, neighbours)| neighbours.sightings()).unwrap_or_default();
-        let renewal = holder.next(began.elapsed(), sightings.iter().any(|seen| seen.address == address));
+        let now = began.elapsed();
+        let mut sightings = segment.as_ref().map(|(_, neighbours)| neighbours.sightings()).unwrap_or_default();
+        sightings.retain(|seen| seen.address == address);
+        let was_reported = rival.lasting(now).is_some();
+        for seen in &sightings {
+            rival.see(seen.mac, now);
+        }
+        if !was_reported && let Some(mac) = rival.lasting(now) {
+            tracing::error!(
+                %address,
+                mac = floating::mac_text(mac),
+                "another machine has the API address; remove it there, or choose another api-address"
+            );
+        }
+
+        let renewal = holder.next(now, sightings.iter().any(|seen| seen.is_announcement));
         let renewed = renew(address, renewal.announces, &mut segment).await;
 
         match (holder.record(renewed.is_ok()), renewed) {
@@ -97,7 +112,7 @@ async fn hold(address: IpAddr) {
     }
 }
 
-/// `segment` keeps the socket open between renewals, so that it collects the announcements of others.
+/// `segment` keeps the socket open between renewals, so that it collects the announcements and replies of others.
 async fn renew(address: IpAddr, announces: bool, segment: &mut Option<(Link, Neighbours)>) -> Result<()> {
     let interface = plan::interface(&interfaces()?, address)?;
     if let Some((_, error)) = floating::lease(&interface, vec![address]).await?.pop() {
@@ -112,6 +127,7 @@ async fn renew(address: IpAddr, announces: bool, segment: &mut Option<(Link, Nei
     };
     if announces {
         neighbours.announce(address).with_context(|| format!("announce it on {interface}"))?;
+        neighbours.probe(address).with_context(|| format!("probe it on {interface}"))?;
     }
     *segment = Some((link, neighbours));
     Ok(())

@@ -15,6 +15,9 @@ pub(crate) const ADDRESS_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const ADDRESS_BURST_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the holder announces the address otherwise. During a partition, neighbours may have learned another one.
 pub(crate) const ADDRESS_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long another machine must use a held address before that is reported, and be silent before it is forgotten.
+/// This is longer than a move, and than two intervals between the holder's probes.
+pub(crate) const ADDRESS_CONFLICT: Duration = Duration::from_secs(13);
 /// Bytes that the kernel may queue for a socket that announces addresses: a packet for each of a thousand.
 pub(crate) const SEGMENT_BUFFER_BYTES: usize = 1 << 20;
 /// Packets read from such a socket at a time, so that a flood cannot keep the holder from renewing.

@@ -37,8 +37,8 @@ fn problems(service: &Service, occupied: &BTreeMap<IpAddr, String>) -> Vec<(Obje
     for address in ingress.into_iter().flatten().filter_map(|entry| entry.ip.as_deref()?.parse::<IpAddr>().ok()) {
         let Some(mac) = occupied.get(&address) else { continue };
         let message = format!(
-            "the machine with MAC address {mac} has {address}; unless it is a node of this cluster, remove the address \
-             from that machine or from load-balancer-pool"
+            "the machine with MAC address {mac} has {address}; remove the address from that machine or from \
+             load-balancer-pool. If it is a node of this cluster, it runs an earlier release or its heartbeats do not arrive"
         );
         problems.push((reference(service), message));
     }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use pintle_api::family::Family;
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_netlink::Mac;
+use pintle_netlink::floating::mac_text;
 use tokio::sync::watch;
 
 use super::heartbeat::Peer;
@@ -129,10 +129,6 @@ impl Rules {
         }
         text
     }
-}
-
-pub(super) fn mac_text(mac: Mac) -> String {
-    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 #[cfg(test)]

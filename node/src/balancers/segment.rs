@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use pintle_netlink::floating::{Attachment, Broadcast, Neighbours};
+use pintle_netlink::floating::{Attachment, Broadcast, Neighbours, mac_text};
 use pintle_netlink::link::Link;
 
 use super::election::{Actions, Change, Election, Inbox, Standing};
 use super::heartbeat::{ETHER_TYPE, Heartbeat, NodeId, Peer};
-use super::rules::mac_text;
 
 pub(super) struct Segment {
     own: Peer,
@@ -121,7 +120,7 @@ fn log(address: IpAddr, change: Change) {
         Change::Occupied { by } => tracing::warn!(
             %address,
             mac = mac_text(by),
-            "a machine that sends no heartbeats has a load balancer address; unless it is a node that is being \
+            "a machine has a load balancer address, but sends no heartbeats for it; unless it is a node that is being \
              upgraded, remove the address from that machine or from load-balancer-pool"
         ),
     }

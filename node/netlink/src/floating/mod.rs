@@ -5,6 +5,7 @@
 
 mod broadcast;
 mod neighbours;
+mod rival;
 mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +16,11 @@ use ipnet::IpNet;
 
 pub use self::broadcast::Broadcast;
 pub use self::neighbours::{Neighbours, Sighting, advertise};
+pub use self::rival::Rival;
 pub use self::schedule::Schedule;
 use crate::address::{self, Entry, Lifetime, Options};
 use crate::link::{self, Link};
-use crate::{Error, Family, limits, socket};
+use crate::{Error, Family, Mac, limits, socket};
 
 /// How long a [`lease`] lasts.
 pub const LEASE: Duration = Duration::from_secs(limits::ADDRESS_LEASE_SECONDS as u64);
@@ -96,6 +98,11 @@ pub async fn locate(
         Ok(found)
     })
     .await
+}
+
+/// Formats a hardware address as `ip` and `nft` do.
+pub fn mac_text(mac: Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 fn nearest<'a>(own: &'a [Entry], address: IpAddr, fallbacks: &[IpAddr]) -> Option<&'a Entry> {

@@ -45,6 +45,8 @@ pub struct Sighting {
 /// The other machines on one interface, in one address family. No method blocks.
 pub struct Neighbours {
     mac: Mac,
+    /// Of all interfaces of this machine. A second one in the segment answers its probes too.
+    own_macs: Vec<Mac>,
     protocol: Protocol,
 }
 
@@ -60,7 +62,8 @@ impl Neighbours {
             IpAddr::V4(_) => Protocol::Arp(Broadcast::open(link, ARP)?),
             IpAddr::V6(_) => Protocol::Discovery(open_icmp(&link.name)?),
         };
-        Ok(Self { mac: mac_of(link)?, protocol })
+        let own_macs = nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).collect();
+        Ok(Self { mac: mac_of(link)?, own_macs, protocol })
     }
 
     /// Makes the neighbours replace the holder in their caches with this machine.
@@ -99,7 +102,7 @@ impl Neighbours {
             Protocol::Arp(socket) => socket.receive(|_, packet| found.extend(read_arp(packet))),
             Protocol::Discovery(socket) => drain(socket, |packet| found.extend(read_advertisement(packet))),
         }
-        found.retain(|sighting| sighting.mac != self.mac);
+        found.retain(|sighting| !self.own_macs.contains(&sighting.mac));
         found
     }
 }

@@ -56,7 +56,7 @@ pub(super) enum Change {
     Released {
         reason: &'static str,
     },
-    /// A machine that sends no heartbeats has the address.
+    /// A machine has the address without having claimed it.
     Occupied {
         by: Mac,
     },

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pintle_netlink::Mac;
-use pintle_netlink::floating::{Schedule, Sighting};
+use pintle_netlink::floating::{Rival, Schedule, Sighting};
 
 use super::{Actions, Change, Context, Standing};
 use crate::balancers::heartbeat::{Claim, Fitness, NodeId, Notice, Peer};
@@ -32,6 +32,7 @@ struct Standby {
     holder: Option<Heard>,
     /// Since when that holder has been less fit than this node, without anybody relieving it.
     fitter_since: Option<u64>,
+    /// A machine that answers for the address without having claimed it.
     stranger: Option<Mac>,
     /// The last machine without heartbeats that has announced the address. The holder yields to it only a moment later,
     /// so its own heartbeats do not clear this.
@@ -59,6 +60,7 @@ struct Holder {
     predecessor: Option<(Peer, u64)>,
     /// A machine without heartbeats that has announced the address, and when.
     challenger: Option<(Mac, u64)>,
+    rival: Rival,
 }
 
 impl Seat {
@@ -72,10 +74,14 @@ impl Seat {
         Self { address, standing, role }
     }
 
-    /// Returns the machine outside `members` that has the address. Only the first standby tells, so that one node reports it.
+    /// Returns a machine that has the address, but not as the holder that `members` have elected.
     pub(super) fn occupant(&self, members: &BTreeSet<NodeId>, now: u64) -> Option<Mac> {
-        let Role::Standby(standby) = &self.role else { return None };
-        if self.standing.rank > 0 || self.standing.fitness <= Fitness::Leaving {
+        let standby = match &self.role {
+            Role::Holder(holder) => return holder.rival.lasting(duration(now)),
+            Role::Standby(standby) => standby,
+        };
+        // Several report it, because the first may be unable to. In a large cluster, all would be too many.
+        if usize::from(self.standing.rank) >= limits::BALANCER_CANDIDATES || self.standing.fitness <= Fitness::Leaving {
             return None;
         }
         let of_other_cluster = standby.live_holder(now).filter(|heard| !members.contains(&heard.peer.node));
@@ -109,6 +115,10 @@ impl Seat {
     }
 
     pub(super) fn see(&mut self, sighting: &Sighting, context: &Context, actions: &mut Actions) {
+        if let Role::Holder(holder) = &mut self.role {
+            holder.rival.see(sighting.mac, duration(context.now));
+        }
+
         let is_stranger = !context.peers.contains_key(&sighting.mac);
         match &mut self.role {
             Role::Holder(holder) if sighting.is_announcement && is_stranger => {
@@ -132,7 +142,7 @@ impl Seat {
                 if standby.holder.is_none_or(|heard| context.now - heard.at < limits::ADDRESS_ABSENCE_TICKS) {
                     standby.seen = context.now;
                 }
-                if is_stranger && standby.holder.is_none() && standby.stranger.replace(sighting.mac).is_none() {
+                if standby.holder.is_none() && standby.stranger.replace(sighting.mac).is_none() {
                     actions.changes.push((self.address, Change::Occupied { by: sighting.mac }));
                 }
             }
@@ -261,7 +271,7 @@ impl Standby {
 impl Holder {
     fn new(generation: i32, predecessor: Option<Peer>, now: u64) -> Self {
         let predecessor = predecessor.map(|peer| (peer, now));
-        Self { generation, schedule: burst(now), served: now, predecessor, challenger: None }
+        Self { generation, schedule: burst(now), served: now, predecessor, challenger: None, rival: Rival::default() }
     }
 
     fn claim(&self, standing: Standing, context: &Context) -> Claim {
@@ -310,6 +320,10 @@ impl Holder {
             actions.probes.push(address);
         } else if standing.fitness > Fitness::Unable && self.schedule.take_due(duration(now)) {
             actions.announcements.push(address);
+            // Linux announces nothing when it is given an address, so only a probe finds such a machine.
+            if !self.schedule.is_in_burst(duration(now)) {
+                actions.probes.push(address);
+            }
         }
     }
 }
@@ -328,7 +342,7 @@ fn reason_to_relieve(claimed: Fitness) -> &'static str {
     match claimed {
         Fitness::Unable => "its holder cannot serve it",
         Fitness::Leaving => "its holder, or the last pod there, is shutting down",
-        Fitness::Stale => "its holder's rules may be out of date",
+        Fitness::Stale => "its holder's rules or certificates may be missing or out of date",
         Fitness::Cordoned => "its holder is cordoned",
         Fitness::Fit => "its holder has lost contact with the servers",
     }

@@ -337,13 +337,15 @@ fn one_of_the_fittest_nodes_holds_address_after_random_faults() {
     });
 }
 
+/// Returns what the running machines report, without repetitions.
+fn occupants(network: &Network, members: &[NodeId]) -> Vec<(IpAddr, Mac)> {
+    let members: BTreeSet<NodeId> = members.iter().copied().collect();
+    let elections = network.machines.iter().filter_map(|machine| machine.election.as_ref());
+    Vec::from_iter(BTreeSet::from_iter(elections.flat_map(|election| election.occupants(&members))))
+}
+
 #[test]
-fn first_standby_names_node_of_other_cluster_or_foreign_machine() {
-    let occupants = |network: &Network, members: &[NodeId]| {
-        let members: BTreeSet<NodeId> = members.iter().copied().collect();
-        let elections = network.machines.iter().filter_map(|machine| machine.election.as_ref());
-        Vec::from_iter(elections.flat_map(|election| election.occupants(&members)))
-    };
+fn standby_names_node_of_other_cluster_or_foreign_machine() {
     simulate(|network| {
         let expected = [(ADDRESS, network.machines[1].peer.mac)];
         network.cut_power(0);
@@ -358,5 +360,25 @@ fn first_standby_names_node_of_other_cluster_or_foreign_machine() {
         network.start(0);
         network.run(3 * SECOND);
         assert_eq!(occupants(network, &[0, 1]), expected);
+
+        network.machines[0].fitness = Fitness::Unable;
+        network.start(2);
+        network.run(2 * SECOND);
+        assert_eq!(occupants(network, &[0, 1]), expected);
+    });
+}
+
+#[test]
+fn holder_names_machine_that_gets_address_without_announcing_it() {
+    simulate(|network| {
+        network.cut_power(2);
+        network.machines[2].leased_until = u64::MAX;
+        network.run(21 * SECOND);
+        assert_eq!(occupants(network, &[0]), [(ADDRESS, network.machines[2].peer.mac)]);
+
+        network.cut_power(2);
+        network.run(15 * SECOND);
+        assert!(occupants(network, &[0]).is_empty());
+        network.assert_holder(0, 0);
     });
 }
