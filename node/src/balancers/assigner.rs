@@ -16,6 +16,7 @@ use super::heartbeat::Fitness;
 use super::plan::{self, Assignment, Candidate};
 use super::publish;
 use crate::network::names::PROXY_TABLE;
+use crate::network::{firewall, kernel};
 use crate::readiness::Readiness;
 use crate::shutdown::Stage;
 use crate::{limits, nft};
@@ -75,7 +76,7 @@ async fn follow(
                 candidacy.fitness = Fitness::Unable;
             } else if *stage.borrow() != Stage::Up {
                 candidacy.fitness = candidacy.fitness.min(Fitness::Leaving);
-            } else if problems.borrow().contains_key(proxy_component(family)) {
+            } else if may_not_forward(&problems.borrow(), family) {
                 candidacy.fitness = candidacy.fitness.min(Fitness::Stale);
             }
         }
@@ -93,6 +94,12 @@ async fn follow(
         // Collects a burst of changes, as the service proxy does.
         clock::sleep(limits::PROXY_SETTLE).await;
     }
+}
+
+/// Whether a reason for which the node is NotReady also affects the traffic that passes through it.
+fn may_not_forward(problems: &BTreeMap<&'static str, String>, family: Family) -> bool {
+    let components = [proxy_component(family), firewall::COMPONENT, kernel::COMPONENT];
+    components.into_iter().any(|component| problems.contains_key(component))
 }
 
 fn compute(views: &Views, own: &str, isolation: &mut Isolation) -> Assignment {
@@ -163,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn node_is_fit_only_while_service_rules_are_loaded() {
+    fn node_is_fit_only_while_it_forwards_to_services() {
         alone(|| async {
             let (out, mut assigned) = watch::channel(None::<Assignment>);
             let readiness = Readiness::default();
@@ -176,8 +183,12 @@ mod tests {
                 becomes(Fitness::Unable).await;
                 sh(&format!("nft add table ip {PROXY_TABLE}")).await;
                 becomes(Fitness::Fit).await;
-                readiness.fail(proxy_component(Family::V4), "cannot load");
-                becomes(Fitness::Stale).await;
+                for component in [proxy_component(Family::V4), firewall::COMPONENT, kernel::COMPONENT] {
+                    readiness.fail(component, "broken");
+                    becomes(Fitness::Stale).await;
+                    readiness.clear(component);
+                    becomes(Fitness::Fit).await;
+                }
                 shutdown.send_replace(Stage::Asked);
                 becomes(Fitness::Leaving).await;
             };

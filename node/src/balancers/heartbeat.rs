@@ -26,7 +26,7 @@ pub(super) enum Fitness {
     Unable = 0,
     /// The node or its endpoints are shutting down. It takes no address, but keeps one that nobody takes.
     Leaving = 1,
-    /// Its rules may be out of date.
+    /// Some requests may fail: its rules may be out of date, its firewall blocks pods, or it lacks certificates.
     Stale = 2,
     Cordoned = 3,
     Fit = 4,

@@ -27,6 +27,8 @@ use crate::limits;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
     pub ingress_listens: bool,
+    /// The Ingress proxy has given up waiting for its Secrets, and listens without certificates.
+    pub ingress_lacks_secrets: bool,
     /// Whether the agent is in contact now. A short absence moves nothing.
     pub has_agent: bool,
     /// Makes other nodes take the addresses. Those that none can serve stay here.
@@ -188,11 +190,14 @@ impl Holder {
     }
 
     fn fitness(&self, candidacy: &Candidacy, conditions: Conditions) -> Fitness {
+        let is_stale = !self.was_confirmed
+            || self.ticks - self.agent_seen > limits::ADDRESS_AGENT_TICKS
+            || (candidacy.needs_ingress && conditions.ingress_lacks_secrets);
         let of_process = if candidacy.needs_ingress && !conditions.ingress_listens {
             Fitness::Unable
         } else if conditions.is_leaving {
             Fitness::Leaving
-        } else if !self.was_confirmed || self.ticks - self.agent_seen > limits::ADDRESS_AGENT_TICKS {
+        } else if is_stale {
             Fitness::Stale
         } else {
             Fitness::Fit
@@ -206,7 +211,8 @@ mod tests {
     use super::*;
     use crate::nft::testing::{alone, eventually, sh};
 
-    const SERVING: Conditions = Conditions { ingress_listens: true, has_agent: true, is_leaving: false };
+    const SERVING: Conditions =
+        Conditions { ingress_listens: true, ingress_lacks_secrets: false, has_agent: true, is_leaving: false };
     const CANDIDACY: Candidacy = Candidacy { fitness: Fitness::Fit, rank: 0, needs_ingress: true };
 
     #[test]
@@ -224,6 +230,14 @@ mod tests {
         assert_eq!(after(limits::ADDRESS_AGENT_TICKS, true, false), Fitness::Fit);
         assert_eq!(after(1, true, false), Fitness::Stale);
         assert_eq!(after(1, false, true), Fitness::Fit);
+    }
+
+    #[test]
+    fn ingress_without_certificates_is_a_last_resort() {
+        let holder = Holder { was_confirmed: true, ..Holder::default() };
+        let conditions = Conditions { ingress_lacks_secrets: true, ..SERVING };
+        assert_eq!(holder.fitness(&CANDIDACY, conditions), Fitness::Stale);
+        assert_eq!(holder.fitness(&Candidacy { needs_ingress: false, ..CANDIDACY }, conditions), Fitness::Fit);
     }
 
     #[test]

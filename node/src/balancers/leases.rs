@@ -1,7 +1,8 @@
 //! Keeps this node's load balancer addresses in the kernel, and finds the interface on which each is announced.
 //!
 //! All are on a dedicated interface, where the next process finds them. The kernel answers ARP requests for these on
-//! every interface, but not neighbour solicitations, so an IPv6 address is on its network's interface too.
+//! every interface, but not neighbour solicitations, so an IPv6 address is on its network's interface too. So is an
+//! IPv4 address if the sysctl `arp_ignore` is set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,6 +14,11 @@ use pintle_netlink::{Error, Family, address, link, neighbour};
 use tokio::sync::watch;
 
 use crate::network::names::{BALANCERS_INTERFACE as INTERFACE, LEGACY_BALANCERS_INTERFACE};
+
+/// The value of `arp_ignore` with which an interface answers only for its own addresses.
+const ARP_ONLY_OWN_ADDRESSES: u8 = 1;
+/// The values with which it never answers for a host address.
+const ARP_NEVER: [u8; 2] = [2, 8];
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Wanted {
@@ -27,6 +33,8 @@ pub(super) struct Leases {
     /// `None` for an address that no interface can announce. An address is missing until it has been looked up.
     pub attachments: BTreeMap<IpAddr, Option<Attachment>>,
     pub leased: BTreeSet<IpAddr>,
+    /// That sysctl, for the interfaces on which this node has announced IPv4 addresses.
+    pub arp_ignore: BTreeMap<String, u8>,
 }
 
 /// Returns the addresses that an earlier process has left.
@@ -97,9 +105,36 @@ pub(super) async fn maintain(mut wanted: watch::Receiver<Wanted>, actual: &watch
 
 impl Leases {
     fn interfaces_of(&self, address: IpAddr) -> Vec<String> {
-        match self.attachments.get(&address) {
-            Some(Some(attachment)) if address.is_ipv6() => vec![INTERFACE.to_owned(), attachment.link.name.clone()],
+        match self.uplink_of(address) {
+            Some(uplink) if address.is_ipv6() || self.arp_ignore.get(&uplink) == Some(&ARP_ONLY_OWN_ADDRESSES) => {
+                vec![INTERFACE.to_owned(), uplink]
+            }
             _ => vec![INTERFACE.to_owned()],
+        }
+    }
+
+    fn uplink_of(&self, address: IpAddr) -> Option<String> {
+        Some(self.attachments.get(&address)?.as_ref()?.link.name.clone())
+    }
+
+    async fn refresh_arp_ignore(&mut self, wanted: &Wanted) {
+        let uplinks: BTreeSet<String> = wanted
+            .leased
+            .iter()
+            .copied()
+            .filter(IpAddr::is_ipv4)
+            .filter_map(|address| self.uplink_of(address))
+            .collect();
+        for interface in uplinks {
+            // The kernel uses the higher value.
+            let Some(value) = arp_ignore("all").await.max(arp_ignore(&interface).await) else { continue };
+            if self.arp_ignore.insert(interface.clone(), value) != Some(value) && ARP_NEVER.contains(&value) {
+                tracing::error!(
+                    interface,
+                    arp_ignore = value,
+                    "the kernel answers no ARP requests for load balancer addresses; set the sysctl arp_ignore to 0 or 1"
+                );
+            }
         }
     }
 
@@ -142,6 +177,7 @@ impl Leases {
             link::set_up(INTERFACE).await?;
         }
 
+        self.refresh_arp_ignore(wanted).await;
         let mut batches: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
         for address in &wanted.leased {
             for interface in self.interfaces_of(*address) {
@@ -169,6 +205,12 @@ impl Leases {
     }
 }
 
+/// `None` if the interface is gone.
+async fn arp_ignore(interface: &str) -> Option<u8> {
+    let text = tokio::fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{interface}/arp_ignore")).await.ok()?;
+    text.trim().parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,6 +222,27 @@ mod tests {
             sh("ip link add pintle-lb type bridge; ip address add 198.51.100.1/32 dev pintle-lb").await;
             assert_eq!(inherited().await.expect("converted"), BTreeSet::from([IpAddr::from([198, 51, 100, 1])]));
             assert!(!sh("ip link").await.contains("pintle-lb"));
+        });
+    }
+
+    #[test]
+    fn address_is_on_uplink_that_answers_only_for_its_own() {
+        alone(|| async {
+            sh("ip link add eth0 type veth peer name eth1; ip address add 192.0.2.1/24 dev eth0").await;
+            let addresses = BTreeSet::from([IpAddr::from([192, 0, 2, 200])]);
+            let wanted = Wanted { known: addresses.clone(), leased: addresses, ..Wanted::default() };
+            let mut leases = Leases::default();
+            leases.locate(&wanted).await.expect("located");
+
+            for value in [0, ARP_ONLY_OWN_ADDRESSES] {
+                sh(&format!(
+                    "echo 0 > /proc/sys/net/ipv4/conf/eth0/arp_ignore
+                    echo {value} > /proc/sys/net/ipv4/conf/all/arp_ignore"
+                ))
+                .await;
+                leases.renew(&wanted).await.expect("renewed");
+                assert_eq!(sh("ip address show eth0").await.contains("192.0.2.200"), value != 0);
+            }
         });
     }
 

@@ -29,13 +29,13 @@ use crate::network::names::BALANCERS_INTERFACE;
 use crate::readiness::Readiness;
 use crate::shutdown::Stage;
 
-/// The interface that has the addresses. An IPv6 address is on the interface of its network too.
+/// The interface that has the addresses. Some are on the interface of their network too; see [`leases`].
 pub(crate) const INTERFACE: &str = BALANCERS_INTERFACE;
 
 /// Announces the addresses that the node `own` holds, without a dataplane process. Runs until dropped.
 pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     let (out, assignment) = watch::channel(None::<Assignment>);
-    let conditions = watch::Sender::new(Conditions { ingress_listens: true, has_agent: true, is_leaving: false });
+    let conditions = watch::Sender::new(Conditions { ingress_listens: true, has_agent: true, ..Conditions::default() });
     tokio::join!(
         assign(views, own, addresses, Readiness::default(), watch::channel(Stage::Up).1, out),
         hold(assignment, conditions.subscribe(), watch::Sender::new(Report::default())),

@@ -225,8 +225,13 @@ impl Services {
 
         let follow_ingress = async {
             let Some(startup) = &self.ingress else { return };
-            until(startup.clone(), |startup| startup.listeners == self.config.ingress.len()).await;
-            self.conditions.send_modify(|conditions| conditions.ingress_listens = true);
+            let apply = |startup: ingress::Startup| {
+                update(&self.conditions, |conditions| {
+                    conditions.ingress_listens = startup.listeners >= self.config.ingress.len();
+                    conditions.ingress_lacks_secrets = !startup.has_secrets;
+                });
+            };
+            for_each(startup.clone(), apply).await;
         };
         let follow_assignment = async {
             // With an assignment, the holder would give up the addresses of a proxy that is about to listen.

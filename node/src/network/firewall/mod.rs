@@ -21,6 +21,9 @@ use crate::program::ProgramError;
 use crate::readiness::Readiness;
 use foreign::Verdict;
 
+/// The key of this module in [`Readiness`].
+pub(crate) const COMPONENT: &str = "firewall";
+
 /// The result of one check; each text names its fix.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Findings {
@@ -32,7 +35,7 @@ struct Findings {
 
 /// Keeps the firewall open for pods. Runs until dropped.
 pub(crate) async fn run(options: Arc<NodeOptions>, readiness: Readiness) {
-    let (mut alarm, mut logged) = (Alarm::new(&readiness, "firewall"), Findings::default());
+    let (mut alarm, mut logged) = (Alarm::new(&readiness, COMPONENT), Findings::default());
     loop {
         let began = clock::now();
         let findings = check(&options).await;
