@@ -45,7 +45,7 @@ pub(crate) struct Fencing {
     leases: SharedReflector<Lease>,
     namespaces: SharedReflector<Namespace>,
     releaser: Releaser,
-    countdowns: Mutex<BTreeMap<String, Countdown>>,
+    countdowns: Arc<Mutex<BTreeMap<String, Countdown>>>,
     /// The origin of the countdowns' clock.
     started: Instant,
     recorder: Recorder,
@@ -56,6 +56,22 @@ impl Controller for Fencing {
     const RETRY_LONGEST: Duration = limits::FENCING_RETRY;
 
     fn watch(&self, intake: &Intake) {
+        // Unlike a reconcile, this also runs on followers.
+        let (countdowns, started) = (Arc::clone(&self.countdowns), self.started);
+        self.leases.on_event(move |event| {
+            let lease = event.object();
+            if lease.metadata.namespace.as_deref() != Some(NAMESPACE) {
+                return;
+            }
+            let mut countdowns = countdowns.lock();
+            if event.is_deleted() {
+                countdowns.remove(&lease.name_any());
+            } else {
+                let countdown = countdowns.entry(lease.name_any()).or_default();
+                countdown.observe(resource_version(&lease.metadata), started.elapsed());
+            }
+        });
+
         intake.every(&self.nodes);
         intake.mapped(&self.leases, |lease| {
             (lease.metadata.namespace.as_deref() == Some(NAMESPACE)).then(|| Key::cluster(lease.name_any()))
@@ -68,7 +84,8 @@ impl Controller for Fencing {
     }
 
     fn begin(&self) {
-        self.countdowns.lock().clear();
+        let now = self.started.elapsed();
+        self.countdowns.lock().values_mut().for_each(|countdown| countdown.begin_term(now));
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
@@ -80,6 +97,9 @@ impl Controller for Fencing {
         if remaining == Some(Duration::ZERO)
             && let Some(expired) = &lease
         {
+            if self.is_overdue(expired) {
+                return restart_wait(expired, lead).await.map(|()| Outcome::Done);
+            }
             lease = Some(Arc::new(self.fence(expired, node.as_deref(), lead).await?));
         }
 
@@ -118,7 +138,7 @@ impl Fencing {
             leases: context.reflectors.of(),
             namespaces: context.reflectors.of(),
             releaser: Releaser::new(context, recorder.clone()),
-            countdowns: Mutex::default(),
+            countdowns: Arc::default(),
             started: clock::now(),
             recorder,
         }
@@ -133,6 +153,12 @@ impl Fencing {
         };
         let countdown = countdowns.entry(node.to_owned()).or_default();
         countdown.remaining(&Record::of(lease), resource_version(&lease.metadata), history, self.started.elapsed())
+    }
+
+    fn is_overdue(&self, lease: &Lease) -> bool {
+        let countdowns = self.countdowns.lock();
+        let countdown = countdowns.get(&lease.name_any());
+        countdown.is_some_and(|countdown| countdown.is_overdue(&Record::of(lease), self.started.elapsed()))
     }
 
     async fn fence(&self, lease: &Lease, node: Option<&Node>, lead: &Lead) -> Result<Lease, ReconcileError> {
@@ -203,6 +229,15 @@ async fn create_namespace(lead: &Lead) -> Result<(), ReconcileError> {
         Err(error) if !is_already_exists(&error) => Err(api(format!("create the namespace {NAMESPACE}"))(error)),
         _ => Ok(()),
     }
+}
+
+/// Stores the same promise in a new version, so that the node gets a whole wait in which writes succeed.
+async fn restart_wait(lease: &Lease, lead: &Lead) -> Result<(), ReconcileError> {
+    let mut record = Record::of(lease);
+    record.sequence = record.sequence.wrapping_add(1);
+    swap(lease, &record, lead).await?;
+    tracing::warn!(node = lease.name_any(), "the fence could not be written in time; waiting again for a renewal");
+    Ok(())
 }
 
 /// Stores `record`, unless the Lease has changed.

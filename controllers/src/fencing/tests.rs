@@ -82,13 +82,35 @@ async fn only_promised_pods_and_disks_are_released_after_a_whole_wait() {
 
     clock::sleep(WAIT).await;
     fencing.begin();
-    assert_eq!(reconcile(&fencing, false).await, nothing, "a new leader waits again");
+    assert_eq!(reconcile(&fencing, false).await, nothing, "after an outage, a new leader waits for the agents");
 
     clock::sleep(WAIT).await;
     assert_eq!(reconcile(&fencing, true).await, nothing, "the cache has missed a renewal");
     let (deletions, in_use) = reconcile(&fencing, false).await;
     assert_eq!(deletions, ["DELETE /api/v1/namespaces/a/pods/db"]);
     assert_eq!(in_use, json!([disk("exempt")]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_does_not_prolong_the_wait() {
+    let fencing = controller();
+    fencing.watch(&Intake::default());
+    let second = Duration::from_secs(1);
+    clock::sleep(3 * second).await;
+    fencing.begin();
+
+    clock::sleep(WAIT - 4 * second).await;
+    assert!(reconcile(&fencing, false).await.0.is_empty());
+    clock::sleep(second).await;
+    assert_eq!(reconcile(&fencing, false).await.0.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn end_of_a_long_refusal_of_writes_fences_no_node() {
+    let fencing = controller();
+    fencing.watch(&Intake::default());
+    clock::sleep(3 * WAIT).await;
+    assert!(reconcile(&fencing, false).await.0.is_empty());
 }
 
 #[test]

@@ -34,6 +34,12 @@ pub fn is_static(uid: &str) -> bool {
     !uid.contains('-')
 }
 
+/// Returns a warning if the pod's annotation has a value without a meaning.
+pub fn unknown_choice(pod: &Pod) -> Option<String> {
+    let value = annotation(&pod.metadata, CHOICE).filter(|value| !matches!(*value, "enabled" | "disabled"))?;
+    Some(format!("The annotation {CHOICE}: {value:?} is ignored; use \"enabled\" or \"disabled\""))
+}
+
 /// Returns why the pod is exempt, or `None` if it is protected. `volumes` are the PVs of its PVCs.
 pub fn exemption(pod: &Pod, volumes: &[&PersistentVolume]) -> Option<Exemption> {
     let choice = annotation(&pod.metadata, CHOICE);
@@ -145,5 +151,14 @@ mod tests {
         check("Job", "", json!({"tolerations": [{"operator": "Exists"}]}), none(), Some(Exemption::Tolerates));
         check("DaemonSet", "enabled", none(), none(), Some(Exemption::Daemon));
         check("", "", none(), none(), Some(Exemption::Bare));
+    }
+
+    #[test]
+    fn misspelled_choice_gets_a_warning() {
+        for (value, want) in [("enabled", false), ("disabled", false), ("false", true), ("Disabled", true)] {
+            let pod: Pod =
+                serde_json::from_value(json!({"metadata": {"annotations": {CHOICE: value}}})).expect("a pod");
+            assert_eq!(unknown_choice(&pod).is_some(), want, "{value}");
+        }
     }
 }

@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use exemption::{Exemption, exemption, is_static};
+pub use exemption::{Exemption, exemption, is_static, unknown_choice};
 pub use holder::{Holder, Intent, Ledger, PodList};
 
 /// The namespace of the Leases that hold the records. Each has the name of its node.
@@ -35,6 +35,9 @@ pub const LEASE: Duration = Duration::from_secs(10);
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long after a renewal the watchdog is fed. It then fires 4 s after the [`LEASE`], which is the time to stop pods.
 const FEEDING: Duration = Duration::from_secs(7);
+/// How much of the time before its term a leader counts: a [`RENEW_INTERVAL`] and an election. After a longer outage,
+/// agents need the rest of the wait to come back.
+const BEFORE_TERM: Duration = Duration::from_secs(5);
 
 /// How long the leader must wait for a node whose watchdog has this timeout.
 fn wait_seconds(watchdog: Duration) -> u64 {
@@ -103,21 +106,40 @@ impl Record {
     }
 }
 
-/// The leader's wait for one node.
+/// A server's wait for one node. Followers count too: a renewal was sent before any server saw it.
 #[derive(Clone, Debug, Default)]
 pub struct Countdown {
-    /// The record's version, and when this leader first saw it.
+    /// The record's version, and when this server first saw it.
     seen: Option<(u64, Duration)>,
 }
 
 impl Countdown {
-    /// Returns the time until `version` may be fenced, or `None` if it promises nothing in this `history`.
-    pub fn remaining(&mut self, record: &Record, version: u64, history: &str, now: Duration) -> Option<Duration> {
+    /// Returns how long the record has had this version.
+    pub fn observe(&mut self, version: u64, now: Duration) -> Duration {
         self.seen.take_if(|(seen, _)| *seen != version);
         let (_, since) = *self.seen.get_or_insert((version, now));
+        now.saturating_sub(since)
+    }
 
+    /// To be called when this server becomes the leader.
+    pub fn begin_term(&mut self, now: Duration) {
+        if let Some((_, since)) = &mut self.seen {
+            *since = now.saturating_sub(BEFORE_TERM).max(*since);
+        }
+    }
+
+    /// Whether the fence has been due for long. What kept the leader from writing it, such as a full store, has
+    /// probably kept the agent from renewing.
+    pub fn is_overdue(&self, record: &Record, now: Duration) -> bool {
+        let limit = Duration::from_secs(record.wait_seconds).saturating_add(LEASE);
+        self.seen.is_some_and(|(_, since)| now.saturating_sub(since) >= limit)
+    }
+
+    /// Returns the time until `version` may be fenced, or `None` if it promises nothing in this `history`.
+    pub fn remaining(&mut self, record: &Record, version: u64, history: &str, now: Duration) -> Option<Duration> {
+        let age = self.observe(version, now);
         let is_promise = record.state == State::Armed && record.history == history && record.wait_seconds > 0;
-        is_promise.then(|| Duration::from_secs(record.wait_seconds).saturating_sub(now.saturating_sub(since)))
+        is_promise.then(|| Duration::from_secs(record.wait_seconds).saturating_sub(age))
     }
 }
 

@@ -63,8 +63,10 @@ impl Cluster {
         Self { pods: Pods::new(), revision: 0, records: Default::default(), leader, bug }
     }
 
+    /// The next leader has followed the last one, and so has counted as far.
     pub fn elect(&mut self, election: Duration) {
-        self.leader = Leader { election, tick: drifting_tick(), ..Leader::default() };
+        let Leader { clock, countdowns, .. } = std::mem::take(&mut self.leader);
+        self.leader = Leader { election, clock, countdowns, tick: drifting_tick(), ..Leader::default() };
     }
 
     pub fn freeze_cache(&mut self, time: Duration) {
@@ -107,10 +109,12 @@ impl Cluster {
     }
 
     pub fn tick(&mut self, report: &mut Report) {
+        self.leader.clock += self.leader.tick;
         if count_down(&mut self.leader.election) {
+            let now = self.leader.clock;
+            self.leader.countdowns.iter_mut().for_each(|countdown| countdown.begin_term(now));
             return;
         }
-        self.leader.clock += self.leader.tick;
 
         let is_frozen = count_down(&mut self.leader.cache_frozen_for);
         for node in 0..NODES {
