@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Node, ObjectReference};
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Node, NodeCondition, ObjectReference};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use pintle_base::clock;
@@ -256,22 +256,11 @@ impl Evaluator {
             };
             nodes.iter().filter(|node| has(node)).filter_map(|node| node.metadata.name.clone()).collect()
         };
-        let unarmed = |node: &Node| {
-            let conditions = node.status.as_ref()?.conditions.as_ref()?;
-            let find =
-                |kind: &str, status: &str| conditions.iter().find(|one| one.type_ == kind && one.status == status);
-            find("Ready", "True")?;
-            find("FencingArmed", "False")?;
-            node.metadata.name.clone()
-        };
-        let broken_paths = |node: &Node| {
-            let conditions = node.status.as_ref()?.conditions.as_ref()?;
-            let find = |kind: &str| conditions.iter().find(|one| one.type_ == kind && one.status == "True");
-            // The report of any other node is out of date.
-            find("Ready")?;
-            let message = find("NetworkPathBroken")?.message.as_ref()?;
-            Some(message.chars().take(limits::ALERT_NODE_TEXT).collect::<String>())
-        };
+        let unarmed = nodes.iter().filter(|node| current_condition(node, "FencingArmed", "False").is_some());
+        let broken_paths: Vec<&NodeCondition> =
+            nodes.iter().filter_map(|node| current_condition(node, "NetworkPathBroken", "True")).collect();
+        let quote = |message: &String| message.chars().take(limits::ALERT_NODE_TEXT).collect::<String>();
+        let reported = broken_paths.iter().filter_map(|path| Some(path.last_transition_time.as_ref()?.0.as_second()));
         let saved =
             home.and_then(|home| home.metadata.annotations.as_ref()?.get(LAST_BACKUP)?.parse::<Timestamp>().ok());
         Facts {
@@ -280,8 +269,9 @@ impl Evaluator {
             key_conflicts: self.cluster.server.key_conflicts(),
             unreadable_keys: self.cluster.server.unreadable_keys(),
             unready_nodes: named("Ready", false),
-            broken_paths: nodes.iter().filter_map(|node| broken_paths(node)).collect(),
-            unarmed_nodes: nodes.iter().filter_map(|node| unarmed(node)).collect(),
+            broken_paths: broken_paths.iter().filter_map(|path| path.message.as_ref()).map(quote).collect(),
+            paths_broken_since: reported.min(),
+            unarmed_nodes: unarmed.filter_map(|node| node.metadata.name.clone()).collect(),
             detection_paused: self.cluster.server.node_detection_paused_for(),
             nodes_short_of_disk: named("DiskPressure", true),
             founded: home.and_then(|home| Some(home.metadata.creation_timestamp.as_ref()?.0.as_second())),
@@ -384,6 +374,13 @@ impl Evaluator {
         }
         Ok(())
     }
+}
+
+/// Returns a condition of a Ready node, if it has this status. The conditions of any other node are out of date.
+fn current_condition<'a>(node: &'a Node, kind: &str, status: &str) -> Option<&'a NodeCondition> {
+    let conditions = node.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|one| one.type_ == "Ready" && one.status == "True")?;
+    conditions.iter().find(|one| one.type_ == kind && one.status == status)
 }
 
 fn conditions(namespace: &Namespace) -> &[NamespaceCondition] {

@@ -58,6 +58,8 @@ pub(super) struct Facts {
     pub unready_nodes: Vec<String>,
     /// What Ready nodes report about their paths to other nodes.
     pub broken_paths: Vec<String>,
+    /// When the first of these paths failed, by its node's clock.
+    pub paths_broken_since: Option<i64>,
     /// Ready nodes on which fencing is on, but not armed.
     pub unarmed_nodes: Vec<String>,
     /// For how long overload has paused the detection of node failures.
@@ -190,6 +192,14 @@ pub(super) static RULES: [Rule; 19] = [
 ];
 
 impl Facts {
+    /// When the problem of `rule` began, if it is seen now for the first time.
+    pub fn start_of(&self, rule: &Rule) -> i64 {
+        match (rule.name, self.paths_broken_since) {
+            ("NetworkPathBroken", Some(since)) => since.min(self.now),
+            _ => self.now,
+        }
+    }
+
     /// Returns the servers that are unreachable, or cut off from a leader that the others have.
     fn missing(&self) -> impl Iterator<Item = &Member> {
         let has_leader = self.reports().any(|(_, report)| !report.is_leaderless);

@@ -54,7 +54,7 @@ impl AlertState {
                 continue;
             };
             let known = known(rule.name);
-            let since = *self.holds_since.entry(rule.name).or_insert(known.unwrap_or(facts.now));
+            let since = *self.holds_since.entry(rule.name).or_insert(known.unwrap_or_else(|| facts.start_of(rule)));
             if known.is_some() || facts.now - since >= after {
                 firing.push(Alert {
                     name: rule.name,
@@ -119,6 +119,13 @@ mod tests {
             .map(|(now, unready)| state.firing(&facts(now, unready), 30, |_| None).len());
         assert_eq!(fired, [0, 0, 0, 0, 1, 0]);
         assert_eq!(AlertState::default().firing(&facts(100, &["w1"]), 30, |_| Some(40))[0].since, 40_000);
+    }
+
+    #[test]
+    fn broken_path_counts_from_its_failure() {
+        let broken = |now| Facts { broken_paths: vec!["w1".into()], paths_broken_since: Some(0), ..facts(now, &[]) };
+        let mut state = AlertState::default();
+        assert_eq!([20, 30].map(|now| state.firing(&broken(now), 30, |_| None).len()), [0, 1]);
     }
 
     #[test]
