@@ -411,6 +411,7 @@ fn etcd(program: &str, flags: &[OsString]) -> Result<()> {
 
 fn prepare(filter: &str, format: telemetry::Format, outputs: &[telemetry::Output]) -> Result<()> {
     telemetry::init(filter, format, outputs)?;
+    restart::reap_inherited_children();
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         tracing::debug!("the TLS provider was already chosen");
     }

@@ -5,9 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, Result};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
 use pintle_base::task::Group;
 use pintle_cluster::repair::Restart;
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,15 +19,28 @@ const VARIABLE: &str = "_PINTLE_RESTART";
 
 static IS_PLANNED: AtomicBool = AtomicBool::new(false);
 
-/// The repair for which the previous process has replaced itself, if any. Call it before starting a child process.
+/// The repair for which the previous process has replaced itself, if any.
 pub fn inherited() -> Option<Restart> {
-    reap_children();
     serde_json::from_str(&std::env::var(VARIABLE).ok()?).ok()
 }
 
-/// The children that the previous process has killed would remain as zombies. Call it before starting a child process.
-pub fn reap_children() {
+/// Keeps the children of the previous process from remaining as zombies. A dataplane process may exit months later.
+/// Call it in the main thread, before starting a child process.
+pub fn reap_inherited_children() {
+    if std::env::var_os(VARIABLE).is_none() {
+        return;
+    }
     while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status != WaitStatus::StillAlive) {}
+    if let Err(error) = wait_for_children() {
+        tracing::warn!(%error, "child processes from before the restart may remain as zombies");
+    }
+}
+
+/// Starts a thread for each current child of this thread. Waiting for any child would take exit statuses from Tokio.
+fn wait_for_children() -> std::io::Result<Vec<JoinHandle<nix::Result<WaitStatus>>>> {
+    let children = std::fs::read_to_string("/proc/thread-self/children")?;
+    let pids = children.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw);
+    pids.map(|pid| thread::Builder::new().name("reaper".to_owned()).spawn(move || waitpid(pid, None))).collect()
 }
 
 /// Stops `group` gracefully once `event` has happened, and then restarts the process.
@@ -68,4 +83,22 @@ pub fn if_requested(error: Option<&anyhow::Error>) {
 
     let error = command.env(VARIABLE, serde_json::json!(restart).to_string()).exec();
     tracing::error!(%error, "cannot restart");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Stdio;
+
+    use super::*;
+
+    #[test]
+    fn child_that_exits_after_the_restart_is_reaped() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().expect("started");
+        let reapers = wait_for_children().expect("listed");
+        drop(child.stdin.take());
+        for reaper in reapers {
+            reaper.join().expect("no panic").expect("reaped");
+        }
+        child.wait().expect_err("no zombie is left");
+    }
 }

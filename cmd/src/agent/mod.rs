@@ -38,7 +38,6 @@ use crate::units::{self, Amount};
 
 /// Runs the agent until it receives a stop signal. Its containers and its dataplane process keep running.
 pub async fn run(args: AgentArgs, log_flags: Vec<String>) -> Result<()> {
-    crate::restart::reap_children();
     let (installed, config, mut options) = tokio::task::spawn_blocking(move || configure(args)).await??;
     if config.runtime == Runtime::Cri {
         options.dataplane_arguments = Some([vec!["dataplane".to_owned()], log_flags].concat());
