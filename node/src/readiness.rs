@@ -10,6 +10,9 @@ use tokio::sync::watch;
 pub const API_READY_PATH: &str = "/readyz?exclude=pintle-informers&exclude=pintle-controllers\
     &exclude=pintle-scheduler&exclude=pintle-apiserver-controllers";
 
+/// The problem of an agent from its start until it has set up the pod network, or has failed to.
+pub(crate) const NO_POD_CIDR: &str = "container runtime network not ready: waiting for the node's pod range";
+
 /// The current problems of the node, at most one for each component. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Readiness(watch::Sender<BTreeMap<&'static str, String>>);

@@ -17,9 +17,8 @@ use crate::network::{COMPONENT as POD_NETWORK, HostPorts, firewall, kernel, left
 use crate::paths::Paths;
 use crate::pods::Context;
 use crate::policies::{self, Guard};
+use crate::readiness::NO_POD_CIDR;
 use crate::{network, proxy};
-
-const NO_POD_CIDR: &str = "container runtime network not ready: waiting for the node's pod range";
 
 /// State that the network tasks share.
 pub(super) struct Network {
@@ -34,7 +33,7 @@ pub(super) struct Network {
 }
 
 impl Agent {
-    /// Keeps the node NotReady until [`Self::start_network`] has finished.
+    /// Keeps the node from becoming Ready until [`Self::start_network`] has set up the pod network.
     pub(super) fn prepare_network(&self) -> Network {
         self.readiness.fail(POD_NETWORK, NO_POD_CIDR);
         Network {

@@ -25,12 +25,14 @@ use crate::devices::{Counts, Devices};
 use crate::limits;
 use crate::options::NodeOptions;
 use crate::pressure::NodePressure;
-use crate::readiness::Readiness;
+use crate::readiness::{NO_POD_CIDR, Readiness};
 use crate::runtime::Runtime;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_CHANGED: Duration = Duration::from_secs(10);
 const REPORT_ANYWAY: Duration = Duration::from_secs(300);
+/// How long a Ready node stays so while a restarted agent sets up the pod network.
+const NETWORK_SETUP: Duration = Duration::from_secs(30);
 /// Conditions that affect scheduling. Their changes are reported at once.
 const URGENT: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
@@ -56,7 +58,7 @@ async fn register(options: &NodeOptions, machine: &Machine, client: &kube::Clien
     loop {
         let situation = Situation {
             runtime_version: runtime.version().await.unwrap_or_default(),
-            problems: vec!["container runtime network not ready: waiting for the node's pod range".to_owned()],
+            problems: vec![NO_POD_CIDR.to_owned()],
             ..Situation::default()
         };
         match try_register(options, machine, client, &situation).await {
@@ -147,7 +149,7 @@ impl Heartbeat {
                 }
                 Some(age) => age >= REPORT_ANYWAY || (age >= REPORT_CHANGED && node::differs(&old, &status)),
             };
-            if due {
+            if due && !is_restarting(&old, &situation.problems, started.elapsed()) {
                 self.report(&status, withdrawn, &mut reported, plugged).await;
             }
             // Once its status is reported, a simulated node changes only through events that wake this loop.
@@ -204,7 +206,33 @@ impl Heartbeat {
     }
 }
 
+/// Whether a report would make the node NotReady only because its agent is starting. The node still serves, but would
+/// lose its place in load balancers and in the Service `kube-dns`.
+fn is_restarting(old: &NodeStatus, problems: &[String], uptime: Duration) -> bool {
+    let may_be_ready = state(old, "Ready").is_none_or(|ready| ready == "True");
+    may_be_ready && problems == [NO_POD_CIDR] && uptime < NETWORK_SETUP
+}
+
 fn state<'s>(status: &'s NodeStatus, kind: &str) -> Option<&'s str> {
     let condition = status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
     condition.map(|condition| condition.status.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_of_the_agent_does_not_make_a_ready_node_not_ready() {
+        let status = |ready: &str| -> NodeStatus {
+            serde_json::from_value(json!({ "conditions": [{ "type": "Ready", "status": ready }] })).expect("a status")
+        };
+        let starting = [NO_POD_CIDR.to_owned()];
+        let broken = [NO_POD_CIDR.to_owned(), "the runtime is down".to_owned()];
+        assert!(is_restarting(&status("True"), &starting, Duration::ZERO));
+        assert!(is_restarting(&NodeStatus::default(), &starting, Duration::ZERO));
+        assert!(!is_restarting(&status("Unknown"), &starting, Duration::ZERO));
+        assert!(!is_restarting(&status("True"), &broken, Duration::ZERO));
+        assert!(!is_restarting(&status("True"), &starting, NETWORK_SETUP));
+    }
 }
