@@ -1,8 +1,15 @@
 """Reads the resource usage of processes from /proc. A process is given as its directory there."""
 
 import os
+import struct
 from pathlib import Path
 from typing import NamedTuple
+
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+# An entry of /proc/PID/pagemap, and two of its bits.
+PAGEMAP_ENTRY = struct.Struct("Q")
+PAGE_PRESENT = 1 << 63
+PAGE_OF_FILE = 1 << 61
 
 
 class Usage(NamedTuple):
@@ -45,6 +52,28 @@ def usage(processes: list[Path]) -> Usage:
         written_bytes=sum(field(process / "io", "write_bytes") for process in processes),
         open_files=sum(len(os.listdir(process / "fd")) for process in processes),
     )
+
+
+def file_pages(process: Path) -> set[tuple[str, str, int]]:
+    """Returns the device, inode and page number of each page of a file that is resident in a process."""
+    pages: set[tuple[str, str, int]] = set()
+    with (process / "pagemap").open("rb", buffering=0) as pagemap:
+        for line in (process / "maps").read_text().splitlines():
+            addresses, _, offset, device, inode = line.split()[:5]
+            if inode == "0":
+                continue
+            start, end = (int(address, 16) // PAGE_BYTES for address in addresses.split("-"))
+            entries = os.pread(pagemap.fileno(), (end - start) * PAGEMAP_ENTRY.size, start * PAGEMAP_ENTRY.size)
+            for number, (entry,) in enumerate(PAGEMAP_ENTRY.iter_unpack(entries), int(offset, 16) // PAGE_BYTES):
+                if entry & PAGE_PRESENT and entry & PAGE_OF_FILE:
+                    pages.add((device, inode, number))
+    return pages
+
+
+def resident_bytes(processes: list[Path]) -> int:
+    """Returns the resident set size of some processes together. A page of a file that several have mapped counts once."""
+    anonymous = sum(field(process / "smaps_rollup", "Anonymous") for process in processes) * 1024
+    return anonymous + len({page for process in processes for page in file_pages(process)}) * PAGE_BYTES
 
 
 def disk_bytes(directory: Path) -> int:
