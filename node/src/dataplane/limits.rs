@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The niceness of the process: requests go before the API server and the agent, and after Raft. Even a flood leaves
-/// a thread of the agent a quarter of a CPU.
+/// The niceness of the process: within its cgroup, requests go before the agent and an API server, and after Raft. Even
+/// a flood leaves a thread of the agent a quarter of a CPU.
 pub(super) const NICENESS: i32 = -5;
 /// How often the agent pings a dataplane process, and how often that checks its surroundings while it has no agent.
 pub(super) const TICK: Duration = Duration::from_secs(1);
@@ -34,8 +34,8 @@ pub(super) const FIRST_REPORT: Duration = Duration::from_secs(3);
 pub(super) const FIRST_NAMES: Duration = Duration::from_secs(1);
 /// How long a new process keeps its predecessor's addresses while its Ingress proxy starts.
 pub(super) const FIRST_ROUTES: Duration = Duration::from_secs(6);
-/// How long a replacement waits for the Service proxy, without which a successor would close the health check node ports.
-pub(super) const FIRST_HEALTH: Duration = Duration::from_secs(30);
+/// How long a replacement waits for the agent to know its health check node ports and its load balancer addresses.
+pub(super) const FIRST_INPUTS: Duration = Duration::from_secs(30);
 /// Timeout of one request on a process's socket.
 pub(super) const REQUEST: Duration = Duration::from_secs(5);
 /// How often the start or the exit of a process is checked for.
@@ -50,5 +50,7 @@ pub(super) const EXIT: Duration = Duration::from_secs(10);
 pub(super) const DRAINING_PROCESSES: usize = 3;
 /// Size of one message, which may hold all objects of a kind.
 pub(super) const MESSAGE_BYTES: usize = 1 << 30;
+/// Objects in one message that are decoded on a thread that also serves clients. Each new agent sends all objects.
+pub(super) const INLINE_OBJECTS: usize = 64;
 /// File descriptors in one request. A process has at most 12 listening sockets.
 pub(super) const DESCRIPTORS: usize = 64;

@@ -192,7 +192,9 @@ impl Process {
                     self.unreachable.lock().clone_from(&newer.unreachable);
                     update(&sources.inputs, |inputs| inputs.merge(*newer));
                 }
-                ToProcess::Objects(objects) => sources.caches.apply(&objects),
+                ToProcess::Objects(few) if few.objects.len() <= limits::INLINE_OBJECTS => sources.caches.apply(&few),
+                // This thread may be the only one that polls the clients' sockets.
+                ToProcess::Objects(many) => tokio::task::block_in_place(|| sources.caches.apply(&many)),
                 ToProcess::Secret(request, data) => drop(self.secrets.response.send_replace(Some((request, data)))),
             }
             self.heard.send_replace(());

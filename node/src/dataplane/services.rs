@@ -255,8 +255,8 @@ impl Services {
         }
     }
 
+    /// Begins in standby, so that the ports are open well before the predecessor closes its own.
     async fn serve_health_checks(self: Arc<Self>, family: Family) {
-        self.activation.cancelled().await;
         let (sender, receiver) = watch::channel(Health::default());
         tokio::join!(self.follow_health(family, sender), health::serve(family, receiver, &self.sockets));
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::balancers::Assignment;
 use crate::options::SHARED_DNS_PORT;
+use crate::proxy;
 use crate::proxy::health::HealthByFamily;
 
 /// What is fixed for the life of a process. An agent with another configuration starts a successor.
@@ -93,6 +94,12 @@ pub(crate) struct Topology {
 }
 
 impl Inputs {
+    /// Whether a successor would keep all health check node ports and addresses of its predecessor.
+    pub(super) fn is_complete(&self, config: &Config) -> bool {
+        let has_health = self.health.len() >= proxy::families(&config.cluster_cidr).len();
+        has_health && (self.assignment.is_some() || !config.holds_addresses)
+    }
+
     /// Takes over `newer`, except where it comes from a restarted agent that knows less than its predecessor.
     pub(super) fn merge(&mut self, newer: Self) {
         let older = std::mem::replace(self, newer);

@@ -17,6 +17,7 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::Recorder;
 use pintle_dataplane::sockets::{OpenSockets, Phase};
+use pintle_wire::tls::CaBundle;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
@@ -27,7 +28,7 @@ use super::services::Sources;
 use super::state::{Config, Report};
 use super::watches::{for_each, until};
 use super::wire::{Start, request};
-use crate::proxy;
+use crate::blocking;
 use crate::readiness::Readiness;
 
 const COMPONENT: &str = "dataplane";
@@ -152,9 +153,10 @@ impl Supervisor {
         tracing::info!("the dataplane process is outdated, and is replaced once a server has confirmed the caches");
         self.sources.caches.confirmed().await;
         until(self.sources.inputs.subscribe(), |inputs| inputs.topology.is_confirmed).await;
-        let families = proxy::families(&self.config.cluster_cidr).len();
-        let has_health = until(self.sources.inputs.subscribe(), |inputs| inputs.health.len() >= families);
-        let _ = clock::timeout(limits::FIRST_HEALTH, has_health).await;
+        let complete = until(self.sources.inputs.subscribe(), |inputs| inputs.is_complete(&self.config));
+        if clock::timeout(limits::FIRST_INPUTS, complete).await.is_err() {
+            tracing::info!("replacing the dataplane process without Service rules");
+        }
 
         loop {
             match self.start(Some(&link.generation)).await {
@@ -232,10 +234,12 @@ impl Supervisor {
         }
     }
 
-    /// A file cannot change, and its inode cannot be reused, while a process executes it.
+    /// A file cannot change, and its inode cannot be reused, while a process executes it. The modification time lets an
+    /// operator ask for a successor with `touch`.
     async fn fingerprint(&self) -> io::Result<String> {
         let file = tokio::fs::metadata(EXECUTABLE).await?;
-        let parts = (pintle_base::build::version(), file.dev(), file.ino(), &self.supervision.arguments, &self.config);
+        let executable = (pintle_base::build::version(), file.dev(), file.ino(), file.mtime());
+        let parts = (executable, blocking::run(trusted_keys).await, &self.supervision.arguments, &self.config);
         Ok(hex::encode(Sha256::digest(serde_json::to_vec(&parts)?)))
     }
 
@@ -244,6 +248,12 @@ impl Supervisor {
         let Supervision { recorder, node, .. } = &self.supervision;
         recorder.warning(node.clone(), reason, format!("{problem}; see `journalctl -u pintle-agent`"));
     }
+}
+
+/// The keys of the system's CAs, which a process reads only once. Blocks.
+fn trusted_keys() -> Vec<Vec<u8>> {
+    let store = CaBundle::system().unwrap_or_default().roots();
+    store.roots.iter().map(|root| root.subject_public_key_info.to_vec()).collect()
 }
 
 async fn kill(generation: &Generation) {

@@ -7,7 +7,7 @@ use pintle_dataplane::sockets::SocketId;
 use tokio::net::UnixStream;
 
 use super::mirror::{Caches, Mirror};
-use super::state::{Inputs, Topology};
+use super::state::{Config, Inputs, Topology};
 use super::wire::{self, ToProcess};
 
 fn service(name: &str) -> Arc<Service> {
@@ -56,6 +56,16 @@ fn restarted_agent_keeps_the_inputs_that_it_does_not_know_yet() {
     assert!(inputs.assignment.is_some());
     assert!(inputs.health.contains_key("IPv4"));
     assert_eq!(inputs.upstreams.len(), 1);
+}
+
+#[test]
+fn successor_waits_for_the_assignment_of_addresses() {
+    let config = Config { cluster_cidr: "10.244.0.0/16".to_owned(), holds_addresses: true, ..Config::default() };
+    let mut inputs = Inputs::default();
+    inputs.health.insert("IPv4".to_owned(), Default::default());
+    assert!(!inputs.is_complete(&config));
+    inputs.assignment = Some(Default::default());
+    assert!(inputs.is_complete(&config));
 }
 
 #[tokio::test]

@@ -158,9 +158,11 @@ impl Writer {
         drop(message);
         check_length(json.len())?;
 
+        // One write wakes the reader once.
+        let length = (json.len() as u32).to_be_bytes();
+        let mut frame = bytes::Buf::chain(length.as_slice(), json.as_slice());
         let mut writer = self.0.lock().await;
-        writer.write_u32(json.len() as u32).await?;
-        writer.write_all(&json).await
+        writer.write_all_buf(&mut frame).await
     }
 
     /// Sends the value of `source`, now and after each change. Returns only with an error.
