@@ -116,10 +116,16 @@ impl Reachable {
         unreachable: &Unreachable,
     ) -> Self {
         let mut seen = seen(port, slices);
+        let all = Self::select(&seen, node, zone);
+        if unreachable.addresses.is_empty() {
+            return all;
+        }
+
         let is_usable = |state: &EndpointState<'_>| state.is_ready() || state.is_terminating();
         let has_others = seen.iter().any(|(back, state)| is_usable(state) && !unreachable.contains(back.address));
         seen.retain(|back, state| !unreachable.contains(back.address) || (!has_others && state.is_ready()));
-        Self::select(&seen, node, zone)
+        // Other nodes are no alternative for a local traffic policy.
+        Self { local: all.local, ..Self::select(&seen, node, zone) }
     }
 
     fn select(seen: &BTreeMap<Back, EndpointState<'_>>, node: &str, zone: &str) -> Self {
@@ -283,6 +289,16 @@ mod tests {
         assert_eq!(used("ready", "serving ending"), [address(2)]);
         assert_eq!(used("ready", ""), [address(1)]);
         assert!(used("serving ending", "").is_empty());
+    }
+
+    #[test]
+    fn local_traffic_policy_keeps_an_avoided_endpoint() {
+        let unreachable = Unreachable { addresses: [IpAddr::from([10, 244, 0, 1])].into() };
+        let slice = json!({ "metadata": {}, "addressType": "IPv4", "ports": [{ "port": 80 }],
+            "endpoints": [endpoint(1, "n1", "ready"), endpoint(2, "n2", "ready")] });
+        let slice: EndpointSlice = serde_json::from_value(slice).expect("slice");
+        let found = Reachable::avoiding(&ServicePort::default(), &[&slice], "n1", "a", &unreachable);
+        assert_eq!((found.local.len(), found.cluster.len()), (1, 1));
     }
 
     #[test]

@@ -55,8 +55,14 @@ pub(crate) async fn run(mut options: NodeOptions, connection: Connection, group:
     group.spawn_until_stopped("routes", network::maintain_routes(options(), nodes.clone()));
     // kube-proxy cannot avoid a node, so the probes only report broken paths and choose the tunnel.
     let unreachable = watch::Sender::default();
-    let paths =
-        Paths { options: options(), client: client.clone(), nodes: nodes.clone(), slices: empty(), unreachable };
+    let paths = Paths {
+        options: options(),
+        client: client.clone(),
+        nodes: nodes.clone(),
+        slices: empty(),
+        has_quorum: watch::channel(true).1,
+        unreachable,
+    };
     group.spawn_until_stopped("paths", paths.run());
     group.spawn_until_stopped("host-ports", HostPorts::new(pods.clone()).run(options(), None, readiness.clone()));
     let views = policies::Views { policies: follow(&client, Selection::all(), group), slices, pods };

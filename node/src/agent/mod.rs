@@ -36,6 +36,7 @@ use crate::join::Identity;
 use crate::machine::heartbeat::Heartbeat;
 use crate::machine::lease::Pace;
 use crate::machine::{self, Machine, lease};
+use crate::network::ipam::Ipam;
 use crate::options::{NodeOptions, RuntimeChoice};
 use crate::plugins::{KubeletPaths, registry};
 use crate::pod_spec::resources::Amounts;
@@ -98,6 +99,8 @@ pub struct Agent {
     checkpoint: Checkpoint,
     /// How often the node's Lease is renewed; sessions set it.
     pace: watch::Sender<Pace>,
+    /// Whether the last renewal of the Lease succeeded.
+    has_quorum: watch::Sender<bool>,
     /// The node's pressure conditions.
     pressed: watch::Sender<NodePressure>,
     readiness: Readiness,
@@ -140,6 +143,7 @@ impl Agent {
             chosen,
             checkpoint,
             pace,
+            has_quorum: watch::Sender::default(),
             pressed,
             readiness,
             recorder,
@@ -204,7 +208,14 @@ impl Agent {
             };
             self.group.spawn_until_stopped("fencing", fencing.run(self.group.clone()));
         }
-        let renewal = lease::run(self.client.clone(), name, self.pace.subscribe(), nodes.clone(), is_late);
+        let renewal = lease::run(
+            self.client.clone(),
+            name,
+            self.pace.subscribe(),
+            nodes.clone(),
+            is_late,
+            self.has_quorum.clone(),
+        );
         self.group.spawn_until_stopped("lease", renewal);
         let heartbeat = Heartbeat {
             options: Arc::clone(&self.options),
@@ -228,9 +239,9 @@ impl Agent {
         let all = self.runtime().is_real() && options.network.routes;
         let node = if all { Selection::all() } else { Selection::fields(format!("metadata.name={own}")) };
         let here = Selection::fields(format!("spec.nodeName={own}"));
-        let is_own = move |node: &Node| node.metadata.name.as_deref() == Some(own.as_str());
-        let nodes = self.view(kind::NODES, node, restored.nodes.take(), is_own);
-        let pods = self.view(kind::PODS, here, restored.pods.take(), |_| true);
+        let nodes = self.seeded_view(kind::NODES, node, restored.nodes.take());
+        self.checkpoint.track_nodes(&nodes, own, &self.group);
+        let pods = self.view(kind::PODS, here, restored.pods.take());
         let all_pods = if options.static_pods.is_some() {
             manifests::view::start(&static_pods, &pods, &self.group)
         } else {
@@ -245,12 +256,12 @@ impl Agent {
             false => SharedReflector::detached(),
         };
         let ingresses = options.network.ingress_port.map(|_| {
-            let ingresses = self.view(kind::INGRESSES, Selection::all(), restored.ingresses.take(), |_| true);
-            (ingresses, self.view(kind::INGRESS_CLASSES, Selection::all(), restored.ingress_classes.take(), |_| true))
+            let ingresses = self.view(kind::INGRESSES, Selection::all(), restored.ingresses.take());
+            (ingresses, self.view(kind::INGRESS_CLASSES, Selection::all(), restored.ingress_classes.take()))
         });
         if self.runtime().is_real() || options.network.dns || options.network.proxy {
-            let services = self.view(kind::SERVICES, Selection::all(), restored.services.take(), |_| true);
-            let slices = self.view(kind::SLICES, Selection::all(), restored.slices.take(), |_| true);
+            let services = self.view(kind::SERVICES, Selection::all(), restored.services.take());
+            let slices = self.view(kind::SLICES, Selection::all(), restored.slices.take());
             return Views { pods, static_pods, all_pods, services, slices, nodes, policies, ingresses };
         }
         // Nothing on this node uses them, so mark them as synced and empty.
@@ -265,10 +276,9 @@ impl Agent {
         kind: &'static str,
         selection: Selection,
         seed: Option<Vec<K>>,
-        kept: impl Fn(&K) -> bool + Send + Sync + 'static,
     ) -> SharedReflector<K> {
         let view = self.seeded_view(kind, selection, seed);
-        self.checkpoint.track(kind, &view, kept, &self.group);
+        self.checkpoint.track(kind, &view, |_| true, &self.group);
         view
     }
 
@@ -332,6 +342,9 @@ impl Agent {
         context.node_logins = crate::pods::node_logins::NodeLogins::new(&self.options);
         context.host_dns.current = Some(self.host_resolver.subscribe());
         context.host_dns.forwarder = self.dns_forwarder();
+        if self.runtime().is_real() && options.network.own {
+            context.ipam = Some(Ipam::new(&options.data_dir, self.has_quorum.subscribe()));
+        }
         context.fencing = options.fencing.clone();
         context.static_pods = views.static_pods.clone();
         context.pod_networks = crate::network::networks(&options.network.cluster_cidr);

@@ -159,6 +159,7 @@ impl Agent {
                 client: self.client.clone(),
                 nodes: views.nodes.clone(),
                 slices: views.slices.clone(),
+                has_quorum: self.has_quorum.subscribe(),
                 unreachable: network.unreachable.clone(),
             };
             self.group.spawn_until_stopped("paths", paths.run());

@@ -7,6 +7,7 @@
 //! checkpoint alone; Secrets and tokens are written only to a tmpfs, never to disk.
 
 mod directory;
+mod nodes;
 
 use std::io;
 use std::path::PathBuf;
@@ -129,6 +130,12 @@ impl Checkpoint {
     ) {
         let list = move |cache: &SharedReflector<K>| cache.list().into_iter().filter(|object| wanted(object)).collect();
         self.track_list(kind, reflector, list, group);
+    }
+
+    /// As [`Self::track`], for the Node `own` and the addresses of the others.
+    pub(crate) fn track_nodes(&self, reflector: &SharedReflector<Node>, own: String, group: &Group) {
+        let list = move |cache: &SharedReflector<Node>| nodes::to_save(cache.list(), &own);
+        self.track_list(kind::NODES, reflector, list, group);
     }
 
     /// As [`Self::track`], for the objects that `list` derives from the cache.

@@ -39,13 +39,14 @@ impl Pace {
 ///
 /// The Lease's owner is the current Node in `nodes`. A Node that was deleted and registered again has a new uid, and a
 /// Lease owned by the old one would be garbage collected over and over. `is_late` is notified when a renewal fails, or
-/// has used a tenth of its timeout.
+/// has used a tenth of its timeout. `has_quorum` says whether the last renewal succeeded.
 pub async fn run(
     client: kube::Client,
     node_name: String,
     mut pace: watch::Receiver<Pace>,
     nodes: SharedReflector<Node>,
     is_late: Arc<Notify>,
+    has_quorum: watch::Sender<bool>,
 ) {
     let api: Api<Lease> = Api::namespaced(client, NAMESPACE);
     let mut changes = nodes.changes();
@@ -82,6 +83,7 @@ pub async fn run(
             }
             Err(_) => misses += 1,
         }
+        has_quorum.send_replace(misses == 0);
         if misses == 5 {
             tracing::warn!("no server renewed the node's lease for five tries; pods go on running");
         }
@@ -179,7 +181,8 @@ mod tests {
         let nodes = SharedReflector::detached();
         let second = Duration::from_secs(1);
         let (paces, pace) = watch::channel(Pace::every(second));
-        let task = tokio::spawn(run(client, "w1".into(), pace, nodes.clone(), Arc::default()));
+        let task =
+            tokio::spawn(run(client, "w1".into(), pace, nodes.clone(), Arc::default(), watch::Sender::default()));
         let mut next = async || clock::timeout(60 * second, owners.recv()).await.expect("in time").expect("a renewal");
         nodes.replace(vec![node("u1")]);
         assert_eq!(next().await, "PATCH u1");

@@ -9,6 +9,7 @@ pub(crate) mod fallback;
 pub(crate) mod firewall;
 pub(crate) mod gateway;
 pub(crate) mod host_ports;
+pub(crate) mod ipam;
 mod iptables;
 pub(crate) mod kernel;
 pub(crate) mod leftovers;
@@ -189,11 +190,18 @@ pub(crate) fn netlink_family(family: Family) -> netlink::Family {
 
 /// Keeps routes to the pods of all other nodes. Runs until dropped.
 pub(crate) async fn maintain_routes(options: Arc<NodeOptions>, nodes: SharedReflector<Node>) {
-    nodes.ready().await;
+    let families: Vec<Family> = options.node_ips().map(Family::of).collect();
+    nodes.known().await;
+    // An earlier agent's routes may be newer than the checkpoint, which therefore counts only once they are gone.
+    while routes::may_exist(&families).await {
+        if clock::timeout(ROUTES_VERIFY, nodes.ready()).await.is_ok() {
+            break;
+        }
+    }
+
     let mut changes = nodes.changes();
     let (mut made, mut logged) = (BTreeMap::new(), BTreeMap::new());
     let mut verify = clock::now();
-    let families: Vec<Family> = options.node_ips().map(Family::of).collect();
     // The destinations that may have a route through the tunnel because of a fallback.
     let mut fallbacks: BTreeSet<IpNet> = BTreeSet::new();
     loop {
@@ -289,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_come_back_with_their_interface() {
+    fn routes_come_from_the_checkpoint_and_back_with_their_interface() {
         alone(|| async {
             for line in ["link add br0 type bridge", "address add 10.0.0.1/24 dev br0", "link set br0 up"] {
                 ip(line).await;
@@ -297,7 +305,7 @@ mod tests {
             let nodes = SharedReflector::detached();
             let other = json!({ "metadata": { "name": "w2" }, "spec": { "podCIDR": "10.244.2.0/24" },
                 "status": { "addresses": [{ "type": "InternalIP", "address": "10.0.0.2" }] } });
-            nodes.replace(vec![serde_json::from_value(other).expect("node")]);
+            nodes.seed(vec![serde_json::from_value(other).expect("node")]);
             let address = Ipv4Addr::new(10, 0, 0, 1).into();
             let options = NodeOptions::new("w1", "/nowhere".into(), address, RuntimeChoice::Simulated);
             let until_there = async || {

@@ -111,6 +111,16 @@ impl Hop {
     }
 }
 
+/// False if the kernel has none of our routes.
+pub async fn may_exist(families: &[Family]) -> bool {
+    for family in families {
+        if !route::list(netlink_family(*family), PROTOCOL).await.is_ok_and(|routes| routes.is_empty()) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Makes our routes in the kernel equal `wanted`. Traffic goes directly to the other node, or through the tunnel if a
 /// router is in between or the destination is in `tunneled`. `end` is this node's tunnel endpoint, once it has one.
 pub async fn apply(

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use pintle_api::family::Family;
 use pintle_dataplane::reachability::Unreachable;
@@ -41,16 +43,16 @@ impl Suspects {
         self.by_address.is_empty() && self.by_node.is_empty()
     }
 
-    /// Returns the endpoints to avoid. Those on a recovering path are used if their slice has nothing better, so that
-    /// they do not share the traffic with dead ones.
-    pub fn endpoints(&self, slices: &[Arc<EndpointSlice>]) -> Unreachable {
-        let mut addresses = BTreeSet::new();
+    /// Returns the endpoints to avoid, including the `lost` ones. Those on a recovering path are used if their slice has
+    /// nothing better, so that they do not share the traffic with dead ones.
+    pub fn endpoints(&self, slices: &[Arc<EndpointSlice>], lost: &BTreeSet<IpAddr>) -> Unreachable {
+        let mut addresses = lost.clone();
         let mut needed = BTreeSet::new();
         for slice in slices {
             let mut recovering = Vec::new();
             let mut has_healthy = false;
             for endpoint in slice.endpoints.iter().flatten() {
-                let Some(address) = endpoint.addresses.first().and_then(|text| text.parse::<IpAddr>().ok()) else {
+                let Some(address) = address_of(endpoint).filter(|address| !lost.contains(address)) else {
                     continue;
                 };
                 let Some(status) = self.status(endpoint, address) else {
@@ -77,6 +79,18 @@ impl Suspects {
         let path = paths.iter().find(|(node, _)| *node != address && Family::of(*node) == Family::of(address));
         path.map(|(_, status)| *status)
     }
+}
+
+/// Returns the endpoints in the pod CIDRs of `node`.
+pub(super) fn pod_endpoints_of(node: &Node, slices: &[Arc<EndpointSlice>]) -> BTreeSet<IpAddr> {
+    let block = |family: Family| pintle_client::addresses::block(node, family)?.parse::<IpNet>().ok();
+    let blocks: Vec<IpNet> = Family::ALL.into_iter().filter_map(block).collect();
+    let all = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter_map(address_of);
+    all.filter(|address| blocks.iter().any(|block| block.contains(address))).collect()
+}
+
+fn address_of(endpoint: &Endpoint) -> Option<IpAddr> {
+    endpoint.addresses.first()?.parse().ok()
 }
 
 /// Where probes between pod addresses say nothing, as with another network plugin, the pods share their node's fate.

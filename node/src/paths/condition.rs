@@ -2,7 +2,7 @@
 //!
 //! Its message is `w1 cannot reach w2 (no reply), w3 (…)`. Agents and `pintle why` read the names from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 
@@ -53,11 +53,11 @@ pub(super) fn is_ready(node: &Node) -> bool {
     find(node, "Ready").is_some_and(|condition| condition.status == "True")
 }
 
-/// Returns the peers that `node` reports, each with the [`Fault::text`].
-pub(super) fn reported(node: &Node) -> BTreeMap<&str, &str> {
+/// Returns the peers that `node` reports.
+pub(super) fn reported(node: &Node) -> BTreeSet<&str> {
     let message = find(node, TYPE).and_then(|condition| condition.message.as_deref()).unwrap_or_default();
     let entries = message.split(')').filter_map(|entry| entry.split_once(" ("));
-    entries.filter_map(|(before, fault)| Some((before.rsplit(' ').next()?, fault))).collect()
+    entries.filter_map(|(before, _)| before.rsplit(' ').next()).collect()
 }
 
 /// Returns the condition of the node `own`, without its times.

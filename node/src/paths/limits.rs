@@ -22,7 +22,7 @@ pub(super) const HOLD_TICKS: u64 = 10;
 pub(super) const HOLD_TICKS_MAX: u64 = 600;
 /// A machine that was silent for this many ticks may have rebooted, and then replies before its endpoints exist again.
 pub(super) const REBOOT_TICKS: u64 = 20;
-/// Ticks from such a failure until the path is used again. By then its agent or the servers have updated the endpoints.
+/// Ticks with a quorum from such a failure until the path is used again. By then the endpoints have been updated.
 pub(super) const REBOOT_HOLD_TICKS: u64 = 200;
 /// Limit of each socket buffer. Probes for a dead neighbour wait in the send buffer, and must leave room for the others.
 pub(super) const SOCKET_BUFFER: usize = 8 << 20;

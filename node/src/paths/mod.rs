@@ -15,8 +15,8 @@ mod report;
 mod saved;
 mod socket;
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
@@ -38,7 +38,6 @@ use avoid::Suspects;
 use detector::{Detector, Verdicts};
 use prober::Plan;
 use report::{Report, Reporter};
-use saved::Saved;
 
 /// The task's inputs, and its result.
 #[derive(Clone)]
@@ -48,6 +47,8 @@ pub(crate) struct Paths {
     /// All Nodes.
     pub nodes: SharedReflector<Node>,
     pub slices: SharedReflector<EndpointSlice>,
+    /// Whether the servers accept writes, and so can update the endpoints.
+    pub has_quorum: watch::Receiver<bool>,
     pub unreachable: watch::Sender<Unreachable>,
 }
 
@@ -58,39 +59,37 @@ impl Paths {
     }
 
     async fn run_once(self) {
-        let saved = match self.run_dir().await {
-            Some(run_dir) => Saved::load(run_dir).await,
-            None => Saved::default(),
-        };
-        if saved.peers.is_empty() {
-            self.nodes.ready().await;
-        }
+        self.nodes.known().await;
+        let lost = self.lost_endpoints().await;
+        let saved = saved::load(&self.options.data_dir).await;
+        let plan = self.plan(Plan::default()).await;
+        let detector = Detector::resume(&peers::targets(&plan.peers), &saved);
 
-        let detector = Detector::resume(&peers::targets(&saved.peers), &saved.verdicts);
-        let plan = watch::Sender::new(self.plan(Plan { peers: saved.peers, ..Plan::default() }).await);
-        let verdicts = watch::Sender::new(saved.verdicts);
+        let plan = watch::Sender::new(plan);
+        let verdicts = watch::Sender::new(saved);
         tokio::join!(
             self.follow_nodes(&plan),
-            prober::run(detector, plan.subscribe(), &verdicts),
-            self.save(&plan, verdicts.subscribe()),
-            self.avoid(&plan, verdicts.subscribe()),
+            prober::run(detector, plan.subscribe(), &self.has_quorum, &verdicts),
+            self.save(verdicts.subscribe()),
+            self.avoid(&plan, verdicts.subscribe(), lost),
             self.report(&plan, &verdicts),
         );
     }
 
-    async fn run_dir(&self) -> Option<&Path> {
-        let run_dir = self.options.run_dir.as_deref()?;
-        saved::is_usable(run_dir).await.then_some(run_dir)
+    /// Returns the endpoints in this node's pod CIDR if it has no bridge, and so has lost their pods in a reboot.
+    async fn lost_endpoints(&self) -> BTreeSet<IpAddr> {
+        let Some(own) = self.own_node().filter(|_| self.options.network.own) else { return BTreeSet::new() };
+        match gateway::Local::read(&self.options, &own).await {
+            Ok(local) if local.gateways.is_empty() => avoid::pod_endpoints_of(&own, &self.slices.list()),
+            // `plan` reports an error.
+            _ => BTreeSet::new(),
+        }
     }
 
-    /// Keeps the [`Saved`] state current. The prober also publishes its verdicts after each change of the peers.
-    async fn save(&self, plan: &watch::Sender<Plan>, mut verdicts: watch::Receiver<Verdicts>) {
+    async fn save(&self, mut verdicts: watch::Receiver<Verdicts>) {
         while verdicts.changed().await.is_ok() {
-            let peers = plan.borrow().peers.clone();
-            let saved = Saved { peers, verdicts: verdicts.borrow_and_update().clone() };
-            if let Some(run_dir) = self.run_dir().await
-                && let Err(error) = saved.store(run_dir).await
-            {
+            let current = verdicts.borrow_and_update().clone();
+            if let Err(error) = saved::store(&self.options.data_dir, &current).await {
                 tracing::warn!(%error, "state of network paths not saved for the next agent");
             }
             self.wait_for_refresh().await;
@@ -116,25 +115,33 @@ impl Paths {
 
     /// Updates the last `plan`. What cannot be read stays.
     async fn plan(&self, mut plan: Plan) -> Plan {
-        // The checkpoint has only this node.
-        let has_all_nodes = self.nodes.is_ready();
         let Some(own) = self.own_node() else { return Plan::default() };
         let mut pod_networks = Vec::new();
-        if self.options.network.own && (self.nodes.len() > 1 || !has_all_nodes) {
+        if self.options.network.own && self.nodes.len() > 1 {
             pod_networks = network::networks(&self.options.network.cluster_cidr);
             match gateway::Local::read(&self.options, &own).await {
                 Ok(read) => plan.local = read,
                 Err(error) => tracing::warn!(error = %Chain(&error), "pod network not read for probes, will retry"),
             }
         }
-        if has_all_nodes {
-            plan.peers = peers::of(&own, &self.nodes.list(), &pod_networks);
-        }
+        plan.peers = peers::of(&own, &self.nodes.list(), &pod_networks);
         plan
     }
 
-    /// Keeps [`Self::unreachable`] current.
-    async fn avoid(&self, plan: &watch::Sender<Plan>, mut verdicts: watch::Receiver<Verdicts>) {
+    /// Keeps [`Self::unreachable`] current. It includes the `lost` endpoints until the servers have had time to update them.
+    async fn avoid(
+        &self,
+        plan: &watch::Sender<Plan>,
+        mut verdicts: watch::Receiver<Verdicts>,
+        mut lost: BTreeSet<IpAddr>,
+    ) {
+        let mut has_quorum = self.has_quorum.clone();
+        let mut updated = std::pin::pin!(async move {
+            let has_returned = has_quorum.wait_for(|has_quorum| *has_quorum).await.is_ok();
+            if has_returned {
+                clock::sleep(limits::TICK * limits::REBOOT_HOLD_TICKS as u32).await;
+            }
+        });
         let mut slice_changes = self.slices.changes();
         let mut applied = None;
         loop {
@@ -142,13 +149,17 @@ impl Paths {
             let has_suspects = !suspects.is_empty();
             if applied.as_ref() != Some(&suspects) {
                 let slices = if has_suspects { self.slices.list() } else { Vec::new() };
-                publish(&self.unreachable, suspects.endpoints(&slices));
+                publish(&self.unreachable, suspects.endpoints(&slices, &lost));
                 applied = Some(suspects);
             }
 
             // A scan reads all endpoints, so changes of slices are batched. A new verdict ends that wait.
             tokio::select! {
                 _ = verdicts.changed() => (),
+                () = &mut updated, if !lost.is_empty() => {
+                    lost.clear();
+                    applied = None;
+                }
                 () = slice_changes.changed(), if has_suspects => {
                     let _ = clock::timeout(limits::RESCAN, verdicts.changed()).await;
                     applied = None;
@@ -185,7 +196,12 @@ impl Paths {
         if let Some(mut wanted) = report.condition {
             let current = condition::find(own, condition::TYPE).filter(|current| current.status == wanted.status);
             let since = current.and_then(|current| current.last_transition_time.clone());
-            wanted.last_transition_time = Some(since.unwrap_or_else(time_now));
+            let mut began = time_now();
+            if wanted.status == "True" {
+                // The alert counts from this time.
+                began.0 = began.0.checked_sub(limits::REPORT_DELAY).unwrap_or(began.0);
+            }
+            wanted.last_transition_time = Some(since.unwrap_or(began));
             wanted.last_heartbeat_time = Some(time_now());
             let patch = Patch::Strategic(json!({ "status": { "conditions": [wanted] } }));
             api.patch_status(name, &PatchParams::default(), &patch).await?;

@@ -9,10 +9,9 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use pintle_api::family::Family;
 use pintle_client::addresses;
-use serde::{Deserialize, Serialize};
 
-use super::condition::{self, Fault};
-use super::detector::{Kind, Target};
+use super::condition;
+use super::detector::Target;
 use crate::network::fallback::{self, Transport};
 use crate::network::{gateway, tunnel};
 
@@ -20,7 +19,7 @@ use crate::network::{gateway, tunnel};
 const PROBES: &str = "pintle.io/path-probes";
 
 /// The other end of a path.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
     pub name: String,
     pub target: Target,
@@ -35,7 +34,6 @@ pub(super) fn of(own: &Node, nodes: &[Arc<Node>], pod_networks: &[IpNet]) -> Pee
     if !is_probed(own) {
         return peers;
     }
-    let reported = condition::reported(own);
     for family in Family::ALL {
         let Some(own_address) = addresses::of_node(own, "InternalIP", family) else { continue };
         for node in nodes.iter().filter(|node| is_probed(node)) {
@@ -54,10 +52,6 @@ pub(super) fn of(own: &Node, nodes: &[Arc<Node>], pod_networks: &[IpNet]) -> Pee
                 target.gateway = Some(gateway::of(&block));
                 target.tunnel = (fallback::between(own, node) == Transport::Trial).then(|| tunnel::hop(&block));
             }
-            // The report does not name the family, and the network may filter the probes of the second.
-            if addresses::primary(node) == Some(address) {
-                target.reported_down = reported.get(name.as_str()).copied().and_then(failed_probe);
-            }
             peers.insert(address, Peer { name, target });
         }
     }
@@ -70,9 +64,4 @@ pub(super) fn targets(peers: &Peers) -> BTreeMap<IpAddr, Target> {
 
 fn is_probed(node: &Node) -> bool {
     node.annotations().get(PROBES).is_none_or(|value| value != "false")
-}
-
-fn failed_probe(text: &str) -> Option<Kind> {
-    let faults = [(Fault::NodeDown, Kind::Node), (Fault::PodsDown, Kind::Pods)];
-    faults.into_iter().find(|(fault, _)| fault.text() == text).map(|(_, kind)| kind)
 }

@@ -24,7 +24,12 @@ pub(super) struct Plan {
 }
 
 /// Probes as `plans` says, and publishes the `verdicts`. Runs until dropped.
-pub(super) async fn run(mut detector: Detector, mut plans: watch::Receiver<Plan>, verdicts: &watch::Sender<Verdicts>) {
+pub(super) async fn run(
+    mut detector: Detector,
+    mut plans: watch::Receiver<Plan>,
+    has_quorum: &watch::Receiver<bool>,
+    verdicts: &watch::Sender<Verdicts>,
+) {
     let mut sockets = Sockets::default();
     let mut plan = Plan::default();
     plans.mark_changed();
@@ -38,6 +43,9 @@ pub(super) async fn run(mut detector: Detector, mut plans: watch::Receiver<Plan>
         // Replies wait in the kernel, so there is one wakeup for each tick, however late that is.
         for (path, kind) in sockets.open.values().flat_map(EchoSocket::replies) {
             detector.record_reply(path, kind);
+        }
+        if !*has_quorum.borrow() {
+            detector.record_no_quorum();
         }
         for probe in detector.tick() {
             // Without a route, or behind a firewall rule, traffic fails as the probe does.

@@ -85,7 +85,7 @@ impl Reporter {
         // A new agent leaves its predecessor's report until it has probed those peers.
         let reported = condition::reported(own);
         let is_pending = peers.iter().any(|(address, peer)| {
-            reported.contains_key(peer.name.as_str())
+            reported.contains(peer.name.as_str())
                 && verdicts.get(address).is_none_or(|verdict| verdict.node == Status::Unknown)
         });
         Report {
@@ -101,11 +101,11 @@ impl Reporter {
 
     fn condition(&self, own: &Node, nodes: &[Arc<Node>], faulty: &[Faulty<'_>], now: Instant) -> Option<NodeCondition> {
         let reported = condition::reported(own);
-        let covered = covered(ready(nodes).flat_map(|node| condition::reported(node).into_keys()));
+        let covered = covered(ready(nodes).flat_map(condition::reported));
         let mut faults: BTreeMap<&str, Fault> = BTreeMap::new();
         for path in faulty {
             let is_due = self.has_lasted(path, Symptom::Fault, limits::REPORT_DELAY + path.turn, now);
-            if reported.contains_key(path.name) || (is_due && !covered.contains(path.name)) {
+            if reported.contains(path.name) || (is_due && !covered.contains(path.name)) {
                 let worst = faults.entry(path.name).or_insert(path.fault);
                 *worst = path.fault.min(*worst);
             }

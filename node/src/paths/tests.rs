@@ -1,10 +1,9 @@
 //! From verdicts to avoided endpoints, conditions and tunnels.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use super::detector::Status::{self, Down, NeverReplied, Recovering, Unknown, Up};
-use super::detector::{Kind, Verdict};
+use super::detector::Verdict;
 use super::*;
 use crate::network::fallback::Transport;
 
@@ -102,7 +101,7 @@ fn avoided(first: [Status; 4], second: [Status; 4]) -> String {
     let slice: EndpointSlice = serde_json::from_value(slice).expect("slice");
     let cluster = Cluster::new(3);
     let verdicts = cluster.verdicts(0, |peer| if peer == 1 { first } else { second });
-    let found = Suspects::of(&cluster.peers(0), &verdicts).endpoints(&[Arc::new(slice)]);
+    let found = Suspects::of(&cluster.peers(0), &verdicts).endpoints(&[Arc::new(slice)], &BTreeSet::new());
     Vec::from_iter(found.addresses.iter().map(ToString::to_string)).join(" ")
 }
 
@@ -122,6 +121,19 @@ fn recovering_node_is_preferred_to_a_dead_one() {
 }
 
 #[test]
+fn rebooted_node_prefers_a_recovering_peer_to_its_own_lost_pods() {
+    let endpoints = [("10.244.0.5", "w0"), ("10.244.1.5", "w1")]
+        .map(|(address, node)| json!({ "addresses": [address], "nodeName": node }));
+    let slice = json!({ "metadata": {}, "addressType": "IPv4", "endpoints": endpoints });
+    let slices = [Arc::new(serde_json::from_value::<EndpointSlice>(slice).expect("slice"))];
+    let cluster = Cluster::new(2);
+
+    let lost = avoid::pod_endpoints_of(&cluster.nodes[0], &slices);
+    let suspects = Suspects::of(&cluster.peers(0), &cluster.verdicts(0, |_| [Recovering; 4]));
+    assert_eq!(suspects.endpoints(&slices, &lost).addresses, BTreeSet::from([IpAddr::from([10, 244, 0, 5])]));
+}
+
+#[test]
 fn broken_link_is_a_condition_that_survives_an_agent_restart() {
     let mut cluster = Cluster::new(3);
     cluster.run(5, link(DEAD));
@@ -131,7 +143,6 @@ fn broken_link_is_a_condition_that_survives_an_agent_restart() {
     assert_eq!(cluster.transport(0, 1), Transport::Default);
 
     cluster.reporters[0] = Reporter::default();
-    assert_eq!(cluster.peers(0)[&IpAddr::from([10, 0, 0, 1])].target.reported_down, Some(Kind::Node));
     cluster.report(0, &Verdicts::new());
     cluster.run(20, link(DEAD));
     assert_eq!(cluster.condition_writes, 2);
@@ -177,19 +188,17 @@ fn tunnel_is_used_only_after_it_has_replied_and_then_stays() {
 }
 
 #[tokio::test]
-async fn next_agent_knows_the_peers_and_which_of_them_have_replied() {
+async fn next_agent_knows_which_peers_have_replied() {
     let directory = tempfile::tempdir().expect("directory");
-    assert!(saved::is_usable(directory.path()).await);
-    assert!(Saved::load(directory.path()).await.peers.is_empty());
+    assert!(saved::load(directory.path()).await.is_empty());
 
     let cluster = Cluster::new(4);
     let filtered = [NeverReplied; 4];
     let verdicts = cluster.verdicts(0, |peer| [HEALTHY, DEAD, filtered][peer - 1]);
-    Saved { peers: cluster.peers(0), verdicts }.store(directory.path()).await.expect("stored");
+    saved::store(directory.path(), &verdicts).await.expect("stored");
 
-    let saved = Saved::load(directory.path()).await;
-    assert_eq!(saved.peers, cluster.peers(0));
-    let mut detector = Detector::resume(&peers::targets(&saved.peers), &saved.verdicts);
+    let saved = saved::load(directory.path()).await;
+    let mut detector = Detector::resume(&peers::targets(&cluster.peers(0)), &saved);
     for _ in 0..10 {
         detector.tick();
     }

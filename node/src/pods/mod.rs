@@ -72,6 +72,7 @@ use crate::dra::Dra;
 use crate::evictions::{Evictions, NodePressure};
 use crate::fencing_gate::FencingGate;
 use crate::manifests::StaticPods;
+use crate::network::ipam::Ipam;
 use crate::pod_spec;
 use crate::pod_spec::resources::Amounts;
 use crate::policies::Guard;
@@ -138,6 +139,8 @@ pub struct Context {
     host_paths: volume_manager::HostPathLocks,
     /// The status of the Ingresses; `None` while the proxy is not known to run.
     pub(crate) ingress_report: watch::Sender<Option<pintle_rules::ingress_status::Report>>,
+    /// `None` with another network plugin, or simulated pods.
+    pub(crate) ipam: Option<Ipam>,
     /// The cluster CIDRs.
     pub(crate) pod_networks: Vec<ipnet::IpNet>,
     client: kube::Client,
@@ -166,6 +169,7 @@ impl Context {
             static_pods: StaticPods::new(&node.data_dir),
             host_paths: Default::default(),
             ingress_report: watch::Sender::new(None),
+            ipam: None,
             pod_networks: Vec::new(),
             node_name: node.name,
             data_dir: node.data_dir,

@@ -157,7 +157,12 @@ async fn run_sandbox(
         config.linux.get_or_insert_default().cgroup_parent = cgroup.path();
     }
     context.guard.record_new_sandbox(pod.metadata.uid.as_deref().unwrap_or_default());
-    context.runtime.run_sandbox(config, &handler).await.map(drop).map_err(|error| Chain(&error).to_string())
+    let start = context.runtime.run_sandbox(config, &handler);
+    let started = match &context.ipam {
+        Some(ipam) => ipam.keeping_addresses(pod, start).await,
+        None => start.await,
+    };
+    started.map(drop).map_err(|error| Chain(&error).to_string())
 }
 
 /// Creates the pod's directory, and then its cgroup.

@@ -65,15 +65,12 @@ pub(super) struct Verdict {
 pub(super) type Verdicts = BTreeMap<IpAddr, Verdict>;
 
 /// What to probe on a path, besides the node address.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Target {
     /// The peer's address in the pod network.
     pub gateway: Option<IpAddr>,
     /// Its address in a tunnel that is on trial.
     pub tunnel: Option<IpAddr>,
-    /// The probe that is reported as `Down`, perhaps by an earlier agent that had seen replies.
-    #[serde(skip)]
-    pub reported_down: Option<Kind>,
 }
 
 /// A packet to send.
@@ -88,6 +85,8 @@ pub(super) struct Probe {
 pub(super) struct Detector {
     /// All times are counts of ticks.
     now: u64,
+    /// When the servers last had no quorum.
+    no_quorum_at: u64,
     paths: BTreeMap<IpAddr, Path>,
     /// The paths with a round in progress.
     open: Vec<IpAddr>,
@@ -110,6 +109,7 @@ impl Detector {
                     Kind::FullSize => verdict.full_size,
                     Kind::Tunnel => verdict.tunnel,
                 };
+                signal.may_have_rebooted = matches!(signal.status, Status::Down | Status::Recovering);
             }
         }
         detector
@@ -136,6 +136,11 @@ impl Detector {
         }
     }
 
+    /// Records that the servers cannot update the endpoints now, so those of a rebooted peer stay wrong.
+    pub fn record_no_quorum(&mut self) {
+        self.no_quorum_at = self.now;
+    }
+
     /// Advances by one tick, and returns the probes to send. The caller first records all replies that have arrived.
     pub fn tick(&mut self) -> Vec<Probe> {
         self.now += 1;
@@ -146,7 +151,7 @@ impl Detector {
                 path.retry(&mut probes);
                 self.open.push(address);
             } else {
-                self.has_changed |= path.finish_round(self.now);
+                self.has_changed |= path.finish_round(self.now, self.no_quorum_at);
                 self.waiting.push_back(address);
             }
         }
@@ -190,7 +195,7 @@ impl Path {
             let Some(to) = to else { continue };
             let probe = Probe { path, kind, to };
             let known = before.iter().find(|signal| signal.probe == probe).copied();
-            self.signals.push(known.unwrap_or_else(|| Signal::new(probe, target.reported_down == Some(kind))));
+            self.signals.push(known.unwrap_or_else(|| Signal::new(probe)));
         }
     }
 
@@ -236,11 +241,11 @@ impl Path {
     }
 
     /// Returns whether the verdict has changed.
-    fn finish_round(&mut self, now: u64) -> bool {
+    fn finish_round(&mut self, now: u64, no_quorum_at: u64) -> bool {
         let before = self.verdict();
         for signal in self.signals.iter_mut().filter(|signal| signal.is_in_round) {
             if std::mem::take(&mut signal.has_reply) {
-                signal.succeed(now);
+                signal.succeed(now, no_quorum_at);
             } else {
                 signal.fail(now);
             }
@@ -257,6 +262,7 @@ struct Signal {
     is_in_round: bool,
     has_reply: bool,
     failed_at: u64,
+    may_have_rebooted: bool,
     /// The end of the last recovery, which may be in the future.
     trusted_at: Option<u64>,
     /// The length of the next recovery.
@@ -264,13 +270,14 @@ struct Signal {
 }
 
 impl Signal {
-    fn new(probe: Probe, is_down: bool) -> Self {
+    fn new(probe: Probe) -> Self {
         Self {
             probe,
-            status: if is_down { Status::Down } else { Status::Unknown },
+            status: Status::Unknown,
             is_in_round: false,
             has_reply: false,
             failed_at: 0,
+            may_have_rebooted: false,
             trusted_at: None,
             hold: limits::HOLD_TICKS,
         }
@@ -280,16 +287,19 @@ impl Signal {
         !self.has_reply && !self.status.is_silent()
     }
 
-    fn succeed(&mut self, now: u64) {
-        match self.status {
-            Status::Down => {
-                let may_have_rebooted = now >= self.failed_at + limits::REBOOT_TICKS;
-                let earliest = if may_have_rebooted { self.failed_at + limits::REBOOT_HOLD_TICKS } else { now };
-                self.trusted_at = Some(earliest.max(now + self.hold));
-                self.status = Status::Recovering;
-            }
-            Status::Recovering if self.trusted_at.is_some_and(|at| now < at) => (),
-            _ => self.status = Status::Up,
+    fn succeed(&mut self, now: u64, no_quorum_at: u64) {
+        if self.status == Status::Down {
+            self.may_have_rebooted |= now >= self.failed_at + limits::REBOOT_TICKS;
+            self.trusted_at = Some(now + self.hold);
+            self.status = Status::Recovering;
+        }
+        if self.may_have_rebooted {
+            let updated_at = self.failed_at.max(no_quorum_at) + limits::REBOOT_HOLD_TICKS;
+            self.trusted_at = self.trusted_at.max(Some(updated_at));
+        }
+        if self.trusted_at.is_none_or(|at| now >= at) {
+            self.may_have_rebooted = false;
+            self.status = Status::Up;
         }
     }
 

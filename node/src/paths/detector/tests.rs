@@ -82,11 +82,18 @@ fn filtered_probes_are_never_down() {
 }
 
 #[test]
-fn reported_failure_survives_a_restart() {
-    let mut network = Network::default();
-    network.detector.set_targets(&[(node(0), Target { reported_down: Some(Kind::Node), ..Target::default() })].into());
-    assert_eq!(network.run(10, |_| false)[0], Down);
-    assert_eq!(network.run(20, |_| true)[0], Up);
+fn machine_that_may_have_rebooted_is_not_trusted_without_a_quorum() {
+    let mut network = Network::healthy(1);
+    network.run(50, |_| false);
+    for _ in 0..100 {
+        network.detector.record_no_quorum();
+        assert_eq!(network.run(10, |_| true), [Recovering; 3]);
+    }
+    assert_eq!(network.run(limits::REBOOT_HOLD_TICKS, |_| true), [Up; 3]);
+
+    network.detector.record_no_quorum();
+    network.run(10, |_| false);
+    assert_eq!(network.run(30, |_| true), [Up; 3], "too short for a reboot");
 }
 
 #[test]
