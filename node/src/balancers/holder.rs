@@ -162,7 +162,7 @@ impl Holder {
     }
 
     fn occupied(&self, assignment: &Assignment) -> BTreeMap<IpAddr, String> {
-        // The checkpoint lacks the other nodes.
+        // The checkpoint may lack some nodes.
         if !assignment.is_confirmed {
             return BTreeMap::new();
         }

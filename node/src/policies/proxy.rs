@@ -61,7 +61,7 @@ impl Default for ProxyViews {
 
 impl ProxyViews {
     pub(super) fn current(&self, slices: &SharedReflector<EndpointSlice>) -> Proxies {
-        // The checkpoint has the slices, but no other Node than this one.
+        // The checkpoint of an earlier release has the slices, but no other Node than this one.
         let mut nodes = if self.nodes.is_ready() { BTreeMap::new() } else { serving_nodes(slices) };
         for node in self.nodes.list() {
             nodes.insert(node.metadata.name.clone().unwrap_or_default(), proxy_policies::addresses(&node));
