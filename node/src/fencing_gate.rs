@@ -12,6 +12,9 @@ use pintle_rules::fencing::Holder;
 
 use crate::limits;
 
+/// The message for the status of a pod that gets no [`Permit`].
+pub(crate) const NO_PERMIT: &str = "fencing: waiting for a server to confirm that the pod may still run on this node";
+
 /// Internal. Decides whether a pod may start. Cheap to clone; clones share the state. Open unless fencing is on.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
@@ -28,6 +31,7 @@ pub(crate) struct Shared {
     pub is_exiting: bool,
     pub is_watchdog_running: bool,
     pub is_armed_on_disk: bool,
+    pub is_disarmed_in_handover: bool,
 }
 
 /// Held during a start or a mount. Until it is dropped, the pod does not count as stopped. Its holder must not
@@ -41,28 +45,36 @@ impl FencingGate {
     /// Disarms the node before the agent exits. Without a server, waits until the protected pods are stopped instead.
     pub async fn disarm(&self) {
         self.lock().is_exiting = true;
-        let waiting = async {
-            while !self.may_exit() {
-                clock::sleep(limits::FENCING_TICK / 5).await;
-            }
-        };
-        if clock::timeout(limits::FENCING_EXIT_WAIT, waiting).await.is_err() {
+        if clock::timeout(limits::FENCING_EXIT_WAIT, self.until(Shared::may_exit)).await.is_err() {
             tracing::error!("exiting before fencing is disarmed; the watchdog may reset this machine");
+            return;
+        }
+
+        let saving = self.until(|shared| shared.holder.is_armed() || !shared.is_armed_on_disk);
+        if clock::timeout(4 * limits::FENCING_TICK, saving).await.is_err() {
+            tracing::warn!("exiting before the fencing state is saved; check the disk of the data directory");
         }
     }
 
-    fn may_exit(&self) -> bool {
-        let shared = self.lock();
-        let is_safe = if shared.holder.is_armed() { shared.holder.is_stopped() } else { !shared.is_armed_on_disk };
-        is_safe && !shared.is_watchdog_running
+    /// Waits until the pod would get a [`Permit`].
+    pub(crate) async fn until_open(&self, pod: &Pod) {
+        while self.permit(pod).is_err() {
+            clock::sleep(limits::FENCING_TICK).await;
+        }
     }
 
-    /// The error is a message for the pod's status.
+    async fn until(&self, condition: fn(&Shared) -> bool) {
+        while !condition(&self.lock()) {
+            clock::sleep(limits::FENCING_TICK / 5).await;
+        }
+    }
+
+    /// The error is [`NO_PERMIT`].
     pub(crate) fn permit(&self, pod: &Pod) -> Result<Permit, String> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let mut shared = self.lock();
         if !shared.holder.may_start(&uid, resource_version(&pod.metadata), uptime()) {
-            return Err("fencing: waiting for a server to confirm that the pod may still run on this node".to_owned());
+            return Err(NO_PERMIT.to_owned());
         }
         shared.starting.push(uid.clone());
         Ok(Permit { gate: self.clone(), uid })
@@ -80,6 +92,14 @@ impl FencingGate {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
         self.0.lock()
+    }
+}
+
+impl Shared {
+    fn may_exit(&self) -> bool {
+        let is_disarming_saved = self.is_disarmed_in_handover || !self.is_armed_on_disk;
+        let is_safe = if self.holder.is_armed() { self.holder.is_stopped() } else { is_disarming_saved };
+        is_safe && !self.is_watchdog_running
     }
 }
 
@@ -111,5 +131,13 @@ mod tests {
 
         gate.lock().holder = Holder::resume(Some(Ledger { is_armed: true, ..Ledger::default() }), None);
         assert_eq!(gate.ping_interval(slow), limits::SESSION_BEAT);
+    }
+
+    #[test]
+    fn disarmed_agent_exits_without_its_disk() {
+        let mut shared = Shared { is_armed_on_disk: true, ..Shared::default() };
+        assert!(!shared.may_exit());
+        shared.is_disarmed_in_handover = true;
+        assert!(shared.may_exit());
     }
 }

@@ -1,13 +1,15 @@
-//! What the next agent needs: the ledger, which survives a reboot, and the time of the last renewal, which must not.
+//! What the next agent needs: the ledger, which survives a reboot, and the [`Handover`], which must not.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use pintle_base::{clock, durable};
-use pintle_rules::fencing::Ledger;
+use pintle_rules::fencing::{Holder, Ledger};
+use serde::{Deserialize, Serialize};
 
 use crate::fencing_gate::uptime;
 use crate::options::NodeOptions;
@@ -15,17 +17,31 @@ use crate::run_dir::is_memory;
 use crate::{blocking, limits};
 
 const LEDGER: &str = "fencing.json";
-/// The ledger of a node that disarmed on a full disk. It applies only if there is no [`LEDGER`].
-const DISARMED_LEDGER: &str = "fencing-disarmed.json";
-const RENEWAL: &str = "fencing-renewal";
+const HANDOVER: &str = "fencing-handover.json";
 
-pub(super) fn read_ledger(options: &NodeOptions) -> Option<Ledger> {
-    read_file(&options.data_dir.join(LEDGER))
-        .or_else(|| Some(Ledger { is_armed: false, ..read_file(&options.data_dir.join(DISARMED_LEDGER))? }))
+/// The state of the lease. It is on a tmpfs, so it is current even if the disk is full, read-only or hung.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Handover {
+    /// Overrides an armed ledger. It must be withdrawn before an armed record is sent.
+    pub is_disarmed: bool,
+    renewed: Option<Duration>,
 }
 
-fn read_file(path: &Path) -> Option<Ledger> {
-    match fs::read(path).and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from)) {
+impl Handover {
+    pub(super) fn of(holder: &Holder) -> Self {
+        Self { is_disarmed: !holder.is_armed(), renewed: holder.renewed() }
+    }
+
+    pub(super) fn into_holder(self, mut ledger: Ledger) -> Holder {
+        ledger.is_armed &= !self.is_disarmed;
+        Holder::resume(Some(ledger), self.renewed)
+    }
+}
+
+pub(super) fn read_ledger(options: &NodeOptions) -> Option<Ledger> {
+    let path = options.data_dir.join(LEDGER);
+    match fs::read(&path).and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from)) {
         Ok(ledger) => Some(ledger),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
@@ -35,10 +51,10 @@ fn read_file(path: &Path) -> Option<Ledger> {
     }
 }
 
-/// Keeps the file up to date, which holds `found` at first. Runs until dropped.
+/// Keeps the file up to date, which exists if there is a ledger in `found`. Runs until dropped.
 pub(super) async fn save_ledger(options: &Arc<NodeOptions>, found: Option<Ledger>) {
     let mut written = found;
-    // An earlier agent may have crashed before its sync.
+    // An earlier agent may have ended before its write or its sync.
     let mut is_synced = written.is_none();
     loop {
         let wanted = options.fencing.lock().holder.begin_save();
@@ -76,42 +92,39 @@ fn report_failure(options: &NodeOptions, error: &io::Error) {
 
 fn write_ledger(options: &NodeOptions, ledger: Option<&Ledger>) -> io::Result<()> {
     let path = options.data_dir.join(LEDGER);
-    let disarmed = options.data_dir.join(DISARMED_LEDGER);
-    let Some(ledger) = ledger else {
-        ignore_missing(fs::remove_file(disarmed))?;
-        ignore_missing(fs::remove_file(path))?;
-        return durable::sync_dir(&options.data_dir);
-    };
-
-    let written = durable::replace_private(&path, &serde_json::to_vec(ledger)?);
-    if written.is_ok() || ledger.is_armed {
-        return written;
+    match ledger {
+        Some(ledger) => durable::replace_private(&path, &serde_json::to_vec(ledger)?),
+        None => remove_if_present(&path).and_then(|()| durable::sync_dir(&options.data_dir)),
     }
-    // The next agent would kill the protected pods if it found an armed ledger. A rename needs no free space.
-    ignore_missing(fs::rename(path, &disarmed))?;
-    if disarmed.try_exists()? { durable::sync_dir(&options.data_dir) } else { written }
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
 }
 
-pub(super) fn read_renewal(options: &NodeOptions) -> Option<Duration> {
-    let millis = fs::read_to_string(renewal_path(options)?).ok()?.parse().ok()?;
-    Some(Duration::from_millis(millis))
+/// Without a readable file, the ledger applies and the lease has ended.
+pub(super) fn read_handover(options: &NodeOptions) -> Handover {
+    let bytes = handover_path(options).and_then(|path| fs::read(path).ok());
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-pub(super) fn write_renewal(options: &NodeOptions, renewed: Option<Duration>) -> io::Result<()> {
-    let path = renewal_path(options).ok_or_else(|| io::Error::other("the agent has no directory on a tmpfs"))?;
-    let text = renewed.map(|renewed| renewed.as_millis().to_string()).unwrap_or_default();
-    durable::replace_private(&path, text.as_bytes())
+pub(super) fn write_handover(options: &NodeOptions, handover: Handover) -> io::Result<()> {
+    let path = handover_path(options).ok_or_else(|| io::Error::other("the agent has no directory on a tmpfs"))?;
+    durable::replace_private(&path, &serde_json::to_vec(&handover)?)
 }
 
-fn renewal_path(options: &NodeOptions) -> Option<PathBuf> {
-    options.run_dir.as_ref().filter(|dir| is_memory(dir)).map(|dir| dir.join(RENEWAL))
+pub(super) fn remove_handover(options: &NodeOptions) -> io::Result<()> {
+    handover_path(options).map_or(Ok(()), |path| remove_if_present(&path))
+}
+
+fn handover_path(options: &NodeOptions) -> Option<PathBuf> {
+    let dir = options.run_dir.as_ref()?;
+    // Its parent may be writable by all.
+    let is_own = fs::symlink_metadata(dir).ok()?.uid() == nix::unistd::Uid::effective().as_raw();
+    (is_own && is_memory(dir)).then(|| dir.join(HANDOVER))
 }
 
 #[cfg(test)]
@@ -122,22 +135,27 @@ mod tests {
     use crate::options::RuntimeChoice;
 
     #[test]
-    fn disarming_is_saved_when_no_file_can_be_written() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let options =
+    fn next_agent_kills_no_pod_if_the_disk_has_missed_the_disarming() {
+        if !is_memory(Path::new("/dev/shm")) {
+            pintle_base::testing::skip("no file system in memory at /dev/shm");
+            return;
+        }
+        let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
+        let mut options =
             NodeOptions::new("n", dir.path().to_owned(), Ipv4Addr::LOCALHOST.into(), RuntimeChoice::Simulated);
-        let ledger = |is_armed| Some(Ledger { is_armed, exempt: ["u-1".to_owned()].into() });
-        let save = |wanted: Option<Ledger>| (write_ledger(&options, wanted.as_ref()).is_ok(), read_ledger(&options));
-        assert_eq!(save(ledger(true)), (true, ledger(true)));
+        options.run_dir = Some(dir.path().to_owned());
+        let armed = Ledger { is_armed: true, ..Ledger::default() };
+        write_ledger(&options, Some(&armed)).expect("written");
+        let kills_at = |seconds: u64| {
+            let next = read_handover(&options).into_holder(read_ledger(&options).expect("a ledger"));
+            next.must_stop(Duration::from_secs(seconds)).is_some()
+        };
 
-        let obstacle = dir.path().join("fencing.json.new");
-        fs::create_dir(&obstacle).expect("created");
-        assert_eq!(save(ledger(false)), (true, ledger(false)));
-        assert_eq!(save(ledger(true)), (false, ledger(false)));
-        assert_eq!(save(ledger(false)), (true, ledger(false)));
-
-        fs::remove_dir(obstacle).expect("removed");
-        assert_eq!(save(ledger(true)), (true, ledger(true)));
-        assert_eq!(save(None), (true, None));
+        write_handover(&options, Handover::of(&Holder::resume(Some(armed), Some(Duration::ZERO)))).expect("written");
+        assert_eq!([1, 60].map(kills_at), [false, true], "after a crash");
+        write_handover(&options, Handover::of(&Holder::default())).expect("written");
+        assert_eq!([1, 60].map(kills_at), [false, false], "after disarming");
+        remove_handover(&options).expect("removed");
+        assert_eq!([1, 60].map(kills_at), [true, true], "after a reboot");
     }
 }

@@ -1,6 +1,6 @@
 //! Self-fencing: a node that has lost the cluster stops its protected pods, or is reset by its watchdog (ADR 71).
 //!
-//! [`Holder`] makes the decisions. Around it, [`renewal`] writes the node's record, [`exempt`] classifies pods, and
+//! The `Holder` makes the decisions. Around it, [`renewal`] writes the node's record, [`exempt`] classifies pods, and
 //! [`files`] saves what the next agent needs. [`feeder`] and [`stopper`] have a thread each, so that neither depends on
 //! the async runtime or on the other. [`failover`] leaves a server that would cost the lease.
 //!
@@ -21,7 +21,7 @@ use pintle_base::priority::set_niceness;
 use pintle_base::task::Group;
 use pintle_client::{Connection, Key, SharedReflector};
 use pintle_rules::claims::annotation;
-use pintle_rules::fencing::{Holder, REQUEST};
+use pintle_rules::fencing::REQUEST;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -33,14 +33,15 @@ use crate::options::NodeOptions;
 /// Takes over the promise of an earlier agent. Comes first in the agent's start, because the watchdog may be running.
 pub(crate) async fn resume(options: &Arc<NodeOptions>, group: &Group) {
     let paths = Arc::clone(options);
-    let (ledger, renewed) = blocking::run(move || (files::read_ledger(&paths), files::read_renewal(&paths))).await;
+    let (ledger, handover) = blocking::run(move || (files::read_ledger(&paths), files::read_handover(&paths))).await;
     let Some(ledger) = ledger else { return };
 
     {
         let mut shared = options.fencing.lock();
         shared.is_armed_on_disk = ledger.is_armed;
         shared.is_watchdog_running = true;
-        shared.holder = Holder::resume(Some(ledger), renewed);
+        shared.is_disarmed_in_handover = handover.is_disarmed;
+        shared.holder = handover.into_holder(ledger);
     }
     start_threads(options, group);
 }

@@ -12,10 +12,11 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::resource_version;
 use pintle_rules::fencing::{Holder, Intent, NAMESPACE, PodList, RENEW_INTERVAL, Record, State};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
+use super::Fencing;
 use super::exempt::Exempt;
-use super::{Fencing, files};
+use super::files::{self, Handover};
 use crate::fencing_gate::{FencingGate, uptime};
 use crate::{blocking, limits};
 
@@ -30,7 +31,7 @@ pub(super) struct Renewal<'a> {
     listed_for: Option<String>,
     /// When the next renewal is due.
     due: Duration,
-    saved_renewal: Option<Duration>,
+    handover: Option<Handover>,
     /// Since when the node has been disarmed, with no released pod in its cache.
     settled_since: Option<Duration>,
 }
@@ -45,7 +46,7 @@ impl<'a> Renewal<'a> {
             stored: None,
             listed_for: None,
             due: Duration::ZERO,
-            saved_renewal: None,
+            handover: None,
             settled_since: None,
         }
     }
@@ -54,7 +55,8 @@ impl<'a> Renewal<'a> {
     pub(super) async fn run(mut self) {
         let mut failures = 0_u32;
         loop {
-            match self.step().await {
+            let result = self.step().await;
+            match result.and(self.save_handover().await) {
                 Ok(()) => failures = 0,
                 Err(error) => {
                     self.stored = None;
@@ -65,7 +67,6 @@ impl<'a> Renewal<'a> {
                     }
                 }
             }
-            self.save_renewal().await;
             self.turn_off_when_settled();
             clock::sleep(limits::FENCING_TICK * (failures / 4).clamp(1, 4)).await;
         }
@@ -98,7 +99,7 @@ impl<'a> Renewal<'a> {
             }
         }
 
-        self.save_renewal().await;
+        self.save_handover().await?;
         let patch = Patch::Merge(next.patch(&lease.metadata));
         let written =
             self.call(self.leases.patch(&self.agent.options.node_name, &PatchParams::default(), &patch)).await?;
@@ -163,32 +164,27 @@ impl<'a> Renewal<'a> {
     }
 
     async fn call<T>(&self, request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, String> {
-        let mut server = self.agent.connection.current();
-        let is_connected = server.borrow_and_update().is_some();
-        let mut request = Box::pin(clock::timeout(limits::FENCING_REQUEST, request));
-        let response = match clock::timeout(RENEW_INTERVAL / 2, &mut request).await {
-            Ok(response) => response,
-            Err(_) => {
-                self.agent.is_late.notify_one();
-                // A request to a server that the agent has left could use up the rest of the lease.
-                tokio::select! {
-                    response = request => response,
-                    Ok(()) = server.changed(), if is_connected => return Err("the agent left the server".to_owned()),
-                }
-            }
-        };
-        response.map_err(|_| "no response from the server")?.map_err(|error| Chain(&error).to_string())
+        await_response(request, self.agent.connection.current(), &self.agent.is_late).await
     }
 
-    async fn save_renewal(&mut self) {
-        let renewed = self.gate.lock().holder.renewed();
-        if std::mem::replace(&mut self.saved_renewal, renewed) == renewed {
-            return;
+    /// Fails only if an outdated handover stays.
+    async fn save_handover(&mut self) -> Result<(), String> {
+        let handover = Handover::of(&self.gate.lock().holder);
+        if self.handover == Some(handover) {
+            return Ok(());
         }
+
         let options = Arc::clone(&self.agent.options);
-        if let Err(error) = blocking::run(move || files::write_renewal(&options, renewed)).await {
+        let written = blocking::run(move || files::write_handover(&options, handover)).await;
+        self.gate.lock().is_disarmed_in_handover = handover.is_disarmed && written.is_ok();
+        if let Err(error) = written {
             tracing::warn!(%error, "fencing lease not saved; a crash of the agent would restart protected pods");
+            let options = Arc::clone(&self.agent.options);
+            let removed = blocking::run(move || files::remove_handover(&options)).await;
+            removed.map_err(|error| format!("remove the outdated fencing handover: {error}"))?;
         }
+        self.handover = Some(handover);
+        Ok(())
     }
 
     fn turn_off_when_settled(&mut self) {
@@ -207,6 +203,27 @@ impl<'a> Renewal<'a> {
             self.gate.lock().holder.turn_off();
         }
     }
+}
+
+/// Gives a late request up when the agent leaves its `server`, where it could use up the rest of the lease.
+async fn await_response<T, S>(
+    request: impl Future<Output = Result<T, kube::Error>>,
+    mut server: watch::Receiver<Option<S>>,
+    is_late: &Notify,
+) -> Result<T, String> {
+    let is_connected = server.borrow_and_update().is_some();
+    let mut request = Box::pin(clock::timeout(limits::FENCING_REQUEST, request));
+    let response = match clock::timeout(RENEW_INTERVAL / 2, &mut request).await {
+        Ok(response) => response,
+        Err(_) => {
+            is_late.notify_one();
+            tokio::select! {
+                response = request => response,
+                Ok(()) = server.changed(), if is_connected => return Err("the agent left the server".to_owned()),
+            }
+        }
+    };
+    response.map_err(|_| "no response from the server")?.map_err(|error| Chain(&error).to_string())
 }
 
 /// An agent may inherit an armed ledger although its predecessor disarmed and stopped the watchdog. With a disk
@@ -241,5 +258,17 @@ mod tests {
         holder.committed(&next, &intent, now);
         assert_eq!(holder.must_stop(now), None);
         assert_eq!(recovery(&holder, &next, now), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_request_ends_when_the_agent_leaves_its_server() {
+        for (before, want) in [(Some("s1"), "the agent left the server"), (None, "no response from the server")] {
+            let (sender, server) = watch::channel(before);
+            let request = async {
+                sender.send_replace(Some("s2"));
+                std::future::pending::<Result<(), kube::Error>>().await
+            };
+            assert_eq!(await_response(request, server, &Notify::new()).await, Err(want.to_owned()));
+        }
     }
 }

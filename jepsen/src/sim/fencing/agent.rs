@@ -19,6 +19,8 @@ pub(super) struct Host {
     pub checkpoint: Pods,
     /// On a tmpfs.
     pub renewed: Option<Duration>,
+    /// On a tmpfs. Overrides an armed ledger.
+    pub is_disarmed: bool,
     pub link: Link,
     pub faults: Faults,
     pub bug: Option<Bug>,
@@ -78,13 +80,16 @@ impl Agent {
             Some(Bug::FeedAtEveryStart) => host.watchdog = Some(WATCHDOG_TIMEOUT),
             _ => (),
         }
-        let holder = Holder::resume(host.ledger.clone(), host.renewed);
+        let mut ledger = host.ledger.clone();
+        if let Some(ledger) = &mut ledger {
+            ledger.is_armed &= !host.is_disarmed;
+        }
+        let holder = Holder::resume(ledger, host.renewed);
         Self { holder, cache: host.checkpoint.clone(), ..Self::default() }
     }
 
     pub fn may_exit(&self, host: &Host) -> bool {
-        let is_armed_on_disk = host.ledger.as_ref().is_some_and(|ledger| ledger.is_armed);
-        let is_safe = if self.holder.is_armed() { self.holder.is_stopped() } else { !is_armed_on_disk };
+        let is_safe = host.is_disarmed || self.holder.is_stopped();
         self.exit_by.is_some_and(|limit| host.clock >= limit || (is_safe && host.watchdog.is_none()))
     }
 
@@ -97,6 +102,7 @@ impl Agent {
             self.renew(host);
         }
         host.renewed = self.holder.renewed();
+        host.is_disarmed = !self.holder.is_armed();
     }
 
     fn feed(&mut self, host: &mut Host) {

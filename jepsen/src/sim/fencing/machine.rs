@@ -70,6 +70,7 @@ impl Machine {
         self.host.clock = Duration::ZERO;
         self.host.watchdog = None;
         self.host.renewed = None;
+        self.host.is_disarmed = false;
         self.host.running.clear();
     }
 
