@@ -78,7 +78,9 @@ pub async fn set_up(
         policy.check(source).map_err(failed)?;
         let given = given(context, pod, source, &policy, is_first).await?;
         let ownership = ownership_of(pod).filter(|_| is_first && policy.gives_to_groups(source));
-        let _permit = context.fencing.permit(pod).map_err(Unready::Awaited)?;
+        let permit = context.fencing.permit(pod).map_err(Unready::Awaited)?;
+        // Many drivers wait for a server within the call.
+        let _permit = may_mount_exclusive_disk(source, stage).then_some(permit);
         let publishing = Box::pin(context.drivers.publish_until(dirs, &volume.name, source, given, ownership, stop));
         let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
         let hung = format!(
@@ -110,6 +112,13 @@ pub async fn set_up(
         }
     }
     Ok(())
+}
+
+/// Whether the call could damage the volume if it went on after fencing has given that to another node. An inline
+/// volume ends with its pod, a shared one is made for several nodes, and a refresh mounts nothing new.
+fn may_mount_exclusive_disk(source: &Source, stage: Stage) -> bool {
+    let is_shared = matches!(source.access_mode.as_str(), "ReadWriteMany" | "ReadOnlyMany");
+    stage == Stage::Start && !source.is_ephemeral && !is_shared
 }
 
 /// Gathers the mount parameters: publish context, secrets, pod info and tokens.
@@ -210,5 +219,15 @@ mod tests {
             (ownership.group, ownership.unless_right)
         };
         assert_eq!(["Always", "OnRootMismatch"].map(with), [(5, false), (5, true)]);
+    }
+
+    #[test]
+    fn only_the_first_mount_of_a_single_node_volume_can_cost_a_reset() {
+        let source = |mode: &str| Source { access_mode: mode.to_owned(), ..Source::default() };
+        assert!(may_mount_exclusive_disk(&source("ReadWriteOnce"), Stage::Start));
+        assert!(may_mount_exclusive_disk(&source("ReadWriteOncePod"), Stage::Start));
+        assert!(!may_mount_exclusive_disk(&source("ReadWriteOnce"), Stage::Refresh));
+        assert!(!may_mount_exclusive_disk(&source("ReadWriteMany"), Stage::Start));
+        assert!(!may_mount_exclusive_disk(&Source { is_ephemeral: true, ..source("ReadWriteOnce") }, Stage::Start));
     }
 }

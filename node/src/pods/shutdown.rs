@@ -48,7 +48,7 @@ impl Shutdown {
             // The agent disarms when it exits, so nothing would move these pods if the machine stayed off.
             let terminated =
                 end(&context, &pods, |pod| context.fencing.protects(pod), limits::FENCING_SHUTDOWN_GRACE).await;
-            wait_for_statuses(&pods, &terminated).await;
+            tokio::join!(wait_for_statuses(&pods, &terminated), wait_for_volumes(&context, &terminated));
         }
 
         if clock::timeout(limits::SHUTDOWN_DRAIN_WAIT, drain).await.is_err() {
@@ -97,6 +97,18 @@ async fn end(
             }
         }
         clock::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// A pod that has used its whole grace period still has its disks, which would stay attached for six minutes.
+async fn wait_for_volumes(context: &Context, terminated: &BTreeSet<String>) {
+    let releasing = async {
+        while !context.drivers.has_released(terminated).await {
+            clock::sleep(STATUS_POLL).await;
+        }
+    };
+    if clock::timeout(limits::SHUTDOWN_STATUS_WAIT, releasing).await.is_err() {
+        tracing::warn!("shutting down before the volumes of some pods are unmounted");
     }
 }
 

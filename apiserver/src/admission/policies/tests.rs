@@ -517,10 +517,13 @@ fn type_check_failures_produce_warnings() {
 }
 
 #[test]
-fn fencing_records_bypass_policies() {
+fn fencing_records_bypass_policies_and_webhooks() {
     let user = UserInfo::internal();
     let check = |group: &'static str, resource: &'static str, namespace: &'static str| {
-        is_exempt(&Review::new(Operation::Update, kind(group, resource), (namespace, "n", ""), &user, json!({}), None))
+        let review =
+            Review::new(Operation::Update, kind(group, resource), (namespace, "n", ""), &user, json!({}), None);
+        assert_eq!(crate::admission::matching::is_exempt(&review), is_exempt(&review));
+        is_exempt(&review)
     };
 
     assert!(check("coordination.k8s.io", "leases", "pintle-fencing"));

@@ -23,6 +23,7 @@ use pintle_base::error::Chain;
 use pintle_base::task::{Group, catch_async};
 use pintle_client::failures::Failure;
 use pintle_client::object::reference;
+use pintle_rules::fencing::unknown_choice;
 use tokio::sync::{Notify, watch};
 
 use super::admission::Allocation;
@@ -39,6 +40,7 @@ use super::terminated::Release;
 use super::volume_manager::VolumeManager;
 use super::{Context, Wanted, final_status, start, status};
 use crate::cgroups::Limits;
+use crate::fencing_gate::NO_PERMIT;
 use crate::pod_spec::is_over;
 use crate::pod_spec::members::{self, Role};
 use crate::runtime::RuntimeError;
@@ -302,6 +304,11 @@ impl Worker {
         let pod = &self.allocate_resources(&pod, &observed).await?;
         let before = self.latest.send_replace(Arc::clone(pod));
         self.memory.forget_replaced_images(&before, pod);
+        if let Some(warning) = unknown_choice(pod)
+            && (self.reported.is_none() || before.metadata.annotations != pod.metadata.annotations)
+        {
+            self.context.recorder.warning(reference(pod.as_ref()), "InvalidFencingAnnotation", warning);
+        }
         if let Some(status) = self.parting.clone().filter(|_| !observed.anything_runs()) {
             return Box::pin(self.clean_up(wanted, &observed, status)).await;
         }
@@ -434,7 +441,12 @@ impl Worker {
         if foreign {
             limit = limit.min(RESTORE_AFTER);
         }
+        let lacks_permit = self.memory.trouble.values().any(|trouble| trouble.message.ends_with(NO_PERMIT));
         tokio::select! {
+            // The backoff grows to a minute during an outage of the servers.
+            () = self.context.fencing.until_open(pod), if lacks_permit => {
+                self.memory.trouble.retain(|_, trouble| !trouble.message.ends_with(NO_PERMIT));
+            }
             () = clock::sleep(limit) => {
                 if foreign && limit == RESTORE_AFTER {
                     self.restored.clone_from(&pod.metadata.resource_version);
