@@ -82,6 +82,8 @@ pub(crate) const INGRESS_RESEND_PERIOD: Duration = Duration::from_secs(10);
 pub(crate) const INGRESS_REPLAY_BYTES: u32 = 64 << 10;
 /// Total size of those bodies. Further requests are streamed, and not resent.
 pub(crate) const INGRESS_REPLAY_MEMORY: usize = 16 << 20;
+/// Longest pause of a client within such a body, as in nginx. No pod has the request yet, so none can time it out.
+pub(crate) const INGRESS_REPLAY_PAUSE: Duration = Duration::from_secs(60);
 /// Largest request body that is sure to fit into a pod's TCP receive buffer, which starts at 128 KiB.
 pub(crate) const INGRESS_SMALL_BODY: u64 = 32 << 10;
 /// A connection fails if the pod's machine acknowledges nothing for this long. Streams outlast a shorter outage.
@@ -114,6 +116,8 @@ pub(crate) const INGRESS_PROBES: usize = 32;
 pub(crate) const INGRESS_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Idle pooled connections per pod.
 pub const INGRESS_IDLE_CONNECTIONS: usize = 64;
+/// How long a failed request to `auth-url` is reported if no other follows: enough for a person to ask why.
+pub(crate) const INGRESS_AUTH_FAILURE_AGE: Duration = Duration::from_secs(120);
 /// Timeout of an external authentication service, and of a password check with its wait for a turn.
 pub(crate) const INGRESS_AUTH: Duration = Duration::from_secs(30);
 /// Passwords that are hashed at once. Anybody can cause that work, which must not take all of a node's CPUs.

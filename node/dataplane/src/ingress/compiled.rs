@@ -10,6 +10,7 @@ use pintle_api::ingress::settings::Settings;
 use pintle_api::ingress::{Annotations, hosts};
 use pintle_client::{Key, ingresses};
 
+use super::failures::AuthFailure;
 use crate::metrics::IngressMetrics;
 
 #[derive(Debug)]
@@ -18,6 +19,7 @@ pub struct CompiledIngress {
     pub object: Arc<Ingress>,
     pub annotations: Annotations,
     pub metrics: Arc<IngressMetrics>,
+    pub auth_failure: Arc<AuthFailure>,
 }
 
 impl CompiledIngress {
@@ -25,7 +27,13 @@ impl CompiledIngress {
         #[cfg(test)]
         assert_ne!(object.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
         let key = Key::of(&object.metadata);
-        Self { metrics: IngressMetrics::of(&key), annotations: ingresses::annotations(&object), key, object }
+        Self {
+            metrics: IngressMetrics::of(&key),
+            annotations: ingresses::annotations(&object),
+            auth_failure: Arc::default(),
+            key,
+            object,
+        }
     }
 
     pub fn settings(&self) -> &Settings {
@@ -75,8 +83,18 @@ impl Compiler {
     pub fn compile(&mut self, served: Vec<Arc<Ingress>>) -> Vec<Arc<CompiledIngress>> {
         let previous = &self.0;
         let compile = |object: Arc<Ingress>| {
-            let known = previous.get(&Key::of(&object.metadata)).filter(|known| Arc::ptr_eq(&known.object, &object));
-            known.cloned().unwrap_or_else(|| Arc::new(CompiledIngress::new(object)))
+            let known = previous.get(&Key::of(&object.metadata));
+            if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.object, &object)) {
+                return Arc::clone(known);
+            }
+            let mut compiled = CompiledIngress::new(object);
+            // Writing the failure into the status makes a new version too.
+            if let Some(known) = known
+                && known.settings().external_auth == compiled.settings().external_auth
+            {
+                compiled.auth_failure = Arc::clone(&known.auth_failure);
+            }
+            Arc::new(compiled)
         };
         let compiled: Vec<_> = served.into_iter().map(compile).collect();
         self.0 = compiled.iter().map(|one| (one.key.clone(), Arc::clone(one))).collect();

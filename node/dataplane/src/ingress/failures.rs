@@ -1,7 +1,7 @@
-//! The pods to which the proxy cannot connect, for the [status](super::status) of Ingresses.
+//! The pods to which the proxy cannot connect, and failures of `auth-url`, for the [status](super::status) of Ingresses.
 //!
-//! A request only raises a suspicion, because its client may have left, or its pod may be stopping. Probes confirm the
-//! failure, and notice its end even if no more requests come.
+//! A request only makes a pod suspect, because its client may have left, or the pod may be stopping. Probes confirm
+//! the failure, and notice its end even if no more requests come.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -76,5 +76,26 @@ impl Drop for Attempt<'_> {
             let probe_at = clock::now() + limits::INGRESS_STATUS_INTERVAL;
             suspects.entry(self.peer).or_insert(Suspect { error: None, probe_at });
         }
+    }
+}
+
+/// Why the last request to the `auth-url` of an Ingress failed. A probe cannot tell: the URL and the response depend on
+/// the client's request.
+#[derive(Debug, Default)]
+pub struct AuthFailure(Mutex<Option<(&'static str, Instant)>>);
+
+impl AuthFailure {
+    /// `cause` is a fixed text, so that a tenant learns no more about the node's network than from a request.
+    pub fn record(&self, cause: &'static str) {
+        *self.0.lock() = Some((cause, clock::now()));
+    }
+
+    pub fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    pub fn cause(&self) -> Option<&'static str> {
+        let (cause, at) = (*self.0.lock())?;
+        (at.elapsed() < limits::INGRESS_AUTH_FAILURE_AGE).then_some(cause)
     }
 }

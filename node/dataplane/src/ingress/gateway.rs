@@ -35,6 +35,8 @@ pub struct Gateways {
     by_address: BTreeMap<SocketAddr, Arc<Port>>,
     /// A node port matches at any address of the node.
     by_node_port: BTreeMap<u16, Arc<Port>>,
+    /// The backends of all routes, by Service and port, for the status.
+    pub backends: BTreeMap<(Key, u16), Arc<Backend>>,
 }
 
 /// A port of a Gateway.
@@ -138,6 +140,13 @@ impl Gateways {
     where
         F: Fn(&Key) -> Option<Arc<Service>>,
     {
+        for one in gate.routes.iter().flat_map(|route| &route.rules).flat_map(|rule| &rule.backend_refs) {
+            // A reference that is invalid or not permitted has no namespace.
+            let (Some(namespace), Some(port)) = (&one.object.namespace, one.port) else { continue };
+            let key = Key::new(namespace.as_str(), one.object.name.as_str());
+            self.backends.insert((key.clone(), port), backends.get(key, port.to_string()));
+        }
+
         let mut matches_of = |rules: &[HttpRule]| {
             let mut matches: Vec<RouteMatch> = rules.iter().flat_map(|rule| compile(rule, backends)).collect();
             // The stable sort keeps the order of the rules for ties.

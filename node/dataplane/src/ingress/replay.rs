@@ -1,6 +1,7 @@
 //! Copies of the requests that may be sent again although a pod may have read them.
 //!
-//! Invariant: only idempotent requests are copied (RFC 9110, section 9.2.2), and their bodies take bounded memory.
+//! Invariant: only idempotent requests are copied (RFC 9110, section 9.2.2), and their bodies take bounded memory
+//! for a bounded time.
 
 use std::error::Error;
 
@@ -9,6 +10,7 @@ use http::request::Parts;
 use http::{HeaderMap, Request};
 use http_body::Body;
 use http_body_util::BodyExt;
+use pintle_base::clock;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::body::RequestBody;
@@ -28,7 +30,7 @@ impl Replay {
     /// Returns the request, and a copy if it is idempotent and has a small body of known length. Reads that body.
     ///
     /// # Errors
-    /// The client did not send the body that it announced.
+    /// The client did not send the body that it announced, or paused for too long.
     pub async fn of(
         request: Request<RequestBody>,
     ) -> Result<(Request<RequestBody>, Option<Self>), Box<dyn Error + Send + Sync>> {
@@ -38,7 +40,7 @@ impl Replay {
         // Copied, because a frame of one byte can keep a whole read buffer alive.
         let mut data = Vec::with_capacity(memory.num_permits());
         let mut trailers = None;
-        while let Some(frame) = body.frame().await {
+        while let Some(frame) = clock::timeout(limits::INGRESS_REPLAY_PAUSE, body.frame()).await? {
             match frame?.into_data() {
                 Ok(chunk) => data.extend_from_slice(&chunk),
                 Err(frame) => trailers = frame.into_trailers().ok(),

@@ -18,6 +18,7 @@ use hyper_util::server::conn::auto::Builder;
 use nix::sys::socket::sockopt::{Ip6tOriginalDst, OriginalDst};
 use nix::sys::socket::{SockaddrIn, SockaddrIn6, getsockopt};
 use pintle_base::clock;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -153,6 +154,8 @@ pub type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 async fn serve(mut stream: TcpStream, mut conn: ClientConnection, shared: Arc<Shared>, tls: TlsAcceptor) -> Ended {
     stream.set_nodelay(true)?;
+    // A client that vanishes during an upload or a quiet stream would otherwise keep its permit.
+    SockRef::from(&stream).set_keepalive(true)?;
     let is_proxied = shared.options.read().trust.expects_proxy_protocol(conn.client.ip());
     if is_proxied {
         conn.proxied = Some(proxy_protocol::accept(&mut stream, conn.client).await?);

@@ -1,4 +1,5 @@
-//! Reports the status of each host and path, from the table and the certificates that serve requests (ADR 72).
+//! Reports the status of each host and path of Ingresses, and of each backend of Gateways, from the tables and the
+//! certificates that serve requests (ADR 72).
 //!
 //! Invariant: a message names no object of another namespace, because the Ingress's tenant reads it.
 
@@ -12,12 +13,14 @@ use pintle_api::ingress::settings::{AuthServer, BackendProtocol};
 use pintle_base::clock;
 use pintle_client::{Key, ingresses};
 use pintle_rules::ingress_status::{
-    ConnectionFailure, IngressReport, Ingresses, Problem, Report, Route, backend_problem, reason,
+    ConnectionFailure, IngressReport, Ingresses, Problem, Report, Route, backend_id, backend_problem, reason,
 };
 use tokio::sync::watch;
 
+use super::backends::Backend;
 use super::certificates::{Certificates, SecretStates};
 use super::compiled::CompiledIngress;
+use super::gateway::Gateways;
 use super::health::Peer;
 use super::table::{Declared, Table, site, wildcard};
 use super::{Shared, Views};
@@ -28,42 +31,59 @@ pub async fn follow(views: &Views, shared: &Shared, report: &watch::Sender<Optio
     tokio::join!(publish(views, shared, report), probe_suspects(shared));
 }
 
+/// What a report is made from. Secrets are reloaded periodically, so a certificate that expires is noticed too.
+struct Inputs {
+    table: Arc<Table>,
+    gateways: Arc<Gateways>,
+    secrets: Arc<SecretStates>,
+    errors: HashMap<Peer, String>,
+    /// In the order of the table.
+    auth_failures: Vec<Option<&'static str>>,
+}
+
+impl Inputs {
+    /// `None` until the Secrets have been read.
+    fn of(shared: &Shared) -> Option<Self> {
+        let table = Arc::clone(&*shared.table.read());
+        let gateways = Arc::clone(&*shared.gates.read());
+        let secrets = shared.certificates.secret_states()?;
+        let auth_failures = table.declared.iter().map(|(ingress, _)| ingress.auth_failure.cause()).collect();
+        Some(Self { table, gateways, secrets, errors: shared.pool.failures.confirmed(), auth_failures })
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.table, &other.table)
+            && Arc::ptr_eq(&self.gateways, &other.gateways)
+            && Arc::ptr_eq(&self.secrets, &other.secrets)
+            && self.errors == other.errors
+            && self.auth_failures == other.auth_failures
+    }
+}
+
 async fn publish(views: &Views, shared: &Shared, sender: &watch::Sender<Option<Report>>) {
-    let mut report = Report::default();
-    let mut inputs: Option<(Arc<Table>, Arc<SecretStates>)> = None;
-    let mut last_errors: HashMap<Peer, String> = HashMap::new();
+    let mut last: Option<Inputs> = None;
     loop {
         clock::sleep(limits::INGRESS_STATUS_INTERVAL).await;
-        let table = Arc::clone(&*shared.table.read());
-        let Some(secrets) = shared.certificates.secret_states() else { continue };
-        let errors = shared.pool.failures.confirmed();
+        let Some(inputs) = Inputs::of(shared) else { continue };
+        if last.as_ref().is_some_and(|last| last.is_same(&inputs)) {
+            continue;
+        }
 
-        // Secrets are reloaded periodically, so this also notices a certificate that has expired.
-        if errors != last_errors
-            || inputs.as_ref().is_none_or(|last| !Arc::ptr_eq(&last.0, &table) || !Arc::ptr_eq(&last.1, &secrets))
+        let state = State {
+            inputs: &inputs,
+            certificates: &shared.certificates,
+            service: &|key| views.services.get(key),
+            now: clock::unix_seconds(),
+        };
+        let report = state.report();
+        if !sender
+            .borrow()
+            .as_ref()
+            .is_some_and(|sent| sent.digest == report.digest && sent.failures == report.failures)
         {
-            let state = State {
-                table: &table,
-                certificates: &shared.certificates,
-                secrets: &secrets,
-                errors: &errors,
-                service: &|key| views.services.get(key),
-                now: clock::unix_seconds(),
-            };
-            let ingresses = state.ingresses();
-            let mut hasher = DefaultHasher::new();
-            ingresses.hash(&mut hasher);
-            report.digest = format!("{:016x}", hasher.finish());
-            report.ingresses = Some(Arc::new(ingresses));
+            sender.send_replace(Some(report));
         }
-        report.failures = connection_failures(&table, &errors);
-        last_errors = errors;
-        inputs = Some((table, secrets));
-
-        let is_sent = |sent: &Report| sent.digest == report.digest && sent.failures == report.failures;
-        if !sender.borrow().as_ref().is_some_and(is_sent) {
-            sender.send_replace(Some(report.clone()));
-        }
+        last = Some(inputs);
     }
 }
 
@@ -75,8 +95,7 @@ async fn probe_suspects(shared: &Shared) {
             continue;
         }
 
-        let table = Arc::clone(&*shared.table.read());
-        let backends = backend_addresses(&table);
+        let backends = backend_addresses(shared);
         let probes = pool.failures.due(|address| backends.contains(&address)).into_iter().map(|peer| async move {
             match clock::timeout(limits::INGRESS_CONNECT, pool.probe(peer)).await {
                 Ok(Ok(())) => (),
@@ -88,64 +107,55 @@ async fn probe_suspects(shared: &Shared) {
     }
 }
 
-fn backend_addresses(table: &Table) -> HashSet<SocketAddr> {
+fn backend_addresses(shared: &Shared) -> HashSet<SocketAddr> {
+    let table = Arc::clone(&*shared.table.read());
+    let gateways = Arc::clone(&*shared.gates.read());
     let declared = table.declared.iter().flat_map(|(_, declared)| declared);
     let backends = declared.flat_map(|one| std::iter::once(&one.backend).chain(&one.auth_backend));
-    backends.flat_map(|backend| backend.addresses()).copied().collect()
-}
-
-fn connection_failures(table: &Table, errors: &HashMap<Peer, String>) -> Vec<ConnectionFailure> {
-    let mut failures = Vec::new();
-    if errors.is_empty() {
-        return failures;
-    }
-    for (ingress, declared) in &table.declared {
-        let mut seen = BTreeSet::new();
-        for Declared { status, backend, .. } in declared {
-            if !seen.insert((&status.service, &status.port)) {
-                continue;
-            }
-            let protocol = ingress.settings().backend_protocol.unwrap_or(backend.app_protocol);
-            let error_of =
-                |&address: &SocketAddr| errors.get(&Peer { address, protocol }).map(|error| (address, error));
-            let failed: Vec<(SocketAddr, &String)> = backend.addresses().iter().filter_map(error_of).collect();
-            let Some((address, error)) = failed.iter().min() else { continue };
-            failures.push(ConnectionFailure {
-                ingress: ingress.object.metadata.uid.clone().unwrap_or_default(),
-                service: status.service.clone(),
-                port: status.port.clone(),
-                address: Some(address.ip()),
-                error: format!("{error:.200}"),
-                is_total: failed.len() == backend.addresses().len(),
-            });
-        }
-    }
-    failures
+    backends.chain(gateways.backends.values()).flat_map(|backend| backend.addresses()).copied().collect()
 }
 
 /// What requests are served from.
 struct State<'a> {
-    table: &'a Table,
+    inputs: &'a Inputs,
     certificates: &'a Certificates,
-    secrets: &'a SecretStates,
-    /// Why pods accept no connections.
-    errors: &'a HashMap<Peer, String>,
     service: &'a dyn Fn(&Key) -> Option<Arc<Service>>,
     /// In seconds since 1970.
     now: i64,
 }
 
 impl State<'_> {
+    fn report(&self) -> Report {
+        let mut all = self.ingresses();
+        let mut failures = self.failures_of_ingresses();
+        for ((key, port), backend) in &self.inputs.gateways.backends {
+            let id = backend_id(&key.namespace, &key.name, *port);
+            let mut route = Route { service: key.name.clone(), port: port.to_string(), ..Route::default() };
+            route.problems = self.backend_problem(&key.namespace, &route, backend).into_iter().collect();
+            failures.extend(self.connection_failure(&id, &route, backend, backend.app_protocol));
+            all.insert(id, IngressReport { generation: 0, routes: vec![route] });
+        }
+
+        let mut hasher = DefaultHasher::new();
+        all.hash(&mut hasher);
+        Report {
+            digest: format!("{:016x}", hasher.finish()),
+            ingresses: Some(Arc::new(all)),
+            failures,
+            ..Report::default()
+        }
+    }
+
     /// Leaves out an Ingress whose Secrets have not been read yet, and the substitute of one that causes a panic.
     fn ingresses(&self) -> Ingresses {
         let mut all = Ingresses::new();
-        for (ingress, declared) in &self.table.declared {
+        for ((ingress, declared), auth_failure) in self.inputs.table.declared.iter().zip(&self.inputs.auth_failures) {
             let object = &*ingress.object;
             let mut secrets = ingresses::secrets(object).into_iter().chain(ingresses::auth_secret(object));
             if let Some(uid) = &object.metadata.uid
-                && secrets.all(|key| self.secrets.contains_key(&key))
+                && secrets.all(|key| self.inputs.secrets.contains_key(&key))
             {
-                let routes = declared.iter().map(|one| self.route(ingress, one)).collect();
+                let routes = declared.iter().map(|one| self.route(ingress, one, *auth_failure)).collect();
                 let generation = object.metadata.generation.unwrap_or_default();
                 all.insert(uid.clone(), IngressReport { generation, routes });
             }
@@ -153,12 +163,59 @@ impl State<'_> {
         all
     }
 
-    fn route(&self, ingress: &CompiledIngress, declared: &Declared) -> Route {
+    fn failures_of_ingresses(&self) -> Vec<ConnectionFailure> {
+        use BackendProtocol::{Grpc, Grpcs, Http, Https};
+
+        let mut failures = Vec::new();
+        for (ingress, declared) in &self.inputs.table.declared {
+            let uid = ingress.object.metadata.uid.as_deref().unwrap_or_default();
+            let mut seen = BTreeSet::new();
+            for Declared { status, backend, .. } in declared {
+                if !seen.insert((&status.service, &status.port)) {
+                    continue;
+                }
+                let failure = |protocol: BackendProtocol| self.connection_failure(uid, status, backend, protocol);
+                failures.extend(if ingresses::is_canary(&ingress.object) {
+                    // Its requests have the protocol of the main Ingress.
+                    [Http, Https, Grpc, Grpcs].into_iter().find_map(failure)
+                } else {
+                    failure(ingress.settings().backend_protocol.unwrap_or(backend.app_protocol))
+                });
+            }
+        }
+        failures
+    }
+
+    fn connection_failure(
+        &self,
+        id: &str,
+        route: &Route,
+        backend: &Backend,
+        protocol: BackendProtocol,
+    ) -> Option<ConnectionFailure> {
+        let errors = &self.inputs.errors;
+        let error_of = |&address: &SocketAddr| errors.get(&Peer { address, protocol }).map(|error| (address, error));
+        let failed: Vec<(SocketAddr, &String)> = backend.addresses().iter().filter_map(error_of).collect();
+        let (address, error) = failed.iter().min()?;
+        Some(ConnectionFailure {
+            ingress: id.to_owned(),
+            service: route.service.clone(),
+            port: route.port.clone(),
+            address: Some(address.ip()),
+            error: format!("{error:.200}"),
+            is_total: failed.len() == backend.addresses().len(),
+        })
+    }
+
+    fn route(&self, ingress: &CompiledIngress, declared: &Declared, auth_failure: Option<&str>) -> Route {
+        // A redirect needs no backend, but the API demands the name of one.
+        let needs_backend = ingress.settings().redirect.is_none();
+        let auth = self.auth_service_problem(ingress, declared).or_else(|| auth_failure.map(auth_url_problem));
         let found = [
             self.routing_problem(ingress, declared),
-            self.backend_problem(ingress, declared),
+            self.backend_problem(&ingress.key.namespace, &declared.status, &declared.backend).filter(|_| needs_backend),
             self.certificate_problem(ingress, &declared.status.host),
-            self.auth_service_problem(ingress, declared).or_else(|| self.users_problem(ingress)),
+            auth.or_else(|| self.users_problem(ingress)),
         ];
         Route { problems: found.into_iter().flatten().collect(), ..declared.status.clone() }
     }
@@ -171,7 +228,7 @@ impl State<'_> {
             return Some(Problem::failing(reason::INVALID_PATH, "the path is not a supported regular expression"));
         }
 
-        let other = self.table.rival(ingress, declared)?;
+        let other = self.inputs.table.rival(ingress, declared)?;
         let name = if other.key.namespace == ingress.key.namespace {
             format!("Ingress {}", other.key.name)
         } else {
@@ -185,13 +242,12 @@ impl State<'_> {
         Some(Problem::failing(reason::PATH_CONFLICT, format!("{name} {effect}")))
     }
 
-    fn backend_problem(&self, ingress: &CompiledIngress, declared: &Declared) -> Option<Problem> {
-        // A redirect needs no backend, but the API demands the name of one.
-        if declared.backend.has_pods() || ingress.settings().redirect.is_some() {
+    fn backend_problem(&self, namespace: &str, route: &Route, backend: &Backend) -> Option<Problem> {
+        if backend.has_pods() {
             return None;
         }
-        let Route { service: name, port, .. } = &declared.status;
-        let service = (self.service)(&Key::new(ingress.key.namespace.as_str(), name.as_str()));
+        let Route { service: name, port, .. } = route;
+        let service = (self.service)(&Key::new(namespace, name.as_str()));
         Some(match backend_problem(name, port, service.as_deref()) {
             Some(message) => Problem::failing(reason::INVALID_BACKEND, message),
             None => Problem::failing(reason::NO_ENDPOINTS, format!("Service {name} has no ready pod")),
@@ -234,7 +290,7 @@ impl State<'_> {
         };
         let pods = declared.auth_backend.as_ref()?.addresses();
         let protocol = if origin.is_tls { BackendProtocol::Https } else { BackendProtocol::Http };
-        let is_usable = pods.iter().any(|&address| !self.errors.contains_key(&Peer { address, protocol }));
+        let is_usable = pods.iter().any(|&address| !self.inputs.errors.contains_key(&Peer { address, protocol }));
         // A redirect comes before authentication.
         if is_usable || settings.redirect.is_some() {
             return None;
@@ -250,7 +306,7 @@ impl State<'_> {
         } else {
             format!("the proxy cannot connect to any pod of Service {name}")
         };
-        Some(Problem::failing(reason::INVALID_AUTHENTICATION, format!("auth-url: {cause}, so requests get 500")))
+        Some(auth_url_problem(&cause))
     }
 
     fn users_problem(&self, ingress: &CompiledIngress) -> Option<Problem> {
@@ -262,9 +318,13 @@ impl State<'_> {
     }
 
     fn secret_problem(&self, key: &Key) -> Option<String> {
-        let error = self.secrets.get(key)?.as_ref()?;
+        let error = self.inputs.secrets.get(key)?.as_ref()?;
         Some(format!("Secret {} cannot be used: {error:.200}", key.name))
     }
+}
+
+fn auth_url_problem(cause: &str) -> Problem {
+    Problem::failing(reason::INVALID_AUTHENTICATION, format!("auth-url: {cause}, so requests get 500"))
 }
 
 #[cfg(test)]
@@ -288,12 +348,37 @@ mod tests {
         let served: Vec<_> = names.iter().map(compile).collect();
         let slices = Slices::of(&[]);
         let table = Table::build(&served, Ownership::Off, &mut Backends::new(|_: &Key| None, &slices, ("n", "")));
-        let certificates = Certificates::new().expect("made");
-
-        let errors = &HashMap::new();
-        let state = State { table: &table, certificates: &certificates, secrets, errors, service: &|_| None, now: 0 };
-        let report = state.ingresses().remove(names.last()?.1)?;
+        let all = reported(table, Gateways::default(), secrets);
+        let report = all.get(names.last()?.1)?;
         Some(report.routes[0].problems.iter().map(|problem| problem.message.clone()).collect())
+    }
+
+    fn reported(table: Table, gateways: Gateways, secrets: &SecretStates) -> Arc<Ingresses> {
+        let inputs = Inputs {
+            auth_failures: vec![None; table.declared.len()],
+            table: Arc::new(table),
+            gateways: Arc::new(gateways),
+            secrets: Arc::new(secrets.clone()),
+            errors: HashMap::new(),
+        };
+        let certificates = Certificates::new().expect("made");
+        let state = State { inputs: &inputs, certificates: &certificates, service: &|_| None, now: 0 };
+        state.report().ingresses.expect("a whole report")
+    }
+
+    #[test]
+    fn backends_of_gateways_are_reported() {
+        let backends = json!([{ "namespace": "a", "name": "web", "port": 80 }, { "port": 80 }]);
+        let config = json!({ "routes": [{ "rules": [{ "backendRefs": backends }] }] });
+        let mut gateways = Gateways::default();
+        gateways.add(
+            &Service::default(),
+            &serde_json::from_value(config).expect("a Gateway"),
+            &mut Backends::new(|_: &Key| None, &Slices::of(&[]), ("n", "")),
+        );
+        let all = reported(Table::default(), gateways, &SecretStates::new());
+        assert_eq!(all.len(), 1);
+        assert_eq!(all["a/web:80"].routes[0].problems[0].reason, reason::INVALID_BACKEND);
     }
 
     #[test]

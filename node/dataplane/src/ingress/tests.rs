@@ -633,6 +633,34 @@ async fn open_connection_follows_changes_of_its_gateway() {
 }
 
 #[tokio::test]
+async fn client_that_stops_within_a_replayable_body_is_disconnected() {
+    let mut stream = serve_in_memory(gateway_port(json!({})).await);
+    tokio::time::pause();
+    stream.write_all(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\npart").await.expect("sent");
+    let mut response = String::new();
+    let closed = clock::timeout(limits::INGRESS_REPLAY_PAUSE * 3, stream.read_to_string(&mut response)).await;
+    closed.expect("in time").expect("a response");
+    check(&response, 400, &["incomplete"]);
+}
+
+#[tokio::test]
+async fn failed_request_to_auth_url_is_reported_until_one_succeeds() {
+    let mut protected = ingress("/", "two", &[("auth-url", "http://$host/check")]);
+    protected["metadata"]["uid"] = "u".into();
+    let proxy = Proxy::start([protected, ingress("/check", "two", &[])]).await;
+
+    let mut reports = proxy.views.status.subscribe();
+    for (cookie, status, problems) in [("Cookie: session=broken", 500, 1), ("Cookie: session=good", 200, 0)] {
+        check(&proxy.get("/", &[cookie]).await, status, &[]);
+        let reported = reports.wait_for(|report| {
+            let own = report.as_ref().and_then(|report| report.ingresses.as_ref()?.get("u"));
+            own.is_some_and(|own| own.routes[0].problems.len() == problems)
+        });
+        assert!(matches!(clock::timeout(DEADLINE, reported).await, Ok(Ok(_))), "{cookie}");
+    }
+}
+
+#[tokio::test]
 async fn a_rewritten_host_replaces_that_of_the_client() {
     let port =
         gateway_port(json!({ "filters": [{ "type": "URLRewrite", "urlRewrite": { "hostname": "b.org" } }] })).await;

@@ -59,8 +59,8 @@ pub async fn check(
     table: &Table,
     pool: &Pool,
 ) -> Result<Granted, Box<ProxyResponse>> {
-    let asked = clock::timeout(limits::INGRESS_AUTH, ask(auth, matched, table, pool)).await;
-    let failure = match asked.unwrap_or_else(|_| Err("no response in time".to_owned())) {
+    let ingress = &matched.route.ingress;
+    let failure = match ask_and_record(auth, matched, table, pool).await {
         Ok((status, headers)) if status.is_success() => return Ok(Granted(headers)),
         Ok((status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), headers)) => {
             let mut response = match auth.signin.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED) {
@@ -74,20 +74,47 @@ pub async fn check(
         Ok((status, _)) => format!("status {status} is neither 2xx, 401 nor 403"),
         Err(failure) => failure,
     };
-    let ingress = &matched.route.ingress;
     if ingress.metrics.may_log() {
         tracing::warn!(ingress = %ingress.key, error = failure, "external authentication failed; requests get 500");
     }
     Err(Box::new(own(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service for this address failed\n")))
 }
 
-async fn ask(
+/// As [`ask`], and keeps the outcome for the status of the Ingress.
+async fn ask_and_record(
     auth: &ExternalAuth,
     matched: &Matched<'_>,
     table: &Table,
     pool: &Pool,
 ) -> Result<(StatusCode, HeaderMap), String> {
     let request = subrequest(auth, matched).map_err(|error| format!("auth-url: {error}"))?;
+    let failure = &matched.route.ingress.auth_failure;
+    let asked = clock::timeout(limits::INGRESS_AUTH, ask(request, auth, matched, table, pool)).await;
+    match &asked {
+        Ok(Ok((status, _))) => match status.as_u16() {
+            200..=299 | 401 | 403 => failure.clear(),
+            // A single client can cause these.
+            400 | 413 | 414 | 429 | 431 => (),
+            _ => failure.record("the response is neither 2xx, 401 nor 403"),
+        },
+        Ok(Err(_)) => match auth.server {
+            AuthServer::Remote(_) => failure.record("the name lookup, the connection or the TLS handshake fails"),
+            AuthServer::SameHost => failure.record("this host has no working rule without authentication for its path"),
+            // Its pods are probed, which also shows when they are back.
+            AuthServer::Service { .. } => (),
+        },
+        Err(_) => failure.record("there is no response in time"),
+    }
+    asked.unwrap_or_else(|_| Err("no response in time".to_owned()))
+}
+
+async fn ask(
+    request: Request<RequestBody>,
+    auth: &ExternalAuth,
+    matched: &Matched<'_>,
+    table: &Table,
+    pool: &Pool,
+) -> Result<(StatusCode, HeaderMap), String> {
     let forwarding = match (&auth.server, &matched.route.auth_backend) {
         (AuthServer::Remote(origin), _) => {
             return Ok(head_of(ask_remote(origin, request).await.map_err(|error| Chain(&error).to_string())?).await);
