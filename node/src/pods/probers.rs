@@ -22,6 +22,9 @@ use super::plan::{Probed, StopReason};
 use super::probes::{self, Counter, Kind, ProbeResult, Target, Timing};
 use crate::pod_spec::members::{self, Member};
 
+/// The shortest pause between the readiness probes of a container that is starting.
+const STARTING_PAUSE: Duration = Duration::from_millis(200);
+
 type Found = Arc<Mutex<BTreeMap<String, Probed>>>;
 
 /// Probe tasks of one pod.
@@ -180,6 +183,12 @@ fn first_delay(kind: Kind, initial_delay: Duration, age: Duration, has_started: 
     Some(initial_delay.saturating_sub(age))
 }
 
+/// Returns the pause after a readiness probe of a container that has not passed one yet. The first probe usually comes
+/// before the program listens, and a whole period would add 10 s to each start.
+fn pause_while_starting(probed_for: Duration, period: Duration) -> Duration {
+    (probed_for / 3).max(STARTING_PAUSE).min(period)
+}
+
 struct Task {
     context: Arc<Context>,
     pod: Arc<Pod>,
@@ -208,6 +217,9 @@ impl Task {
         if self.kind != Kind::Startup {
             self.started.cancelled().await;
         }
+        let began = clock::now();
+        let mut is_starting = self.kind == Kind::Readiness && !self.adopted_agent_restart();
+        let mut next_event = began;
         loop {
             let mut outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
             if matches!(outcome, ProbeResult::Failure(_))
@@ -217,9 +229,13 @@ impl Task {
                 outcome = ProbeResult::Unknown(format!("the node does not have its address {}", self.target.ip));
             }
 
-            let event = |reason, what: &str, text: &str| {
-                let text = format!("{} probe {what}: {text}", self.kind.word());
-                self.context.recorder.warning(self.about.clone(), reason, text);
+            is_starting &= matches!(outcome, ProbeResult::Failure(_));
+            let mut event = |reason, what: &str, text: &str| {
+                if !is_starting || clock::now() >= next_event {
+                    next_event = clock::now() + pace.period;
+                    let text = format!("{} probe {what}: {text}", self.kind.word());
+                    self.context.recorder.warning(self.about.clone(), reason, text);
+                }
             };
             match &outcome {
                 ProbeResult::Success => (),
@@ -233,7 +249,8 @@ impl Task {
             {
                 return;
             }
-            clock::sleep(pace.period).await;
+            let pause = if is_starting { pause_while_starting(began.elapsed(), pace.period) } else { pace.period };
+            clock::sleep(pause).await;
         }
     }
 
@@ -302,5 +319,11 @@ mod tests {
         assert_eq!(first_delay(Kind::Startup, seconds(60), seconds(480), true), None);
         assert_eq!(first_delay(Kind::Startup, seconds(60), seconds(20), false), Some(seconds(40)));
         assert_eq!(first_delay(Kind::Liveness, seconds(60), seconds(480), true), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn starting_container_is_probed_soon_and_then_at_its_period() {
+        let pause = |seconds| pause_while_starting(Duration::from_secs(seconds), Duration::from_secs(10)).as_millis();
+        assert_eq!([0, 3, 600].map(pause), [200, 1000, 10_000]);
     }
 }
