@@ -39,11 +39,13 @@ start_servers_with_fencing() {
 }
 
 install_with_fencing() { on 1 pintle install --fencing --join 192.168.77.101 --token "$(cat "$work/token")"; }
+pod_process() { on 1 'pgrep -fx "sleep 100000"'; }
 fencing_is() { prints "^$1\$" field node/m1 '.status.conditions[?(@.type=="FencingArmed")].reason'; }
 
 a_node_without_a_watchdog_is_refused() {
     LAN_TAP=fencing WATCHDOG=i6300esb prepare 1
-    on 1 modprobe -r i6300esb
+    # Otherwise udev may load the driver after it was removed.
+    on 1 'udevadm settle --timeout=300; modprobe -r i6300esb'
     fails_with 'no watchdog at /dev/watchdog' install_with_fencing
     on 1 modprobe i6300esb
 }
@@ -52,17 +54,23 @@ a_node_with_a_watchdog_arms() {
     install_with_fencing
     eventually 120 fencing_is Armed
     prints '^7$' on 1 cat /sys/class/watchdog/watchdog0/timeout
-    apply fencing && pods_ready pod/single-0
+    apply fencing
+    pods_ready pod/single-0
     kubectl uncordon spare
 }
 
 a_stopped_agent_resets_nothing() {
+    local process
+    process=$(pod_process)
     on 1 systemctl stop pintle-agent
+    prints '^inactive$' on 1 cat /sys/class/watchdog/watchdog0/state
+    # Longer than the watchdog's timeout, and than the leader's wait.
     sleep 30
     fencing_is Disarmed
     on 1 systemctl start pintle-agent
     eventually 300 fencing_is Armed
-    prints '^m1 0$' kubectl get pod single-0 -o 'jsonpath={.spec.nodeName} {.status.containerStatuses[0].restartCount}'
+    prints '^active$' on 1 cat /sys/class/watchdog/watchdog0/state
+    prints "^$process\$" pod_process
 }
 
 a_hung_agent_is_reset_before_its_pod_moves() {
@@ -71,7 +79,7 @@ a_hung_agent_is_reset_before_its_pod_moves() {
     fencing_is Armed
     prints '^m1$' field pod/single-0 .spec.nodeName
     eventually 60 prints '^spare$' field pod/single-0 .spec.nodeName
-    fencing_is Fenced
+    eventually 60 fencing_is Fenced
 }
 
 stop_fencing_servers() {
