@@ -183,10 +183,12 @@ pub fn start_selected(
         .waits_for(dependencies::policy_of_namespace);
     runtime.build(ingresses::IngressService::new).keyed_by(reflectors.of::<Service>());
     runtime.build(ingresses::Addresses::new);
-    runtime.scope(|runtime, context| {
+    let backends = runtime.scope(|runtime, context| {
         let reports = ingresses::ProxyReports::new(context);
+        let backends = reports.backends_of_gateways();
         runtime.build(|context| ingresses::IngressStatus::new(context, Arc::clone(&reports)));
         runtime.add_loop("ingress-reports", move |lead| Arc::clone(&reports).poll(lead));
+        backends
     });
     runtime.build(ingresses::IngressEndpoints::new).keyed_by(reflectors.of::<Service>());
     runtime.scope(|runtime, context| {
@@ -194,7 +196,7 @@ pub fn start_selected(
         let (name, gateways) = if options.acme.is_some() && !selection.needs("gateways") {
             ("gateway-watches", Arc::new(gateways::Gateways::read_only(context)))
         } else {
-            ("gateways", Arc::new(gateways::Gateways::new(context)))
+            ("gateways", Arc::new(gateways::Gateways::new(context).reporting(backends)))
         };
         runtime.scope(|runtime, context| {
             let orders = Arc::new(acme::Orders::new(context, options.acme, gateways.served()));

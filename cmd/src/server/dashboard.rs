@@ -82,7 +82,9 @@ impl Routes {
         let (visitor, query) = (Visitor { api: self.api.clone(), user }, Query::parse(request.uri.query()));
         let result = match (&request.method, request.uri.path().strip_prefix(API).unwrap_or_default().trim_matches('/'))
         {
-            (&Method::GET, "health") => pintle_dashboard::health(&self.reflectors, &visitor, query.text("namespace")),
+            (&Method::GET, "health") => {
+                pintle_dashboard::health_with_routes(&self.reflectors, &visitor, query.text("namespace")).await
+            }
             (&Method::GET, "sockets") => {
                 self.sockets(&visitor.user, ["namespace", "pod", "service"].map(|name| query.text(name))).await
             }

@@ -6,6 +6,7 @@
 //!
 //! Invariants: only Gateways whose class names this controller are touched. A status is written only if it changed.
 
+mod backends;
 mod hosts;
 mod isolation;
 mod listeners;
@@ -28,14 +29,14 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource};
 use parking_lot::Mutex;
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::failures::Failure;
 use pintle_client::object::{reference, time_now};
 use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Key, Recorder, SharedReflector, progress};
-use pintle_rules::gateways::api::{GROUP, Gateway, GatewayClass, HttpRoute, ReferenceGrant};
+use pintle_rules::gateways::api::{GROUP, Gateway, GatewayClass, HttpRoute, ReferenceGrant, RouteStatus};
 use pintle_rules::gateways::{CONTROLLER, OF};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -43,6 +44,7 @@ use tokio::sync::watch;
 
 use crate::limits;
 use crate::runtime::{Context, Lead, Reports, api, delete_same, is_already_exists, is_conflict, is_not_found};
+pub(crate) use backends::BackendStatuses;
 pub(crate) use plan::service_of;
 use plan::{Plan, World};
 use references::Named;
@@ -61,6 +63,9 @@ pub struct Gateways {
     recorder: Recorder,
     /// The writes that keep failing.
     reports: Mutex<Reports>,
+    backends: watch::Receiver<Option<BackendStatuses>>,
+    /// When each problem of a route's backends was last recorded as an Event, by the route's UID and the message.
+    recorded: Mutex<BTreeMap<(Option<String>, String), Instant>>,
     is_read_only: bool,
 }
 
@@ -100,6 +105,8 @@ impl Gateways {
             served: watch::Sender::default(),
             recorder: context.recorder("gateways"),
             reports: Mutex::default(),
+            backends: watch::channel(None).1,
+            recorded: Mutex::default(),
             is_read_only: false,
         }
     }
@@ -107,6 +114,11 @@ impl Gateways {
     /// As [`new`](Self::new), but only keeps [`served`](Self::served) current, and changes no object.
     pub(crate) fn read_only(context: &Context) -> Self {
         Self { is_read_only: true, ..Self::new(context) }
+    }
+
+    /// Makes routes show what the proxies report about their backends.
+    pub(crate) fn reporting(self, backends: watch::Receiver<Option<BackendStatuses>>) -> Self {
+        Self { backends, ..self }
     }
 
     /// The Gateways that agents serve; `None` until this server has planned once in its current term.
@@ -224,6 +236,7 @@ impl Gateways {
         let mut kinds =
             (views.classes.changes(), views.gateways.changes(), views.routes.changes(), views.grants.changes());
         let mut others = (self.services.changes(), self.namespaces.changes(), self.secrets.changes());
+        let mut backends = self.backends.clone();
         let mut failures = Vec::new();
         loop {
             let is_done = self.reconcile(views, &mut failures, lead).await;
@@ -243,6 +256,7 @@ impl Gateways {
                     () = others.0.changed() => (),
                     () = others.1.changed() => (),
                     () = others.2.changed() => (),
+                    Ok(()) = backends.changed() => (),
                     () = clock::sleep(wait) => (),
                 }
             };
@@ -279,7 +293,7 @@ impl Gateways {
         });
         *failures = isolated.failures;
 
-        let Plan { classes, gateways, routes, mut services } = isolated.plan;
+        let Plan { classes, gateways, mut routes, mut services } = isolated.plan;
         for gateway in unknown {
             services.entry(service_of(&gateway)).or_insert(None);
         }
@@ -290,6 +304,7 @@ impl Gateways {
             return true;
         }
 
+        self.report_backends(&mut routes, lead.term);
         let mut is_done = self.reconcile_services(services, lead).await;
         for (class, status) in classes {
             is_done &= self.write_status(Api::all(lead.client.clone()), &*class, &class.status, &status).await;
@@ -301,6 +316,23 @@ impl Gateways {
             is_done &= self.write_status(namespaced(lead, &*route), &*route, &route.status, &status).await;
         }
         is_done
+    }
+
+    /// Adds the condition about their backends to the statuses of routes, and records its problems as Events.
+    fn report_backends(&self, routes: &mut [(Arc<HttpRoute>, RouteStatus)], term: u64) {
+        let statuses = self.backends.borrow();
+        let statuses = statuses.as_ref().filter(|statuses| statuses.term == term);
+        let mut recorded = self.recorded.lock();
+        let earlier = std::mem::take(&mut *recorded);
+        for (route, status) in routes {
+            let Some(problem) = backends::add_condition(route, status, statuses, time_now()) else { continue };
+            let key = (route.metadata.uid.clone(), problem.message.clone());
+            let at = earlier.get(&key).copied().filter(|at| at.elapsed() < limits::EVENT_REFRESH);
+            if at.is_none() {
+                self.recorder.warning(reference(&**route), &problem.reason, problem.message);
+            }
+            recorded.insert(key, at.unwrap_or_else(clock::now));
+        }
     }
 
     /// Creates, updates and deletes the Services of Gateways. A `None` in `wanted` leaves the existing Service
@@ -399,7 +431,7 @@ fn unknown_gateways(views: &Views) -> Vec<Key> {
     unknown
 }
 
-fn is_of_gateway(service: &Service) -> bool {
+pub(crate) fn is_of_gateway(service: &Service) -> bool {
     service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(OF))
 }
 

@@ -1,4 +1,4 @@
-//! Merges the reports of the proxies into the status of one Ingress. Pure.
+//! Merges the reports of the proxies into the status of one Ingress, or one backend of Gateways. Pure.
 //!
 //! Invariant: the status has no counts or times, so it changes only when a problem does.
 
@@ -16,16 +16,6 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    fn unknown(ingress: &Ingress, why: &str) -> Self {
-        let status = Status {
-            uid: ingress.metadata.uid.clone().unwrap_or_default(),
-            observed_generation: ingress.metadata.generation.unwrap_or_default(),
-            unknown: Some(why.to_owned()),
-            ..Status::default()
-        };
-        Self { status, are_policies_enforced: false }
-    }
-
     pub fn is_about(&self, ingress: &Ingress) -> bool {
         ingress.metadata.uid.as_deref().unwrap_or_default() == self.status.uid
             && ingress.metadata.generation.unwrap_or_default() == self.status.observed_generation
@@ -34,11 +24,20 @@ impl Observed {
 
 /// Merges the `reports` of these nodes. A node that does not respond has none.
 pub(super) fn observe(ingress: &Ingress, reports: &[(&str, Option<&Report>)]) -> Observed {
-    let mut observed = Observed::unknown(ingress, "no ready node serves Ingresses");
+    let meta = &ingress.metadata;
+    observe_entry(meta.uid.as_deref().unwrap_or_default(), meta.generation.unwrap_or_default(), reports)
+}
+
+/// As [`observe`], for the entry `id` of the reports.
+pub(super) fn observe_entry(id: &str, generation: i64, reports: &[(&str, Option<&Report>)]) -> Observed {
+    let status = Status {
+        uid: id.to_owned(),
+        observed_generation: generation,
+        unknown: reports.is_empty().then(|| "no ready node serves Ingresses".to_owned()),
+        ..Status::default()
+    };
+    let mut observed = Observed { status, are_policies_enforced: false };
     let status = &mut observed.status;
-    if !reports.is_empty() {
-        status.unknown = None;
-    }
 
     for (node, report) in reports {
         let Some(report) = report else {

@@ -12,6 +12,7 @@
 mod merge;
 mod plan;
 mod policies;
+mod policy_views;
 mod problems;
 mod reports;
 mod status;

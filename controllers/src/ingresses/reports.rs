@@ -6,16 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::RwLock;
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_client::{Key, SharedReflector, ingresses};
-use pintle_rules::ingress_status::{Ingresses, PATH, Report};
+use pintle_rules::ingress_status::{Ingresses, PATH, Report, Status, backend_namespace};
+use tokio::sync::watch;
 
 use super::merge::{self, Observed};
 use super::plan::NodeEndpoint;
+use super::policy_views::PolicyViews;
+use crate::gateways::{BackendStatuses, is_of_gateway};
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{Context, Intake, Lead};
@@ -25,6 +28,9 @@ pub(crate) struct ProxyReports {
     ingresses: SharedReflector<Ingress>,
     classes: SharedReflector<IngressClass>,
     nodes: SharedReflector<Node>,
+    services: SharedReflector<Service>,
+    policy_views: PolicyViews,
+    backends: watch::Sender<Option<BackendStatuses>>,
     /// The result of the last round, with its term.
     observed: RwLock<(u64, BTreeMap<Key, Observed>)>,
     intake: OnceLock<Intake>,
@@ -48,6 +54,9 @@ impl ProxyReports {
             ingresses: all.of(),
             classes: all.of(),
             nodes: all.of(),
+            services: all.of(),
+            policy_views: PolicyViews::new(context),
+            backends: watch::Sender::default(),
             observed: RwLock::default(),
             intake: OnceLock::new(),
         })
@@ -63,6 +72,10 @@ impl ProxyReports {
         let observed = self.observed.read();
         let found = observed.1.get(&Key::of(&ingress.metadata))?;
         (observed.0 == term && found.is_about(ingress)).then(|| found.clone())
+    }
+
+    pub(crate) fn backends_of_gateways(&self) -> watch::Receiver<Option<BackendStatuses>> {
+        self.backends.subscribe()
     }
 
     /// The ready nodes that serve Ingresses.
@@ -82,7 +95,8 @@ impl ProxyReports {
             let mut served = self.ingresses.list();
             served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
 
-            let nodes = if served.is_empty() { Vec::new() } else { self.serving_nodes() };
+            let has_gateways = self.services.in_namespace("kube-system").iter().any(|service| is_of_gateway(service));
+            let nodes = if served.is_empty() && !has_gateways { Vec::new() } else { self.serving_nodes() };
             let names: BTreeSet<String> = nodes.iter().filter_map(|node| node.metadata.name.clone()).collect();
             let known = known(&polled);
             select(&mut polled, &names, &mut cursor);
@@ -91,17 +105,23 @@ impl ProxyReports {
                 requests.push(node.refresh(&lead, &known));
             }
             futures::future::join_all(requests).await;
-            self.publish(&served, &polled);
+            self.publish(&served, &nodes, &polled, lead.term);
         }
     }
 
-    fn publish(&self, served: &[Arc<Ingress>], polled: &[Polled]) {
+    fn publish(&self, served: &[Arc<Ingress>], nodes: &[Arc<Node>], polled: &[Polled], term: u64) {
         let decided = polled.iter().filter(|node| node.report.is_some() || node.is_overdue());
         let reports: Vec<(&str, Option<&Report>)> =
             decided.map(|node| (node.name.as_str(), node.report.as_ref())).collect();
         // After a failover, the agents may still be reconnecting.
         if reports.is_empty() && !polled.is_empty() {
             return;
+        }
+
+        let backends = Some(BackendStatuses { term, by_id: self.observe_backends(nodes, &reports) });
+        let has_changed = *self.backends.borrow() != backends;
+        if has_changed {
+            self.backends.send_replace(backends);
         }
 
         let new: BTreeMap<Key, Observed> =
@@ -113,6 +133,25 @@ impl ProxyReports {
         if let Some(intake) = self.intake.get() {
             changed.into_iter().for_each(|key| intake.add(key));
         }
+    }
+
+    /// The status of each backend of Gateways that some proxy reports.
+    fn observe_backends(&self, nodes: &[Arc<Node>], reports: &[(&str, Option<&Report>)]) -> BTreeMap<String, Status> {
+        let mut by_namespace: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for id in reports.iter().filter_map(|&(_, report)| report?.ingresses.as_deref()).flat_map(BTreeMap::keys) {
+            if let Some(namespace) = backend_namespace(id) {
+                by_namespace.entry(namespace).or_default().insert(id.as_str());
+            }
+        }
+
+        let mut statuses = BTreeMap::new();
+        for (namespace, ids) in by_namespace {
+            let mut all: Vec<Observed> = ids.into_iter().map(|id| merge::observe_entry(id, 0, reports)).collect();
+            let enforced = all.iter_mut().filter(|one| one.are_policies_enforced);
+            self.policy_views.add_problems(namespace, nodes, enforced.flat_map(|one| &mut one.status.routes));
+            statuses.extend(all.into_iter().map(|one| (one.status.uid.clone(), one.status)));
+        }
+        statuses
     }
 }
 

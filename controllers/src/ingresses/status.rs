@@ -4,29 +4,24 @@
 //! status until it has polled the proxies.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use pintle_api::ingress::hosts::Ownership;
 use pintle_base::clock::{self, Instant};
-use pintle_client::addresses::families;
 use pintle_client::object::reference;
 use pintle_client::{Index, Key, Recorder, SharedReflector, ingresses};
-use pintle_rules::ingress_status::{ANNOTATION, Problem, Route, Status};
-use pintle_rules::proxy_policies::{self, Identity};
+use pintle_rules::ingress_status::{ANNOTATION, Problem, Status};
 use serde_json::json;
 
 use super::merge::{self, Observed};
-use super::policies::Policies;
+use super::policy_views::PolicyViews;
 use super::reports::ProxyReports;
 use super::{index_by, plan, problems};
-use crate::endpointslice::plan::SERVICE_NAME;
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
 
@@ -36,9 +31,7 @@ pub(crate) struct IngressStatus {
     services: SharedReflector<Service>,
     secrets: SharedReflector<Secret>,
     policies: SharedReflector<NetworkPolicy>,
-    slices: SharedReflector<EndpointSlice>,
-    pods: SharedReflector<Pod>,
-    namespaces: SharedReflector<Namespace>,
+    policy_views: PolicyViews,
     by_host: Index<Ingress>,
     reports: Arc<ProxyReports>,
     recorder: Recorder,
@@ -64,9 +57,7 @@ impl IngressStatus {
             services: all.of(),
             secrets: all.of(),
             policies: all.of(),
-            slices: all.of(),
-            pods: all.of(),
-            namespaces: all.of(),
+            policy_views: PolicyViews::new(context),
             reports,
             recorder: context.recorder("ingress-controller"),
             recorded: Mutex::default(),
@@ -83,59 +74,6 @@ impl IngressStatus {
             has_owners: ingresses::ownership(&self.classes) != Ownership::Off,
         };
         problems::of(ingress, &ingresses::annotations(ingress), &lookup)
-    }
-
-    /// Adds the policies that block the routes. They come first, because they explain a failed connection.
-    fn add_policies(&self, namespace: &str, policies: Vec<Arc<NetworkPolicy>>, routes: &mut [Route]) {
-        let classes = self.classes.list();
-        let nodes = self.reports.serving_nodes();
-        let nodes =
-            nodes.iter().filter_map(|node| Some((node.metadata.name.clone()?, proxy_policies::addresses(node))));
-        let policies = Policies {
-            policies,
-            identities: Identity::all(&classes, &|name| {
-                self.namespaces.get(&Key::cluster(name))?.metadata.labels.clone()
-            }),
-            nodes: nodes.collect(),
-            is_enforced_locally: proxy_policies::is_enforced_locally(&classes),
-        };
-
-        let mut by_backend: BTreeMap<(String, String), Option<Problem>> = BTreeMap::new();
-        for route in routes {
-            let problem = by_backend.entry((route.service.clone(), route.port.clone())).or_insert_with(|| {
-                let pods = self.backend_pods(namespace, route).unwrap_or_default();
-                let found = pods.iter().filter_map(|(pod, target)| policies.problem(&route.service, pod, *target));
-                found.min_by_key(|problem| (!problem.failing, problem.message.clone()))
-            });
-            if let Some(problem) = problem {
-                route.problems.insert(0, problem.clone());
-            }
-        }
-    }
-
-    /// The first pods of a route's backend, each with the address to which the proxy connects.
-    fn backend_pods(&self, namespace: &str, route: &Route) -> Option<Vec<(Arc<Pod>, SocketAddr)>> {
-        let service = self.services.get(&Key::new(namespace, route.service.as_str()))?;
-        let mut ports = service.spec.as_ref()?.ports.iter().flatten();
-        let port = ports.find(|port| port.name.as_ref() == Some(&route.port) || port.port.to_string() == route.port)?;
-        let port_name = port.name.as_deref().unwrap_or_default();
-        let family = *families(&service).first()?;
-
-        let mut pods = Vec::new();
-        for slice in self.slices.in_namespace(namespace) {
-            if service_name(&slice) != Some(route.service.as_str()) || slice.address_type != family.name() {
-                continue;
-            }
-            let target =
-                slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
-            let Some(target) = target.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
-            let found = slice.endpoints.iter().flatten().filter_map(|endpoint| {
-                let pod = self.pods.get(&Key::new(namespace, endpoint.target_ref.as_ref()?.name.as_deref()?))?;
-                Some((pod, SocketAddr::new(endpoint.addresses.first()?.parse().ok()?, target)))
-            });
-            pods.extend(found.take(limits::INGRESS_POLICY_PODS - pods.len()));
-        }
-        Some(pods)
     }
 
     /// Records one Event for each reason whose message is new, and repeats those that last.
@@ -212,10 +150,12 @@ impl Controller for IngressStatus {
             return Ok(Outcome::Done);
         };
 
-        let policies = self.policies.in_namespace(&key.namespace);
-        let has_policies = are_policies_enforced && !policies.is_empty();
+        // A redirect connects to no pod.
+        let has_policies = are_policies_enforced
+            && !self.policies.in_namespace(&key.namespace).is_empty()
+            && ingresses::annotations(&ingress).settings.redirect.is_none();
         if has_policies {
-            self.add_policies(&key.namespace, policies, &mut status.routes);
+            self.policy_views.add_problems(&key.namespace, &self.reports.serving_nodes(), &mut status.routes);
         }
         merge::complete(&mut status, self.problems_of_objects(&ingress));
         self.record_events(key, &ingress, &status);
@@ -245,10 +185,6 @@ async fn write(ingress: &Ingress, status: Option<String>, lead: &Lead) -> Result
         Err(error) if !is_not_found(&error) => Err(api(format!("write the status of Ingress {key}"))(error)),
         _ => Ok(()),
     }
-}
-
-fn service_name(slice: &EndpointSlice) -> Option<&str> {
-    slice.metadata.labels.as_ref()?.get(SERVICE_NAME).map(String::as_str)
 }
 
 fn keys(ingresses: &[Arc<Ingress>]) -> Vec<Key> {

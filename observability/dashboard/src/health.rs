@@ -1,4 +1,4 @@
-//! The health of workloads, Ingresses and TLS certificates, from the informer caches.
+//! The health of workloads, Ingresses and TLS certificates, from the informer caches, and that of HTTPRoutes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,8 +13,10 @@ use pintle_api::status::Status;
 use pintle_base::clock;
 use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Key, Reflectors, ingresses};
-use pintle_rules::ingress_status;
-use serde::Serialize;
+use pintle_rules::gateways::CONTROLLER;
+use pintle_rules::gateways::api::{GROUP, HttpRoute};
+use pintle_rules::ingress_status::{self, ROUTE_CONDITION};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{Visitor, limits};
@@ -29,6 +31,23 @@ struct Tally {
     /// Those that cannot be judged: they have changed too recently, or their status is unknown.
     starting: usize,
     problems: Vec<Problem>,
+}
+
+impl Tally {
+    fn add(&mut self, kind: &str, meta: &ObjectMeta, state: State) {
+        self.total += 1;
+        match state {
+            State::Healthy => (),
+            State::Starting | State::Unknown(_) => self.starting += 1,
+            State::Failing(_) => self.failing += 1,
+        }
+        if let State::Unknown(text) | State::Failing(text) = state
+            && self.problems.len() < limits::TROUBLES
+        {
+            let Key { namespace, name } = key(meta);
+            self.problems.push(Problem { kind: kind.to_owned(), namespace, name, text });
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -60,8 +79,58 @@ struct Reader<'a> {
 /// 400 for an invalid namespace.
 pub fn health(reflectors: &Reflectors, visitor: &dyn Visitor, namespace: &str) -> Result<Value, Status> {
     crate::check_namespace(namespace)?;
+    Ok(tallies(reflectors, visitor, namespace, None))
+}
+
+/// Internal. As [`health`], and counts the HTTPRoutes that pintle serves among the Ingresses.
+///
+/// # Errors
+/// 400 for an invalid namespace.
+#[doc(hidden)]
+pub async fn health_with_routes(
+    reflectors: &Reflectors,
+    visitor: &dyn Visitor,
+    namespace: &str,
+) -> Result<Value, Status> {
+    crate::check_namespace(namespace)?;
+    let routes = count_routes(visitor, namespace).await;
+    Ok(tallies(reflectors, visitor, namespace, routes))
+}
+
+/// Lists them through the API: their CRD is optional, so they have no shared cache. `None` without the CRD or the
+/// permission.
+async fn count_routes(visitor: &dyn Visitor, namespace: &str) -> Option<Tally> {
+    #[derive(Deserialize)]
+    struct List {
+        items: Vec<HttpRoute>,
+    }
+
+    let scope = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    let path = format!("/apis/{GROUP}/v1{scope}/httproutes");
+    if !visitor.may_get(&path) {
+        return None;
+    }
+    let list =
+        match clock::timeout(limits::ROUTES_TIMEOUT, visitor.get(format!("{path}?limit={}", limits::ROUTES))).await {
+            Ok(Ok(body)) => serde_json::from_slice::<List>(&body).ok(),
+            Ok(Err(refusal)) if refusal.code == 404 => return None,
+            _ => None,
+        };
+    // An unreadable list counts as one unknown route, so that not everything looks served.
+    let Some(list) = list else { return Some(Tally { total: 1, starting: 1, ..Tally::default() }) };
+
+    let mut tally = Tally::default();
+    for route in &list.items {
+        if let Some(state) = http_route(route, clock::unix_seconds()) {
+            tally.add(&format!("httproutes.{GROUP}"), &route.metadata, state);
+        }
+    }
+    Some(tally)
+}
+
+fn tallies(reflectors: &Reflectors, visitor: &dyn Visitor, namespace: &str, routes: Option<Tally>) -> Value {
     let (reader, now) = (Reader { reflectors, visitor, namespace }, clock::unix_seconds());
-    let (mut workloads, mut ingresses, mut certificates) = (None, None, None);
+    let (mut workloads, mut ingresses, mut certificates) = (None, routes, None);
     reader.count(&mut workloads, Selection::all(), |one| deployment(one, now));
     reader.count(&mut workloads, Selection::all(), |set: &StatefulSet| {
         let wanted = set.spec.as_ref().and_then(|spec| spec.replicas);
@@ -87,7 +156,7 @@ pub fn health(reflectors: &Reflectors, visitor: &dyn Visitor, namespace: &str) -
         }
     });
     reader.count(&mut certificates, Selection::fields("type=kubernetes.io/tls"), |one| certificate(one, now));
-    Ok(json!({"workloads": workloads, "ingresses": ingresses, "certificates": certificates}))
+    json!({"workloads": workloads, "ingresses": ingresses, "certificates": certificates})
 }
 
 impl Reader<'_> {
@@ -100,20 +169,8 @@ impl Reader<'_> {
         let path = K::url_path(&(), Some(self.namespace).filter(|namespace| !namespace.is_empty()));
         let Some(objects) = self.visitor.may_get(&path).then(|| self.list::<K>(selection)).flatten() else { return };
         let (tally, kind) = (tally.get_or_insert_default(), format!("{}.{}", K::plural(&()), K::group(&())));
-        tally.total += objects.len();
         for object in objects {
-            let state = state(&object);
-            match state {
-                State::Healthy => (),
-                State::Starting | State::Unknown(_) => tally.starting += 1,
-                State::Failing(_) => tally.failing += 1,
-            }
-            if let State::Unknown(text) | State::Failing(text) = state
-                && tally.problems.len() < limits::TROUBLES
-            {
-                let Key { namespace, name } = key(object.meta());
-                tally.problems.push(Problem { kind: kind.trim_end_matches('.').to_owned(), namespace, name, text });
-            }
+            tally.add(kind.trim_end_matches('.'), object.meta(), state(&object));
         }
     }
 
@@ -199,6 +256,21 @@ fn own_ingress(ingress: &Ingress, now: i64) -> State {
     if is_recent(&meta.creation_timestamp, now) { State::Starting } else { state }
 }
 
+/// `None` if the route names no Gateway that pintle serves.
+fn http_route(route: &HttpRoute, now: i64) -> Option<State> {
+    let parents = route.status.parents.iter().filter(|parent| parent.controller_name == CONTROLLER);
+    let conditions: Vec<_> = parents.flat_map(|parent| &parent.conditions).collect();
+    let failed = conditions.iter().find(|one| one.status == "False");
+    let state = match (failed, conditions.iter().find(|one| one.type_ == ROUTE_CONDITION)) {
+        (Some(failed), _) => State::Failing(failed.message.clone()),
+        (None, Some(reported)) if reported.status == "True" => return Some(State::Healthy),
+        (None, Some(reported)) => State::Unknown(format!("unknown: {}", reported.message)),
+        (None, None) if conditions.is_empty() => return None,
+        (None, None) => State::Unknown("unknown: the proxies have not reported".to_owned()),
+    };
+    Some(if is_recent(&route.metadata.creation_timestamp, now) { State::Starting } else { state })
+}
+
 fn has_address(ingress: &Ingress) -> bool {
     let addresses = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
     addresses.is_some_and(|addresses| !addresses.is_empty())
@@ -251,6 +323,19 @@ mod tests {
         assert_eq!(state(json!({"uid": "u"})), State::Healthy);
         assert_eq!(state(json!({"uid": "u", "routes": [route]})), State::Failing("a.org/: blocked".to_owned()));
         assert!(matches!(state(json!({"uid": "former"})), State::Unknown(_)));
+    }
+
+    #[test]
+    fn route_is_served_only_if_the_proxies_reach_its_backends() {
+        let state = |controller: &str, status: &str| {
+            let conditions = json!([{"type": ROUTE_CONDITION, "status": status, "message": "blocked"}]);
+            let route = json!({"status": {"parents": [{"controllerName": controller, "conditions": conditions}]}});
+            http_route(&serde_json::from_value(route).expect("a route"), 0)
+        };
+        assert_eq!(state(CONTROLLER, "True"), Some(State::Healthy));
+        assert_eq!(state(CONTROLLER, "False"), Some(State::Failing("blocked".to_owned())));
+        assert!(matches!(state(CONTROLLER, "Unknown"), Some(State::Unknown(_))));
+        assert_eq!(state("example.org/other", "False"), None);
     }
 
     #[test]

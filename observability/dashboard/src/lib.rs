@@ -27,6 +27,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 pub use health::health;
+#[doc(hidden)]
+pub use health::health_with_routes;
 
 /// The URL paths of the dashboard and of its API.
 pub const PAGE: &str = "/ui";

@@ -1,7 +1,13 @@
 //! The limits on responses (I11). Each is about what a person reads at once; the dashboard requests more as needed.
 
+use std::time::Duration;
+
 /// The number of groups of unready pods, and of unready nodes.
 pub const TROUBLES: usize = 100;
+/// The HTTPRoutes that Health reads. They are listed for each request.
+pub const ROUTES: usize = 500;
+/// Timeout for that list, which a broken conversion webhook can delay.
+pub const ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rows of the table of nodes.
 pub const NODES: usize = 100;
 /// Keys and folders below a prefix. Each folder costs two reads of the store.

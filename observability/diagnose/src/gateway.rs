@@ -1,11 +1,12 @@
 //! Explains why a Gateway or a route does not serve, from their conditions and the route's Services.
 
+use pintle_rules::ingress_status::{Problem, ROUTE_CONDITION, Status};
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, Verdict};
+use crate::ingress;
 use crate::inquiry::{Found, Inquiry, condition, items, names_of, quoted, text};
 use crate::kind::{GATEWAY_API, Kind, ObjectRef};
-use crate::service;
 
 /// The backends of a route that are followed.
 const FOLLOWED: usize = 8;
@@ -46,6 +47,7 @@ fn of_conditions(what: &str, conditions: &[Value]) -> Option<Finding> {
     let is_bad = |one: &&Value| {
         (one["status"] == "False") != matches!(text(one, "/type"), "Conflicted" | "OverlappingTLSConfig")
             && one["status"] != "Unknown"
+            && one["type"] != ROUTE_CONDITION
     };
     // `Programmed` only repeats the others.
     let bad = conditions.iter().filter(is_bad).min_by_key(|one| one["type"] == "Programmed")?;
@@ -98,6 +100,21 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, gateway: &Value) -> Finding {
     }
 }
 
+/// `None` for a route that pintle does not serve.
+fn status_of_proxies(parents: &[Value]) -> Option<Status> {
+    let found =
+        parents.iter().flat_map(|parent| items(parent, "/conditions")).find(|one| one["type"] == ROUTE_CONDITION)?;
+    let (reason, message) = (text(found, "/reason"), text(found, "/message"));
+    let mut status = Status::default();
+    match text(found, "/status") {
+        "True" if message.is_empty() => (),
+        "True" => status.problems.push(Problem::warning(reason, message)),
+        "False" => status.problems.push(Problem::failing(reason, message)),
+        _ => status.unknown = Some(message.to_owned()),
+    }
+    Some(status)
+}
+
 pub async fn explain_route(inquiry: &mut Inquiry<'_>, kind: Kind, route: &Value) -> Finding {
     let me = ObjectRef::of(kind, route);
     let referenced = |kind: Kind, reference: &Value| {
@@ -138,12 +155,17 @@ pub async fn explain_route(inquiry: &mut Inquiry<'_>, kind: Kind, route: &Value)
         [] => Finding::waiting("No Gateway has accepted it yet."),
         _ => Finding::fine("Its Gateway has accepted it, and its Services work."),
     });
+    let reported = status_of_proxies(statuses);
     let backends: Vec<&Value> =
         items(route, "/spec/rules").iter().flat_map(|rule| items(rule, "/backendRefs")).collect();
     for backend in backends.into_iter().take(FOLLOWED) {
         if let Some(service) = referenced(Kind::Service, backend).filter(|_| worst.verdict != Verdict::Broken) {
-            worst = worst.or_worse(service::as_backend(inquiry, &service, &backend["port"]).await);
+            worst = worst.or_worse(ingress::of_backend(inquiry, &service, &backend["port"], reported.as_ref()).await);
         }
+    }
+    // A Service shows the cause behind what the proxies report.
+    if let Some(reported) = reported.filter(|_| !worst.verdict.is_problem()) {
+        worst = worst.or_worse(ingress::of_status(inquiry, &me, &reported).await);
     }
     inquiry.skip("what the application answers for the route's paths");
     worst

@@ -45,8 +45,6 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Finding {
     }
 
     // The proxies know neither what the application answers, nor that a pod refuses connections before a request comes.
-    let is_known = status.as_ref().is_some_and(|status| status.unknown.is_none());
-    let is_exempt = status.iter().flat_map(Status::all_problems).any(|(_, problem)| problem.reason == reason::BLOCKED);
     if routes.len() > FOLLOWED {
         inquiry.skip(format!("the paths after the first {FOLLOWED}"));
     }
@@ -56,19 +54,31 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Finding {
         }
         let (service, port) = (me.beside(Kind::Service, text(backend, "/service/name")), &backend["service"]["port"]);
         let port = Some(&port["number"]).filter(|number| !number.is_null()).unwrap_or(&port["name"]);
-        let mut finding = service::as_backend(inquiry, &service, port).await;
-        // The status says what the policies mean for the proxy.
-        if (is_known && finding.sentence.starts_with(policy::RESTRICTED))
-            || (is_exempt && finding.cause == Cause::NetworkPolicy)
-        {
-            finding = Finding::fine("");
-        }
+        let mut finding = of_backend(inquiry, &service, port, status.as_ref()).await;
         if !finding.verdict.is_problem() {
             finding = of_path(inquiry, ingress, path, &service, port).await.unwrap_or(finding);
         }
         worst = worst.or_worse(finding);
     }
     worst
+}
+
+/// Checks a backend's Service. The proxies' `status` says better what NetworkPolicies mean for them.
+pub(crate) async fn of_backend(
+    inquiry: &mut Inquiry<'_>,
+    service: &ObjectRef,
+    port: &Value,
+    status: Option<&Status>,
+) -> Finding {
+    let finding = service::as_backend(inquiry, service, port).await;
+    let Some(status) = status else { return finding };
+    let names_policy = status.all_problems().any(|(_, problem)| problem.reason == reason::BLOCKED);
+    if (status.unknown.is_none() && finding.sentence.starts_with(policy::RESTRICTED))
+        || (names_policy && finding.cause == Cause::NetworkPolicy)
+    {
+        return Finding::fine("");
+    }
+    finding
 }
 
 async fn without_address(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Finding {
@@ -121,7 +131,7 @@ async fn read_status(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Option<Statu
     Some(Status::read(annotation, text(ingress, "/metadata/uid"), number(ingress, "/metadata/generation")))
 }
 
-async fn of_status(inquiry: &mut Inquiry<'_>, me: &ObjectRef, status: &Status) -> Finding {
+pub(crate) async fn of_status(inquiry: &mut Inquiry<'_>, me: &ObjectRef, status: &Status) -> Finding {
     for route in status.routes.iter().take(FOLLOWED) {
         let reasons: Vec<&str> = route.problems.iter().map(|problem| problem.reason.as_str()).collect();
         let state = if reasons.is_empty() { "no problem".to_owned() } else { reasons.join(", ") };
@@ -170,7 +180,10 @@ fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
             Cause::Configuration,
             "Create the TLS Secret in the Ingress's own namespace, with a valid certificate for its hosts, or correct secretName.",
         ),
-        reason::INVALID_AUTHENTICATION => (Cause::Configuration, "Correct the annotation or its Secret."),
+        reason::INVALID_AUTHENTICATION => (
+            Cause::Configuration,
+            "Correct the annotation, its Secret or the authentication service. The agents' logs have the error.",
+        ),
         reason::NOT_SERVED => {
             (Cause::Configuration, "Remove the annotation, or use an Ingress controller that enforces it.")
         }
@@ -187,6 +200,7 @@ fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
     let sentence = match route {
         Some(route) => format!("For {}, {message}.", quoted(&route.name())),
         None if problem.reason == reason::ANNOTATION_IGNORED => format!("An annotation has no effect: {message}."),
+        None if message.starts_with(char::is_lowercase) => format!("It has a problem: {message}."),
         None => format!("{message}."),
     };
     if problem.failing { Finding::broken(cause, sentence, next) } else { Finding::doubt(sentence, next) }
