@@ -10,6 +10,7 @@ use http::{Method, Request, Response};
 use http_body_util::Full;
 use pintle_client::Recorder;
 use pintle_proto::cri_v1::PodSandboxConfig;
+use pintle_rules::fencing::{Holder, Ledger};
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 
@@ -474,4 +475,28 @@ async fn node_shutdown_does_not_fail_a_pod_whose_success_the_api_lacks() {
     clock::sleep(DEADLINE).await;
     let sent: String = std::iter::from_fn(|| agent.bodies.try_recv().ok()).collect();
     assert!(!sent.contains("DisruptionTarget"), "{sent}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_starts_without_a_backoff_when_fencing_permits_it_again() {
+    let mut agent = Recording::start();
+    agent.context.fencing.lock().holder = Holder::resume(Some(Ledger::default()), None);
+    agent.world.pods.replace(vec![pod("u-1", "100m")]);
+    agent.until_sent(crate::fencing_gate::NO_PERMIT).await;
+    clock::sleep(Duration::from_secs(20)).await;
+    assert!(agent.world.running("u-1").await.is_empty());
+
+    agent.context.fencing.lock().holder = Holder::default();
+    clock::sleep(Duration::from_secs(1)).await;
+    assert_eq!(agent.world.running("u-1").await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_network_plugin_holds_no_fencing_permit() {
+    let agent = Recording::start();
+    agent.world.runtime.faults.lock().sandbox_delay = Some(DEADLINE);
+    agent.world.pods.replace(vec![pod("u-1", "100m")]);
+    clock::sleep(DEADLINE / 2).await;
+    assert!(agent.world.running("u-1").await.is_empty());
+    assert!(agent.context.fencing.lock().starting.is_empty());
 }
