@@ -150,3 +150,18 @@ fn failed_checks(body: &[u8]) -> String {
         if failed.is_empty() { text.lines().next().unwrap_or_default().to_owned() } else { failed.join(", ") };
     summary.chars().take(200).collect()
 }
+
+#[cfg(test)]
+impl Api {
+    /// A server that responds after `delay`, with the status code and the body that `respond` returns for the path.
+    pub fn fake(delay: Duration, respond: impl Fn(&str) -> (u16, String) + Send + 'static) -> Self {
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let (code, body) = respond(request.uri().path());
+            async move {
+                clock::sleep(delay).await;
+                http::Response::builder().status(code).body(Full::new(Bytes::from(body)))
+            }
+        });
+        Self { client: kube::Client::new(service, "default"), timeout: REQUEST_TIMEOUT, address: "fake".to_owned() }
+    }
+}

@@ -276,3 +276,20 @@ impl Application<'_> {
         format!("/{root}/{version}/namespaces/{}/{resource}", self.namespace)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn web_server_needs_no_permission_for_daemon_sets() {
+        let api = Api::fake(Duration::ZERO, |path| {
+            let code = if path.contains("/deployments") { 200 } else { 403 };
+            (code, json!({"status": {"availableReplicas": 1}}).to_string())
+        });
+        let (hosts, options) = ([Node::default()], Options::default());
+        let application = Application { api: &api, namespace: "n", hosts: &hosts, options: &options };
+        let template = Template { image: "busybox", hosts: &hosts, parts: 0 };
+        assert_eq!(application.deploy_web(&template).await, Ok(()));
+    }
+}

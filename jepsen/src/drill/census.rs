@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::api::{Api, items, text};
-use super::nodes::Node;
+use super::nodes::{Node, is_ready};
 
 #[derive(Default)]
 pub(super) struct Census {
@@ -17,7 +17,10 @@ pub(super) struct Census {
 
 struct Pod {
     name: String,
+    /// The UID of its owner, or else its own.
+    workload: String,
     is_daemon: bool,
+    is_ready: bool,
     /// By container.
     restarts: BTreeMap<String, u64>,
 }
@@ -52,6 +55,19 @@ impl Census {
         restarted
     }
 
+    /// Checks that no workload that had a ready pod has more unready pods `later`.
+    pub fn check_ready(&self, later: &Self) -> Result<(), String> {
+        for Pod { name, workload, .. } in later.pods.values().filter(|pod| !pod.is_ready) {
+            let count = |census: &Self, is_ready: bool| {
+                census.pods.values().filter(|pod| pod.workload == *workload && pod.is_ready == is_ready).count()
+            };
+            if count(self, true) > 0 && count(later, false) > count(self, false) {
+                return Err(format!("the pod {name} is not ready"));
+            }
+        }
+        Ok(())
+    }
+
     fn add(&mut self, pods: &[Value]) {
         for pod in pods {
             let (metadata, status) = (&pod["metadata"], &pod["status"]);
@@ -66,7 +82,14 @@ impl Census {
             let containers = items(&status["containerStatuses"]).iter().chain(items(&status["initContainerStatuses"]));
             let restarts = containers.map(|one| (text(&one["name"]), one["restartCount"].as_u64().unwrap_or_default()));
             let name = format!("{}/{}", text(&metadata["namespace"]), text(&metadata["name"]));
-            let pod = Pod { name, is_daemon: is_owned_by("DaemonSet"), restarts: restarts.collect() };
+            let workload = text(&items(&metadata["ownerReferences"]).first().unwrap_or(metadata)["uid"]);
+            let pod = Pod {
+                name,
+                workload,
+                is_daemon: is_owned_by("DaemonSet"),
+                is_ready: is_ready(pod),
+                restarts: restarts.collect(),
+            };
             self.pods.insert(text(&metadata["uid"]), pod);
         }
     }
@@ -95,5 +118,12 @@ mod tests {
         let after = census(&[("a", "", 1), ("b", "", 2), ("f", "ReplicaSet", 0)]);
         assert_eq!(before.moved_pods(&after), ["n/c"]);
         assert_eq!(before.restarted_containers(&after), ["n/b/main", "n/d/main"]);
+    }
+
+    #[test]
+    fn pod_that_was_not_ready_before_is_not_waited_for() {
+        let unready = census(&[("a", "", 0)]);
+        assert_eq!(unready.check_ready(&unready), Ok(()));
+        assert_eq!(Census::default().check_ready(&unready), Ok(()));
     }
 }

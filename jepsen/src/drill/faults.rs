@@ -187,3 +187,13 @@ fn fault(name: &str, kind: Kind, inject: Option<Command>, heal: Option<Command>,
 fn command(text: Option<&String>, signal: &'static str) -> Option<Command> {
     text.map(|text| Command { text: text.clone(), signal })
 }
+
+#[cfg(test)]
+impl Step {
+    /// A step without commands.
+    pub fn on_node(kind: Kind, node: &str) -> Self {
+        let node = Some(node.to_owned());
+        let machine = Machine { member: 0, endpoint: String::new(), host: String::new(), node, is_target: true };
+        Self { round: 1, fault: fault("test", kind, None, None, ""), machines: vec![machine] }
+    }
+}

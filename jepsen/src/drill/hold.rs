@@ -16,6 +16,7 @@ use super::probes::Probes;
 use super::traffic::Traffic;
 use super::wait::wait;
 use crate::guard::Cure;
+use crate::shell::quoted;
 
 /// Time for a server to become unavailable after the user's command has ended.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
@@ -85,14 +86,11 @@ impl Hold<'_> {
                 sleep_announced(self.options.stop_all_for).await;
                 self.check_still_down().await?;
             }
-            kind @ (Kind::PowerCut | Kind::Isolation) => {
+            Kind::PowerCut | Kind::Isolation => {
                 self.confirm().await?;
                 self.wait_for_failover().await?;
                 self.wait_for_clients(began).await;
-                // A watchdog may reset an isolated machine, which removes the firewall rules that isolate it.
-                if kind == Kind::PowerCut {
-                    self.check_still_down().await?;
-                }
+                self.check_still_down().await?;
             }
             Kind::Reboot => {
                 self.confirm().await?;
@@ -160,7 +158,8 @@ impl Hold<'_> {
 
     /// Waits until the cluster has worked around the fault, within the limits of `--hold` and `--max-hold`.
     async fn wait_for_clients(&self, began: Instant) {
-        clock::sleep_until(began + self.options.hold.saturating_sub(QUIET)).await;
+        // The time without failures may lie within `--hold`.
+        clock::sleep_until(began + self.options.hold.saturating_sub(QUIET + self.options.request_timeout)).await;
         let since = self.probes.now();
         clock::sleep_until(began + self.options.hold).await;
 
@@ -180,10 +179,31 @@ impl Hold<'_> {
     }
 }
 
-/// Runs a fault's healing commands at the same time. Repeats one that fails if it would leave a machine, a link or
-/// the whole control plane down.
+/// Whether a healing command that fails is repeated: it would leave a machine, a link or the whole control plane down.
+fn repeats_healing(kind: Kind) -> bool {
+    matches!(kind, Kind::PowerCut | Kind::Isolation | Kind::Link | Kind::AllServers)
+}
+
+/// [`heal_all`] as one command, for the guard. That runs its commands once and in turn, and so would wait forever for
+/// a server that starts only with a quorum.
+pub(super) fn cure_for_guard(kind: Kind, cures: &[Cure]) -> Option<Cure> {
+    let pause = HEAL_RETRY.as_secs();
+    let retries = if repeats_healing(kind) { HEAL_TIMEOUT.as_secs() / pause } else { 0 };
+    let job = |cure: &Cure| {
+        format!("(n=0; until {} || [ $n -ge {retries} ]; do n=$((n + 1)); sleep {pause}; done) &", by_hand(cure))
+    };
+    let jobs: Vec<String> = cures.iter().map(job).collect();
+    Some(Cure { command: format!("{} wait", jobs.join(" ")), ..cures.first()?.clone() })
+}
+
+/// A command with its variables, as the user would type it.
+pub(super) fn by_hand(Cure { member, endpoint, signal, command }: &Cure) -> String {
+    format!("MEMBER={member} ENDPOINT={} SIGNAL={} sh -c {}", quoted(endpoint), quoted(signal), quoted(command))
+}
+
+/// Runs a fault's healing commands at the same time.
 pub(super) async fn heal_all(kind: Kind, cures: &[Cure]) -> anyhow::Result<()> {
-    if !matches!(kind, Kind::PowerCut | Kind::Isolation | Kind::Link | Kind::AllServers) {
+    if !repeats_healing(kind) {
         return run_all(cures).await;
     }
     join_all(cures.iter().map(run_with_retries)).await.into_iter().collect()
@@ -214,6 +234,8 @@ async fn sleep_announced(time: Duration) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[tokio::test]
@@ -223,5 +245,31 @@ mod tests {
         let command = format!("! mkdir '{}/tried'", dir.path().display());
         let cure = Cure { member: 0, endpoint: String::new(), signal: String::new(), command };
         heal_all(Kind::PowerCut, &[cure]).await.expect("the second attempt succeeds");
+    }
+
+    #[tokio::test]
+    async fn guard_starts_all_servers_at_once_and_repeats_a_failed_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let pipe = dir.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
+        let cure = |command: &str| {
+            let command = format!("cd '{}' && {command}", dir.path().display());
+            Cure { member: 0, endpoint: String::new(), signal: String::new(), command }
+        };
+        // Each end of the pipe waits for the other.
+        let cures = ["cat pipe > started", "! mkdir tried && echo yes > pipe"].map(cure);
+        cure_for_guard(Kind::AllServers, &cures).expect("a command").run().await.expect("it ends");
+        assert_eq!(std::fs::read_to_string(dir.path().join("started")).expect("a file"), "yes\n");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn control_plane_must_survive_a_broken_link() {
+        let servers = [Api::fake(Duration::ZERO, |_| (503, String::new()))];
+        let probes = Arc::new(Probes::new(servers[0].clone(), &servers, "n"));
+        let options = Options::default();
+        let traffic = Traffic::new(Arc::clone(&probes), options.request_timeout);
+        let step = Step::on_node(Kind::Link, "a");
+        let hold = Hold { step: &step, servers: &servers, probes: &probes, traffic: &traffic, options: &options };
+        assert!(matches!(hold.hold(clock::now()).await, Err(Finding::Violation(_))));
     }
 }

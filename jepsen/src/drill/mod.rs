@@ -111,6 +111,7 @@ impl Drill {
     pub async fn prepare(plan: Plan) -> Result<Self, PrepareError> {
         let usage = |error: anyhow::Error| PrepareError::Usage(format!("{error:#}"));
         let faults = plan.selected().map_err(usage)?;
+        preflight::reserve_files(&plan.options).map_err(usage)?;
         let config = api::config(&plan.access).await.map_err(usage)?;
         let front = Api::new(&config).map_err(usage)?;
         let servers = plan.servers.iter().map(|address| Api::of_server(&config, address));

@@ -47,6 +47,15 @@ impl Node {
         node.map(|node| Self::parse(&node)).map_err(|failure| format!("read the node {name}: {failure}"))
     }
 
+    /// When the node's Lease was last renewed. `None` if it has none, or the user may not read it.
+    pub async fn heartbeat(api: &Api, name: &str) -> Result<Option<String>, String> {
+        match api.get(&format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}")).await {
+            Ok(lease) => Ok(Some(text(&lease["spec"]["renewTime"]))),
+            Err(Failure::Rejected { code: 403 | 404, .. }) => Ok(None),
+            Err(failure) => Err(format!("read the Lease of {name}: {failure}")),
+        }
+    }
+
     fn parse(node: &Value) -> Self {
         let (status, info) = (&node["status"], &node["status"]["nodeInfo"]);
         let repels = |taint: &Value| taint["key"] != CONTROL_PLANE && taint["effect"] != "PreferNoSchedule";

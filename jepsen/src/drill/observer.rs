@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use pintle_base::clock;
 
 use super::application::Application;
 use super::census::Census;
 use super::faults::{Kind, Step};
-use super::impact::{Measurement, PATHS, SINGLE_PODS, STATEFUL_SET, Stream, Window};
+use super::hold::Finding;
+use super::impact::{Measurement, SINGLE_PODS, STATEFUL_SET, Stream, Window};
 use super::instances::{Fate, Overlap};
 use super::nodes::Node;
 use super::probes::Probes;
@@ -16,6 +18,10 @@ use super::record::Effects;
 use super::traffic::Traffic;
 use super::wait::wait;
 
+/// Time for a server, a node or a pod to work again. A pod in CrashLoopBackOff may need five minutes.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
+/// Time between two lists of the pods, which cost the servers more than other polls.
+const CENSUS_POLL: Duration = Duration::from_secs(1);
 /// Time for all nodes to route to a pod that was moved.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A server that has just come back may fail a request or two.
@@ -94,12 +100,35 @@ impl Observer<'_> {
         has_client && effects.show_intact_links()
     }
 
-    /// Checks that the nodes are as usable as at the start, and that the paths work again after `since`.
-    pub async fn check_recovered(&self, since: u64) -> Result<(), String> {
-        self.traffic.check_alive(since)?;
-        // One response would hide a partial outage. Only the user's URLs may fail now and then without a fault.
-        let is_built_in = |stream: &Stream| stream.is_to_single_pod() || PATHS.contains(&stream.path.as_str());
-        self.traffic.check_quiet(since, Duration::ZERO, is_built_in)?;
+    /// Waits until agents, nodes and pods are as usable as before the fault, and the paths work after `since`.
+    pub async fn wait_for_recovery(&self, step: &Step, baseline: &Baseline, since: u64) -> Result<(), Finding> {
+        let name = &step.fault.name;
+        let nodes = step.machines.iter().filter_map(|machine| machine.node.as_deref());
+        let were_ready = nodes.filter(|name| self.nodes.iter().any(|node| node.name == *name && node.is_ready));
+        let (agents, recovered) = tokio::join!(
+            join_all(were_ready.map(|node| wait_for_agent(self.probes, node))),
+            wait(RECOVERY_TIMEOUT, async || self.check_recovered(since).await),
+        );
+        agents.into_iter().collect::<Result<(), String>>().and(recovered).map_err(|reason| {
+            Finding::Violation(format!("the cluster has not recovered {RECOVERY_TIMEOUT:?} after {name}: {reason}"))
+        })?;
+
+        // The next fault could take the second member of the user's database while the first is still starting.
+        let Ok(before) = &baseline.census else { return Ok(()) };
+        let check = async || {
+            let ready = before.check_ready(&self.census().await?);
+            if ready.is_err() {
+                clock::sleep(CENSUS_POLL).await;
+            }
+            ready
+        };
+        wait(RECOVERY_TIMEOUT, check)
+            .await
+            .map_err(|reason| Finding::Doubt(format!("{reason} {RECOVERY_TIMEOUT:?} after {name}")))
+    }
+
+    async fn check_recovered(&self, since: u64) -> Result<(), String> {
+        self.traffic.check_recovered(since)?;
         for node in self.nodes {
             let now = Node::get(self.probes.server(), &node.name).await?;
             if node.is_ready && !now.is_ready {
@@ -131,6 +160,20 @@ impl Observer<'_> {
     }
 }
 
+/// Waits for a new heartbeat. For a while after an agent has died, its node is still ready and serves all paths.
+async fn wait_for_agent(probes: &Probes, node: &str) -> Result<(), String> {
+    let first = wait(RECOVERY_TIMEOUT, async || Node::heartbeat(probes.server(), node).await).await?;
+    if first.is_none() {
+        println!("          the agent of {node} is not checked, because its Lease cannot be read");
+        return Ok(());
+    }
+    let check = async || {
+        let is_new = Node::heartbeat(probes.server(), node).await? != first;
+        if is_new { Ok(()) } else { Err(format!("the node {node} sends no heartbeat")) }
+    };
+    wait(RECOVERY_TIMEOUT, check).await
+}
+
 fn fate(step: &Step, node: &str, rebooted: &[String]) -> Fate {
     if step.fault.kind == Kind::PowerCut && step.removed_node() == Some(node) {
         Fate::PoweredOff
@@ -138,5 +181,50 @@ fn fate(step: &Step, node: &str, rebooted: &[String]) -> Fate {
         Fate::Rebooted
     } else {
         Fate::KeptRunning
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::drill::api::Api;
+    use crate::drill::options::Options;
+
+    /// Waits for the recovery of a node that stays ready, while its agent and its pod may have failed.
+    async fn recover(is_agent_alive: bool, is_pod_ready: bool) -> Result<(), Finding> {
+        let began = clock::now();
+        let api = Api::fake(Duration::ZERO, move |path| {
+            let second = began.elapsed().as_secs();
+            let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+            let heartbeat = if is_agent_alive { second } else { 0 };
+            let body = match path {
+                "/api/v1/nodes/a" => ready,
+                "/api/v1/pods" if second == 0 || is_pod_ready => json!({"items": [ready]}),
+                "/api/v1/pods" => json!({"items": [{}]}),
+                _ => json!({"spec": {"renewTime": heartbeat.to_string()}}),
+            };
+            (200, body.to_string())
+        });
+        let nodes = [Node { name: "a".to_owned(), is_ready: true, ..Node::default() }];
+        let options = Options::default();
+        let probes = Arc::new(Probes::new(api.clone(), std::slice::from_ref(&api), "n"));
+        let traffic = Traffic::new(Arc::clone(&probes), options.request_timeout);
+        let application = Application { api: &api, namespace: "n", hosts: &nodes, options: &options };
+        let observer = Observer { application: &application, traffic: &traffic, probes: &probes, nodes: &nodes };
+
+        let step = Step::on_node(Kind::Timed(Duration::ZERO), "a");
+        let baseline = observer.before(&step).await;
+        observer.wait_for_recovery(&step, &baseline, 0).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn recovery_needs_the_agent_and_the_pods() {
+        assert!(recover(true, true).await.is_ok());
+        assert!(matches!(recover(false, true).await, Err(Finding::Violation(_))));
+        assert!(matches!(recover(true, false).await, Err(Finding::Doubt(_))));
     }
 }

@@ -114,7 +114,12 @@ impl Plan {
     pub(super) fn steps(&self, mut faults: Vec<Fault>, machines: &[Machine]) -> Vec<Step> {
         let mut servers: Vec<Machine> = machines.iter().take(self.servers.len()).cloned().collect();
         let mut targets: Vec<Machine> = machines.iter().filter(|machine| machine.is_target).cloned().collect();
-        let link = |one: &Machine| vec![one.clone(), machines[(one.member + 1) % machines.len()].clone()];
+        // A link needs a second machine, even if `--machines` names only one.
+        let peers = if targets.len() > 1 { targets.clone() } else { machines.to_vec() };
+        let link = |one: &Machine| {
+            let next = peers.iter().find(|peer| peer.member > one.member).unwrap_or(&peers[0]);
+            vec![one.clone(), next.clone()]
+        };
 
         let mut random = SmallRng::seed_from_u64(self.seed);
         let mut steps = Vec::new();
@@ -141,6 +146,30 @@ impl Plan {
         faults.iter().map(|fault| format!("{} is skipped: it needs {}.", fault.name, fault.prerequisite)).collect()
     }
 
+    /// Sentences about the flags that were given and have no effect.
+    fn warnings(&self, steps: &[Step]) -> Vec<String> {
+        let lacks = |select: fn(Kind) -> bool| !steps.iter().any(|step| select(step.fault.kind));
+        let ingress = ["--ingress-class", "--ingress-address"];
+        let cases: [(&[&str], bool, &str); 5] = [
+            (&["--machines", "--hold", "--max-hold"], lacks(|kind| !kind.hits_only_servers()), "on faults of servers"),
+            (&["--stop-all-for"], lacks(|kind| kind == Kind::AllServers), "unless --faults names stop-all-servers"),
+            (&["--paths", "--storage-class"], self.image.is_none(), "with --no-service-traffic"),
+            (&ingress, self.image.is_none() || !self.options.measures(INGRESS), "without the path ingress"),
+            (&["--max-hold"], self.options.max_hold < self.options.hold, "below --hold"),
+        ];
+
+        let given = self.options.flags();
+        let mut warnings = Vec::new();
+        for (flags, is_unused, reason) in cases {
+            for flag in flags {
+                if is_unused && given.iter().any(|text| text.starts_with(&format!("{flag} "))) {
+                    warnings.push(format!("Warning: {flag} has no effect {reason}."));
+                }
+            }
+        }
+        warnings
+    }
+
     pub(super) fn describe(&self, system: &str, namespace: &str, machines: &[Machine], steps: &[Step]) -> String {
         let mut lines = vec![format!("Failover drill on {system}"), String::new()];
         for Machine { member, endpoint, host, node, .. } in machines {
@@ -158,12 +187,17 @@ impl Plan {
                     lines.push(format!("{:20}on ALL servers at once, for {:?}", "", self.options.stop_all_for))
                 }
                 Kind::TimedOnAll(time) => lines.push(format!("{:20}on ALL machines at once, for {time:?}", "")),
-                _ => (),
+                _ => {
+                    let same = steps.iter().filter(|step| step.fault.name == fault.name);
+                    let targets: BTreeSet<String> = same.map(Step::target).collect();
+                    lines.push(format!("{:20}on {}", "", Vec::from_iter(targets).join(", ")));
+                }
             }
         }
 
         lines.push(String::new());
         lines.extend(self.skipped());
+        lines.extend(self.warnings(steps));
         let (faults, rounds) = (count(steps.len() as u64, "fault"), count(self.rounds.into(), "round"));
         lines.push(format!("{faults} in {rounds}, one at a time and only while all servers are healthy."));
         lines.push(format!("The namespace {namespace} gets up to 40 writes per second. It is removed at the end."));
@@ -269,5 +303,25 @@ mod tests {
         assert_eq!(error(plan("stop", &["pause-server"])), "pause-server needs a --kill command that sends $SIGNAL");
         assert!(error(plan("stop", &["kill-all"])).starts_with("a drill has no fault kill-all; it has kill-server,"));
         assert!(error(Plan { kill: None, ..plan("", &[]) }).starts_with("a drill needs --kill"));
+    }
+
+    #[test]
+    fn links_break_only_between_the_named_machines() {
+        let mut plan = plan("stop", &["break-link"]);
+        plan.options.break_link = Some("break".to_owned());
+        let mut machines = crate::drill::nodes::machines(&plan.servers, &[], &[]).expect("machines");
+        machines[1].is_target = false;
+        let steps = plan.steps(plan.selected().expect("faults"), &machines);
+        let links: BTreeSet<_> = steps.iter().map(|step| (step.machines[0].member, step.machines[1].member)).collect();
+        assert_eq!(links, BTreeSet::from([(0, 2), (2, 0)]));
+    }
+
+    #[test]
+    fn flag_without_an_effect_gets_a_warning() {
+        let mut plan = plan("stop", &[]);
+        let steps = plan.test_steps().expect("steps");
+        assert!(plan.warnings(&steps).is_empty());
+        plan.options.machines = vec!["worker".to_owned()];
+        assert_eq!(plan.warnings(&steps), ["Warning: --machines has no effect on faults of servers."]);
     }
 }

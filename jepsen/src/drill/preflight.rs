@@ -1,12 +1,20 @@
-//! The checks before a drill: the user's permissions, and the health of every server. They change nothing.
+//! The checks before a drill: the user's permissions, and the health of every server. They change nothing
+//! in the cluster.
 
+use anyhow::{Context, ensure};
 use futures::future::join_all;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 
 use super::PrepareError;
 use super::api::{Api, Failure};
+use super::impact::{INGRESS, LOAD_BALANCER, NODE_PORT};
 use super::nodes::Node;
+use super::options::Options;
+use super::pod::micros;
 
+/// Open files for the probes and the commands.
+const SPARE_FILES: u64 = 512;
 /// Group, resource and verbs. The application's objects are not listed, because a drill can do without them.
 const PERMISSIONS: [(&str, &str, &[&str]); 4] = [
     ("", "namespaces", &["create", "get", "delete"]),
@@ -30,6 +38,21 @@ pub(super) async fn check(front: &Api, servers: &[Api], namespace: &str) -> Resu
         }
     }
     Ok(format!("Kubernetes {} at {}", version["gitVersion"].as_str().unwrap_or("of unknown version"), front.address))
+}
+
+/// Raises the limit on open files. Requests that hang would otherwise use them up, and no fault could be healed.
+pub(super) fn reserve_files(options: &Options) -> anyhow::Result<()> {
+    let paths = [NODE_PORT, LOAD_BALANCER, INGRESS].into_iter().filter(|path| options.measures(path)).count();
+    let in_flight = micros(options.request_timeout) * options.request_rate / 1_000_000;
+    let needed = SPARE_FILES + in_flight * (paths + options.url.len()) as u64;
+
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("get the limit on open files")?;
+    ensure!(
+        needed <= hard,
+        "the load needs {needed} open files, and the limit is {hard}; lower --request-rate or --request-timeout"
+    );
+    // Twice as many, because timeouts end late on a busy machine.
+    setrlimit(Resource::RLIMIT_NOFILE, (2 * needed).clamp(soft, hard), hard).context("allow more open files")
 }
 
 /// A drill of servers alone can do without the permission to list nodes.
@@ -81,5 +104,16 @@ fn refusal(Api { address, .. }: &Api, failure: &Failure) -> PrepareError {
             PrepareError::Usage(format!("{address} rejects the kubeconfig's user: {failure}"))
         }
         _ => PrepareError::Unhealthy(format!("{address}: {failure}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_beyond_the_limit_on_open_files_is_refused() {
+        reserve_files(&Options::default()).expect("the default load fits");
+        assert!(reserve_files(&Options { request_rate: 1 << 32, ..Options::default() }).is_err());
     }
 }

@@ -293,3 +293,15 @@ fn junit(system: &str, Evaluation { outcome, sentence, .. }: &Evaluation) -> Str
         verdict_case(*outcome, sentence),
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_of_a_fault_has_a_heading() {
+        let mut injection = Injection { fault: "cut".to_owned(), is_confirmed: true, ..Injection::default() };
+        injection.effects.paths.insert("dns".to_owned(), Measurement::missing("paused"));
+        assert!(clients(&[Record { injections: vec![injection], ..Record::default() }]).contains("<h4>cut</h4>"));
+    }
+}

@@ -9,15 +9,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::Api;
 use super::faults::{Kind, Step};
-use super::hold::{CONFIRM_TIMEOUT, Finding, Hold, QUIET, heal_all};
+use super::hold::{CONFIRM_TIMEOUT, Finding, Hold, QUIET, by_hand, cure_for_guard, heal_all};
 use super::impact::Window;
-use super::observer::Observer;
+use super::observer::{Baseline, Observer, RECOVERY_TIMEOUT};
+use super::pod::micros;
 use super::probes::Probes;
 use super::record::{Injection, Record};
 use super::summary;
 use super::wait::{POLL, wait};
 use crate::guard::{Cure, Guard};
-use crate::shell::quoted;
 
 /// Time for which all servers must be healthy before a fault.
 const STABLE: Duration = Duration::from_secs(3);
@@ -25,8 +25,6 @@ const STABLE: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the last failures to end once every path works again. A URL may fail now and then without any fault.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for a healed server to become healthy. A static pod in CrashLoopBackOff may need five minutes.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 /// Time for the probes' requests to a server to end before its fault.
 const DRAIN: Duration = Duration::from_millis(500);
 
@@ -77,7 +75,8 @@ impl Rounds<'_> {
         }
 
         let cures = step.heal();
-        cures.iter().try_for_each(|cure| self.guard.harm(cure))?;
+        let guarded = cure_for_guard(step.fault.kind, &cures);
+        guarded.iter().try_for_each(|cure| self.guard.harm(cure))?;
         let from = self.probes.now();
         let (traffic, options) = (self.observer.traffic, self.observer.application.options);
         let mut held = Hold { step, servers: self.servers, probes: self.probes, traffic, options }.run(self.stop).await;
@@ -85,9 +84,10 @@ impl Rounds<'_> {
         // Also after a command without a visible effect: it may have done a part of its work, or hit another server.
         let healing_began = self.probes.now();
         let mut recovered = self.heal(step, &cures).await;
-        cures.iter().try_for_each(|cure| self.guard.healed(cure.member))?;
+        guarded.iter().try_for_each(|cure| self.guard.healed(cure.member))?;
         if recovered.is_ok() {
-            recovered = self.stop.run_until_cancelled(self.wait_for_clients(step)).await.unwrap_or(Ok(()));
+            let clients = self.wait_for_clients(step, &baseline, from);
+            recovered = self.stop.run_until_cancelled(clients).await.unwrap_or(Ok(()));
         }
         let to = self.probes.now();
         let healed_at = if cures.is_empty() { to } else { healing_began };
@@ -133,18 +133,20 @@ impl Rounds<'_> {
         }
     }
 
-    /// Waits until nodes and paths work again, so that the next fault does not add to this one.
-    async fn wait_for_clients(&self, step: &Step) -> Result<(), Finding> {
+    /// Waits until nodes, pods and paths work again, so that the next fault does not add to this one.
+    async fn wait_for_clients(&self, step: &Step, baseline: &Baseline, from: u64) -> Result<(), Finding> {
+        let stable_since = self.probes.now().saturating_sub(micros(STABLE));
         // The verdict on a single server's fault depends on the control plane alone.
         if step.fault.kind != Kind::Server {
-            let since = self.probes.now();
-            wait(RECOVERY_TIMEOUT, async || self.observer.check_recovered(since).await).await.map_err(|reason| {
-                let name = &step.fault.name;
-                Finding::Violation(format!("the cluster has not recovered {RECOVERY_TIMEOUT:?} after {name}: {reason}"))
-            })?;
+            self.observer.wait_for_recovery(step, baseline, stable_since).await?;
         }
 
-        let since = self.probes.now();
+        // The time without failures counts from the last change. Traffic returns to a node only after its recovery.
+        let since = match step.fault.kind {
+            Kind::Server => stable_since,
+            Kind::Timed(_) | Kind::TimedOnAll(_) if step.fault.heal.is_none() => from,
+            _ => self.probes.now(),
+        };
         let check = async || self.observer.traffic.check_quiet(since, QUIET, |_| true);
         if let Err(reason) = wait(SETTLE_TIMEOUT, check).await {
             println!("          going on, although {reason}");
@@ -156,7 +158,7 @@ impl Rounds<'_> {
     async fn heal(&self, step: &Step, cures: &[Cure]) -> Result<(), Finding> {
         // If the command fails, the server may still be healthy: it may never have been stopped.
         let healed = heal_all(step.fault.kind, cures).await;
-        let commands = cures.iter().map(by_hand).collect::<Vec<_>>().join("; ");
+        let commands = cures.iter().map(by_hand).collect::<Vec<_>>().join(" & ");
         let timeout = if healed.is_ok() { RECOVERY_TIMEOUT } else { CONFIRM_TIMEOUT };
         let recovered = wait(timeout, async || self.check_stable().await).await;
         self.probes.avoid(None);
@@ -206,9 +208,4 @@ impl Rounds<'_> {
             return;
         }
     }
-}
-
-/// A command with its variables, as the user would type it.
-fn by_hand(Cure { member, endpoint, signal, command }: &Cure) -> String {
-    format!("MEMBER={member} ENDPOINT={} SIGNAL={} sh -c {}", quoted(endpoint), quoted(signal), quoted(command))
 }

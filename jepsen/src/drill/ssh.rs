@@ -9,10 +9,10 @@ use super::plan::Plan;
 use crate::shell::quoted;
 
 const TABLE: &str = "inet pintle-drill";
-const ARP_TABLE: &str = "arp pintle-drill";
+const UNITS: &str = "/etc/systemd/system";
 const KEEP_SSH: &str = "tcp dport 22 accept; tcp sport 22 accept;";
 /// A cut ends by itself after this time, in case it has cut off ssh too. Longer than any fault.
-const CUT_TIMEOUT: &str = "10m";
+const CUT_MINUTES: u32 = 10;
 
 impl Plan {
     /// Sets the commands for all faults of servers, and for those of machines that `faults` names.
@@ -34,11 +34,11 @@ impl Plan {
         self.kill = Some((remote(ssh, &kill), remote(ssh, &format!("systemctl start {unit}"))));
         let heal = format!("nft 'add table {TABLE}; delete table {TABLE}'");
         self.cut = Some((remote(ssh, &format!("nft '{}'", firewall(&addresses))), remote(ssh, &heal)));
-        self.use_ssh_for_machines(ssh, &heal)
+        self.use_ssh_for_machines(ssh, unit, &heal)
     }
 
     /// The user's own commands take precedence. `heal` removes [`TABLE`].
-    fn use_ssh_for_machines(&mut self, ssh: &str, heal: &str) -> Result<()> {
+    fn use_ssh_for_machines(&mut self, ssh: &str, server_unit: &str, heal: &str) -> Result<()> {
         let Self { faults, options, .. } = self;
         let is_named = |fault: &str| faults.iter().any(|name| name == fault);
 
@@ -54,9 +54,8 @@ impl Plan {
             options.reboot = Some(remote(ssh, reboot));
         }
         if is_named(ISOLATE) && options.isolate.is_none() {
-            options.isolate = Some(remote(ssh, &isolation()));
-            options.reconnect =
-                Some(remote(ssh, &format!("{heal}; nft 'add table {ARP_TABLE}; delete table {ARP_TABLE}'")));
+            options.isolate = Some(isolate(ssh, UNITS, server_unit));
+            options.reconnect = Some(reconnect(ssh, UNITS));
         }
         if is_named(BREAK_LINK) && options.break_link.is_none() {
             options.break_link = Some(on_both_ends(&remote(ssh, &broken_link())));
@@ -77,25 +76,27 @@ fn on_both_ends(command: &str) -> String {
     format!("end() {{ {command}; }}; end; first=$?; ENDPOINT=$PEER_ENDPOINT; PEER_HOST=$HOST; end && exit $first")
 }
 
-/// A script that drops everything but ssh on the interface of `$HOST`. The machine's pods still reach each other.
-fn isolation() -> String {
-    let find = r"port=\${1##* }; set -- \$(ip -o address show to $HOST); : \${2:?no interface has the address $HOST}";
-    let set = format!(r"set uplink {{ type iface_index; timeout {CUT_TIMEOUT}; elements = {{ '\$2' }}; }};");
-    let own_port = r"tcp dport '\${port:-22}' accept; tcp sport '\${port:-22}' accept;";
-    let keep = format!("{KEEP_SSH} {own_port} icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept;");
-    let inbound = chain("prerouting", &format!("{keep} iif @uplink drop;"));
-    let outbound = chain("postrouting", &format!("{keep} oif @uplink drop;"));
+/// A command that runs `isolate.sh` on a machine. `units` is the directory for its files.
+fn isolate(ssh: &str, units: &str, server_unit: &str) -> String {
+    let server = server_unit.trim_end_matches(".service");
+    let variables = format!("HOST=$HOST MINUTES={CUT_MINUTES} UNITS={units} SERVER={server}.service");
+    // The plan and error messages show the command, so it has no comments.
+    let lines = include_str!("isolate.sh").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let script = quoted(&lines.collect::<Vec<_>>().join("\n"));
+    format!(r#"printf '%s\n' "{variables}" {script} | {}"#, root_shell(ssh))
+}
 
-    // ssh needs ARP, but the machine must not go on announcing a load balancer's address.
-    let requests = chain("input", "iif @uplink arp daddr ip != $HOST drop;");
-    let arp = format!("case $HOST in *.*) nft 'table {ARP_TABLE} {{ {set} {requests} }}';; esac");
-    format!("{find}; nft 'table {TABLE} {{ {set} {inbound} {outbound} }}'; {arp}")
+/// A command that undoes [`isolate`]. The files go first, because a booting machine may be about to load them.
+fn reconnect(ssh: &str, units: &str) -> String {
+    let files = "pintle-drill.nft pintle-drill.service multi-user.target.wants/pintle-drill.service";
+    let table = "netdev pintle-drill";
+    remote(ssh, &format!("cd {units}; rm -f {files}; nft 'add table {table}; delete table {table}'; sync ."))
 }
 
 /// A script that drops what a machine sends to `$PEER_HOST` or routes through it, except ssh.
 fn broken_link() -> String {
     let table = |family: &str, kind: &str| {
-        let set = format!("set peer {{ type {kind}; timeout {CUT_TIMEOUT}; elements = {{ $PEER_HOST }}; }};");
+        let set = format!("set peer {{ type {kind}; timeout {CUT_MINUTES}m; elements = {{ $PEER_HOST }}; }};");
         let rules = format!("{KEEP_SSH} {family} daddr @peer drop; rt {family} nexthop @peer drop;");
         format!("nft 'table {TABLE} {{ {set} {} }}'", chain("postrouting", &rules))
     };
@@ -107,10 +108,15 @@ fn chain(hook: &str, rules: &str) -> String {
 }
 
 /// A command that runs `script` as root on the host of `$ENDPOINT`. Variables in the script are expanded here.
-/// Its argument is `$SSH_CONNECTION`, which ends with the port of ssh, and which sudo would clear.
 fn remote(ssh: &str, script: &str) -> String {
+    format!(r#"echo "{script}" | {}"#, root_shell(ssh))
+}
+
+/// A command that runs its input as root on the host of `$ENDPOINT`. The script's argument is `$SSH_CONNECTION`,
+/// which sudo would clear.
+fn root_shell(ssh: &str) -> String {
     let shell = quoted(r#"$([ $(id -u) = 0 ] || echo sudo -n) sh -es -- "$SSH_CONNECTION""#);
-    format!(r#"echo "{script}" | {ssh} "$(echo "${{ENDPOINT%:*}}" | tr -d '[]')" {shell}"#)
+    format!(r#"{ssh} "$(echo "${{ENDPOINT%:*}}" | tr -d '[]')" {shell}"#)
 }
 
 /// An nftables table that drops all traffic between the servers except ssh.
@@ -121,7 +127,7 @@ fn firewall(servers: &[IpAddr]) -> String {
         if !addresses.is_empty() {
             let elements = addresses.join(", ");
             sets += &format!(
-                "set {family}-servers {{ type {kind}; timeout {CUT_TIMEOUT}; elements = {{ {elements} }}; }}; "
+                "set {family}-servers {{ type {kind}; timeout {CUT_MINUTES}m; elements = {{ {elements} }}; }}; "
             );
             input += &format!("{family} saddr @{family}-servers drop; ");
             output += &format!("{family} daddr @{family}-servers drop; ");
@@ -178,19 +184,45 @@ mod tests {
         }
     }
 
-    #[test]
-    fn isolation_keeps_the_port_of_ssh_open() {
-        // In place of ssh: runs the remote command here, with functions in place of the programs.
+    /// Runs a command whose ssh is `fake`, which runs the script here, with functions in place of the programs.
+    fn run_with_fake_ssh(command: &str) -> String {
         let ssh = r#"fake() {
-            id() { echo 0; }; SSH_CONNECTION='10.0.0.9 40000 10.0.0.1 2222'
-            { echo 'ip() { echo 2: eth0; }; nft() { echo "$1"; }'; cat; } | eval "$2"
+            id() { echo 0; }; SSH_CONNECTION='fd00::9 40000 fd00::1 2222'
+            {
+                echo 'ip() { echo 2: eth0; }; nft() { [ "$1" != -f ] || cat "$2"; }; sync() { :; }'
+                echo 'systemctl() { echo "$1"; [ "$2" != inactive ]; }'
+                cat
+            } | eval "$2"
         }"#;
-        let script = format!("{ssh}; HOST=10.0.0.1; {}", remote("fake", &isolation()));
+        let script = format!("{ssh}; HOST=10.0.0.1; {command}");
         let output = std::process::Command::new("sh").args(["-c", &script]).output().expect("sh");
-        let rules = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            rules.contains("tcp dport 2222 accept; tcp sport 2222 accept;") && rules.contains("{ eth0 }"),
-            "{output:?}"
-        );
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    #[test]
+    fn isolation_keeps_only_ssh_and_outlasts_a_reset() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let units = dir.path().to_str().expect("a path");
+        let rules = run_with_fake_ssh(&isolate("fake", units, "k3s"));
+        for rule in ["tcp dport { 22, 2222 }", "egress device \"eth0\"", "arp saddr ip 10.0.0.1 ", "ip6 saddr fd00::1 "]
+        {
+            assert!(rules.contains(rule), "{rule} in {rules}");
+        }
+        let enabled = dir.path().join("multi-user.target.wants/pintle-drill.service");
+        assert!(std::fs::read_to_string(&enabled).expect("a unit").contains("Before=k3s.service "));
+
+        run_with_fake_ssh(&reconnect("fake", units));
+        assert!(!enabled.is_symlink());
+        assert_eq!(std::fs::read_dir(units).expect("a directory").count(), 1);
+    }
+
+    #[test]
+    fn inactive_agent_is_not_started() {
+        for (unit, expected) in [("kubelet", "restart\n"), ("inactive", "")] {
+            let mut plan = plan("k3s").expect("a plan");
+            plan.options.agent_unit = Some(unit.to_owned());
+            plan.use_ssh("fake", "k3s").expect("commands");
+            assert_eq!(run_with_fake_ssh(&plan.options.restart_agent.expect("a command")), expected);
+        }
     }
 }

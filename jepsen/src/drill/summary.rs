@@ -266,4 +266,11 @@ mod tests {
         let old = Record { injections: vec![serde_json::from_str(old).expect("an injection")], ..Record::default() };
         assert!(rows(&[record(&[failed(0, false)]), old], "cut").iter().all(|row| row[2] == NOT_MEASURED));
     }
+
+    #[test]
+    fn failures_before_a_fault_have_a_row() {
+        let mut record = record(&[failed(0, false)]);
+        record.injections[0].effects.failed_before = 7;
+        assert_eq!(rows(&[record], "cut").pop().expect("a row"), ["failed requests before the fault", "7"]);
+    }
 }

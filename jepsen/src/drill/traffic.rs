@@ -13,7 +13,7 @@ use pintle_base::task::Group;
 
 use super::api::{items, text};
 use super::application::{Application, Route, Routes};
-use super::impact::{Measurement, NODE_PORT, Stream, Window};
+use super::impact::{Measurement, NODE_PORT, PATHS, Stream, Window};
 use super::instances::{self, Fate, Overlap, Testimony};
 use super::manifests::CLIENT;
 use super::nodes::Node;
@@ -109,8 +109,12 @@ impl Traffic {
         state.streams.values().filter(|stream| select(stream)).try_for_each(|stream| stream.check_quiet(since, quiet))
     }
 
-    /// Checks that each stream has had a success after `since`.
-    pub fn check_alive(&self, since: u64) -> Result<(), String> {
+    /// Checks that each stream works again after `since`.
+    pub fn check_recovered(&self, since: u64) -> Result<(), String> {
+        // One response would hide a partial outage. Only the user's URLs may fail now and then without a fault.
+        let is_built_in = |stream: &Stream| stream.is_to_single_pod() || PATHS.contains(&stream.path.as_str());
+        self.check_quiet(since, Duration::ZERO, is_built_in)?;
+
         let state = self.state.lock();
         state.streams.values().filter(|one| one.last_success <= since).try_for_each(|one| one.check_quiet(since, 0))
     }
@@ -202,11 +206,7 @@ impl Traffic {
     /// Sends each request in a task of its own, so that one that hangs does not delay the next.
     async fn send(self: Arc<Self>, key: (String, String), target: Target, mut schedule: Schedule, tasks: Group) {
         loop {
-            // Even a sleep of zero waits for the timer's next turn, so a busy machine would never catch up.
-            let delay = schedule.delay(self.probes.now());
-            if !delay.is_zero() {
-                clock::sleep(delay).await;
-            }
+            sleep_unless_late(schedule.delay(self.probes.now())).await;
             tasks.spawn_until_stopped("request", Arc::clone(&self).request(key.clone(), target.clone()));
         }
     }
@@ -313,8 +313,49 @@ impl State {
     }
 }
 
+/// Even a sleep of zero waits for the timer's next turn, so a busy machine would never catch up.
+async fn sleep_unless_late(delay: Duration) {
+    if !delay.is_zero() {
+        clock::sleep(delay).await;
+    }
+}
+
 /// The node whose own address `target` has.
 fn owner(nodes: &[Node], target: &Target) -> Option<String> {
     let ip: IpAddr = target.address.host().trim_matches(['[', ']']).parse().ok()?;
     nodes.iter().find(|node| node.addresses.contains(&ip)).map(|node| node.name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::drill::api::{Api, PROBE_TIMEOUT};
+
+    fn traffic_with_slow_api() -> Traffic {
+        let api = Api::fake(PROBE_TIMEOUT * 2, |_| (200, Report::default().to_string()));
+        Traffic::new(Arc::new(Probes::new(api.clone(), &[api], "n")), Duration::from_secs(1))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn report_may_take_longer_than_a_probe() {
+        traffic_with_slow_api().fetch("/pods", "a", Some("client".to_owned()), (0, 0)).await.expect("a report");
+    }
+
+    #[tokio::test]
+    async fn partial_outage_is_a_recovery_only_for_a_url() {
+        for (path, has_recovered) in [(NODE_PORT, false), ("http://shop/", true)] {
+            let stream =
+                Stream { path: path.to_owned(), last_failure: 9_000_000, last_success: 9_010_000, ..Stream::default() };
+            let traffic = traffic_with_slow_api();
+            traffic.state.lock().streams.insert((path.to_owned(), String::new()), stream);
+            assert_eq!(traffic.check_recovered(0).is_ok(), has_recovered, "{path}");
+        }
+    }
+
+    #[test]
+    fn late_request_does_not_wait_for_the_timer() {
+        assert!(sleep_unless_late(Duration::ZERO).now_or_never().is_some());
+    }
 }
