@@ -53,7 +53,9 @@ class Runs:
 
     def __init__(self, results: list[Result], system: str, row: str) -> None:
         self.results = [result for result in results if (result.system, result.row) == (system, row)]
-        self.faults = [fault for result in self.results for fault in result.faults]
+        # An upstream cluster that broke, such as one that never recovered, would flatter pintle.
+        usable = [result for result in self.results if system == "pintle" or not result.violations]
+        self.faults = [fault for result in usable for fault in result.faults]
         self.partitions = [partition for result in self.results for partition in result.partitions]
 
     def impacts(self, *paths: str) -> list[Object]:
@@ -61,6 +63,10 @@ class Runs:
 
     def covers(self, *paths: str) -> bool:
         return 0 < len(self.impacts(*paths)) == len(self.faults) * len(paths)
+
+    def failed_between(self) -> int:
+        """Requests that failed between two faults. They may be late effects of the first."""
+        return sum(fault["failed_before"] for fault in self.faults)
 
     def rounds(self) -> int:
         """How often the fault has hit every machine."""
@@ -106,7 +112,9 @@ def failures_end_in_time(pintle: Runs, _: Runs) -> Finding:
     worst = max(map(last_failure, impacts))
     in_healing = sum(impact["failed_in_healing"] for impact in impacts)
     needed_healing = any(impact["until_healed"] for impact in impacts)
-    return Finding(worst > 2 or in_healing > 0 or needed_healing, pintle.covers(*PATHS), f"at worst {seconds(worst)}; {in_healing} failed during healing")
+    between = pintle.failed_between()
+    evidence = f"at worst {seconds(worst)}; {in_healing} failed during healing, {between} between faults"
+    return Finding(worst > 2 or in_healing > 0 or needed_healing, pintle.covers(*PATHS) and not between, evidence)
 
 
 def fewer_failures(pintle: Runs, upstream: Runs) -> Finding:
@@ -126,7 +134,8 @@ def recovers_in_time(pintle: Runs, _: Runs) -> Finding:
     times = {path: recoveries(pintle, path) for path in SINGLE_PODS}
     worst = {path: max(each) for path, each in times.items() if each}
     evidence = "; ".join(f"{path} at worst {seconds(time)}" for path, time in worst.items())
-    return Finding(any(time > 30 for time in worst.values()), all(times.values()) and pintle.covers(*SINGLE_PODS), evidence)
+    is_complete = all(len(each) == len(pintle.faults) for each in times.values())
+    return Finding(any(time > 30 for time in worst.values()), is_complete, evidence)
 
 
 def recovers_sooner(pintle: Runs, upstream: Runs) -> Finding:
@@ -141,8 +150,7 @@ def recovers_sooner(pintle: Runs, upstream: Runs) -> Finding:
 
 def no_failed_request(pintle: Runs, _: Runs) -> Finding:
     failed, sent = (sum(impact[key] for impact in pintle.impacts(*PATHS, *SINGLE_PODS)) for key in ("failed", "sent"))
-    # These may be late effects of the previous fault.
-    if between := sum(fault["failed_before"] for fault in pintle.faults):
+    if between := pintle.failed_between():
         return Finding(failed > 0, False, f"{failed} of {sent}, and {between} between faults")
     return Finding(failed > 0, pintle.covers(*PATHS), f"{failed} of {sent}")
 
@@ -186,7 +194,7 @@ class Goal:
     def judge(self, results: list[Result]) -> tuple[str, str]:
         """Returns the verdict and its evidence."""
         pintle = Runs(results, "pintle", self.row)
-        finding = self.check(pintle, Runs(results, "upstream", self.row)) if pintle.faults or pintle.partitions else NOTHING
+        finding = self.check(pintle, Runs(results, "upstream", self.row)) if pintle.results else NOTHING
         if finding.is_missed:
             return FAIL, finding.evidence
         if any(result.violations for result in pintle.results):
@@ -199,7 +207,7 @@ class Goal:
             return NOT_MEASURED, f"{finding.evidence} (a fault was shorter than {self.held_seconds} s)"
         if any("--request-" in result.flags for result in results if result.row == self.row):
             return NOT_MEASURED, f"{finding.evidence} (not with the default request rate and timeout)"
-        return PASS if finding.is_complete else NOT_MEASURED, finding.evidence
+        return PASS if finding.is_complete and (pintle.faults or pintle.partitions) else NOT_MEASURED, finding.evidence
 
 
 GOALS = [

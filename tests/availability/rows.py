@@ -109,8 +109,11 @@ def drill(cluster: testbed.Testbed, directory: Path, options: argparse.Namespace
         storage.install(cluster, volumes=1)
         command.append(f"--storage-class={storage.DRIVER}")
     bystanders = start_bystanders(cluster) if result.row in ("slow-disks", "busy-cpus") else set()
+    if result.row == "slow-disks":
+        check_disk_limit(cluster)
 
     code = run_drill(command, directory, result)
+    result.resets = sum(host.watchdog_resets for host in cluster.hosts.values())
     if not (directory / "drill/verdict.json").exists():
         raise RuntimeError(f"the drill ended with code {code}, and without a verdict")
     verdict = json.loads((directory / "drill/verdict.json").read_text())[0]
@@ -121,7 +124,6 @@ def drill(cluster: testbed.Testbed, directory: Path, options: argparse.Namespace
         (result.violations if code == 1 else result.doubts).extend(verdict["reasons"] or [verdict["sentence"]])
     if (directory / "alerts.txt").exists():
         result.alerts = (directory / "alerts.txt").read_text().splitlines()
-    result.resets = sum(host.watchdog_resets for host in cluster.hosts.values())
     if bystanders:
         result.stopped_bystanders = len(bystanders - running_containers(cluster))
 
@@ -139,6 +141,18 @@ def run_drill(command: list[str], directory: Path, result: Result) -> int:
     finally:
         process.kill()
     return process.wait()
+
+
+def check_disk_limit(cluster: testbed.Testbed) -> None:
+    """The drill cannot see this fault, so a limit without an effect would pass. With it, these writes take over a second."""
+    host = cluster.system.hosts[0]
+    host.limit_disk(SLOW_DISK_WRITES)
+    start = time.monotonic()
+    host.machine.shell(f"dd if=/dev/zero of=/var/lib/slow bs=4k count={SLOW_DISK_WRITES} oflag=dsync status=none")
+    seconds = time.monotonic() - start
+    host.limit_disk(0)
+    if seconds < 1:
+        raise RuntimeError("the kernel does not limit the writes of a machine")
 
 
 def start_bystanders(cluster: testbed.Testbed) -> set[str]:

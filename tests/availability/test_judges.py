@@ -9,6 +9,7 @@ import control
 control.extend_import_path()
 import chart
 import report
+import rows
 from goals import FAIL, GOALS, NOT_MEASURED, PASS, PATHS, SINGLE_PODS, Object, Result
 from partitions import KINDS, Journal, parse_journal, plan
 
@@ -58,6 +59,32 @@ class Judges(unittest.TestCase):
         upgrade = result("pintle", "upgrade", 0, 0)
         upgrade.faults[1]["failed_before"] = 40
         self.check([upgrade], NOT_MEASURED)
+        upgrade.row = "power-cut"
+        self.check([upgrade], NOT_MEASURED, NOT_MEASURED)
+
+    def test_broken_upstream_cluster_is_no_reference(self) -> None:
+        results = [result("pintle", "power-cut", 30, 1), result("upstream", "power-cut", 9999, 50)]
+        results[1].violations = ["the cluster has not recovered"]
+        self.check(results, PASS, NOT_MEASURED)
+        self.assertNotIn("9,999", chart.render(results))
+
+    def test_each_power_cut_must_hit_the_single_pods(self) -> None:
+        hit = result("pintle", "recovery", 900, 25)
+        self.check([hit], PASS, NOT_MEASURED, NOT_MEASURED)
+        self.check([hit, result("pintle", "recovery", 0, 0)], NOT_MEASURED, NOT_MEASURED, NOT_MEASURED)
+
+    def test_reset_fails_a_stress_that_did_not_finish(self) -> None:
+        self.check([Result("pintle", "slow-disks", 1, resets=1, doubts=["a command failed"])], FAIL, NOT_MEASURED)
+        self.assertEqual({goal.judge([Result("pintle", goal.row, 1)])[0] for goal in GOALS}, {NOT_MEASURED})
+
+    def test_other_load_is_reported_and_is_no_pass(self) -> None:
+        reboot = result("pintle", "reboot", 0, 0)
+        reboot.flags = "--request-rate 10"
+        self.check([reboot], NOT_MEASURED)
+        self.assertIn(reboot.flags, report.render({"directory": reboot}))
+
+    def test_commands_for_servers_use_no_node_name(self) -> None:
+        self.assertNotIn("$NODE", " ".join(rows.DRILLS["stop-servers"].flags))
 
     def test_outage_that_an_early_healing_ends_is_no_pass(self) -> None:
         self.check([result("pintle", "power-cut", 30, 1, until_healed=True)], FAIL, NOT_MEASURED)
