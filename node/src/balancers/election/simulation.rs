@@ -145,7 +145,9 @@ impl Network {
 }
 
 fn simulate(story: impl Fn(&mut Network)) {
-    for seed in 0..100 {
+    // `make test-all` sets it.
+    let seeds = if std::env::var("TEST_ALL").is_ok_and(|value| value == "1") { 100 } else { 10 };
+    for seed in 0..seeds {
         rng::seed(seed);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| story(&mut Network::settled())));
         assert!(outcome.is_ok(), "seed {seed}");
