@@ -59,8 +59,8 @@ impl ClassOptions {
     }
 }
 
-/// The addresses of the nodes that serve Ingresses or Gateways. An agent knows them also after a restart without a
-/// server.
+/// The addresses of the nodes that serve Ingresses or Gateways. An agent that manages no routes watches no other
+/// Node, but knows these.
 fn serving_nodes(views: &Views) -> Vec<IpAddr> {
     let services = views.services.in_namespace("kube-system");
     let slices = views.slices.in_namespace("kube-system");
