@@ -15,11 +15,6 @@ use tokio::sync::watch;
 
 use crate::network::names::{BALANCERS_INTERFACE as INTERFACE, LEGACY_BALANCERS_INTERFACE};
 
-/// The value of `arp_ignore` with which an interface answers only for its own addresses.
-const ARP_ONLY_OWN_ADDRESSES: u8 = 1;
-/// The values with which it never answers for a host address.
-const ARP_NEVER: [u8; 2] = [2, 8];
-
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Wanted {
     pub node_ips: Vec<IpAddr>,
@@ -106,7 +101,7 @@ pub(super) async fn maintain(mut wanted: watch::Receiver<Wanted>, actual: &watch
 impl Leases {
     fn interfaces_of(&self, address: IpAddr) -> Vec<String> {
         match self.uplink_of(address) {
-            Some(uplink) if address.is_ipv6() || self.arp_ignore.get(&uplink) == Some(&ARP_ONLY_OWN_ADDRESSES) => {
+            Some(uplink) if address.is_ipv6() || self.arp_ignore.get(&uplink).is_some_and(|value| *value > 0) => {
                 vec![INTERFACE.to_owned(), uplink]
             }
             _ => vec![INTERFACE.to_owned()],
@@ -127,13 +122,8 @@ impl Leases {
             .collect();
         for interface in uplinks {
             // The kernel uses the higher value.
-            let Some(value) = arp_ignore("all").await.max(arp_ignore(&interface).await) else { continue };
-            if self.arp_ignore.insert(interface.clone(), value) != Some(value) && ARP_NEVER.contains(&value) {
-                tracing::error!(
-                    interface,
-                    arp_ignore = value,
-                    "the kernel answers no ARP requests for load balancer addresses; set the sysctl arp_ignore to 0 or 1"
-                );
+            if let Some(value) = arp_ignore("all").await.max(arp_ignore(&interface).await) {
+                self.arp_ignore.insert(interface, value);
             }
         }
     }
@@ -234,7 +224,7 @@ mod tests {
             let mut leases = Leases::default();
             leases.locate(&wanted).await.expect("located");
 
-            for value in [0, ARP_ONLY_OWN_ADDRESSES] {
+            for value in [0, 2] {
                 sh(&format!(
                     "echo 0 > /proc/sys/net/ipv4/conf/eth0/arp_ignore
                     echo {value} > /proc/sys/net/ipv4/conf/all/arp_ignore"
