@@ -73,7 +73,7 @@ pub const INGRESS_CONNECT: Duration = Duration::from_secs(3);
 pub const INGRESS_TRIES: usize = 3;
 /// How long requests avoid a pod after a failed connection. Short, because then only one request tries it.
 pub(crate) const INGRESS_EJECTION: Duration = Duration::from_secs(5);
-/// Requests that one pod has lost and that go to other pods, per [`INGRESS_RESEND_PERIOD`]. Enough for those in flight
+/// Requests that one pod has lost and that are sent again, per [`INGRESS_RESEND_PERIOD`]. Enough for those in flight
 /// at a crash, while pods that fail under load do not get each request three times.
 pub(crate) const INGRESS_RESENDS: usize = 256;
 /// See [`INGRESS_RESENDS`].

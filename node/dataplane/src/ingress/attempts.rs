@@ -60,7 +60,7 @@ impl Attempts<'_> {
                             self.record(from, tried.len());
                             return Some((response, from));
                         }
-                        (from, Err(error)) if from == pod => self.alternative(&tried).zip(self.retry_of(pod, error)),
+                        (from, Err(error)) if from == pod => self.retry_of(pod, error, &tried),
                         (_, Err(_)) => continue,
                     },
                     other = self.failover(pod, &tried), if may_hedge => self.replay.map(|copy| (other, copy.request())),
@@ -89,18 +89,24 @@ impl Attempts<'_> {
         (pod, result)
     }
 
-    /// Returns the request for the next attempt, if it is safe to make one.
-    fn retry_of(&self, pod: SocketAddr, error: SendError) -> Option<Request<RequestBody>> {
+    /// Returns the pod and the request for the next attempt, if it is safe to make one.
+    fn retry_of(
+        &self,
+        pod: SocketAddr,
+        error: SendError,
+        tried: &[SocketAddr],
+    ) -> Option<(SocketAddr, Request<RequestBody>)> {
         match error {
             SendError::Unsent(request, error) => {
                 tracing::debug!(error = %Chain(&error), %pod, "cannot connect to a backend pod");
-                Some(*request)
+                Some((self.alternative(tried)?, *request))
             }
             SendError::Failed(error) => {
                 tracing::debug!(error = %Chain(&error), %pod, "request to a backend pod failed");
                 let replay = self.replay?;
+                let other = self.alternative(tried)?;
                 // Another pod would send the same invalid response.
-                (!error.is_parse() && self.pool.health.take_resend(self.peer(pod))).then(|| replay.request())
+                (!error.is_parse() && self.pool.health.take_resend(self.peer(pod))).then(|| (other, replay.request()))
             }
         }
     }

@@ -89,8 +89,17 @@ impl Health {
             *end = now + limits::INGRESS_RESEND_PERIOD;
             *count = 0;
         }
-        *count += 1;
-        *count <= limits::INGRESS_RESENDS
+        let is_allowed = *count < limits::INGRESS_RESENDS;
+        *count += usize::from(is_allowed);
+        is_allowed
+    }
+
+    /// Undoes [`Self::take_resend`] for a request that `peer` has served on a new connection. Some applications close
+    /// every connection without announcing it, and would use up the budget although they work.
+    pub fn return_resend(&self, peer: Peer) {
+        if let Some((_, count)) = self.resent.lock().get_mut(&peer) {
+            *count = count.saturating_sub(1);
+        }
     }
 
     /// Forgets the pods that no request has tried for a while, such as deleted ones.

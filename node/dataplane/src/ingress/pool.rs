@@ -159,6 +159,7 @@ impl Pool {
     ) -> Result<Response<Incoming>, SendError> {
         self.health.record_attempt(peer);
         let traffic = traffic_of(peer, &request);
+        let mut is_resent = false;
         if let Some(mut sender) = self.idle.take(peer, traffic) {
             let error = match sender.send(request).await {
                 Ok(response) => return Ok(self.release(peer, traffic, sender, response)),
@@ -167,7 +168,10 @@ impl Pool {
             // The pod may have closed the connection at this moment, because it was idle.
             request = match (error, replay) {
                 (SendError::Unsent(request, _), _) => *request,
-                (SendError::Failed(error), Some(replay)) if !is_timeout(&error) => replay.request(),
+                (SendError::Failed(error), Some(replay)) if !is_timeout(&error) && self.health.take_resend(peer) => {
+                    is_resent = true;
+                    replay.request()
+                }
                 (error, _) => return Err(error),
             };
         }
@@ -185,10 +189,11 @@ impl Pool {
                 return Err(SendError::Unsent(Box::new(request), error));
             }
         };
-        match sender.send(request).await {
-            Ok(response) => Ok(self.release(peer, traffic, sender, response)),
-            Err(error) => Err(self.record_failure(peer, error)),
+        let response = sender.send(request).await.map_err(|error| self.record_failure(peer, error))?;
+        if is_resent {
+            self.health.return_resend(peer);
         }
+        Ok(self.release(peer, traffic, sender, response))
     }
 
     /// Does not eject a pod for closing a connection, which a client could provoke.
@@ -282,4 +287,48 @@ fn traffic_of(peer: Peer, request: &Request<RequestBody>) -> Traffic {
 fn is_timeout(error: &hyper::Error) -> bool {
     let kind = error.source().and_then(|source| source.downcast_ref::<io::Error>()).map(io::Error::kind);
     matches!(kind, Some(io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    const DEADLINE: Duration = Duration::from_secs(30);
+
+    /// Returns the next connection once a request has arrived on it.
+    async fn receive(listener: &TcpListener) -> TcpStream {
+        let mut lines = BufReader::new(listener.accept().await.expect("accepted").0).lines();
+        while lines.next_line().await.expect("read").is_some_and(|line| !line.is_empty()) {}
+        lines.into_inner().into_inner()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn resend_to_the_same_pod_needs_the_budget_and_returns_it() {
+        // While a blocking task runs, the paused clock does not advance, so the budget is not renewed.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv_timeout(DEADLINE));
+
+        for has_budget in [true, false] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+            let peer = Peer { address: listener.local_addr().expect("an address"), protocol: BackendProtocol::Http };
+            let pod = tokio::spawn(async move {
+                drop(receive(&listener).await);
+                receive(&listener).await.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("sent");
+            });
+
+            let pool = Pool::new(watch::channel(Unreachable::default()).1).expect("a pool");
+            let sender = pool.connect(peer, Traffic::Small).await.expect("connected");
+            pool.idle.put(peer, Traffic::Small, sender);
+            assert!((usize::from(has_budget)..limits::INGRESS_RESENDS).all(|_| pool.health.take_resend(peer)));
+
+            let (request, replay) = Replay::of(Request::new(RequestBody::default())).await.expect("a request");
+            let sent = pool.send(peer, request, replay.as_ref(), DEADLINE, std::future::pending());
+            assert_eq!(clock::timeout(DEADLINE, sent).await.expect("in time").is_ok(), has_budget);
+            assert_eq!(pool.health.take_resend(peer), has_budget);
+            pod.abort();
+        }
+    }
 }
