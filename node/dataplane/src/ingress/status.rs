@@ -382,6 +382,32 @@ mod tests {
     }
 
     #[test]
+    fn canary_fails_with_the_protocol_of_its_main_ingress() {
+        let canary = json!({ "metadata": { "namespace": "a", "annotations": { "nginx.ingress.kubernetes.io/canary": "true" } },
+            "spec": { "rules": [{ "host": "a.org", "http": { "paths": [{ "path": "/", "pathType": "Prefix",
+                "backend": { "service": { "name": "web", "port": { "number": 80 } } } }] } }] } });
+        let service = json!({ "metadata": { "namespace": "a", "name": "web" }, "spec": { "ports": [{ "port": 80 }] } });
+        let slice = json!({ "metadata": { "namespace": "a", "labels": { "kubernetes.io/service-name": "web" } },
+            "addressType": "IPv4", "ports": [{ "name": "", "port": 80 }], "endpoints": [{ "addresses": ["192.0.2.1"] }] });
+        let served = [Arc::new(CompiledIngress::new(Arc::new(serde_json::from_value(canary).expect("an Ingress"))))];
+        let slices = [Arc::new(serde_json::from_value(slice).expect("a slice"))];
+        let find = |_: &Key| serde_json::from_value(service.clone()).ok().map(Arc::new);
+        let table = Table::build(&served, Ownership::Off, &mut Backends::new(find, &Slices::of(&slices), ("n", "")));
+
+        let peer = Peer { address: ([192, 0, 2, 1], 80).into(), protocol: BackendProtocol::Https };
+        let inputs = Inputs {
+            table: Arc::new(table),
+            gateways: Arc::default(),
+            secrets: Arc::default(),
+            errors: HashMap::from([(peer, "refused".to_owned())]),
+            auth_failures: vec![None],
+        };
+        let certificates = Certificates::new().expect("made");
+        let state = State { inputs: &inputs, certificates: &certificates, service: &|_| None, now: 0 };
+        assert_eq!(state.failures_of_ingresses().len(), 1);
+    }
+
+    #[test]
     fn route_has_the_problems_of_its_backend_and_certificate() {
         assert_eq!(messages(&[("a", "one")], &SecretStates::new()), None, "its Secret has not been read");
         let secrets = SecretStates::from([(Key::new("a", "cert"), Some("it is cut".to_owned()))]);
