@@ -47,7 +47,7 @@ pub(super) struct Proxies {
 pub(crate) struct ProxyViews {
     pub(crate) node_name: String,
     pub(crate) nodes: SharedReflector<Node>,
-    /// Empty on a node that serves no Ingresses.
+    /// Never known on a node that serves no Ingresses.
     pub(crate) classes: SharedReflector<IngressClass>,
 }
 
@@ -55,7 +55,9 @@ impl Default for ProxyViews {
     fn default() -> Self {
         let nodes = SharedReflector::<Node>::detached();
         nodes.replace(Vec::new());
-        Self { node_name: String::new(), nodes, classes: SharedReflector::detached() }
+        let classes = SharedReflector::<IngressClass>::detached();
+        classes.replace(Vec::new());
+        Self { node_name: String::new(), nodes, classes }
     }
 }
 
@@ -69,7 +71,8 @@ impl ProxyViews {
         Proxies {
             nodes,
             own_node: self.node_name.clone(),
-            is_own_exempt: !proxy_policies::is_enforced_locally(&self.classes.list()),
+            // Policies do not wait for the classes, which a checkpoint may lack.
+            is_own_exempt: self.classes.is_known() && !proxy_policies::is_enforced_locally(&self.classes.list()),
         }
     }
 
@@ -117,6 +120,16 @@ mod tests {
         let endpoints = json!([{ "nodeName": node, "addresses": ["192.0.2.1"] }]);
         let slice = json!({ "metadata": metadata, "addressType": "IPv4", "endpoints": endpoints });
         serde_json::from_value(slice).expect("a slice")
+    }
+
+    #[tokio::test]
+    async fn own_proxy_is_not_exempt_while_the_classes_are_unknown() {
+        let slices = SharedReflector::<EndpointSlice>::detached();
+        let views = ProxyViews { classes: SharedReflector::detached(), ..ProxyViews::default() };
+        assert!(!views.current(&slices).is_own_exempt);
+
+        views.classes.seed(Vec::new());
+        assert!(views.current(&slices).is_own_exempt);
     }
 
     #[tokio::test]
