@@ -45,7 +45,8 @@ const REASONS: [(&str, &str, &str); 7] = [
 /// The finding about the first of `conditions` that reports a problem.
 fn of_conditions(what: &str, conditions: &[Value]) -> Option<Finding> {
     let is_bad = |one: &&Value| {
-        (one["status"] == "False") != matches!(text(one, "/type"), "Conflicted" | "OverlappingTLSConfig")
+        (one["status"] == "False")
+            != matches!(text(one, "/type"), "Conflicted" | "HostConflict" | "OverlappingTLSConfig")
             && one["status"] != "Unknown"
             && one["type"] != ROUTE_CONDITION
     };
@@ -158,7 +159,7 @@ pub async fn explain_route(inquiry: &mut Inquiry<'_>, kind: Kind, route: &Value)
     let reported = status_of_proxies(statuses);
     let backends: Vec<&Value> =
         items(route, "/spec/rules").iter().flat_map(|rule| items(rule, "/backendRefs")).collect();
-    for backend in backends.into_iter().take(FOLLOWED) {
+    for backend in backends.into_iter().filter(|backend| backend["weight"] != 0).take(FOLLOWED) {
         if let Some(service) = referenced(Kind::Service, backend).filter(|_| worst.verdict != Verdict::Broken) {
             worst = worst.or_worse(ingress::of_backend(inquiry, &service, &backend["port"], reported.as_ref()).await);
         }

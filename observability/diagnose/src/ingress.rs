@@ -7,7 +7,7 @@ use pintle_rules::proxy_policies::{DEFAULT_LABELS, DEFAULT_NAMESPACE};
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, Verdict};
-use crate::inquiry::{Depth, Inquiry, items, names_of, number, quoted, text};
+use crate::inquiry::{Depth, Found, Inquiry, items, names_of, number, quoted, text};
 use crate::kind::{Kind, ObjectRef, encoded};
 use crate::{policy, service};
 
@@ -44,6 +44,12 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Finding {
         );
     }
 
+    // A redirect needs no backend, but the API demands the name of one.
+    let redirects = ["permanent-redirect", "temporal-redirect"];
+    if status.is_some() && redirects.iter().any(|name| !text(ingress, &format!("{NGINX}{name}")).is_empty()) {
+        return Finding::fine("It has an address, and redirects all requests.").or_worse(worst);
+    }
+
     // The proxies know neither what the application answers, nor that a pod refuses connections before a request comes.
     if routes.len() > FOLLOWED {
         inquiry.skip(format!("the paths after the first {FOLLOWED}"));
@@ -56,7 +62,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, ingress: &Value) -> Finding {
         let port = Some(&port["number"]).filter(|number| !number.is_null()).unwrap_or(&port["name"]);
         let mut finding = of_backend(inquiry, &service, port, status.as_ref()).await;
         if !finding.verdict.is_problem() {
-            finding = of_path(inquiry, ingress, path, &service, port).await.unwrap_or(finding);
+            finding = of_path(inquiry, ingress, path, &service, port, status.is_some()).await.unwrap_or(finding);
         }
         worst = worst.or_worse(finding);
     }
@@ -206,16 +212,29 @@ fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
     if problem.failing { Finding::broken(cause, sentence, next) } else { Finding::doubt(sentence, next) }
 }
 
-/// Checks a path whose Service works, by requesting it through the API server's proxy.
+/// What pintle's proxy speaks to a port of a Service without `backend-protocol`. It must agree with the proxy's
+/// `app_protocol`.
+fn default_protocol(port: &Value) -> &'static str {
+    match text(port, "/appProtocol").to_ascii_lowercase().as_str() {
+        "kubernetes.io/h2c" | "grpc" => "grpc",
+        "https" | "kubernetes.io/wss" => "https",
+        "" if port["port"] == 443 || text(port, "/name").starts_with("https") => "https",
+        _ => "http",
+    }
+}
+
+/// Checks a path whose Service works, by requesting it through the API server's proxy. `is_ours` is false for the
+/// Ingress of another controller.
 async fn of_path(
     inquiry: &mut Inquiry<'_>,
     ingress: &Value,
     path: &str,
     service: &ObjectRef,
     port: &Value,
+    is_ours: bool,
 ) -> Option<Finding> {
     let annotation = |name: &str| text(ingress, &format!("{NGINX}{name}"));
-    let (rewrite, protocol) = (annotation("rewrite-target"), annotation("backend-protocol").to_lowercase());
+    let (rewrite, mut protocol) = (annotation("rewrite-target"), annotation("backend-protocol").to_lowercase());
     let is_pattern = path.contains(['*', '(', '$']);
     if is_pattern && rewrite.is_empty() && annotation("use-regex") != "true" {
         let sentence =
@@ -234,9 +253,17 @@ async fn of_path(
             "Write the path as /prefix(/|$)(.*), with the rewrite-target /$2.",
         ));
     }
+
+    let Found::Object(found) = inquiry.find(&service.path()).await else { return None };
+    if protocol.is_empty() && is_ours {
+        protocol.push_str(service::backend_port(&found, port).map_or("http", default_protocol));
+    }
+    // The API server's proxy reaches only pods, and responds with 503 itself for other endpoints.
+    let selects_pods = found["spec"]["selector"].as_object().is_some_and(|selector| !selector.is_empty());
     let is_plain =
         path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) && !path.contains("..");
     if inquiry.depth == Depth::Passive
+        || !selects_pods
         || !is_plain
         || !rewrite.is_empty()
         || !matches!(protocol.as_str(), "" | "http" | "https")

@@ -71,10 +71,16 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
     restricted.or(headless).unwrap_or_else(|| Finding::fine("It leads to pods that are ready."))
 }
 
+/// The port of `service` that a backend names by its number or name. A number can be listed for UDP too.
+pub fn backend_port<'v>(service: &'v Value, port: &Value) -> Option<&'v Value> {
+    let named = items(service, "/spec/ports").iter().filter(|one| one["port"] == *port || one["name"] == *port);
+    named.min_by_key(|one| one["protocol"] != "TCP")
+}
+
 /// Diagnoses the Service behind an Ingress or a route. `port` is a number or a name.
 pub async fn as_backend(inquiry: &mut Inquiry<'_>, me: &ObjectRef, port: &Value) -> Finding {
     let name = quoted(&me.name);
-    let service = match inquiry.find(&me.path()).await {
+    let mut service = match inquiry.find(&me.path()).await {
         Found::Object(service) if !me.name.is_empty() => service,
         Found::Missing => {
             let sentence = format!(
@@ -89,9 +95,11 @@ pub async fn as_backend(inquiry: &mut Inquiry<'_>, me: &ObjectRef, port: &Value)
         }
         _ => return Finding::doubt("Its backend is not a Service that you may read.", ""),
     };
-    let ports = items(&service, "/spec/ports");
-    if service["spec"]["type"] != "ExternalName" && ports.iter().all(|one| one["port"] != *port && one["name"] != *port)
-    {
+    if let Some(used) = backend_port(&service, port).cloned() {
+        // Its other ports, such as one for metrics, may be closed without harm to the proxy.
+        service["spec"]["ports"] = Value::Array(vec![used]);
+    } else if service["spec"]["type"] != "ExternalName" {
+        let ports = items(&service, "/spec/ports");
         let has: Vec<String> =
             ports.iter().map(|one| format!("{} {}", one["port"], text(one, "/name")).trim().to_owned()).collect();
         let sentence =
@@ -154,7 +162,8 @@ async fn of_ports(
         let inspection =
             sockets::inspect(inquiry, pod, if connects { text(service, "/metadata/name") } else { "" }).await;
         let (sockets, connections) = match inspection {
-            Ok(Inspection { sockets, connections }) => {
+            Ok(Inspection { sockets, mut connections }) => {
+                connections.retain(|one| ports.iter().any(|port| port["port"] == one.port));
                 (sockets.ok_or_else(|| "it has hostNetwork".to_owned()), connections)
             }
             Err(why) => (Err(why), Vec::new()),

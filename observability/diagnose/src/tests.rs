@@ -163,6 +163,63 @@ fn a_service_is_fine_only_if_something_is_known_to_listen() {
     }
 }
 
+/// Diagnoses an Ingress that the proxies serve. Its pod listens on port 443 and speaks only HTTPS.
+fn served_ingress(service_spec: Value, mut annotations: Value) -> Diagnosis {
+    annotations[pintle_rules::ingress_status::ANNOTATION] = json!("{}");
+    let backend = json!({"service": {"name": "web", "port": {"number": 443}}});
+    let ingress = json!({"metadata": {"namespace": "a", "name": "x", "annotations": annotations},
+        "spec": {"ingressClassName": "pintle", "defaultBackend": backend},
+        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
+    let pod = json!({"metadata": {"name": "p"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let sockets = json!({"sockets": [{"protocol": "TCP", "address": "::", "port": 443}],
+        "connections": [{"port": 9090, "error": "refused"}]});
+    let response = if service_spec["selector"].is_null() { json!(503) } else { json!("ok") };
+    let table = vec![
+        ("ingresses/x", ingress),
+        ("services/web", json!({"spec": service_spec})),
+        ("/pods", json!([pod])),
+        ("/sockets", sockets),
+        ("/endpointslices", json!([{"endpoints": [{}], "ports": [{}]}])),
+        ("/http:web:443/proxy/", json!(503)),
+        ("/https:web:443/proxy/", response),
+    ];
+    ask("ingresses", table)
+}
+
+#[test]
+fn ingress_is_judged_by_the_port_and_protocol_that_the_proxy_uses() {
+    let ports = [443, 9090].map(|port| json!({"port": port, "targetPort": port, "protocol": "TCP"}));
+    let spec = json!({"selector": {"a": "b"}, "ports": ports});
+    assert_eq!(served_ingress(spec.clone(), json!({})).finding.cause, Cause::None);
+
+    let plain = json!({"nginx.ingress.kubernetes.io/backend-protocol": "HTTP"});
+    assert!(served_ingress(spec, plain).finding.sentence.contains("speaks HTTPS"));
+}
+
+#[test]
+fn application_behind_a_service_without_a_selector_is_not_requested() {
+    let report = served_ingress(json!({"ports": [{"port": 443}]}), json!({}));
+    assert_eq!(report.finding.cause, Cause::None, "{report:?}");
+    assert!(report.unchecked.concat().contains("what the application answers"));
+}
+
+#[test]
+fn redirect_needs_no_backend() {
+    let redirect = json!({"nginx.ingress.kubernetes.io/permanent-redirect": "https://example.org"});
+    assert_eq!(served_ingress(json!({}), redirect).finding.cause, Cause::None);
+}
+
+#[test]
+fn route_is_broken_by_a_lost_host_but_not_by_a_backend_without_weight() {
+    for (weight, condition, is_broken) in [(0, "Accepted", false), (1, "Accepted", true), (0, "HostConflict", true)] {
+        let rule = json!({"backendRefs": [{"name": "missing", "port": 80, "weight": weight}]});
+        let route = json!({"spec": {"parentRefs": [{"name": "g"}], "rules": [rule]},
+            "status": {"parents": [{"conditions": [{"type": condition, "status": "True"}]}]}});
+        let report = ask("httproute", vec![("httproutes/x", route), ("gateways/g", json!(403))]);
+        assert_eq!(report.finding.verdict.is_problem(), is_broken, "{report:?}");
+    }
+}
+
 #[test]
 fn a_log_that_cannot_be_read_is_named() {
     let report = ask("pod", vec![crashing(), node("True"), ("/log", json!(504))]);
