@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_rules::gateways::CONTROLLER;
 use pintle_rules::gateways::api::{HttpRoute, ParentStatus, RouteStatus};
-use pintle_rules::ingress_status::{Problem, ROUTE_CONDITION, Status, backend_id};
+use pintle_rules::ingress_status::{Problem, ROUTE_CONDITION, Status, backend_id, reason};
 
 /// The merged reports of the proxies.
 #[derive(PartialEq)]
@@ -64,6 +64,12 @@ fn is_served(parent: &ParentStatus) -> bool {
 
 /// The first problem that fails requests, or else the first warning. The error says why that is unknown.
 fn worst_problem(route: &HttpRoute, statuses: Option<&BackendStatuses>) -> Result<Option<Problem>, String> {
+    let mut forwarding = route.spec.rules.iter().filter(|rule| !rule.backend_refs.is_empty());
+    if forwarding.any(|rule| rule.backend_refs.iter().all(|one| one.weight == Some(0))) {
+        let message = "all backends of a rule have the weight 0, so its requests get 500";
+        return Ok(Some(Problem::failing(reason::INVALID_BACKEND, message)));
+    }
+
     let own_namespace = route.metadata.namespace.as_deref().unwrap_or_default();
     let mut warning = None;
     let mut unknown = None;
@@ -91,13 +97,14 @@ fn worst_problem(route: &HttpRoute, statuses: Option<&BackendStatuses>) -> Resul
 #[cfg(test)]
 mod tests {
     use pintle_client::object::time_now;
-    use pintle_rules::ingress_status::reason;
     use serde_json::{Value, json};
 
     use super::*;
 
+    /// Its rule also has a backend that works.
     fn route(backend: Value) -> HttpRoute {
-        let route = json!({ "metadata": { "namespace": "a" }, "spec": { "rules": [{ "backendRefs": [backend] }] } });
+        let backends = [backend, json!({ "name": "good", "port": 80 })];
+        let route = json!({ "metadata": { "namespace": "a" }, "spec": { "rules": [{ "backendRefs": backends }] } });
         serde_json::from_value(route).expect("a route")
     }
 
@@ -105,7 +112,8 @@ mod tests {
     fn status(route: &HttpRoute, resolved: &str, is_polled: bool) -> RouteStatus {
         let blocked = Status { problems: vec![Problem::failing(reason::BLOCKED, "policy p")], ..Status::default() };
         let by_id = ["a/web:80", "b/web:80"].map(|id| (id.to_owned(), blocked.clone()));
-        let statuses = BackendStatuses { term: 1, by_id: by_id.into() };
+        let mut statuses = BackendStatuses { term: 1, by_id: by_id.into() };
+        statuses.by_id.insert("a/good:80".to_owned(), Status::default());
 
         let conditions =
             json!([{ "type": "Accepted", "status": "True" }, { "type": "ResolvedRefs", "status": resolved }]);
@@ -128,6 +136,13 @@ mod tests {
             assert_eq!((found.status.as_str(), found.message.contains("policy p")), (want, names_policy));
             assert_eq!(status(&route, "False", true).parents[0].conditions.len(), 2);
         }
+    }
+
+    #[test]
+    fn rule_without_any_weight_fails() {
+        let mut route = route(json!({ "name": "web", "port": 80, "weight": 0 }));
+        route.spec.rules[0].backend_refs.truncate(1);
+        assert_eq!(status(&route, "True", true).parents[0].conditions[2].reason, reason::INVALID_BACKEND);
     }
 
     #[test]

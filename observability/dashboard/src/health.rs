@@ -260,7 +260,7 @@ fn own_ingress(ingress: &Ingress, now: i64) -> State {
 fn http_route(route: &HttpRoute, now: i64) -> Option<State> {
     let parents = route.status.parents.iter().filter(|parent| parent.controller_name == CONTROLLER);
     let conditions: Vec<_> = parents.flat_map(|parent| &parent.conditions).collect();
-    let failed = conditions.iter().find(|one| one.status == "False");
+    let failed = conditions.iter().find(|one| one.status == "False" || one.type_ == "HostConflict");
     let state = match (failed, conditions.iter().find(|one| one.type_ == ROUTE_CONDITION)) {
         (Some(failed), _) => State::Failing(failed.message.clone()),
         (None, Some(reported)) if reported.status == "True" => return Some(State::Healthy),
@@ -336,6 +336,14 @@ mod tests {
         assert_eq!(state(CONTROLLER, "False"), Some(State::Failing("blocked".to_owned())));
         assert!(matches!(state(CONTROLLER, "Unknown"), Some(State::Unknown(_))));
         assert_eq!(state("example.org/other", "False"), None);
+    }
+
+    #[test]
+    fn route_that_has_lost_a_host_is_failing() {
+        let conditions = json!([{"type": "HostConflict", "status": "True", "message": "lost"}]);
+        let route = json!({"status": {"parents": [{"controllerName": CONTROLLER, "conditions": conditions}]}});
+        let state = http_route(&serde_json::from_value(route).expect("a route"), 0);
+        assert_eq!(state, Some(State::Failing("lost".to_owned())));
     }
 
     #[test]
