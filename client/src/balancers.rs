@@ -1,7 +1,10 @@
 //! What the load balancer controller and the agents agree on: which addresses the nodes announce, and which ports of
 //! a node's own addresses Services may have.
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use pintle_api::node_agent;
 
 use crate::ingresses;
@@ -23,6 +26,32 @@ pub const ANNOUNCED: &str = "pintle.io/Announced";
 pub fn is_announced(service: &Service) -> bool {
     let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.into_iter().any(|condition| condition.type_ == ANNOUNCED && condition.status == "True")
+}
+
+/// Internal. Condition type whose message lists the node addresses that have left a Service's status but are still
+/// served, because clients keep using them. Each word has the form `192.0.2.1:80/TCP`.
+#[doc(hidden)]
+pub const FORMER_ADDRESSES: &str = "pintle.io/FormerAddresses";
+
+/// Internal. The addresses in the condition [`FORMER_ADDRESSES`], as status entries.
+#[doc(hidden)]
+pub fn former_addresses(service: &Service) -> Vec<LoadBalancerIngress> {
+    let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let words = conditions.filter(|one| one.type_ == FORMER_ADDRESSES).flat_map(|one| one.message.split_whitespace());
+
+    let mut ports: BTreeMap<IpAddr, Vec<PortStatus>> = BTreeMap::new();
+    for (address, protocol) in words.filter_map(|word| word.split_once('/')) {
+        let Ok(address) = address.parse::<SocketAddr>() else { continue };
+        let port = PortStatus { port: address.port().into(), protocol: protocol.to_owned(), error: None };
+        ports.entry(address.ip()).or_default().push(port);
+    }
+
+    let entry = |(ip, ports): (IpAddr, Vec<PortStatus>)| LoadBalancerIngress {
+        ip: Some(ip.to_string()),
+        ports: Some(ports),
+        ..LoadBalancerIngress::default()
+    };
+    ports.into_iter().map(entry).collect()
 }
 
 /// Internal. Whether the Node has the label [`SHARED_ADDRESS`].

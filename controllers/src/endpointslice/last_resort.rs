@@ -16,11 +16,13 @@ pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<Pod>], backends: &mu
     let withdrawn: HashMap<&str, Withdrawal> =
         pods.iter().filter_map(|pod| Some((pod.metadata.name.as_deref()?, Withdrawal::of(pod)?))).collect();
     let is_served = backends.iter().any(|backend| backend.serving);
+    // Beside a ready pod, only the clients that still reach a silent node use its pods.
+    let is_for_own_node = is_local_tcp(service) && backends.iter().any(|backend| backend.ready);
 
     for backend in backends {
         let name = backend.target.name.as_deref().unwrap_or_default();
         let is_kept = match withdrawn.get(name) {
-            Some(Withdrawal::NodeSilent) => !is_served,
+            Some(Withdrawal::NodeSilent) => !is_served || is_for_own_node,
             // With a local traffic policy, it is the last one for the clients that still reach its node.
             Some(Withdrawal::NodeShutdown) => true,
             None => false,
@@ -37,6 +39,14 @@ pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<Pod>], backends: &mu
             backend.terminating = true;
         }
     }
+}
+
+/// UDP does not count, because its flows stay with an endpoint for as long as that is serving.
+fn is_local_tcp(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| {
+        let is_tcp = spec.ports.iter().flatten().all(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+        is_tcp && spec.external_traffic_policy.as_deref() == Some("Local")
+    })
 }
 
 #[cfg(test)]
@@ -84,6 +94,16 @@ mod tests {
     fn withdrawn_pod_is_unused_beside_a_ready_one() {
         let pods = vec![unready("a", "10.0.0.1", "NodeNotReady"), pod("b", "10.0.0.2", true)];
         assert_eq!(states(&service(json!([{"port": 80}])), pods), ["unused", "ready"]);
+    }
+
+    #[test]
+    fn silent_node_keeps_its_pod_for_its_own_tcp_clients() {
+        for (protocol, expected) in [("TCP", "last resort"), ("UDP", "unused")] {
+            let mut service = service(json!([{"port": 80, "protocol": protocol}]));
+            service.spec.as_mut().expect("spec").external_traffic_policy = Some("Local".to_owned());
+            let pods = vec![unready("a", "10.0.0.1", "NodeNotReady"), pod("b", "10.0.0.2", true)];
+            assert_eq!(states(&service, pods), [expected, "ready"]);
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
-use pintle_client::balancers::{is_announced, shares_address};
+use pintle_client::balancers::{former_addresses, is_announced};
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder, SharedReflector, ingresses};
 use serde_json::json;
@@ -90,12 +90,14 @@ impl LoadBalancers {
         key: &Key,
         service: &Service,
         ingress: &[LoadBalancerIngress],
+        former: &[LoadBalancerIngress],
         announced: bool,
         lead: &Lead,
     ) -> Result<(), ReconcileError> {
         let mut conditions = plan::conditions(service, announced, time_now());
         plan::record(&mut conditions, if announced { &[] } else { ingress }, time_now());
         plan::record_held(&mut conditions, &plan::to_hold(service, ingress), time_now());
+        plan::record_former(&mut conditions, former, time_now());
         let change = json!({"metadata": {"uid": service.metadata.uid, "resourceVersion": service.metadata.resource_version},
             "status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
         let stored: Api<Service> = Api::namespaced(lead.client.clone(), &key.namespace);
@@ -171,7 +173,7 @@ impl Controller for LoadBalancers {
                 pintle_client::ObjectEvent::Updated { old, new } => {
                     let none = BTreeSet::new();
                     NodeAddresses::of([&**old], &none).workers != NodeAddresses::of([&**new], &none).workers
-                        || shares_address(old) != shares_address(new)
+                        || old.metadata.labels != new.metadata.labels
                         || old.metadata.annotations != new.metadata.annotations
                 }
                 _ => true,
@@ -195,7 +197,7 @@ impl Controller for LoadBalancers {
         let Some(service) = service.as_ref().filter(|service| plan::is_ours(service)) else {
             self.given.lock().remove(key);
             if let Some(service) = service.filter(|service| plan::is_left_over(service, &self.field())) {
-                self.write(key, &service, &[], false, lead).await?;
+                self.write(key, &service, &[], &[], false, lead).await?;
             }
             return Ok(Outcome::Done);
         };
@@ -208,7 +210,8 @@ impl Controller for LoadBalancers {
             let lacks = wanted.len() < chosen.len();
             chosen.into_iter().filter_map(Result::err).for_each(|problem| self.warn(service, &problem));
             if plan::has(service) != wanted || is_announced(service) == wanted.is_empty() {
-                self.write(key, service, &plan::entries(service, &wanted, false), !wanted.is_empty(), lead).await?;
+                self.write(key, service, &plan::entries(service, &wanted, false), &[], !wanted.is_empty(), lead)
+                    .await?;
             }
             return Ok(if lacks { Outcome::After(limits::BALANCER_RETRY) } else { Outcome::Done });
         }
@@ -223,6 +226,12 @@ impl Controller for LoadBalancers {
         let nodes = self.nodes.list();
         let mut wanted = shared::assign(service, &nodes, &self.servers(), is_local.then_some(&serving));
         let rival = shared::rival(service, &self.services.list(), &nodes, &self.servers());
+        let former = if rival.is_none() {
+            let on = plan::still_serving(slices.iter().map(Arc::as_ref));
+            shared::former(service, &nodes, &self.servers(), is_local.then_some(&on), &wanted.entries)
+        } else {
+            Vec::new()
+        };
         if let Some((other, port)) = rival
             && !wanted.entries.is_empty()
         {
@@ -234,9 +243,10 @@ impl Controller for LoadBalancers {
         }
 
         let is_recorded = plan::recorded(service) == plan::has(service)
-            && plan::held(service) == plan::to_hold(service, &wanted.entries);
+            && plan::held(service) == plan::to_hold(service, &wanted.entries)
+            && plan::former_message(&former_addresses(service)) == plan::former_message(&former);
         if plan::ingress(service) != wanted.entries || is_announced(service) || !is_recorded {
-            self.write(key, service, &wanted.entries, false, lead).await?;
+            self.write(key, service, &wanted.entries, &former, false, lead).await?;
         }
         let Some(problem) = wanted.problem else { return Ok(Outcome::Done) };
         self.warn(service, &problem);

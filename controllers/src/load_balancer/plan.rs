@@ -1,7 +1,7 @@
 //! Which addresses a load balancer has. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::family::Family;
 use pintle_client::Key;
 use pintle_client::addresses::{families, of_node};
-use pintle_client::balancers::{ANNOUNCED, is_announced, shares_address};
+use pintle_client::balancers::{ANNOUNCED, FORMER_ADDRESSES, former_addresses, is_announced, shares_address};
 
 use super::pool::Pool;
 #[doc(hidden)]
@@ -26,6 +26,9 @@ const ON_NODES: &str = "pintle.io/NodeAddresses";
 
 /// Condition type whose message lists the ports that a Service keeps while it has no address, as when its pod restarts.
 const HELD_PORTS: &str = "pintle.io/HeldPorts";
+
+/// Words in the condition [`FORMER_ADDRESSES`]. A condition's message may have 32 KiB.
+const FORMER_PORTS: usize = 512;
 
 /// The nodes' addresses, which are the same for all Services.
 #[derive(Debug, Default)]
@@ -93,6 +96,7 @@ pub fn is_left_over(service: &Service, field: &NodeAddresses) -> bool {
         && (is_announced(service)
             || !recorded(service).is_empty()
             || !held(service).is_empty()
+            || !former_addresses(service).is_empty()
             || (!ingress(service).is_empty() && !is_anothers(service, field)))
 }
 
@@ -127,13 +131,37 @@ pub(super) fn to_hold<'s>(service: &'s Service, entries: &[LoadBalancerIngress])
 
 /// Replaces the condition [`HELD_PORTS`]; removes it if there are no `ports`.
 pub(super) fn record_held(conditions: &mut Vec<Condition>, ports: &BTreeSet<(i32, &str)>, now: Time) {
-    conditions.retain(|condition| condition.type_ != HELD_PORTS);
-    if !ports.is_empty() {
+    let words: Vec<String> = ports.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect();
+    set_condition(conditions, HELD_PORTS, "NoAddress", words.join(" "), now);
+}
+
+/// The message of the condition [`FORMER_ADDRESSES`], which does not depend on the order of `entries`.
+pub(super) fn former_message(entries: &[LoadBalancerIngress]) -> String {
+    let mut words = BTreeSet::new();
+    for entry in entries {
+        let Some(ip) = entry.ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok()) else { continue };
+        for port in entry.ports.iter().flatten() {
+            let Ok(number) = u16::try_from(port.port) else { continue };
+            words.insert(format!("{}/{}", SocketAddr::new(ip, number), port.protocol));
+        }
+    }
+    Vec::from_iter(words.into_iter().take(FORMER_PORTS)).join(" ")
+}
+
+/// Replaces the condition [`FORMER_ADDRESSES`]; removes it if there are no `entries`.
+pub(super) fn record_former(conditions: &mut Vec<Condition>, entries: &[LoadBalancerIngress], now: Time) {
+    set_condition(conditions, FORMER_ADDRESSES, "StillServed", former_message(entries), now);
+}
+
+/// Replaces a condition; removes it if `message` is empty.
+fn set_condition(conditions: &mut Vec<Condition>, type_: &str, reason: &str, message: String, now: Time) {
+    conditions.retain(|condition| condition.type_ != type_);
+    if !message.is_empty() {
         conditions.push(Condition {
-            type_: HELD_PORTS.to_owned(),
+            type_: type_.to_owned(),
             status: "True".to_owned(),
-            reason: "NoAddress".to_owned(),
-            message: Vec::from_iter(ports.iter().map(|(port, protocol)| format!("{port}/{protocol}"))).join(" "),
+            reason: reason.to_owned(),
+            message,
             last_transition_time: now,
             observed_generation: None,
         });
@@ -179,6 +207,15 @@ pub fn serving<'s>(slices: impl IntoIterator<Item = &'s EndpointSlice>) -> BTree
     ready.filter_map(|one| one.node_name.as_deref()).collect()
 }
 
+/// As [`serving`], and the nodes whose pods are only a last resort.
+pub(super) fn still_serving<'s>(slices: impl IntoIterator<Item = &'s EndpointSlice>) -> BTreeSet<&'s str> {
+    let endpoints = slices.into_iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let usable = endpoints.filter(|one| {
+        one.conditions.as_ref().is_none_or(|state| state.ready != Some(false) || state.serving == Some(true))
+    });
+    usable.filter_map(|one| one.node_name.as_deref()).collect()
+}
+
 /// The addresses that a Service has.
 pub fn has(service: &Service) -> Vec<String> {
     ingress(service).iter().filter_map(|ingress| ingress.ip.clone()).collect()
@@ -201,18 +238,8 @@ pub(super) fn recorded(service: &Service) -> Vec<&str> {
 
 /// Replaces the condition [`ON_NODES`]; removes it if there are no `entries`.
 pub(super) fn record(conditions: &mut Vec<Condition>, entries: &[LoadBalancerIngress], now: Time) {
-    conditions.retain(|condition| condition.type_ != ON_NODES);
     let addresses: Vec<&str> = entries.iter().filter_map(|entry| entry.ip.as_deref()).collect();
-    if !addresses.is_empty() {
-        conditions.push(Condition {
-            type_: ON_NODES.to_owned(),
-            status: "True".to_owned(),
-            reason: "Assigned".to_owned(),
-            message: addresses.join(" "),
-            last_transition_time: now,
-            observed_generation: None,
-        });
-    }
+    set_condition(conditions, ON_NODES, "Assigned", addresses.join(" "), now);
 }
 
 /// The Service's conditions, with the one about its announced address added or removed.

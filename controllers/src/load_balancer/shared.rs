@@ -3,14 +3,14 @@
 //! Invariants: a server's address is used only if its Node has the label [`SHARED_ADDRESS`]. A status never lists a
 //! reserved port.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
 use pintle_api::family::Family;
 use pintle_api::node_agent;
 use pintle_client::addresses::families;
-use pintle_client::balancers::{SHARED_ADDRESS, reservation, shares_address};
+use pintle_client::balancers::{SHARED_ADDRESS, former_addresses, reservation, shares_address};
 use pintle_client::{Key, ingresses};
 
 use super::plan::{self, NodeAddresses};
@@ -35,11 +35,7 @@ pub(super) fn assign(
     on: Option<&BTreeSet<&str>>,
 ) -> Assignment {
     let mut usable = NodeAddresses::of(nodes.iter().map(Arc::as_ref), servers).workers;
-    let has_kube_proxy = nodes.iter().any(|node| has_kubelet(node));
-    let families = families(service);
-    let mut candidates: Vec<&Node> = nodes.iter().map(Arc::as_ref).collect();
-    candidates.retain(|node| on.is_none_or(|on| on.contains(name(node))));
-    candidates.sort_by_key(|node| name(node));
+    let candidates = candidates(nodes, on);
 
     // A NotReady node often still serves, as while its runtime restarts, and clients have nowhere else to go.
     if !candidates.iter().any(|node| usable.contains_key(name(node))) {
@@ -47,6 +43,66 @@ pub(super) fn assign(
         usable = NodeAddresses::among(candidates.iter().copied(), servers, |_| true).workers;
         usable.retain(|_, addresses| addresses.iter().any(|address| current.contains(address)));
     }
+
+    let mut assignment = grant(service, nodes, &candidates, &usable, servers);
+    if assignment.entries.is_empty() && assignment.problem.is_none() {
+        let with_servers = NodeAddresses::of(candidates.iter().copied(), &BTreeSet::new()).workers;
+        if let Some(server) = with_servers.keys().find(|name| !usable.contains_key(*name)) {
+            assignment.problem = Some(format!(
+                "node {server} is a server, and its address is closed to Services; to open it, run: kubectl label node \
+                 {server} {SHARED_ADDRESS}=true"
+            ));
+        } else if on.is_none() || !candidates.is_empty() {
+            let text = "no node is ready, has an address of the Service's IP family, and may serve load balancers; \
+                        see `kubectl get nodes --show-labels`";
+            assignment.problem = Some(text.to_owned());
+        }
+    }
+    assignment
+}
+
+/// Returns the addresses that the Service has had, and that are still served although they are not among those `listed`
+/// in its next status. Readiness does not count here, but every other rule of [`assign`] does.
+pub(super) fn former(
+    service: &Service,
+    nodes: &[Arc<Node>],
+    servers: &BTreeSet<String>,
+    on: Option<&BTreeSet<&str>>,
+    listed: &[LoadBalancerIngress],
+) -> Vec<LoadBalancerIngress> {
+    let mut unlisted = plan::has(service);
+    unlisted.extend(former_addresses(service).into_iter().filter_map(|entry| entry.ip));
+    unlisted.retain(|address| listed.iter().all(|entry| entry.ip.as_ref() != Some(address)));
+    if unlisted.is_empty() {
+        return Vec::new();
+    }
+
+    let candidates = candidates(nodes, on);
+    let mut usable = NodeAddresses::among(candidates.iter().copied(), servers, |_| true).workers;
+    usable.retain(|_, addresses| {
+        addresses.retain(|address| unlisted.contains(address));
+        !addresses.is_empty()
+    });
+    grant(service, nodes, &candidates, &usable, servers).entries
+}
+
+fn candidates<'n>(nodes: &'n [Arc<Node>], on: Option<&BTreeSet<&str>>) -> Vec<&'n Node> {
+    let mut candidates: Vec<&Node> = nodes.iter().map(Arc::as_ref).collect();
+    candidates.retain(|node| on.is_none_or(|on| on.contains(name(node))));
+    candidates.sort_by_key(|node| name(node));
+    candidates
+}
+
+/// Gives the Service the ports that it may have at the `usable` addresses of the first `candidates`.
+fn grant(
+    service: &Service,
+    nodes: &[Arc<Node>],
+    candidates: &[&Node],
+    usable: &BTreeMap<String, Vec<String>>,
+    servers: &BTreeSet<String>,
+) -> Assignment {
+    let has_kube_proxy = nodes.iter().any(|node| has_kubelet(node));
+    let families = families(service);
 
     let mut assignment = Assignment::default();
     let chosen = candidates.iter().filter_map(|node| Some((node, usable.get(name(node))?)));
@@ -86,20 +142,6 @@ pub(super) fn assign(
             if ports.len() == wanted || (!ports.is_empty() && !has_kube_proxy) {
                 assignment.entries.push(entry);
             }
-        }
-    }
-
-    if assignment.entries.is_empty() && assignment.problem.is_none() {
-        let with_servers = NodeAddresses::of(candidates.iter().copied(), &BTreeSet::new()).workers;
-        if let Some(server) = with_servers.keys().find(|name| !usable.contains_key(*name)) {
-            assignment.problem = Some(format!(
-                "node {server} is a server, and its address is closed to Services; to open it, run: kubectl label node \
-                 {server} {SHARED_ADDRESS}=true"
-            ));
-        } else if on.is_none() || !candidates.is_empty() {
-            let text = "no node is ready, has an address of the Service's IP family, and may serve load balancers; \
-                        see `kubectl get nodes --show-labels`";
-            assignment.problem = Some(text.to_owned());
         }
     }
     assignment
@@ -236,6 +278,29 @@ mod tests {
             let nodes = [server(json!({SHARED_ADDRESS: label}), json!({ingresses::PORT: "10244"}))];
             assert_eq!(rival(&services[1], &services, &nodes, &BTreeSet::new()).is_some(), is_blocked);
         }
+    }
+
+    #[test]
+    fn address_of_a_not_ready_node_stays_served_while_its_ports_are_allowed() {
+        let mut nodes = [shared(json!({}))];
+        Arc::make_mut(&mut nodes[0]).status.get_or_insert_default().conditions = None;
+        let servers = BTreeSet::from(["10.0.0.1".to_owned()]);
+        let service = json!({"metadata": {}, "spec": {"ipFamilies": ["IPv4"], "ports": [{"port": 22}, {"port": 80}]},
+            "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
+        let mut service: Service = serde_json::from_value(service).expect("a service");
+        let kept = former(&service, &nodes, &servers, None, &[]);
+
+        service.status = None;
+        assert!(former(&service, &nodes, &servers, None, &[]).is_empty(), "it never had the address");
+
+        let conditions = service.status.get_or_insert_default().conditions.get_or_insert_default();
+        plan::record_former(conditions, &kept, pintle_client::object::time_now());
+        assert_eq!(plan::former_message(&former_addresses(&service)), "10.0.0.1:80/TCP");
+        assert_eq!(former(&service, &nodes, &servers, None, &[]), kept);
+
+        assert!(former(&service, &nodes, &servers, None, &kept).is_empty(), "listed again");
+        assert!(former(&service, &nodes, &servers, Some(&BTreeSet::new()), &[]).is_empty(), "no local pod");
+        assert!(former(&service, &[server(json!({}), json!({}))], &servers, None, &[]).is_empty(), "not shared");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
+use pintle_client::balancers::former_addresses;
 use pintle_client::ingresses;
 
 pub use super::endpoints::{Back, Protocol};
@@ -92,6 +93,8 @@ pub(super) fn build_on(
     for service in in_order(services) {
         #[cfg(test)]
         assert_ne!(service.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
+        let extended = with_former_addresses(service);
+        let service = extended.as_ref().unwrap_or(service);
         let Some(spec) = &service.spec else { continue };
         let all = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
         if let Some(cluster_ip) = of_family(all, settings.family).next() {
@@ -117,6 +120,23 @@ pub(super) fn build_on(
         }
     }
     (model, conflicts)
+}
+
+/// Returns a copy whose status also lists the Service's [`former_addresses`]; `None` if it has none.
+fn with_former_addresses(service: &Service) -> Option<Service> {
+    let former = former_addresses(service);
+    if former.is_empty() || service.spec.as_ref()?.type_.as_deref() != Some("LoadBalancer") {
+        return None;
+    }
+
+    let mut extended = service.clone();
+    let listed = extended.status.as_mut()?.load_balancer.get_or_insert_default().ingress.get_or_insert_default();
+    // The entries of nodes have ports. Another controller that takes a Service over leaves the condition behind.
+    if listed.iter().any(|entry| entry.ports.is_none()) {
+        return None;
+    }
+    listed.extend(former);
+    Some(extended)
 }
 
 fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> impl Iterator<Item = IpAddr> {
@@ -548,6 +568,21 @@ mod tests {
         };
         assert!(is_served("192.168.0.1", 80, "TCP") && is_served("192.0.2.1", 81, "TCP"));
         assert!(!is_served("192.168.0.1", 81, "TCP") && !is_served("192.168.0.1", 80, "UDP"));
+    }
+
+    #[test]
+    fn a_former_address_of_a_node_is_still_served() {
+        let is_served = |former: &str, ingress: Value| {
+            let condition = json!({ "type": pintle_client::balancers::FORMER_ADDRESSES, "status": "True",
+                "reason": "R", "message": former, "lastTransitionTime": "2026-01-01T00:00:00Z" });
+            let mut service = named("web", json!({}), http("Cluster"), ingress);
+            Arc::make_mut(&mut service).status.get_or_insert_default().conditions =
+                Some(vec![serde_json::from_value(condition).expect("condition")]);
+            build(&[service], &[], &on("n1")).contains_key(&Front::Address([192, 168, 0, 1].into(), Protocol::Tcp, 80))
+        };
+        assert!(is_served("nonsense [fd00::1]:80/TCP 192.168.0.1:80/TCP", json!([])));
+        assert!(!is_served("192.168.0.1:81/TCP", json!([])));
+        assert!(!is_served("192.168.0.1:80/TCP", json!([{ "ip": "192.0.2.1" }])), "another controller's");
     }
 
     #[test]
