@@ -1,7 +1,7 @@
 //! Reasons why this node is NotReady. Each component reports its own; the heartbeat publishes them in the Ready
 //! condition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 
@@ -15,7 +15,10 @@ pub(crate) const NO_POD_CIDR: &str = "container runtime network not ready: waiti
 
 /// The current problems of the node, at most one for each component. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Readiness(watch::Sender<BTreeMap<&'static str, String>>);
+pub(crate) struct Readiness {
+    problems: watch::Sender<BTreeMap<&'static str, String>>,
+    starting: watch::Sender<BTreeSet<&'static str>>,
+}
 
 impl Readiness {
     /// Makes the node NotReady until [`Self::clear`] is called for `component`.
@@ -23,22 +26,39 @@ impl Readiness {
     /// Operators read `problem` in `kubectl describe node`: it names the cause, and the command that fixes it.
     pub(crate) fn fail(&self, component: &'static str, problem: impl Into<String>) {
         let problem = problem.into();
-        self.0.send_if_modified(|problems| problems.insert(component, problem.clone()).as_ref() != Some(&problem));
+        self.problems
+            .send_if_modified(|problems| problems.insert(component, problem.clone()).as_ref() != Some(&problem));
     }
 
     /// Withdraws the problem of `component`, if it has one.
     pub(crate) fn clear(&self, component: &'static str) {
-        self.0.send_if_modified(|problems| problems.remove(component).is_some());
+        self.problems.send_if_modified(|problems| problems.remove(component).is_some());
+    }
+
+    /// Records that `component` has yet to configure the kernel. That does not make the node NotReady, because an
+    /// earlier agent may have done so.
+    pub(crate) fn mark_starting(&self, component: &'static str) {
+        self.starting.send_if_modified(|starting| starting.insert(component));
+    }
+
+    /// Records that `component` has made its first attempt with current data. Call [`Self::fail`] first if that failed.
+    pub(crate) fn mark_started(&self, component: &'static str) {
+        self.starting.send_if_modified(|starting| starting.remove(component));
+    }
+
+    /// The components between [`Self::mark_starting`] and [`Self::mark_started`].
+    pub(crate) fn starting(&self) -> watch::Receiver<BTreeSet<&'static str>> {
+        self.starting.subscribe()
     }
 
     /// The problems, in a stable order.
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.0.borrow().values().cloned().collect()
+        self.problems.borrow().values().cloned().collect()
     }
 
     /// A receiver that is woken when a problem appears, changes or ends.
     pub(crate) fn changes(&self) -> watch::Receiver<BTreeMap<&'static str, String>> {
-        self.0.subscribe()
+        self.problems.subscribe()
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) async fn run(mut options: NodeOptions, connection: Connection, group:
     group.spawn_until_stopped("masquerade", masquerade);
     group.spawn_until_stopped("sysctls", kernel::run(options(), readiness.clone()));
     group.spawn_until_stopped("firewall", firewall::run(options(), readiness.clone()));
-    group.spawn_until_stopped("routes", network::maintain_routes(options(), nodes.clone()));
+    group.spawn_until_stopped("routes", network::maintain_routes(options(), nodes.clone(), readiness.clone()));
     // kube-proxy cannot avoid a node, so the probes only report broken paths and choose the tunnel.
     let unreachable = watch::Sender::default();
     let paths = Paths {
@@ -63,7 +63,7 @@ pub(crate) async fn run(mut options: NodeOptions, connection: Connection, group:
         has_quorum: watch::channel(true).1,
         unreachable,
     };
-    group.spawn_until_stopped("paths", paths.run());
+    paths.start(group).await;
     group.spawn_until_stopped("host-ports", HostPorts::new(pods.clone()).run(options(), None, readiness.clone()));
     let views = policies::Views { policies: follow(&client, Selection::all(), group), slices, pods };
     group.spawn_until_stopped("network-policies", policies::run(views, Guard::reporting(readiness.clone())));

@@ -34,6 +34,8 @@ impl Agent {
         self.group.spawn_until_stopped("topology", follow_topology(views.nodes.clone(), name, inputs.clone()));
         let target = inputs.clone();
         let forward = move |now: Unreachable| update(&target, |inputs| inputs.unreachable = now);
+        // The first inputs replace the list of a running process, so they cannot wait for the task.
+        forward(network.unreachable.borrow().clone());
         self.group.spawn_until_stopped("unreachable", for_each(network.unreachable.subscribe(), forward));
         if config.holds_addresses {
             self.start_balancers(views, inputs.clone());

@@ -18,7 +18,7 @@ use crate::paths::Paths;
 use crate::pods::Context;
 use crate::policies::{self, Guard};
 use crate::readiness::NO_POD_CIDR;
-use crate::{network, proxy};
+use crate::{balancers, network, proxy};
 
 /// State that the network tasks share.
 pub(super) struct Network {
@@ -53,7 +53,11 @@ impl Agent {
         self.start_routes(views);
         // The proxy must also learn of a path that has recovered before it starts.
         let unreachable = network.unreachable.subscribe();
-        self.start_path_probes(views, network);
+        self.start_path_probes(views, network).await;
+        // The dataplane starts before the proxy, and must know that the Service rules are still to come.
+        for family in proxy::families(&self.options.network.cluster_cidr) {
+            self.readiness.mark_starting(balancers::proxy_component(family));
+        }
         self.start_dataplane(views, network).await;
         self.start_proxy(views, network, unreachable);
     }
@@ -135,6 +139,7 @@ impl Agent {
             self.group.spawn_until_stopped("network-handover", network::hand_over(options()));
             return;
         }
+        self.readiness.mark_starting(firewall::COMPONENT);
         self.group.spawn_until_stopped("firewall", firewall::run(options(), self.readiness.clone()));
         let stale = leftovers::sweep(&self.options.data_dir).await;
         self.group.spawn_until_stopped("cni-addresses", stale.release(self.runtime()));
@@ -145,13 +150,16 @@ impl Agent {
         if self.runtime().is_real() && options.network.routes && options.network.own {
             let options = Arc::clone(options);
             let nodes = views.nodes.clone();
-            let routes =
-                supervise("agent", "routes", move || network::maintain_routes(Arc::clone(&options), nodes.clone()));
+            let readiness = self.readiness.clone();
+            readiness.mark_starting(network::ROUTES_COMPONENT);
+            let routes = supervise("agent", "routes", move || {
+                network::maintain_routes(Arc::clone(&options), nodes.clone(), readiness.clone())
+            });
             self.group.spawn_until_stopped("routes", routes);
         }
     }
 
-    fn start_path_probes(&self, views: &Views, network: &Network) {
+    async fn start_path_probes(&self, views: &Views, network: &Network) {
         // The other nodes are watched only if routes are enabled.
         if self.runtime().is_real() && self.options.network.routes {
             let paths = Paths {
@@ -162,7 +170,7 @@ impl Agent {
                 has_quorum: self.has_quorum.subscribe(),
                 unreachable: network.unreachable.clone(),
             };
-            self.group.spawn_until_stopped("paths", paths.run());
+            paths.start(&self.group).await;
         }
     }
 

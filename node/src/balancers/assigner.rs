@@ -62,9 +62,12 @@ async fn follow(
     let mut isolation = Isolation::new("balancers");
     let mut changes = (views.services.changes(), views.slices.changes(), views.nodes.changes());
     let mut problems = readiness.changes();
+    let mut starting = readiness.starting();
     let mut tables = ProxyTables::default();
     loop {
-        let is_confirmed = views.services.is_ready() && views.slices.is_ready() && views.nodes.is_ready();
+        let has_started = starting.borrow_and_update().is_empty();
+        let is_confirmed =
+            has_started && views.services.is_ready() && views.slices.is_ready() && views.nodes.is_ready();
         let mut assignment =
             Assignment { node_ips: addresses.to_vec(), is_confirmed, ..compute(views, own, &mut isolation) };
 
@@ -88,6 +91,7 @@ async fn follow(
             () = changes.1.changed() => (),
             () = changes.2.changed() => (),
             Ok(()) = problems.changed() => (),
+            Ok(()) = starting.changed() => (),
             Ok(()) = stage.changed() => (),
             () = clock::sleep(pause), if !families.is_empty() => (),
         }
@@ -167,6 +171,27 @@ mod tests {
     fn service_that_causes_panic_loses_only_its_own_address() {
         let assignment = compute(&views(), "w1", &mut Isolation::new("balancers"));
         assert_eq!(Vec::from_iter(assignment.addresses.into_keys()), [IpAddr::from([198, 51, 100, 2])]);
+    }
+
+    #[test]
+    fn assignment_is_confirmed_only_after_the_network_has_started() {
+        alone(|| async {
+            let (out, mut assigned) = watch::channel(None::<Assignment>);
+            let readiness = Readiness::default();
+            readiness.mark_starting(firewall::COMPONENT);
+            let is_confirmed = |now: &Option<Assignment>| now.as_ref().is_some_and(|now| now.is_confirmed);
+            let story = async {
+                assigned.changed().await.expect("running");
+                assert!(!is_confirmed(&assigned.borrow().clone()));
+                readiness.mark_started(firewall::COMPONENT);
+                assigned.wait_for(is_confirmed).await.expect("running");
+            };
+            let stage = watch::channel(Stage::Up).1;
+            tokio::select! {
+                () = assign(views(), "w1".to_owned(), Vec::new(), readiness.clone(), stage, out) => panic!("ended"),
+                () = story => (),
+            }
+        });
     }
 
     #[test]

@@ -29,7 +29,8 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(crate) struct Assignment {
     pub(super) node: NodeId,
     pub(super) node_ips: Vec<IpAddr>,
-    /// False while the objects come from the checkpoint.
+    /// False while the objects come from the checkpoint, and until the routes, the firewall and the Service rules
+    /// have been brought up to date once.
     pub(super) is_confirmed: bool,
     /// All nodes with an agent.
     pub(super) members: BTreeSet<NodeId>,

@@ -196,7 +196,7 @@ pub mod network {
 
     /// Keeps routes to the pods of all other nodes. Runs until dropped.
     pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<Node>) {
-        crate::network::maintain_routes(Arc::new(options.current()), nodes).await;
+        crate::network::maintain_routes(Arc::new(options.current()), nodes, Readiness::default()).await;
     }
 
     /// Removes pintle's interfaces, addresses, routes, nftables tables, iptables chains and CNI configuration.

@@ -2,13 +2,20 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use k8s_openapi::api::core::v1::Service;
-use pintle_dataplane::sockets::SocketId;
+use pintle_base::task::Group;
+use pintle_dataplane::sockets::{OpenSockets, SocketId, Sockets};
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 
 use super::mirror::{Caches, Mirror};
+use super::services::{Services, Sources};
 use super::state::{Config, Inputs, Topology};
-use super::wire::{self, ToProcess};
+use super::wire::{self, SecretData, SecretRequest, ToProcess};
+use crate::nft::testing::{DEADLINE, alone, eventually, sh};
+use crate::proxy::health::Health;
+use crate::proxy::model::HealthCheck;
 
 fn service(name: &str) -> Arc<Service> {
     let mut service = Service::default();
@@ -91,4 +98,24 @@ async fn message_of_a_newer_release_is_skipped() {
     writer.send("Unknown").await.expect("sent");
     writer.send(ToProcess::Ping).await.expect("sent");
     assert!(matches!(wire::split(far).0.receive().await, Ok(ToProcess::Ping)));
+}
+
+#[test]
+fn successor_opens_health_check_ports_in_standby() {
+    alone(|| async {
+        sh("ip link set lo up").await;
+        let check = HealthCheck { namespace: "ns".into(), name: "web".into(), endpoints: 1 };
+        let mut inputs = Inputs::default();
+        inputs.health.insert("IPv4".to_owned(), Health { proxy: true, checks: [(30000, check)].into() });
+        let sources = Sources {
+            caches: Caches::detached(),
+            inputs: watch::Sender::new(inputs),
+            secrets: Arc::new(|_: SecretRequest| std::future::pending::<SecretData>().boxed()),
+        };
+        let group = Group::new("dataplane-test");
+
+        Services::start(Config::default(), sources, Sockets::transferable(OpenSockets::new()), &group);
+        eventually(async || tokio::net::TcpStream::connect("127.0.0.1:30000").await.is_ok()).await;
+        group.stop(DEADLINE).await.expect("stops");
+    });
 }

@@ -55,6 +55,8 @@ pub(crate) use warnings::Warnings;
 
 /// The key of the pod network's setup in [`Readiness`].
 pub(crate) const COMPONENT: &str = "pod network";
+/// The key of [`maintain_routes`] there.
+pub(crate) const ROUTES_COMPONENT: &str = "routes";
 
 /// Why the pod network is not up.
 #[derive(Debug, thiserror::Error)]
@@ -189,7 +191,7 @@ pub(crate) fn netlink_family(family: Family) -> netlink::Family {
 }
 
 /// Keeps routes to the pods of all other nodes. Runs until dropped.
-pub(crate) async fn maintain_routes(options: Arc<NodeOptions>, nodes: SharedReflector<Node>) {
+pub(crate) async fn maintain_routes(options: Arc<NodeOptions>, nodes: SharedReflector<Node>, readiness: Readiness) {
     let families: Vec<Family> = options.node_ips().map(Family::of).collect();
     nodes.known().await;
     // An earlier agent's routes may be newer than the checkpoint, which therefore counts only once they are gone.
@@ -210,6 +212,7 @@ pub(crate) async fn maintain_routes(options: Arc<NodeOptions>, nodes: SharedRefl
             verify = clock::now() + ROUTES_VERIFY;
             made.clear();
         }
+        let is_confirmed = nodes.is_ready();
         let (all, mut has_failed) = (nodes.list(), false);
         let mut ended = fallbacks.clone();
         for family in families.iter().copied() {
@@ -236,6 +239,9 @@ pub(crate) async fn maintain_routes(options: Arc<NodeOptions>, nodes: SharedRefl
                     has_failed = true;
                 }
             }
+        }
+        if is_confirmed {
+            readiness.mark_started(ROUTES_COMPONENT);
         }
         if !ended.is_empty() {
             made.clear();
@@ -321,7 +327,7 @@ mod tests {
                 until_there().await;
             };
             tokio::select! {
-                () = maintain_routes(Arc::new(options), nodes) => (),
+                () = maintain_routes(Arc::new(options), nodes, Readiness::default()) => (),
                 () = story => (),
             }
         });

@@ -50,3 +50,5 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const WRITE_RETRY: Duration = Duration::from_secs(5);
 /// How long a new endpoint on an unreachable node may get traffic. Finding it takes a scan of all endpoints.
 pub(super) const RESCAN: Duration = Duration::from_millis(250);
+/// How long a starting agent delays Services and DNS to read the saved verdicts. Only a stuck disk takes that long.
+pub(super) const RESUME: Duration = Duration::from_secs(10);

@@ -25,12 +25,13 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_base::task::supervise;
+use pintle_base::task::{Group, supervise};
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
 use pintle_dataplane::reachability::Unreachable;
 use serde_json::json;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::network::{self, fallback, gateway};
 use crate::options::NodeOptions;
@@ -53,17 +54,25 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// Runs until dropped.
-    pub async fn run(self) {
-        supervise("agent", "paths", move || self.clone().run_once()).await;
+    /// Starts the task. Returns once [`Self::unreachable`] reflects the saved verdicts, so that a restarted agent sends
+    /// no traffic to a node that its predecessor avoided.
+    pub async fn start(self, group: &Group) {
+        let resumed = CancellationToken::new();
+        let signal = resumed.clone();
+        group.spawn_until_stopped("paths", supervise("agent", "paths", move || self.clone().run_once(signal.clone())));
+        if clock::timeout(limits::RESUME, resumed.cancelled()).await.is_err() {
+            tracing::warn!("saved state of network paths not read in time, starting without it");
+        }
     }
 
-    async fn run_once(self) {
+    async fn run_once(self, resumed: CancellationToken) {
         self.nodes.known().await;
         let lost = self.lost_endpoints().await;
         let saved = saved::load(&self.options.data_dir).await;
         let plan = self.plan(Plan::default()).await;
         let detector = Detector::resume(&peers::targets(&plan.peers), &saved);
+        publish(&self.unreachable, Suspects::of(&plan.peers, &saved).endpoints(&self.slices.list(), &lost));
+        resumed.cancel();
 
         let plan = watch::Sender::new(plan);
         let verdicts = watch::Sender::new(saved);

@@ -204,3 +204,38 @@ async fn next_agent_knows_which_peers_have_replied() {
     }
     assert_eq!(detector.changed_verdicts(), Some(cluster.verdicts(0, |peer| [DEAD, DEAD, filtered][peer - 1])));
 }
+
+#[test]
+fn restarted_agent_avoids_a_dead_node_from_the_start() {
+    crate::nft::testing::alone(|| async {
+        let directory = tempfile::tempdir().expect("directory");
+        let cluster = Cluster::new(2);
+        saved::store(directory.path(), &cluster.verdicts(0, |_| DEAD)).await.expect("stored");
+
+        let nodes = SharedReflector::<Node>::detached();
+        nodes.seed(cluster.nodes.into_iter().map(Arc::unwrap_or_clone).collect());
+        let slices = SharedReflector::<EndpointSlice>::detached();
+        let slice = json!({ "metadata": { "name": "web" }, "addressType": "IPv4",
+            "endpoints": [{ "addresses": ["10.244.1.5"], "nodeName": "w1" }] });
+        slices.seed(vec![serde_json::from_value(slice).expect("slice")]);
+
+        let silent_server = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            std::future::pending::<std::io::Result<http::Response<kube::client::Body>>>()
+        });
+        let runtime = crate::options::RuntimeChoice::Simulated;
+        let paths = Paths {
+            options: Arc::new(NodeOptions::new("w0", directory.path().into(), [10, 0, 0, 0].into(), runtime)),
+            client: kube::Client::new(silent_server, "default"),
+            nodes,
+            slices,
+            has_quorum: watch::channel(false).1,
+            unreachable: watch::Sender::default(),
+        };
+        let unreachable = paths.unreachable.subscribe();
+        let group = Group::new("paths-test");
+
+        paths.start(&group).await;
+        assert!(unreachable.borrow().contains([10, 244, 1, 5].into()));
+        group.stop(crate::nft::testing::DEADLINE).await.expect("stops");
+    });
+}

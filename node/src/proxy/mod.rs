@@ -67,7 +67,6 @@ pub(crate) async fn run_reporting(
         let (services, slices, settings) = (services.clone(), slices.clone(), settings.clone());
         let health = watch::Sender::new(Health::default());
         let server = health::publish(family, health.subscribe(), host.health.clone());
-        let alarm = Alarm::new(&readiness, balancers::proxy_component(family));
         let monitor = HostMonitor::new(host.clone());
         let (in_use, listed) = watch::channel(None);
         let node_name = settings.borrow().node_name.clone();
@@ -86,7 +85,7 @@ pub(crate) async fn run_reporting(
             cleaner: Cleaner::default(),
             hashed_affinities: 0,
         };
-        futures::future::join3(proxy.run(alarm), server, publisher)
+        futures::future::join3(proxy.run(readiness.clone()), server, publisher)
     };
     let cidr = settings.borrow().cluster_cidr.clone();
     futures::future::join_all(families(&cidr).into_iter().map(serve)).await;
@@ -126,7 +125,9 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn run(mut self, mut alarm: Alarm) {
+    async fn run(mut self, readiness: Readiness) {
+        let component = balancers::proxy_component(self.family);
+        let mut alarm = Alarm::new(&readiness, component);
         let (mut service_changes, mut slice_changes) = (self.services.changes(), self.slices.changes());
         let mut setting_changes = self.settings.clone();
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -135,9 +136,11 @@ impl Proxy {
         }
         let mut verify = clock::now() + limits::PROXY_VERIFY;
         loop {
+            let is_confirmed = self.confirmed();
             if let Err(error) = self.load().await {
                 tracing::warn!(error = %Chain(&error), "service rules not loaded, will load all of them again");
                 alarm.raise(nft::problem(&format!("the {} rules of Services", self.family), &error));
+                readiness.mark_started(component);
                 self.table = Table::Unknown;
                 self.health.send_modify(|health| health.proxy = false);
                 clock::sleep(backoff.next_delay()).await;
@@ -145,6 +148,9 @@ impl Proxy {
             }
             backoff.reset();
             alarm.clear();
+            if is_confirmed {
+                readiness.mark_started(component);
+            }
             let mut unreachable = self.monitor.unreachable_changes();
             let changed = tokio::select! {
                 // Requests fail until this change is loaded.

@@ -43,6 +43,7 @@ pub(crate) async fn run(options: Arc<NodeOptions>, readiness: Readiness) {
             true => alarm.clear(),
             false => alarm.raise(findings.problems.join("; ")),
         }
+        readiness.mark_started(COMPONENT);
         if findings != logged {
             findings.problems.iter().for_each(|problem| tracing::error!(problem, "the firewall blocks pods"));
             findings.warnings.iter().for_each(|warning| tracing::warn!(warning, "the firewall may block pods"));
