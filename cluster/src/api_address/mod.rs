@@ -84,7 +84,7 @@ async fn hold(address: IpAddr) {
     let mut rival = Rival::default();
     loop {
         let now = began.elapsed();
-        let mut sightings = segment.as_ref().map(|(_, neighbours)| neighbours.sightings()).unwrap_or_default();
+        let mut sightings = segment.as_mut().map(|(_, neighbours)| neighbours.sightings()).unwrap_or_default();
         sightings.retain(|seen| seen.address == address);
         let was_reported = rival.lasting(now).is_some();
         for seen in &sightings {

@@ -36,7 +36,7 @@ impl Segment {
         standings: &BTreeMap<IpAddr, Standing>,
         lost: &BTreeSet<NodeId>,
     ) -> BTreeMap<IpAddr, Option<Peer>> {
-        let sockets = match self.take_sockets(attachment) {
+        let mut sockets = match self.take_sockets(attachment) {
             Ok(sockets) => sockets,
             Err(error) => {
                 self.report(&attachment.link, Err(error));
@@ -85,7 +85,7 @@ impl Segment {
 }
 
 impl Sockets {
-    fn receive(&self, own: Peer) -> Inbox {
+    fn receive(&mut self, own: Peer) -> Inbox {
         // A heartbeat precedes an announcement, so in this order no announcement is read without it.
         let sightings = self.neighbours.sightings();
         let mut heartbeats: Vec<Heartbeat> = Vec::new();

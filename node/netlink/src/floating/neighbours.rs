@@ -10,10 +10,11 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt, socket, sockopt,
 };
+use pintle_base::clock::{self, Instant};
 
 use super::broadcast::{Broadcast, drain, enlarge_buffers, field, mac_of};
-use crate::Mac;
 use crate::link::Link;
+use crate::{Mac, limits};
 
 const ARP: u16 = 0x0806;
 /// The types and lengths of Ethernet and IPv4 addresses.
@@ -45,9 +46,33 @@ pub struct Sighting {
 /// The other machines on one interface, in one address family. No method blocks.
 pub struct Neighbours {
     mac: Mac,
-    /// Of all interfaces of this machine. A second one in the segment answers its probes too.
-    own_macs: Vec<Mac>,
+    own_macs: OwnMacs,
     protocol: Protocol,
+}
+
+/// The addresses of all interfaces of this machine. A second one in the segment answers its probes too.
+struct OwnMacs {
+    all: Vec<Mac>,
+    valid_until: Instant,
+}
+
+impl OwnMacs {
+    fn read() -> io::Result<Self> {
+        let all = nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).collect();
+        Ok(Self { all, valid_until: clock::now() + limits::ADDRESS_ANNOUNCE_INTERVAL })
+    }
+
+    fn remove_from(&mut self, sightings: &mut Vec<Sighting>) {
+        // It may come from a new interface. If the list cannot be read, the next reply causes another attempt.
+        let has_unknown_reply = sightings.iter().any(|seen| !seen.is_announcement && !self.all.contains(&seen.mac));
+        if has_unknown_reply
+            && self.valid_until <= clock::now()
+            && let Ok(current) = Self::read()
+        {
+            *self = current;
+        }
+        sightings.retain(|seen| !self.all.contains(&seen.mac));
+    }
 }
 
 enum Protocol {
@@ -62,8 +87,7 @@ impl Neighbours {
             IpAddr::V4(_) => Protocol::Arp(Broadcast::open(link, ARP)?),
             IpAddr::V6(_) => Protocol::Discovery(open_icmp(&link.name)?),
         };
-        let own_macs = nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).collect();
-        Ok(Self { mac: mac_of(link)?, own_macs, protocol })
+        Ok(Self { mac: mac_of(link)?, own_macs: OwnMacs::read()?, protocol })
     }
 
     /// Makes the neighbours replace the holder in their caches with this machine.
@@ -96,13 +120,13 @@ impl Neighbours {
     }
 
     /// Returns what has arrived since the last call.
-    pub fn sightings(&self) -> Vec<Sighting> {
+    pub fn sightings(&mut self) -> Vec<Sighting> {
         let mut found: Vec<Sighting> = Vec::new();
         match &self.protocol {
             Protocol::Arp(socket) => socket.receive(|_, packet| found.extend(read_arp(packet))),
             Protocol::Discovery(socket) => drain(socket, |packet| found.extend(read_advertisement(packet))),
         }
-        found.retain(|sighting| !self.own_macs.contains(&sighting.mac));
+        self.own_macs.remove_from(&mut found);
         found
     }
 }
@@ -167,6 +191,15 @@ mod tests {
     fn check(read: fn(&[u8]) -> Option<Sighting>, packet: &[u8], address: IpAddr) {
         assert_eq!(read(packet), Some(Sighting { address, mac: MAC, is_announcement: true }));
         assert!((0..packet.len()).all(|length| read(&packet[..length]).is_none()));
+    }
+
+    #[test]
+    fn reply_of_an_interface_that_was_added_later_is_no_sighting() {
+        let reply = |mac| Sighting { address: [192, 0, 2, 9].into(), mac, is_announcement: false };
+        let loopback = [0; 6];
+        let mut sightings = vec![reply(loopback), reply(MAC)];
+        OwnMacs { all: Vec::new(), valid_until: clock::now() }.remove_from(&mut sightings);
+        assert_eq!(sightings, [reply(MAC)]);
     }
 
     #[test]
