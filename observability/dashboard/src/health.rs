@@ -1,4 +1,4 @@
-//! The health of workloads, Ingresses and TLS certificates, from the informer caches, and that of HTTPRoutes.
+//! The health of workloads, Ingresses and TLS certificates, from the informer caches, and that of the Gateway API.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,8 +14,9 @@ use pintle_base::clock;
 use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Key, Reflectors, ingresses};
 use pintle_rules::gateways::CONTROLLER;
-use pintle_rules::gateways::api::{GROUP, HttpRoute};
+use pintle_rules::gateways::api::{GROUP, Gateway, HttpRoute};
 use pintle_rules::ingress_status::{self, ROUTE_CONDITION};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -82,7 +83,7 @@ pub fn health(reflectors: &Reflectors, visitor: &dyn Visitor, namespace: &str) -
     Ok(tallies(reflectors, visitor, namespace, None))
 }
 
-/// Internal. As [`health`], and counts the HTTPRoutes that pintle serves among the Ingresses.
+/// Internal. As [`health`], and counts Gateways, and the HTTPRoutes that pintle serves, among the Ingresses.
 ///
 /// # Errors
 /// 400 for an invalid namespace.
@@ -93,39 +94,55 @@ pub async fn health_with_routes(
     namespace: &str,
 ) -> Result<Value, Status> {
     crate::check_namespace(namespace)?;
-    let routes = count_routes(visitor, namespace).await;
+    let routes = count_gateways_and_routes(visitor, namespace).await;
     Ok(tallies(reflectors, visitor, namespace, routes))
 }
 
-/// Lists them through the API: their CRD is optional, so they have no shared cache. `None` without the CRD or the
-/// permission.
-async fn count_routes(visitor: &dyn Visitor, namespace: &str) -> Option<Tally> {
+/// A route's conditions do not cover the address and the certificates of its Gateway, so Gateways count too.
+async fn count_gateways_and_routes(visitor: &dyn Visitor, namespace: &str) -> Option<Tally> {
+    let mut tally = None;
+    let now = clock::unix_seconds();
+
+    for one in list::<Gateway>(visitor, namespace, "gateways", &mut tally).await {
+        tally.get_or_insert_default().add(&format!("gateways.{GROUP}"), &one.metadata, gateway(&one, now));
+    }
+    for route in list::<HttpRoute>(visitor, namespace, "httproutes", &mut tally).await {
+        if let Some(state) = http_route(&route, now) {
+            tally.get_or_insert_default().add(&format!("httproutes.{GROUP}"), &route.metadata, state);
+        }
+    }
+    tally
+}
+
+/// Lists a resource of the Gateway API, whose CRDs are optional and so have no shared cache. Empty without the CRD or
+/// the permission. An unreadable list counts in `tally` as one unknown object, so that not everything looks served.
+async fn list<K: DeserializeOwned>(
+    visitor: &dyn Visitor,
+    namespace: &str,
+    plural: &str,
+    tally: &mut Option<Tally>,
+) -> Vec<K> {
     #[derive(Deserialize)]
-    struct List {
-        items: Vec<HttpRoute>,
+    struct List<K> {
+        items: Vec<K>,
     }
 
     let scope = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
-    let path = format!("/apis/{GROUP}/v1{scope}/httproutes");
+    let path = format!("/apis/{GROUP}/v1{scope}/{plural}");
     if !visitor.may_get(&path) {
-        return None;
+        return Vec::new();
     }
-    let list =
-        match clock::timeout(limits::ROUTES_TIMEOUT, visitor.get(format!("{path}?limit={}", limits::ROUTES))).await {
-            Ok(Ok(body)) => serde_json::from_slice::<List>(&body).ok(),
-            Ok(Err(refusal)) if refusal.code == 404 => return None,
-            _ => None,
-        };
-    // An unreadable list counts as one unknown route, so that not everything looks served.
-    let Some(list) = list else { return Some(Tally { total: 1, starting: 1, ..Tally::default() }) };
 
-    let mut tally = Tally::default();
-    for route in &list.items {
-        if let Some(state) = http_route(route, clock::unix_seconds()) {
-            tally.add(&format!("httproutes.{GROUP}"), &route.metadata, state);
-        }
+    let request = visitor.get(format!("{path}?limit={}", limits::ROUTES));
+    let list = match clock::timeout(limits::ROUTES_TIMEOUT, request).await {
+        Ok(Ok(body)) => serde_json::from_slice::<List<K>>(&body).ok(),
+        Ok(Err(refusal)) if refusal.code == 404 => return Vec::new(),
+        _ => None,
+    };
+    if list.is_none() {
+        tally.get_or_insert_default().add(plural, &ObjectMeta::default(), State::Starting);
     }
-    Some(tally)
+    list.map_or_else(Vec::new, |list| list.items)
 }
 
 fn tallies(reflectors: &Reflectors, visitor: &dyn Visitor, namespace: &str, routes: Option<Tally>) -> Value {
@@ -256,6 +273,25 @@ fn own_ingress(ingress: &Ingress, now: i64) -> State {
     if is_recent(&meta.creation_timestamp, now) { State::Starting } else { state }
 }
 
+/// Reads the standard conditions, whichever controller writes them.
+fn gateway(gateway: &Gateway, now: i64) -> State {
+    let status = &gateway.status;
+    let of_listeners = status.listeners.iter().flat_map(|listener| &listener.conditions);
+    let conditions = of_listeners.chain(&status.conditions);
+    // `Programmed` comes last, because it may only repeat the others.
+    let failed = ["Accepted", "ResolvedRefs", "Programmed"]
+        .into_iter()
+        .find_map(|kind| conditions.clone().find(|one| one.type_ == kind && one.status == "False"));
+    let is_programmed = status.conditions.iter().any(|one| one.type_ == "Programmed" && one.status == "True");
+
+    let state = match failed {
+        Some(failed) => State::Failing(failed.message.clone()),
+        None if is_programmed => return State::Healthy,
+        None => State::Unknown("unknown: no controller has reported".to_owned()),
+    };
+    if is_recent(&gateway.metadata.creation_timestamp, now) { State::Starting } else { state }
+}
+
 /// `None` if the route names no Gateway that pintle serves.
 fn http_route(route: &HttpRoute, now: i64) -> Option<State> {
     let parents = route.status.parents.iter().filter(|parent| parent.controller_name == CONTROLLER);
@@ -336,6 +372,21 @@ mod tests {
         assert_eq!(state(CONTROLLER, "False"), Some(State::Failing("blocked".to_owned())));
         assert!(matches!(state(CONTROLLER, "Unknown"), Some(State::Unknown(_))));
         assert_eq!(state("example.org/other", "False"), None);
+    }
+
+    #[test]
+    fn gateway_without_an_address_or_a_certificate_is_failing() {
+        let state = |programmed: &str, resolved: &str| {
+            let listener = json!({"conditions": [{"type": "Conflicted", "status": "False"},
+                {"type": "ResolvedRefs", "status": resolved, "message": "no certificate"}]});
+            let conditions = json!([{"type": "Programmed", "status": programmed, "message": "no address"}]);
+            let object = json!({"status": {"conditions": conditions, "listeners": [listener]}});
+            gateway(&serde_json::from_value(object).expect("a Gateway"), 0)
+        };
+        assert_eq!(state("True", "True"), State::Healthy);
+        assert_eq!(state("False", "True"), State::Failing("no address".to_owned()));
+        assert_eq!(state("True", "False"), State::Failing("no certificate".to_owned()));
+        assert!(matches!(state("Unknown", "True"), State::Unknown(_)));
     }
 
     #[test]

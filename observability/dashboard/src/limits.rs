@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// The number of groups of unready pods, and of unready nodes.
 pub const TROUBLES: usize = 100;
-/// The HTTPRoutes that Health reads. They are listed for each request.
+/// The Gateways, and the HTTPRoutes, that Health reads. They are listed for each request.
 pub const ROUTES: usize = 500;
-/// Timeout for that list, which a broken conversion webhook can delay.
+/// Timeout for each of these lists, which a broken conversion webhook can delay.
 pub const ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rows of the table of nodes.
 pub const NODES: usize = 100;
