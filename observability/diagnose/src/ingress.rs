@@ -294,6 +294,10 @@ async fn of_path(
                 next,
             ))
         }
+        502 | 503 => Some(Finding::doubt(
+            format!("A request for {path} to the Service {}, through the API server, got {code}.", service.name),
+            "Read the application's log. If the request is not there, check that its node is Ready.",
+        )),
         400 | 404 | 500.. => Some(Finding::doubt(
             format!("{answers}."),
             "It may expect the Ingress's host name, or another protocol. Read its log.",
