@@ -307,7 +307,9 @@ pub(crate) const LEGACY_TOKEN_RECHECK: Duration = Duration::from_secs(24 * 3600)
 
 /// How often fencing checks that the cluster has enough machines.
 pub(crate) const FENCING_RECHECK: Duration = Duration::from_secs(15);
-/// The longest backoff of a node in the fencing controller, and so the longest that a failed write delays its fence.
+/// The longest backoff of a node in the fencing controller.
 pub(crate) const FENCING_RETRY: Duration = Duration::from_secs(2);
+/// How long before a fence the leader tests that the node's record can be written. An agent retries every second.
+pub(crate) const FENCING_GRACE: Duration = Duration::from_secs(5);
 /// Concurrent deletions of a fenced node's pods. One at a time, the last pod of a full node would wait for seconds.
 pub(crate) const FENCING_DELETIONS: usize = 16;

@@ -2,7 +2,7 @@
 //! pods.
 //!
 //! Invariant: a pod is released only if a committed record names it. A stale cache fences nobody, because the fence is a
-//! compare-and-swap of the version that was waited for.
+//! compare-and-swap of the version that was waited for, or of the [`TestWrite`] that replaced it.
 
 mod plan;
 mod release;
@@ -38,6 +38,13 @@ use crate::runtime::{
 #[doc(hidden)]
 pub type Setting = Option<Arc<dyn Fn() -> Servers + Send + Sync>>;
 
+/// The leader's rewrite of an armed record, shortly before its wait ends. It shows that the agent could renew too.
+struct TestWrite {
+    version: u64,
+    /// When this version may be fenced. Never before the version that it replaced.
+    due: Duration,
+}
+
 /// Has one key per node. It also runs with the setting off, to withdraw requests and to finish releases.
 pub(crate) struct Fencing {
     setting: Setting,
@@ -46,6 +53,7 @@ pub(crate) struct Fencing {
     namespaces: SharedReflector<Namespace>,
     releaser: Releaser,
     countdowns: Arc<Mutex<BTreeMap<String, Countdown>>>,
+    test_writes: Mutex<BTreeMap<String, TestWrite>>,
     /// The origin of the countdowns' clock.
     started: Instant,
     recorder: Recorder,
@@ -86,6 +94,7 @@ impl Controller for Fencing {
     fn begin(&self) {
         let now = self.started.elapsed();
         self.countdowns.lock().values_mut().for_each(|countdown| countdown.begin_term(now));
+        self.test_writes.lock().clear();
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
@@ -97,9 +106,11 @@ impl Controller for Fencing {
         if remaining == Some(Duration::ZERO)
             && let Some(expired) = &lease
         {
-            if self.is_overdue(expired) {
-                return restart_wait(expired, lead).await.map(|()| Outcome::Done);
+            if self.due_after_test(expired).is_none() {
+                return self.test_write(expired, lead).await.map(|()| Outcome::After(limits::FENCING_GRACE));
             }
+            // If the fence fails, the store may be refusing renewals again.
+            self.test_writes.lock().remove(&key.name);
             lease = Some(Arc::new(self.fence(expired, node.as_deref(), lead).await?));
         }
 
@@ -139,20 +150,53 @@ impl Fencing {
             namespaces: context.reflectors.of(),
             releaser: Releaser::new(context, recorder.clone()),
             countdowns: Arc::default(),
+            test_writes: Mutex::default(),
             started: clock::now(),
             recorder,
         }
     }
 
-    /// The time until the node may be fenced, if it is armed.
+    /// The time until the test write, or after that until the fence. `None` unless the node is armed.
     fn remaining(&self, node: &str, lease: Option<&Lease>, mode: &Mode) -> Option<Duration> {
         let mut countdowns = self.countdowns.lock();
         let (Some(lease), Some(history)) = (lease, mode.history()) else {
             countdowns.remove(node);
+            self.test_writes.lock().remove(node);
             return None;
         };
+
+        let now = self.started.elapsed();
         let countdown = countdowns.entry(node.to_owned()).or_default();
-        countdown.remaining(&Record::of(lease), resource_version(&lease.metadata), history, self.started.elapsed())
+        let wait = countdown.remaining(&Record::of(lease), resource_version(&lease.metadata), history, now)?;
+        Some(match self.due_after_test(lease) {
+            Some(due) => due.saturating_sub(now),
+            None => wait.saturating_sub(limits::FENCING_GRACE),
+        })
+    }
+
+    /// When this version may be fenced, if it is a test write of this term.
+    fn due_after_test(&self, lease: &Lease) -> Option<Duration> {
+        let test_writes = self.test_writes.lock();
+        let test = test_writes.get(&lease.name_any())?;
+        (test.version == resource_version(&lease.metadata)).then_some(test.due)
+    }
+
+    /// Stores the same promise in a new version. At most [`limits::FENCING_GRACE`] may be left of the wait.
+    async fn test_write(&self, lease: &Lease, lead: &Lead) -> Result<(), ReconcileError> {
+        let is_overdue = self.is_overdue(lease);
+        let mut record = Record::of(lease);
+        record.sequence = record.sequence.wrapping_add(1);
+        let written = swap(lease, &record, lead).await?;
+
+        if is_overdue {
+            // Machines have reset meanwhile, and get a whole wait to come back.
+            tracing::warn!(node = lease.name_any(), "the fence is long overdue; waiting again for a renewal");
+            return Ok(());
+        }
+        let version = resource_version(&written.metadata);
+        let due = self.started.elapsed() + limits::FENCING_GRACE;
+        self.test_writes.lock().insert(lease.name_any(), TestWrite { version, due });
+        Ok(())
     }
 
     fn is_overdue(&self, lease: &Lease) -> bool {
@@ -229,15 +273,6 @@ async fn create_namespace(lead: &Lead) -> Result<(), ReconcileError> {
         Err(error) if !is_already_exists(&error) => Err(api(format!("create the namespace {NAMESPACE}"))(error)),
         _ => Ok(()),
     }
-}
-
-/// Stores the same promise in a new version, so that the node gets a whole wait in which writes succeed.
-async fn restart_wait(lease: &Lease, lead: &Lead) -> Result<(), ReconcileError> {
-    let mut record = Record::of(lease);
-    record.sequence = record.sequence.wrapping_add(1);
-    swap(lease, &record, lead).await?;
-    tracing::warn!(node = lease.name_any(), "the fence could not be written in time; waiting again for a renewal");
-    Ok(())
 }
 
 /// Stores `record`, unless the Lease has changed.

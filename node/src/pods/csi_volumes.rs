@@ -117,7 +117,9 @@ pub async fn set_up(
 /// Whether the call could damage the volume if it went on after fencing has given that to another node. An inline
 /// volume ends with its pod, a shared one is made for several nodes, and a refresh mounts nothing new.
 fn may_mount_exclusive_disk(source: &Source, stage: Stage) -> bool {
-    let is_shared = matches!(source.access_mode.as_str(), "ReadWriteMany" | "ReadOnlyMany");
+    // This is only the first of the PV's modes, and it does not make the mount read-only.
+    let mode = source.access_mode.as_str();
+    let is_shared = mode == "ReadWriteMany" || (mode == "ReadOnlyMany" && source.read_only);
     stage == Stage::Start && !source.is_ephemeral && !is_shared
 }
 
@@ -226,6 +228,8 @@ mod tests {
         let source = |mode: &str| Source { access_mode: mode.to_owned(), ..Source::default() };
         assert!(may_mount_exclusive_disk(&source("ReadWriteOnce"), Stage::Start));
         assert!(may_mount_exclusive_disk(&source("ReadWriteOncePod"), Stage::Start));
+        assert!(may_mount_exclusive_disk(&source("ReadOnlyMany"), Stage::Start));
+        assert!(!may_mount_exclusive_disk(&Source { read_only: true, ..source("ReadOnlyMany") }, Stage::Start));
         assert!(!may_mount_exclusive_disk(&source("ReadWriteOnce"), Stage::Refresh));
         assert!(!may_mount_exclusive_disk(&source("ReadWriteMany"), Stage::Start));
         assert!(!may_mount_exclusive_disk(&Source { is_ephemeral: true, ..source("ReadWriteOnce") }, Stage::Start));
