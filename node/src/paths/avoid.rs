@@ -7,11 +7,31 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kube::ResourceExt;
 use pintle_api::family::Family;
 use pintle_dataplane::reachability::Unreachable;
 
 use super::detector::{Status, Verdict, Verdicts};
 use super::peers::Peers;
+
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+/// How likely an endpoint is to answer, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Healthy,
+    /// Its node replies again, and may have rebooted.
+    Recovering,
+    /// It is on this node, which has rebooted. Its pod may be running again.
+    Lost,
+    Dead,
+}
+
+struct Ranked {
+    address: IpAddr,
+    rank: Rank,
+    is_ready: bool,
+}
 
 /// The paths that are `Down` or `Recovering`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -43,32 +63,45 @@ impl Suspects {
         self.by_address.is_empty() && self.by_node.is_empty()
     }
 
-    /// Returns the endpoints to avoid, including the `lost` ones. Those on a recovering path are used if their slice has
-    /// nothing better, so that they do not share the traffic with dead ones.
+    /// Returns the endpoints to avoid: the dead ones, and the doubtful ones for which a Service has better ones.
+    ///
+    /// The result is shared by all Services. One whose endpoints are all in it uses the ready ones alike, so its best
+    /// endpoints are left out if that would mix them with worse ones, or drop them.
     pub fn endpoints(&self, slices: &[Arc<EndpointSlice>], lost: &BTreeSet<IpAddr>) -> Unreachable {
-        let mut addresses = lost.clone();
-        let mut needed = BTreeSet::new();
+        let mut services: BTreeMap<_, Vec<Ranked>> = BTreeMap::new();
         for slice in slices {
-            let mut recovering = Vec::new();
-            let mut has_healthy = false;
-            for endpoint in slice.endpoints.iter().flatten() {
-                let Some(address) = address_of(endpoint).filter(|address| !lost.contains(address)) else {
-                    continue;
-                };
-                let Some(status) = self.status(endpoint, address) else {
-                    has_healthy |= endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
-                    continue;
-                };
-                addresses.insert(address);
-                if status == Status::Recovering {
-                    recovering.push(address);
+            let name = slice.labels().get(SERVICE_NAME).or(slice.metadata.name.as_ref());
+            let ranked = slice.endpoints.iter().flatten().filter_map(|endpoint| self.rank(endpoint, lost));
+            services.entry((&slice.metadata.namespace, name, &slice.address_type)).or_default().extend(ranked);
+        }
+
+        let mut avoided: BTreeSet<IpAddr> = BTreeSet::new();
+        let mut needed: BTreeSet<IpAddr> = BTreeSet::new();
+        for endpoints in services.values() {
+            let ready = endpoints.iter().filter(|endpoint| endpoint.is_ready);
+            let ranks: BTreeSet<Rank> = ready.map(|endpoint| endpoint.rank).collect();
+            let best = ranks.first().copied().unwrap_or(Rank::Dead);
+            for endpoint in endpoints.iter().filter(|endpoint| endpoint.rank != Rank::Healthy) {
+                if endpoint.rank == Rank::Dead || endpoint.rank > best {
+                    avoided.insert(endpoint.address);
+                } else if ranks.len() > 1 || !endpoint.is_ready {
+                    needed.insert(endpoint.address);
                 }
             }
-            if !has_healthy {
-                needed.extend(recovering);
-            }
         }
-        Unreachable { addresses: &addresses - &needed }
+        Unreachable { addresses: &avoided - &needed }
+    }
+
+    fn rank(&self, endpoint: &Endpoint, lost: &BTreeSet<IpAddr>) -> Option<Ranked> {
+        let address = address_of(endpoint)?;
+        let rank = match self.status(endpoint, address) {
+            Some(Status::Recovering) => Rank::Recovering,
+            Some(_) => Rank::Dead,
+            None if lost.contains(&address) => Rank::Lost,
+            None => Rank::Healthy,
+        };
+        let is_ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
+        Some(Ranked { address, rank, is_ready })
     }
 
     fn status(&self, endpoint: &Endpoint, address: IpAddr) -> Option<Status> {

@@ -137,7 +137,7 @@ impl Paths {
         plan
     }
 
-    /// Keeps [`Self::unreachable`] current. It includes the `lost` endpoints until the servers have had time to update them.
+    /// Keeps [`Self::unreachable`] current. The `lost` endpoints are doubtful until the servers have had time to update them.
     async fn avoid(
         &self,
         plan: &watch::Sender<Plan>,
@@ -155,7 +155,7 @@ impl Paths {
         let mut applied = None;
         loop {
             let suspects = Suspects::of(&plan.borrow().peers, &verdicts.borrow_and_update());
-            let has_suspects = !suspects.is_empty();
+            let has_suspects = !suspects.is_empty() || !lost.is_empty();
             if applied.as_ref() != Some(&suspects) {
                 let slices = if has_suspects { self.slices.list() } else { Vec::new() };
                 publish(&self.unreachable, suspects.endpoints(&slices, &lost));

@@ -133,6 +133,36 @@ fn rebooted_node_prefers_a_recovering_peer_to_its_own_lost_pods() {
     assert_eq!(suspects.endpoints(&slices, &lost).addresses, BTreeSet::from([IpAddr::from([10, 244, 0, 5])]));
 }
 
+/// Returns the nodes whose pod w0 avoids after its reboot. Each slice is a Service's name and the nodes of its pods.
+fn avoided_after_reboot(peers: [[Status; 4]; 2], slices: &[(&str, &[u8])]) -> Vec<u8> {
+    let pod = |node: u8| IpAddr::from([10, 244, node, 5]);
+    let endpoint = |node: &u8| json!({ "addresses": [pod(*node)], "nodeName": format!("w{node}") });
+    let mut all: Vec<Arc<EndpointSlice>> = Vec::new();
+    for (service, nodes) in slices {
+        let slice = json!({ "metadata": { "labels": { "kubernetes.io/service-name": service } },
+            "addressType": "IPv4", "endpoints": Vec::from_iter(nodes.iter().map(endpoint)) });
+        all.push(Arc::new(serde_json::from_value(slice).expect("slice")));
+    }
+
+    let cluster = Cluster::new(3);
+    let suspects = Suspects::of(&cluster.peers(0), &cluster.verdicts(0, |peer| peers[peer - 1]));
+    let found = suspects.endpoints(&all, &BTreeSet::from([pod(0)]));
+    (0..3).filter(|node| found.contains(pod(*node))).collect()
+}
+
+#[test]
+fn rebooted_node_prefers_its_own_pods_to_those_of_dead_nodes() {
+    assert_eq!(avoided_after_reboot([DEAD, DEAD], &[("web", &[0, 1, 2])]), [1, 2]);
+    assert_eq!(avoided_after_reboot([DEAD, HEALTHY], &[("web", &[0, 1, 2])]), [0, 1]);
+}
+
+#[test]
+fn pod_that_is_alone_in_a_slice_is_still_avoided() {
+    let peers = [[Recovering; 4], HEALTHY];
+    assert_eq!(avoided_after_reboot(peers, &[("web", &[1, 2]), ("web-1", &[1])]), [1]);
+    assert_eq!(avoided_after_reboot(peers, &[("web", &[1]), ("web", &[2])]), [1]);
+}
+
 #[test]
 fn broken_link_is_a_condition_that_survives_an_agent_restart() {
     let mut cluster = Cluster::new(3);
