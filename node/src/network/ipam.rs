@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use pintle_api::family::{self, Family};
+use pintle_base::clock;
 use tokio::fs;
 use tokio::sync::{Mutex, watch};
 
-use super::cni;
+use super::{cni, limits};
 
 pub(crate) struct Ipam {
     /// The plugin's cursors, and a file for each address in use.
@@ -38,6 +39,10 @@ impl Ipam {
             turn = self.turn.lock() => Some(turn),
         };
         if turn.is_none() {
+            // While a cursor is moved, this pod would get an address that Services and policies know as another pod's.
+            if clock::timeout(limits::CURSOR_WAIT, self.turn.lock()).await.is_err() {
+                tracing::warn!("a slow sandbox is still starting, so a pod may get the former address of another");
+            }
             return start.await;
         }
 
@@ -84,6 +89,7 @@ fn addresses(pod: &Pod) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use serde_json::json;
 
     use super::*;
@@ -106,5 +112,18 @@ mod tests {
         assert_eq!(ipam.keeping_addresses(&pod, cursors()).await, ["10.244.0.9", "fd00::4"]);
         has_quorum.send_replace(true);
         assert_eq!(ipam.keeping_addresses(&pod, cursors()).await, ["10.244.0.9", "fd00::9"]);
+    }
+
+    #[tokio::test]
+    async fn start_with_a_quorum_waits_until_the_cursors_are_back() {
+        let has_quorum = watch::Sender::new(true);
+        let ipam = Ipam::new(Path::new("/nowhere"), has_quorum.subscribe());
+        let pod = Pod::default();
+        let turn = ipam.turn.lock().await;
+        let mut start = std::pin::pin!(ipam.keeping_addresses(&pod, std::future::ready(())));
+
+        assert!(start.as_mut().now_or_never().is_none());
+        drop(turn);
+        start.await;
     }
 }
