@@ -27,7 +27,7 @@ use crate::cgroups::Cgroup;
 use crate::runtime::CgroupDriver;
 
 /// Such as `cpu=40:UID,UID io=10`: per resource the pressure in percent, and the controllers of the pods that use most.
-const ANNOTATION: &str = "pintle.io/pressure";
+pub(crate) const ANNOTATION: &str = "pintle.io/pressure";
 
 /// Sampling interval. It is long because every Node write goes to all watchers of nodes.
 const PAUSE: Duration = Duration::from_secs(60);

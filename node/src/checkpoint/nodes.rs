@@ -6,6 +6,8 @@ use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 
+use crate::psi;
+
 pub(super) fn to_save(mut nodes: Vec<Arc<Node>>, own: &str) -> Vec<Arc<Node>> {
     for node in nodes.iter_mut().filter(|node| node.metadata.name.as_deref() != Some(own)) {
         *node = Arc::new(network_part(node));
@@ -15,7 +17,8 @@ pub(super) fn to_save(mut nodes: Vec<Arc<Node>>, own: &str) -> Vec<Arc<Node>> {
 
 fn network_part(node: &Node) -> Node {
     let mut annotations = node.annotations().clone();
-    annotations.retain(|key, _| key.starts_with("pintle.io/"));
+    // In a large cluster, the pressure of some node changes all the time, and each change would rewrite the file.
+    annotations.retain(|key, _| key.starts_with("pintle.io/") && key != psi::ANNOTATION);
     Node {
         metadata: ObjectMeta {
             name: node.metadata.name.clone(),
@@ -51,6 +54,7 @@ mod tests {
         });
         let mut whole = network.clone();
         whole["metadata"]["resourceVersion"] = json!("7");
+        whole["metadata"]["annotations"][psi::ANNOTATION] = json!("cpu=40");
         whole["status"]["conditions"] = json!([{ "type": "Ready", "status": "True" }]);
 
         assert_eq!(to_save(vec![node(&whole)], "w1"), [node(&network)]);
