@@ -11,6 +11,7 @@ use crate::shell::quoted;
 
 pub(super) const ISOLATE: &str = "isolate-machine";
 pub(super) const REBOOT: &str = "reboot-machine";
+pub(super) const RESTART_AGENT: &str = "restart-agent";
 pub(super) const BREAK_LINK: &str = "break-link";
 pub(super) const STOP_ALL: &str = "stop-all-servers";
 
@@ -146,13 +147,7 @@ pub(super) fn of_machines(options: &Options) -> Result<Vec<Fault>> {
         fault("power-cut", Kind::PowerCut, plain(power_off), plain(power_on), "--power-off and --power-on"),
         fault(ISOLATE, Kind::Isolation, plain(isolate), plain(reconnect), "--isolate and --reconnect, or --unit"),
         fault(REBOOT, Kind::Reboot, plain(reboot), None, "--reboot or --unit"),
-        fault(
-            "restart-agent",
-            Kind::Timed(options.hold),
-            plain(restart_agent),
-            None,
-            "--restart-agent or --agent-unit",
-        ),
+        fault(RESTART_AGENT, Kind::Timed(options.hold), plain(restart_agent), None, "--restart-agent or --agent-unit"),
         fault(
             BREAK_LINK,
             Kind::Link,

@@ -44,6 +44,8 @@ pub(super) struct Hold<'a> {
     pub probes: &'a Probes,
     pub traffic: &'a Traffic,
     pub options: &'a Options,
+    /// Of the machine before the fault.
+    pub boot_id: Option<&'a str>,
 }
 
 impl Hold<'_> {
@@ -139,7 +141,14 @@ impl Hold<'_> {
 
         let node = machine.node.as_deref().unwrap_or_default();
         let is_silent = self.traffic.reported_at(node).is_some_and(|time| time + micros(QUIET) < self.probes.now());
-        if is_silent || !Node::get(self.probes.server(), node).await?.is_ready {
+        if is_silent {
+            return Ok(());
+        }
+
+        // A node that boots within its grace period stays ready.
+        let now = Node::get(self.probes.server(), node).await?;
+        let has_rebooted = self.step.fault.kind == Kind::Reboot && self.boot_id.is_some_and(|id| id != now.boot_id);
+        if has_rebooted || !now.is_ready {
             return Ok(());
         }
         Err(format!("the node {node} is still ready"))
@@ -263,13 +272,35 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn new_boot_id_confirms_the_reboot_of_a_ready_worker() {
+        let node = r#"{"status": {"nodeInfo": {"bootID": "b"}, "conditions": [{"type": "Ready", "status": "True"}]}}"#;
+        let api = Api::fake(Duration::ZERO, move |_| (200, node.to_owned()));
+        let probes = Arc::new(Probes::new(api.clone(), &[api], "n"));
+        let options = Options::default();
+        let traffic = Traffic::new(Arc::clone(&probes), options.request_timeout);
+        let step = Step::on_node(Kind::Reboot, "worker");
+        for (boot_id, is_confirmed) in [(Some("a"), true), (Some("b"), false), (None, false)] {
+            let hold =
+                Hold { step: &step, servers: &[], probes: &probes, traffic: &traffic, options: &options, boot_id };
+            assert_eq!(hold.check_all_down().await.is_ok(), is_confirmed, "{boot_id:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn control_plane_must_survive_a_broken_link() {
         let servers = [Api::fake(Duration::ZERO, |_| (503, String::new()))];
         let probes = Arc::new(Probes::new(servers[0].clone(), &servers, "n"));
         let options = Options::default();
         let traffic = Traffic::new(Arc::clone(&probes), options.request_timeout);
         let step = Step::on_node(Kind::Link, "a");
-        let hold = Hold { step: &step, servers: &servers, probes: &probes, traffic: &traffic, options: &options };
+        let hold = Hold {
+            step: &step,
+            servers: &servers,
+            probes: &probes,
+            traffic: &traffic,
+            options: &options,
+            boot_id: None,
+        };
         assert!(matches!(hold.hold(clock::now()).await, Err(Finding::Violation(_))));
     }
 }

@@ -42,6 +42,14 @@ pub(super) struct Baseline {
     misplaced: BTreeMap<String, Measurement>,
 }
 
+impl Baseline {
+    /// Of the first machine that `step` hits.
+    pub fn boot_id(&self, step: &Step) -> Option<&str> {
+        let node = step.machines[0].node.as_ref()?;
+        self.census.as_ref().ok()?.boot_ids.get(node).map(String::as_str)
+    }
+}
+
 impl Observer<'_> {
     pub async fn before(&self, step: &Step) -> Baseline {
         let mut misplaced = BTreeMap::new();
@@ -102,6 +110,14 @@ impl Observer<'_> {
 
     /// Waits until agents, nodes and pods are as usable as before the fault, and the paths work after `since`.
     pub async fn wait_for_recovery(&self, step: &Step, baseline: &Baseline, since: u64) -> Result<(), Finding> {
+        // Only the control plane can fail the drill of a single server. But with fencing, a cut also stops pods.
+        if step.fault.kind != Kind::Server {
+            self.wait_for_nodes(step, since).await?;
+        }
+        self.wait_for_pods(step, baseline).await
+    }
+
+    async fn wait_for_nodes(&self, step: &Step, since: u64) -> Result<(), Finding> {
         let name = &step.fault.name;
         let nodes = step.machines.iter().filter_map(|machine| machine.node.as_deref());
         let were_ready = nodes.filter(|name| self.nodes.iter().any(|node| node.name == *name && node.is_ready));
@@ -111,9 +127,12 @@ impl Observer<'_> {
         );
         agents.into_iter().collect::<Result<(), String>>().and(recovered).map_err(|reason| {
             Finding::Violation(format!("the cluster has not recovered {RECOVERY_TIMEOUT:?} after {name}: {reason}"))
-        })?;
+        })
+    }
 
-        // The next fault could take the second member of the user's database while the first is still starting.
+    /// The next fault could take the second member of the user's database while the first is still starting.
+    async fn wait_for_pods(&self, step: &Step, baseline: &Baseline) -> Result<(), Finding> {
+        let name = &step.fault.name;
         let Ok(before) = &baseline.census else { return Ok(()) };
         let check = async || {
             let ready = before.check_ready(&self.census().await?);
@@ -195,11 +214,13 @@ mod tests {
     use crate::drill::options::Options;
 
     /// Waits for the recovery of a node that stays ready, while its agent and its pod may have failed.
-    async fn recover(is_agent_alive: bool, is_pod_ready: bool) -> Result<(), Finding> {
+    async fn recover(kind: Kind, is_agent_alive: bool, is_pod_ready: bool) -> Result<(), Finding> {
         let began = clock::now();
         let api = Api::fake(Duration::ZERO, move |path| {
             let second = began.elapsed().as_secs();
-            let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+            let ready = json!({
+                "spec": {"nodeName": "a"},
+                "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
             let heartbeat = if is_agent_alive { second } else { 0 };
             let body = match path {
                 "/api/v1/nodes/a" => ready,
@@ -216,15 +237,22 @@ mod tests {
         let application = Application { api: &api, namespace: "n", hosts: &nodes, options: &options };
         let observer = Observer { application: &application, traffic: &traffic, probes: &probes, nodes: &nodes };
 
-        let step = Step::on_node(Kind::Timed(Duration::ZERO), "a");
+        let step = Step::on_node(kind, "a");
         let baseline = observer.before(&step).await;
+        tokio::time::advance(Duration::from_secs(1)).await;
         observer.wait_for_recovery(&step, &baseline, 0).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn recovery_needs_the_agent_and_the_pods() {
-        assert!(recover(true, true).await.is_ok());
-        assert!(matches!(recover(false, true).await, Err(Finding::Violation(_))));
-        assert!(matches!(recover(true, false).await, Err(Finding::Doubt(_))));
+        assert!(recover(Kind::Reboot, true, true).await.is_ok());
+        assert!(matches!(recover(Kind::Reboot, false, true).await, Err(Finding::Violation(_))));
+        assert!(matches!(recover(Kind::Reboot, true, false).await, Err(Finding::Doubt(_))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fault_of_a_server_waits_only_for_the_pods() {
+        assert!(recover(Kind::Server, false, true).await.is_ok());
+        assert!(matches!(recover(Kind::Server, true, false).await, Err(Finding::Doubt(_))));
     }
 }

@@ -9,7 +9,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-use super::faults::{self, Command, Fault, Kind, Step};
+use super::faults::{self, Command, Fault, Kind, REBOOT, RESTART_AGENT, Step};
 use super::impact::{INGRESS, LOAD_BALANCER, PATHS};
 use super::nodes::Machine;
 use super::options::Options;
@@ -150,8 +150,13 @@ impl Plan {
     fn warnings(&self, steps: &[Step]) -> Vec<String> {
         let lacks = |select: fn(Kind) -> bool| !steps.iter().any(|step| select(step.fault.kind));
         let ingress = ["--ingress-class", "--ingress-address"];
-        let cases: [(&[&str], bool, &str); 5] = [
-            (&["--machines", "--hold", "--max-hold"], lacks(|kind| !kind.hits_only_servers()), "on faults of servers"),
+        let waits_for_clients = !lacks(|kind| matches!(kind, Kind::PowerCut | Kind::Isolation | Kind::Link));
+        let restarts = steps.iter().any(|step| [REBOOT, RESTART_AGENT].contains(&step.fault.name.as_str()));
+        let cases: [(&[&str], bool, &str); 8] = [
+            (&["--machines"], lacks(|kind| !kind.hits_only_servers()), "on faults of servers"),
+            (&["--hold"], !waits_for_clients && !restarts, "on these faults"),
+            (&["--max-hold"], !waits_for_clients, "on these faults"),
+            (&["--request-rate", "--request-timeout"], self.describe_load().is_none(), "without a path or a URL"),
             (&["--stop-all-for"], lacks(|kind| kind == Kind::AllServers), "unless --faults names stop-all-servers"),
             (&["--paths", "--storage-class"], self.image.is_none(), "with --no-service-traffic"),
             (&ingress, self.image.is_none() || !self.options.measures(INGRESS), "without the path ingress"),
@@ -323,5 +328,10 @@ mod tests {
         assert!(plan.warnings(&steps).is_empty());
         plan.options.machines = vec!["worker".to_owned()];
         assert_eq!(plan.warnings(&steps), ["Warning: --machines has no effect on faults of servers."]);
+
+        plan.options.custom_fault = ["upgrade", "5s", "go", ""].map(str::to_owned).into();
+        plan.options.hold *= 2;
+        let steps = plan.test_steps().expect("steps");
+        assert_eq!(plan.warnings(&steps), ["Warning: --hold has no effect on these faults."]);
     }
 }

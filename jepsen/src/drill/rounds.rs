@@ -79,13 +79,16 @@ impl Rounds<'_> {
         guarded.iter().try_for_each(|cure| self.guard.harm(cure))?;
         let from = self.probes.now();
         let (traffic, options) = (self.observer.traffic, self.observer.application.options);
-        let mut held = Hold { step, servers: self.servers, probes: self.probes, traffic, options }.run(self.stop).await;
+        let boot_id = baseline.boot_id(step);
+        let hold = Hold { step, servers: self.servers, probes: self.probes, traffic, options, boot_id };
+        let mut held = hold.run(self.stop).await;
 
         // Also after a command without a visible effect: it may have done a part of its work, or hit another server.
         let healing_began = self.probes.now();
         let mut recovered = self.heal(step, &cures).await;
         guarded.iter().try_for_each(|cure| self.guard.healed(cure.member))?;
-        if recovered.is_ok() {
+        let are_servers_back = recovered.is_ok();
+        if are_servers_back {
             let clients = self.wait_for_clients(step, &baseline, from);
             recovered = self.stop.run_until_cancelled(clients).await.unwrap_or(Ok(()));
         }
@@ -105,7 +108,8 @@ impl Rounds<'_> {
         let is_confirmed = !matches!(held, Err(Finding::Doubt(_)));
         self.report(&Injection { round: step.round, fault, server, from, healed_at, to, is_confirmed, effects });
 
-        if recovered.is_ok() {
+        // Also if a pod is not ready, which must not hide a lost write.
+        if are_servers_back {
             self.verify_writes(step).await;
         }
         for finding in [recovered, held].into_iter().filter_map(Result::err) {
@@ -136,10 +140,7 @@ impl Rounds<'_> {
     /// Waits until nodes, pods and paths work again, so that the next fault does not add to this one.
     async fn wait_for_clients(&self, step: &Step, baseline: &Baseline, from: u64) -> Result<(), Finding> {
         let stable_since = self.probes.now().saturating_sub(micros(STABLE));
-        // The verdict on a single server's fault depends on the control plane alone.
-        if step.fault.kind != Kind::Server {
-            self.observer.wait_for_recovery(step, baseline, stable_since).await?;
-        }
+        self.observer.wait_for_recovery(step, baseline, stable_since).await?;
 
         // The time without failures counts from the last change. Traffic returns to a node only after its recovery.
         let since = match step.fault.kind {
