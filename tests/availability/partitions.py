@@ -83,8 +83,10 @@ class Trial:
     def run(self, seed: int, count: int, results: list[Object]) -> None:
         """Appends to `results`, so that those before an exception are retained."""
         self.install()
+        # Overlaps and gaps during the installation count for the first partition.
+        after = self.totals() | {"overlaps": 0, "gaps": 0}
         for number, partition in enumerate(plan(seed, count), 1):
-            before = self.totals()
+            before = after
             moved_after = None
             try:
                 moved_after = self.inject(partition)
@@ -93,7 +95,8 @@ class Trial:
                 moves = self.totals()["moves"] - before["moves"]
                 self.spread()
             finally:
-                changes = {name: total - before[name] for name, total in self.totals().items()}
+                after = self.totals()
+                changes = {name: total - before[name] for name, total in after.items()}
                 results.append({**asdict(partition), **changes, "moved_after": moved_after})
             results[-1]["moves"] = moves
             log(f"partition {number} of {count}: {results[-1]}")

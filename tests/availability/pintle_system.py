@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import switch
@@ -83,16 +84,23 @@ class Pintle(System):
         self.restart(host)
 
     def wait_for_alert(self, host: Host, peer: Host) -> str:
+        return next(filter(None, self.poll_alert(host, peer)), "")
+
+    def wait_for_no_alert(self, host: Host, peer: Host) -> None:
+        if all(self.poll_alert(host, peer)):
+            raise TimeoutError(f"the alert has not ended within {ALERT_SECONDS} s")
+
+    def poll_alert(self, host: Host, peer: Host) -> Iterator[str]:
+        """For each listing within ALERT_SECONDS, yields the alert that names the link, or an empty string."""
         third = next(each for each in self.hosts if each not in (host, peer))
         command = [PINTLE, "alerts", "--output=json", f"--kubeconfig={self.kubeconfig}", f"--context=pintle-{third.name}"]
         link = rf'[^"]*({host.name} cannot reach {peer.name}|{peer.name} cannot reach {host.name})[^"]*'
         deadline = time.monotonic() + ALERT_SECONDS
         while time.monotonic() < deadline:
             time.sleep(3)
-            listing = json.loads(subprocess.run(command, capture_output=True).stdout or "{}")
-            if found := re.search(link, json.dumps(listing.get("alerts"))):
-                return found[0]
-        return ""
+            if listing := subprocess.run(command, capture_output=True).stdout:
+                found = re.search(link, json.dumps(json.loads(listing).get("alerts")))
+                yield found[0] if found else ""
 
     def stop_order(self) -> list[list[str]]:
         if re.search(r"(?m)^Before=.*pintle-agent", (UNITS / "pintle-server-ready.target").read_text()):

@@ -51,7 +51,7 @@ DRILLS = {
     "reboot": Row("reboot-machine", ["--reboot", f"{CLUSTER} reboot $NODE", "--no-single-pods"]),
     "break-link": Row("break-link", [
         "--break-link", f"{CLUSTER} break-link $NODE $PEER_NODE && {CLUSTER} wait-for-alert $NODE $PEER_NODE >> alerts.txt",
-        "--repair-link", f"{CLUSTER} heal", "--no-single-pods",
+        "--repair-link", f"{CLUSTER} heal && {CLUSTER} wait-for-no-alert $NODE $PEER_NODE", "--no-single-pods",
     ]),
     # The commands for servers get no $NODE.
     "stop-servers": Row("stop-all-servers", ["--kill", f"{CLUSTER} stop m$((MEMBER + 1)) server", "--start", f"{CLUSTER} start m$((MEMBER + 1)) server"]),

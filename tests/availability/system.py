@@ -60,6 +60,10 @@ class System(ABC):
         """Returns the text of an alert that names the link between two hosts, or nothing."""
         return ""
 
+    def wait_for_no_alert(self, host: Host, peer: Host) -> None:
+        """Waits until that alert has ended, so that it cannot count for the next fault."""
+        return
+
     def server_address(self, host: Host) -> str:
         return host.address
 

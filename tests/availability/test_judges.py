@@ -2,6 +2,7 @@
 
 import sys
 import unittest
+from unittest.mock import Mock, patch
 
 sys.dont_write_bytecode = True
 import control
@@ -11,7 +12,8 @@ import chart
 import report
 import rows
 from goals import FAIL, GOALS, NOT_MEASURED, PASS, PATHS, SINGLE_PODS, Object, Result
-from partitions import KINDS, Journal, parse_journal, plan
+from partitions import KINDS, Journal, Trial, parse_journal, plan
+from pintle_system import Pintle
 
 
 def result(system: str, row: str, failed: int, seconds: float, **changes: object) -> Result:
@@ -106,6 +108,18 @@ class Judges(unittest.TestCase):
         self.assertEqual(parse_journal("m1 7 0\nm2 8 1\nm2"), Journal("m2", lines=2, moves=1))
         self.assertEqual(parse_journal("m1 7 0\nm2 8 overlap\nm1 7 1\n").overlaps, 1)
         self.assertEqual(parse_journal("m1 7 0\nm2 8 0\n").gaps, 1)
+
+    def test_overlap_before_the_first_partition_counts(self) -> None:
+        partitions: list[Object] = []
+        with patch("partitions.log"):
+            Trial.run(Mock(totals=lambda: {"overlaps": 1, "gaps": 0, "moves": 0}), 1, 2, partitions)
+        self.assertEqual([partition["overlaps"] for partition in partitions], [1, 0])
+
+    def test_alert_must_end_before_the_next_fault(self) -> None:
+        self.assertIn("wait-for-no-alert", " ".join(rows.DRILLS["break-link"].flags))
+        Pintle.wait_for_no_alert(Mock(poll_alert=Mock(return_value=["alert", ""])), Mock(), Mock())
+        with self.assertRaises(TimeoutError):
+            Pintle.wait_for_no_alert(Mock(poll_alert=Mock(return_value=["alert"])), Mock(), Mock())
 
     def test_plan_follows_the_seed_and_has_every_kind(self) -> None:
         self.assertEqual(list(plan(1, 5)), list(plan(1, 50))[:5])

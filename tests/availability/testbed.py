@@ -130,6 +130,8 @@ class Testbed:
                 self.switch.drop("partition", {(host.name, peer)})
             case ["wait-for-alert", peer] if peer in self.hosts:
                 return self.system.wait_for_alert(host, self.hosts[peer])
+            case ["wait-for-no-alert", peer] if peer in self.hosts:
+                self.system.wait_for_no_alert(host, self.hosts[peer])
             case ["signal", unit, name]:
                 for service in host.units[unit]:
                     service.signal(signal.Signals[f"SIG{name.removeprefix('SIG')}"])
