@@ -142,6 +142,20 @@ pub enum BackendProtocol {
     Grpcs,
 }
 
+impl BackendProtocol {
+    /// Internal. The protocol of a Service port, for an Ingress without `backend-protocol`. Many TLS ports have no
+    /// `appProtocol`, and are recognised by name or number.
+    #[doc(hidden)]
+    pub fn of_port(app_protocol: &str, name: &str, number: i64) -> Self {
+        match app_protocol.to_ascii_lowercase().as_str() {
+            "kubernetes.io/h2c" | "grpc" => Self::Grpc,
+            "https" | "kubernetes.io/wss" => Self::Https,
+            "" if number == 443 || name.starts_with("https") => Self::Https,
+            _ => Self::Http,
+        }
+    }
+}
+
 /// Timeouts towards a pod. `None` is the agent's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

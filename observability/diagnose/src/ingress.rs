@@ -1,6 +1,7 @@
 //! Explains why an Ingress does not serve: its class, the status that the proxies report, its Services, and their
 //! responses.
 
+use pintle_api::ingress::settings::BackendProtocol;
 use pintle_api::ingress::{CONTROLLER, hosts};
 use pintle_rules::ingress_status::{ANNOTATION, Problem, Route, Status, reason};
 use pintle_rules::proxy_policies::{DEFAULT_LABELS, DEFAULT_NAMESPACE};
@@ -212,14 +213,13 @@ fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
     if problem.failing { Finding::broken(cause, sentence, next) } else { Finding::doubt(sentence, next) }
 }
 
-/// What pintle's proxy speaks to a port of a Service without `backend-protocol`. It must agree with the proxy's
-/// `app_protocol`.
+/// What pintle's proxy speaks to a port of a Service without `backend-protocol`.
 fn default_protocol(port: &Value) -> &'static str {
-    match text(port, "/appProtocol").to_ascii_lowercase().as_str() {
-        "kubernetes.io/h2c" | "grpc" => "grpc",
-        "https" | "kubernetes.io/wss" => "https",
-        "" if port["port"] == 443 || text(port, "/name").starts_with("https") => "https",
-        _ => "http",
+    match BackendProtocol::of_port(text(port, "/appProtocol"), text(port, "/name"), number(port, "/port")) {
+        BackendProtocol::Http => "http",
+        BackendProtocol::Https => "https",
+        BackendProtocol::Grpc => "grpc",
+        BackendProtocol::Grpcs => "grpcs",
     }
 }
 

@@ -143,17 +143,9 @@ impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
     }
 }
 
-/// Reads the protocol from `appProtocol`. Many TLS ports do not set it, and are recognised by name or number.
 fn app_protocol(port: &ServicePort) -> BackendProtocol {
-    let app_protocol = port.app_protocol.as_deref().unwrap_or_default().to_ascii_lowercase();
-    match app_protocol.as_str() {
-        "kubernetes.io/h2c" | "grpc" => BackendProtocol::Grpc,
-        "https" | "kubernetes.io/wss" => BackendProtocol::Https,
-        "" if port.port == 443 || port.name.as_deref().is_some_and(|name| name.starts_with("https")) => {
-            BackendProtocol::Https
-        }
-        _ => BackendProtocol::Http,
-    }
+    let name = port.name.as_deref().unwrap_or_default();
+    BackendProtocol::of_port(port.app_protocol.as_deref().unwrap_or_default(), name, port.port.into())
 }
 
 #[cfg(test)]
