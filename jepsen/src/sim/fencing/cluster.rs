@@ -8,6 +8,8 @@ use pintle_rules::fencing::{Countdown, PodList, Record, State, WATCHDOG_TIMEOUT}
 use super::{Bug, HISTORY, NODES, Report, count_down, drifting_tick, one_in, pick};
 
 const REPLICAS: usize = 8;
+/// The time from the test write to the fence, as the controller's `FENCING_GRACE`.
+const GRACE: Duration = Duration::from_secs(5);
 
 /// By UID.
 pub(super) type Pods = BTreeMap<String, Pod>;
@@ -55,6 +57,14 @@ struct Leader {
     cache: [Stored; NODES],
     cache_frozen_for: Duration,
     countdowns: [Countdown; NODES],
+    test_writes: [Option<TestWrite>; NODES],
+}
+
+/// The leader's rewrite of an armed record, and when that version may be fenced.
+#[derive(Clone, Copy)]
+struct TestWrite {
+    version: u64,
+    due: Duration,
 }
 
 impl Cluster {
@@ -134,20 +144,43 @@ impl Cluster {
         }
     }
 
+    /// Follows `reconcile` in `controllers/src/fencing`: first a test write, then the fence of that version.
     fn fence_if_due(&mut self, node: usize, report: &mut Report) {
-        let Leader { cache, countdowns, clock, .. } = &mut self.leader;
-        let remaining = countdowns[node].remaining(&cache[node].record, cache[node].version, HISTORY, *clock);
-        let early = if self.bug == Some(Bug::WaitForOneWatchdogTimeout) { WATCHDOG_TIMEOUT } else { Duration::ZERO };
-        if remaining.is_none_or(|remaining| remaining > early) {
-            return;
-        }
+        let now = self.leader.clock;
+        let Stored { version, record } = &self.leader.cache[node];
+        let Some(remaining) = self.leader.countdowns[node].remaining(record, *version, HISTORY, now) else { return };
 
-        let Stored { mut version, mut record } = cache[node].clone();
-        match self.bug {
-            Some(Bug::FenceWithoutCompare) => version = self.records[node].version,
-            Some(Bug::ReleaseExemptPods) => record.exempt.clear(),
+        let ignores_versions = self.bug == Some(Bug::FenceWithoutCompare);
+        let expected = if ignores_versions { self.records[node].version } else { *version };
+        let early = if self.bug == Some(Bug::WaitForOneWatchdogTimeout) { WATCHDOG_TIMEOUT } else { Duration::ZERO };
+        let test = self.leader.test_writes[node].filter(|test| ignores_versions || test.version == expected);
+        match test {
+            Some(test) if now >= test.due => self.fence(node, expected, report),
+            None if remaining <= GRACE + early => self.test_write(node, expected),
             _ => (),
         }
+    }
+
+    fn test_write(&mut self, node: usize, version: u64) {
+        let now = self.leader.clock;
+        let mut record = self.leader.cache[node].record.clone();
+        let is_overdue = self.leader.countdowns[node].is_overdue(&record, now);
+        record.sequence = record.sequence.wrapping_add(1);
+
+        if let Response::Record(written) = self.serve(node, Request::Swap(Stored { version, record }))
+            && !is_overdue
+        {
+            self.leader.test_writes[node] = Some(TestWrite { version: written.version, due: now + GRACE });
+        }
+    }
+
+    fn fence(&mut self, node: usize, version: u64, report: &mut Report) {
+        self.leader.test_writes[node] = None;
+        let mut record = self.leader.cache[node].record.clone();
+        if self.bug == Some(Bug::ReleaseExemptPods) {
+            record.exempt.clear();
+        }
+
         let movable = self.pods_on(node).into_iter().filter(|(_, pod)| !pod.is_exempt).map(|(uid, _)| uid);
         let response = self.serve(node, Request::Swap(Stored { version, record: record.fenced(movable) }));
         report.fences += u64::from(matches!(response, Response::Record(_)));

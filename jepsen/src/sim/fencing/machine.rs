@@ -106,7 +106,10 @@ impl Machine {
                 report.resets += 1;
                 return self.cut_power(up_to(10));
             }
-            Some(left) if left < 2 * TICK && self.host.faults.crashes_before_reset => self.crash_agent(seconds(1)),
+            Some(left) if left < 2 * TICK && self.host.faults.crashes_before_reset => {
+                // A successor that starts at once could still feed the watchdog.
+                self.crash_agent(if one_in(2) { Duration::ZERO } else { seconds(1) });
+            }
             _ => (),
         }
         self.run_agent(cluster, report);

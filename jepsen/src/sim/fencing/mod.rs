@@ -1,7 +1,8 @@
 //! Checks the fencing protocol (ADR 71) under seeded faults: a pod that the leader has released never runs.
 //!
-//! The state machines of agent and leader are the product's. The [`cluster`] around them, with a linearizable store,
-//! and each [`machine`], with its clock, disk and watchdog, are models that advance in fixed ticks.
+//! The agent's state machine and the leader's countdown are the product's. The [`cluster`] around them, with the
+//! leader's writes and a linearizable store, and each [`machine`], with its clock, disk and watchdog, are models that
+//! advance in fixed ticks.
 //!
 //! A seed begins with mild faults, which must stop no pod. Partitions follow, each mixed with other faults. At the end
 //! all nodes must be armed again and all pods run, without an operator.
