@@ -171,7 +171,7 @@ impl Probes {
         });
     }
 
-    async fn append(&self) {
+    pub async fn append(&self) {
         let number = self.ledger.lock().begin();
         let path = format!("{}/ledger-{}", self.collection("/api/v1", "podtemplates"), number % LEDGERS);
         let patch = json!([{"op": "add", "path": "/template/spec/containers/0/args/-", "value": number.to_string()}]);

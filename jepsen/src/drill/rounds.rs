@@ -85,10 +85,10 @@ impl Rounds<'_> {
 
         // Also after a command without a visible effect: it may have done a part of its work, or hit another server.
         let healing_began = self.probes.now();
-        let mut recovered = self.heal(step, &cures).await;
+        let healed = self.heal(step, &cures).await;
         guarded.iter().try_for_each(|cure| self.guard.healed(cure.member))?;
-        let are_servers_back = recovered.is_ok();
-        if are_servers_back {
+        let mut recovered = Ok(());
+        if healed.is_ok() {
             let clients = self.wait_for_clients(step, &baseline, from);
             recovered = self.stop.run_until_cancelled(clients).await.unwrap_or(Ok(()));
         }
@@ -108,16 +108,7 @@ impl Rounds<'_> {
         let is_confirmed = !matches!(held, Err(Finding::Doubt(_)));
         self.report(&Injection { round: step.round, fault, server, from, healed_at, to, is_confirmed, effects });
 
-        // Also if a pod is not ready, which must not hide a lost write.
-        if are_servers_back {
-            self.verify_writes(step).await;
-        }
-        for finding in [recovered, held].into_iter().filter_map(Result::err) {
-            match finding {
-                Finding::Violation(text) => self.record.violations.push(text),
-                Finding::Doubt(text) => self.record.doubts.push(text),
-            }
-        }
+        Outcome { held, healed, recovered }.conclude(step, self.servers, self.probes, self.record).await;
         Ok(())
     }
 
@@ -195,18 +186,63 @@ impl Rounds<'_> {
         }
         Ok(())
     }
+}
 
-    /// Verifies the writes on every server, because each may have a store of its own that has diverged.
-    async fn verify_writes(&mut self, step: &Step) {
-        for server in self.servers {
-            let read = async || self.probes.verify_writes(server).await.map_err(|failure| failure.to_string());
-            let place = format!("on {} after {} on {}", server.address, step.fault.name, step.target());
-            match wait(CONFIRM_TIMEOUT, read).await {
-                Ok(found) if found.is_empty() => continue,
-                Ok(found) => self.record.violations.extend(found.into_iter().map(|text| format!("{text}, {place}"))),
-                Err(reason) => self.record.doubts.push(format!("the writes could not be read {place}: {reason}")),
-            }
-            return;
+/// How the phases of a step have ended.
+struct Outcome {
+    held: Result<(), Finding>,
+    /// Whether the servers are back.
+    healed: Result<(), Finding>,
+    /// Whether the nodes and pods are.
+    recovered: Result<(), Finding>,
+}
+
+impl Outcome {
+    /// Verifies the writes, and records all findings.
+    async fn conclude(self, step: &Step, servers: &[Api], probes: &Probes, record: &mut Record) {
+        // Also if a pod is not ready, which must not hide a lost write.
+        if self.healed.is_ok() {
+            verify_writes(step, servers, probes, record).await;
         }
+        for finding in [self.healed, self.recovered, self.held].into_iter().filter_map(Result::err) {
+            match finding {
+                Finding::Violation(text) => record.violations.push(text),
+                Finding::Doubt(text) => record.doubts.push(text),
+            }
+        }
+    }
+}
+
+/// Verifies the writes on every server, because each may have a store of its own that has diverged.
+async fn verify_writes(step: &Step, servers: &[Api], probes: &Probes, record: &mut Record) {
+    for server in servers {
+        let read = async || probes.verify_writes(server).await.map_err(|failure| failure.to_string());
+        let place = format!("on {} after {} on {}", server.address, step.fault.name, step.target());
+        match wait(CONFIRM_TIMEOUT, read).await {
+            Ok(found) if found.is_empty() => continue,
+            Ok(found) => record.violations.extend(found.into_iter().map(|text| format!("{text}, {place}"))),
+            Err(reason) => record.doubts.push(format!("the writes could not be read {place}: {reason}")),
+        }
+        return;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn unready_pod_does_not_hide_a_lost_write() {
+        // Acknowledges every write, and stores none.
+        let servers = [Api::fake(Duration::ZERO, |_| (200, r#"{"items": []}"#.to_owned()))];
+        let probes = Probes::new(servers[0].clone(), &servers, "n");
+        probes.append().await;
+
+        let recovered = Err(Finding::Doubt("a pod is not ready".to_owned()));
+        let outcome = Outcome { held: Ok(()), healed: Ok(()), recovered };
+        let mut record = Record::default();
+        outcome.conclude(&Step::on_node(Kind::Server, "a"), &servers, &probes, &mut record).await;
+        assert!(record.violations.iter().any(|text| text.contains("was lost")), "{record:?}");
+        assert_eq!(record.doubts, ["a pod is not ready"]);
     }
 }
