@@ -1,6 +1,7 @@
 //! Sets up a pod's CSI volumes: gathers the mount parameters and calls the driver.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,9 +22,9 @@ use crate::csi::driver::MountParams;
 use crate::csi::mounting::Ownership;
 use crate::csi::source::{Policy, SecretName, Source, pod_info};
 use crate::evictions::Eviction;
-use crate::limits;
 use crate::volumes::payload::TokenSpec;
-use crate::volumes::{PodDirs, Stage, group_of};
+use crate::volumes::{PodDirs, Stage, group_of, is_mounted};
+use crate::{blocking, limits};
 
 /// Why a pod has to wait for its volumes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,9 +79,10 @@ pub async fn set_up(
         policy.check(source).map_err(failed)?;
         let given = given(context, pod, source, &policy, is_first).await?;
         let ownership = ownership_of(pod).filter(|_| is_first && policy.gives_to_groups(source));
+        let keeps_permit = is_exclusive_disk(source) && may_mount(stage, dirs.volume(&volume.name)).await;
         let permit = context.fencing.permit(pod).map_err(Unready::Awaited)?;
         // Many drivers wait for a server within the call.
-        let _permit = may_mount_exclusive_disk(source, stage).then_some(permit);
+        let _permit = keeps_permit.then_some(permit);
         let publishing = Box::pin(context.drivers.publish_until(dirs, &volume.name, source, given, ownership, stop));
         let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
         let hung = format!(
@@ -114,13 +116,19 @@ pub async fn set_up(
     Ok(())
 }
 
-/// Whether the call could damage the volume if it went on after fencing has given that to another node. An inline
-/// volume ends with its pod, a shared one is made for several nodes, and a refresh mounts nothing new.
-fn may_mount_exclusive_disk(source: &Source, stage: Stage) -> bool {
+/// Whether publishing may mount the volume at `path` anew. A refresh does so if the mount has vanished. While a disk is
+/// still mounted there, the machine resets before a fence anyway.
+async fn may_mount(stage: Stage, path: PathBuf) -> bool {
+    stage == Stage::Start || !blocking::run(move || is_mounted(&path)).await.unwrap_or(false)
+}
+
+/// Whether a mount could damage the volume if it went on after fencing has given that to another node. An inline
+/// volume ends with its pod, and a shared one is made for several nodes.
+fn is_exclusive_disk(source: &Source) -> bool {
     // This is only the first of the PV's modes, and it does not make the mount read-only.
     let mode = source.access_mode.as_str();
     let is_shared = mode == "ReadWriteMany" || (mode == "ReadOnlyMany" && source.read_only);
-    stage == Stage::Start && !source.is_ephemeral && !is_shared
+    !source.is_ephemeral && !is_shared
 }
 
 /// Gathers the mount parameters: publish context, secrets, pod info and tokens.
@@ -224,14 +232,21 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_mount_of_a_single_node_volume_can_cost_a_reset() {
+    fn only_the_mount_of_a_single_node_volume_can_cost_a_reset() {
         let source = |mode: &str| Source { access_mode: mode.to_owned(), ..Source::default() };
-        assert!(may_mount_exclusive_disk(&source("ReadWriteOnce"), Stage::Start));
-        assert!(may_mount_exclusive_disk(&source("ReadWriteOncePod"), Stage::Start));
-        assert!(may_mount_exclusive_disk(&source("ReadOnlyMany"), Stage::Start));
-        assert!(!may_mount_exclusive_disk(&Source { read_only: true, ..source("ReadOnlyMany") }, Stage::Start));
-        assert!(!may_mount_exclusive_disk(&source("ReadWriteOnce"), Stage::Refresh));
-        assert!(!may_mount_exclusive_disk(&source("ReadWriteMany"), Stage::Start));
-        assert!(!may_mount_exclusive_disk(&Source { is_ephemeral: true, ..source("ReadWriteOnce") }, Stage::Start));
+        assert!(is_exclusive_disk(&source("ReadWriteOnce")));
+        assert!(is_exclusive_disk(&source("ReadWriteOncePod")));
+        assert!(is_exclusive_disk(&source("ReadOnlyMany")));
+        assert!(!is_exclusive_disk(&Source { read_only: true, ..source("ReadOnlyMany") }));
+        assert!(!is_exclusive_disk(&source("ReadWriteMany")));
+        assert!(!is_exclusive_disk(&Source { is_ephemeral: true, ..source("ReadWriteOnce") }));
+    }
+
+    #[tokio::test]
+    async fn refresh_counts_as_a_mount_only_if_the_mount_has_vanished() {
+        let unmounted = tempfile::tempdir().expect("directory");
+        assert!(may_mount(Stage::Refresh, unmounted.path().to_owned()).await);
+        assert!(!may_mount(Stage::Refresh, "/proc".into()).await);
+        assert!(may_mount(Stage::Start, "/proc".into()).await);
     }
 }
