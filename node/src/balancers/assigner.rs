@@ -8,7 +8,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use pintle_api::family::Family;
 use pintle_base::clock::{self, Instant};
 use pintle_base::task::supervise;
-use pintle_client::SharedReflector;
+use pintle_client::{Key, SharedReflector};
 use pintle_dataplane::isolation::Isolation;
 use tokio::sync::watch;
 
@@ -64,8 +64,11 @@ async fn follow(
     let mut problems = readiness.changes();
     let mut starting = readiness.starting();
     let mut tables = ProxyTables::default();
+    let had_problem = views.nodes.get(&Key::cluster(own)).is_some_and(|node| reports_problem(&node));
     loop {
         let has_started = starting.borrow_and_update().is_empty();
+        // Until the first check, the previous agent's problem may be the firewall. A healthy node keeps its addresses.
+        let may_be_blocked = had_problem && starting.borrow().contains(firewall::COMPONENT);
         let is_confirmed =
             has_started && views.services.is_ready() && views.slices.is_ready() && views.nodes.is_ready();
         let mut assignment =
@@ -79,7 +82,7 @@ async fn follow(
                 candidacy.fitness = Fitness::Unable;
             } else if *stage.borrow() != Stage::Up {
                 candidacy.fitness = candidacy.fitness.min(Fitness::Leaving);
-            } else if may_not_forward(&problems.borrow(), family) {
+            } else if may_be_blocked || may_not_forward(&problems.borrow(), family) {
                 candidacy.fitness = candidacy.fitness.min(Fitness::Stale);
             }
         }
@@ -98,6 +101,11 @@ async fn follow(
         // Collects a burst of changes, as the service proxy does.
         clock::sleep(limits::PROXY_SETTLE).await;
     }
+}
+
+fn reports_problem(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "False")
 }
 
 /// Whether a reason for which the node is NotReady also affects the traffic that passes through it.
@@ -220,6 +228,35 @@ mod tests {
             tokio::select! {
                 () = assign(views(), "w1".to_owned(), Vec::new(), readiness.clone(), stage, out) => panic!("ended"),
                 () = story => (),
+            }
+        });
+    }
+
+    #[test]
+    fn node_that_was_not_ready_is_stale_until_its_firewall_is_checked() {
+        alone(|| async {
+            sh(&format!("nft add table ip {PROXY_TABLE}")).await;
+            for (ready, first) in [("True", Fitness::Fit), ("False", Fitness::Stale)] {
+                let views = views();
+                let mut node = Node::clone(&views.nodes.get(&Key::cluster("w1")).expect("a Node"));
+                node.status.get_or_insert_default().conditions.get_or_insert_default()[0].status = ready.to_owned();
+                views.nodes.apply(node);
+                let readiness = Readiness::default();
+                readiness.mark_starting(firewall::COMPONENT);
+
+                let (out, mut assigned) = watch::channel(None::<Assignment>);
+                let fitness = |now: &Option<Assignment>| now.as_ref()?.addresses.values().map(|one| one.fitness).max();
+                let story = async {
+                    assigned.changed().await.expect("running");
+                    assert_eq!(fitness(&assigned.borrow().clone()), Some(first));
+                    readiness.mark_started(firewall::COMPONENT);
+                    assigned.wait_for(|now| fitness(now) == Some(Fitness::Fit)).await.expect("running");
+                };
+                let stage = watch::channel(Stage::Up).1;
+                tokio::select! {
+                    () = assign(views, "w1".to_owned(), Vec::new(), readiness.clone(), stage, out) => panic!("ended"),
+                    () = story => (),
+                }
             }
         });
     }
