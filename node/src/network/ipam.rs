@@ -48,7 +48,7 @@ impl Ipam {
 
         let mut moved = Vec::new();
         for (range, address) in addresses(pod).into_iter().enumerate() {
-            let cursor = self.directory.join(format!("last_reserved_ip.{range}"));
+            let cursor = self.cursor(range);
             match self.move_cursor(&cursor, address).await {
                 Ok(before) => moved.push((cursor, before)),
                 Err(error) => {
@@ -56,7 +56,12 @@ impl Ipam {
                 }
             }
         }
-        let started = start.await;
+        let are_all_moved = !moved.is_empty() && moved.len() == addresses(pod).len();
+        let mut start = std::pin::pin!(start);
+        let started = tokio::select! {
+            started = &mut start => Some(started),
+            () = self.until_reserved(pod), if are_all_moved => None,
+        };
 
         // The next address may be that of a pod which has not started yet.
         for (cursor, before) in moved {
@@ -64,7 +69,31 @@ impl Ipam {
                 tracing::warn!(%error, "a new pod may get an address that was released recently");
             }
         }
-        started
+        drop(turn);
+        match started {
+            Some(started) => started,
+            None => start.await,
+        }
+    }
+
+    fn cursor(&self, range: usize) -> PathBuf {
+        self.directory.join(format!("last_reserved_ip.{range}"))
+    }
+
+    /// Returns once a slow sandbox has its old addresses. Until then, it could take those of the next pod.
+    async fn until_reserved(&self, pod: &Pod) {
+        let addresses = addresses(pod);
+        loop {
+            clock::sleep(limits::CURSOR_WAIT).await;
+            let mut has_all = true;
+            for (range, address) in addresses.iter().enumerate() {
+                let cursor = fs::read_to_string(self.cursor(range)).await;
+                has_all &= cursor.is_ok_and(|last| last.parse() == Ok(*address));
+            }
+            if has_all {
+                return;
+            }
+        }
     }
 
     /// Returns the cursor's previous content.
@@ -125,5 +154,32 @@ mod tests {
         assert!(start.as_mut().now_or_never().is_none());
         drop(turn);
         start.await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_sandbox_blocks_others_only_until_it_has_its_address() {
+        let data_dir = tempfile::tempdir().expect("directory");
+        let has_quorum = watch::Sender::new(false);
+        let ipam = Ipam::new(data_dir.path(), has_quorum.subscribe());
+        std::fs::create_dir_all(&ipam.directory).expect("directory");
+        let pod = json!({ "status": { "podIPs": [{ "ip": "10.244.0.2" }] } });
+        let pod: Pod = serde_json::from_value(pod).expect("pod");
+        let other = Pod::default();
+
+        for has_address in [true, false] {
+            std::fs::write(ipam.cursor(0), "10.244.0.9").expect("written");
+            let hang = async {
+                if has_address {
+                    std::fs::write(ipam.cursor(0), "10.244.0.2").expect("written");
+                }
+                std::future::pending::<()>().await;
+            };
+            let next = ipam.keeping_addresses(&other, std::future::ready(()));
+            tokio::select! {
+                biased;
+                () = ipam.keeping_addresses(&pod, hang) => panic!("ended"),
+                started = clock::timeout(10 * limits::CURSOR_WAIT, next) => assert_eq!(started.is_ok(), has_address),
+            }
+        }
     }
 }
