@@ -234,13 +234,9 @@ impl Supervisor {
         }
     }
 
-    /// A file cannot change, and its inode cannot be reused, while a process executes it. The modification time lets an
-    /// operator ask for a successor with `touch`.
     async fn fingerprint(&self) -> io::Result<String> {
-        let file = tokio::fs::metadata(EXECUTABLE).await?;
-        let executable = (pintle_base::build::version(), file.dev(), file.ino(), file.mtime());
-        let parts = (executable, blocking::run(trusted_keys).await, &self.supervision.arguments, &self.config);
-        Ok(hex::encode(Sha256::digest(serde_json::to_vec(&parts)?)))
+        let trusted = blocking::run(CaBundle::system).await.unwrap_or_default();
+        fingerprint(&self.supervision.arguments, &self.config, &trusted).await
     }
 
     fn warn(&self, reason: &'static str, problem: String) {
@@ -250,14 +246,38 @@ impl Supervisor {
     }
 }
 
-/// The keys of the system's CAs, which a process reads only once. Blocks.
-fn trusted_keys() -> Vec<Vec<u8>> {
-    let store = CaBundle::system().unwrap_or_default().roots();
-    store.roots.iter().map(|root| root.subject_public_key_info.to_vec()).collect()
+/// A hash of what a process reads only once.
+///
+/// A file cannot change, and its inode cannot be reused, while a process executes it. The modification time lets an
+/// operator ask for a successor with `touch`.
+async fn fingerprint(arguments: &[String], config: &Config, trusted: &CaBundle) -> io::Result<String> {
+    let file = tokio::fs::metadata(EXECUTABLE).await?;
+    let executable = (pintle_base::build::version(), file.dev(), file.ino(), file.mtime());
+    let keys: Vec<Vec<u8>> = trusted.roots().roots.iter().map(|root| root.subject_public_key_info.to_vec()).collect();
+    Ok(hex::encode(Sha256::digest(serde_json::to_vec(&(executable, keys, arguments, config))?)))
 }
 
 async fn kill(generation: &Generation) {
     if let Err(error) = generation.kill().await {
         tracing::error!(%error, "cannot end a dataplane process");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn another_ca_changes_the_fingerprint() {
+        let [old, new] = ["old", "new"].map(|name| {
+            let made = rcgen::generate_simple_self_signed(vec![name.to_owned()]).expect("a certificate");
+            CaBundle::from_pem(made.cert.pem().as_bytes())
+        });
+        let config = Config::default();
+        let with = async |trusted: &CaBundle| fingerprint(&[], &config, trusted).await.expect("a fingerprint");
+
+        let before = with(&old).await;
+        assert_eq!(with(&old).await, before);
+        assert_ne!(with(&new).await, before);
     }
 }

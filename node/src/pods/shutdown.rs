@@ -9,6 +9,7 @@ use pintle_base::clock;
 use pintle_client::SharedReflector;
 
 use super::{Context, withdrawal};
+use crate::csi::Drivers;
 use crate::evictions::{Eviction, NODE_SHUTDOWN};
 use crate::limits;
 use crate::pod_spec::is_over;
@@ -48,7 +49,7 @@ impl Shutdown {
             // The agent disarms when it exits, so nothing would move these pods if the machine stayed off.
             let terminated =
                 end(&context, &pods, |pod| context.fencing.protects(pod), limits::FENCING_SHUTDOWN_GRACE).await;
-            tokio::join!(wait_for_statuses(&pods, &terminated), wait_for_volumes(&context, &terminated));
+            tokio::join!(wait_for_statuses(&pods, &terminated), wait_for_volumes(&context.drivers, &terminated));
         }
 
         if clock::timeout(limits::SHUTDOWN_DRAIN_WAIT, drain).await.is_err() {
@@ -101,9 +102,9 @@ async fn end(
 }
 
 /// A pod that has used its whole grace period still has its disks, which would stay attached for six minutes.
-async fn wait_for_volumes(context: &Context, terminated: &BTreeSet<String>) {
+async fn wait_for_volumes(drivers: &Drivers, terminated: &BTreeSet<String>) {
     let releasing = async {
-        while !context.drivers.has_released(terminated).await {
+        while !drivers.has_released(terminated).await {
             clock::sleep(STATUS_POLL).await;
         }
     };
@@ -153,5 +154,19 @@ mod tests {
         };
         assert_eq!(tokio::join!(wait("late"), report).0, Duration::from_secs(3));
         assert_eq!(wait("stuck").await + STATUS_POLL, limits::SHUTDOWN_STATUS_WAIT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_waits_for_a_volume_in_use_but_not_for_ever() {
+        let drivers = Drivers::new("/nowhere".into(), "w1");
+        let terminated = BTreeSet::from(["db".to_owned()]);
+        let ends_within =
+            async |time: Duration| clock::timeout(time, wait_for_volumes(&drivers, &terminated)).await.is_ok();
+
+        drivers.reported(BTreeSet::from(["disk".to_owned()]));
+        assert!(!ends_within(limits::SHUTDOWN_STATUS_WAIT / 2).await);
+        assert!(ends_within(limits::SHUTDOWN_STATUS_WAIT * 2).await);
+        drivers.reported(BTreeSet::new());
+        assert!(ends_within(STATUS_POLL).await);
     }
 }
