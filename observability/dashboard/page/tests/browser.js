@@ -62,7 +62,9 @@ export async function load(tab, address) {
       // Going to the same URL again would only change the fragment.
       await (tab.url().startsWith("http") ? tab.reload() : tab.goto(address));
     } catch (error) {
-      if (!error.message.includes(NETWORK_CHANGED)) throw error;
+      // The error page of the last attempt can arrive during this one.
+      const isInterrupted = error.message.includes('interrupted by another navigation to "chrome-error:');
+      if (!isInterrupted && !error.message.includes(NETWORK_CHANGED)) throw error;
       return false;
     }
     return !isAborted;
