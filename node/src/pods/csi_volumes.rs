@@ -116,7 +116,7 @@ pub async fn set_up(
     Ok(())
 }
 
-/// Whether publishing may mount the volume at `path` anew. A refresh does so if the mount has vanished. While a disk is
+/// Whether publishing may mount the volume at `path` again. A refresh does so if the mount has vanished. While a disk is
 /// still mounted there, the machine resets before a fence anyway.
 async fn may_mount(stage: Stage, path: PathBuf) -> bool {
     stage == Stage::Start || !blocking::run(move || is_mounted(&path)).await.unwrap_or(false)
