@@ -208,7 +208,7 @@ impl Proxy {
             nft::load(text).await?;
             self.warn_of_hashed_affinities(&wanted);
         }
-        self.cleaner.redirect_handshakes(self.family, self.monitor.unreachable()).await;
+        self.cleaner.redirect_handshakes(self.family, self.monitor.unreachable(), &wanted).await;
         match &self.table {
             Table::Loaded(_, loaded) => self.cleaner.clean(self.family, loaded, &wanted).await,
             Table::Unknown | Table::Adopted => self.cleaner.clean(self.family, &Model::new(), &wanted).await,
