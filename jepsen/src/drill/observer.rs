@@ -66,9 +66,9 @@ impl Observer<'_> {
     /// Also returns where and for how long two pods of the StatefulSet ran at once, if they did.
     pub async fn after(&self, step: &Step, baseline: Baseline, window: Window) -> (Effects, Option<String>) {
         self.traffic.wait_for_results(window.to).await;
-        let failed_before = self.traffic.failed_before(window);
+        let (failed_before, remarks) = self.traffic.failed_before(window);
         let paths = self.traffic.measure(window, step.removed_node());
-        let mut effects = Effects { paths, failed_before, ..Effects::default() };
+        let mut effects = Effects { paths, failed_before, remarks, ..Effects::default() };
 
         let mut rebooted: Vec<String> = Vec::new();
         match (baseline.census, self.census().await) {

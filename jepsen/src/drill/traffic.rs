@@ -23,6 +23,7 @@ use super::pod::{PORT, micros};
 use super::probes::Probes;
 use super::request::Target;
 use super::wait::wait;
+use crate::page::duration;
 
 /// Time for proxies and load balancers to program a new path.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -130,14 +131,30 @@ impl Traffic {
         let _ = wait(RESULT_TIMEOUT, async || check()).await; // missing results make their path "not measured"
     }
 
-    /// The number of requests that failed between the previous fault and this one.
-    pub fn failed_before(&self, window: Window) -> u64 {
+    /// The number of requests that failed between the previous fault and this one, and a remark for each stream of them.
+    pub fn failed_before(&self, window: Window) -> (u64, Vec<String>) {
         let state = self.state.lock();
+        let is_between = |one: &Sample| (state.counted_from..window.from).contains(&one.sent) && !window.contains(one);
+        let mut total = 0;
+        let mut remarks = Vec::new();
         // The drill itself moves the single pods in that time.
-        let samples = state.streams.values().filter(|stream| !stream.is_to_single_pod()).flat_map(|one| &one.samples);
-        let between =
-            samples.filter(|one| (state.counted_from..window.from).contains(&one.sent) && !window.contains(one));
-        between.filter(|sample| sample.error.is_some()).count() as u64
+        for stream in state.streams.values().filter(|stream| !stream.is_to_single_pod()) {
+            let between = stream.samples.iter().filter(|one| is_between(one));
+            let failures: Vec<_> = between.filter_map(|one| Some((one.sent, one.error.as_ref()?))).collect();
+            let (Some((first, error)), Some((last, _))) = (failures.iter().min(), failures.iter().max()) else {
+                continue;
+            };
+            total += failures.len() as u64;
+            remarks.push(format!(
+                "{} {}: {} failed from {} to {} before the fault, first: {error}",
+                stream.path,
+                stream.name,
+                failures.len(),
+                duration(window.from - first),
+                duration(window.from - last),
+            ));
+        }
+        (total, remarks)
     }
 
     /// Measures each path without the streams that depend on the `removed` node, and forgets the fault's samples.
