@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::exit::{self, Exit};
-use pintle_netlink::floating::{self, Neighbours, Rival};
+use pintle_netlink::floating::{self, ConflictDetector, Neighbours};
 use pintle_netlink::link::{self, Link};
 use pintle_raft as raft;
 
@@ -81,16 +81,16 @@ async fn hold(address: IpAddr) {
     let began = clock::now();
     let mut holder = Holder::default();
     let mut segment: Option<(Link, Neighbours)> = None;
-    let mut rival = Rival::default();
+    let mut conflict = ConflictDetector::default();
     loop {
         let now = began.elapsed();
         let mut sightings = segment.as_mut().map(|(_, neighbours)| neighbours.sightings()).unwrap_or_default();
         sightings.retain(|seen| seen.address == address);
-        let was_reported = rival.lasting(now).is_some();
+        let was_reported = conflict.lasting(now).is_some();
         for seen in &sightings {
-            rival.see(seen.mac, now);
+            conflict.see(seen.mac, now);
         }
-        if !was_reported && let Some(mac) = rival.lasting(now) {
+        if !was_reported && let Some(mac) = conflict.lasting(now) {
             tracing::error!(
                 %address,
                 mac = floating::mac_text(mac),

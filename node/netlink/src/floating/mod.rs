@@ -4,8 +4,8 @@
 //! hangs or is killed thus gives the address up without doing anything. The callers decide who holds an address.
 
 mod broadcast;
+mod conflict;
 mod neighbours;
-mod rival;
 mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +15,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 pub use self::broadcast::Broadcast;
+pub use self::conflict::ConflictDetector;
 pub use self::neighbours::{Neighbours, Sighting, advertise};
-pub use self::rival::Rival;
 pub use self::schedule::Schedule;
 use crate::address::{self, Entry, Lifetime, Options};
 use crate::link::{self, Link};

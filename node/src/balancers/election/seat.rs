@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pintle_netlink::Mac;
-use pintle_netlink::floating::{Rival, Schedule, Sighting};
+use pintle_netlink::floating::{ConflictDetector, Schedule, Sighting};
 
 use super::{Actions, Change, Context, Standing};
 use crate::balancers::heartbeat::{Claim, Fitness, NodeId, Notice, Peer};
@@ -60,7 +60,7 @@ struct Holder {
     predecessor: Option<(Peer, u64)>,
     /// A machine without heartbeats that has announced the address, and when.
     challenger: Option<(Mac, u64)>,
-    rival: Rival,
+    conflict: ConflictDetector,
 }
 
 impl Seat {
@@ -77,7 +77,7 @@ impl Seat {
     /// Returns a machine that has the address, but not as the holder that `members` have elected.
     pub(super) fn occupant(&self, members: &BTreeSet<NodeId>, now: u64) -> Option<Mac> {
         let standby = match &self.role {
-            Role::Holder(holder) => return holder.rival.lasting(duration(now)),
+            Role::Holder(holder) => return holder.conflict.lasting(duration(now)),
             Role::Standby(standby) => standby,
         };
         // Several report it, because the first may be unable to. In a large cluster, all would be too many.
@@ -116,7 +116,7 @@ impl Seat {
 
     pub(super) fn see(&mut self, sighting: &Sighting, context: &Context, actions: &mut Actions) {
         if let Role::Holder(holder) = &mut self.role {
-            holder.rival.see(sighting.mac, duration(context.now));
+            holder.conflict.see(sighting.mac, duration(context.now));
         }
 
         let is_stranger = !context.peers.contains_key(&sighting.mac);
@@ -271,7 +271,14 @@ impl Standby {
 impl Holder {
     fn new(generation: i32, predecessor: Option<Peer>, now: u64) -> Self {
         let predecessor = predecessor.map(|peer| (peer, now));
-        Self { generation, schedule: burst(now), served: now, predecessor, challenger: None, rival: Rival::default() }
+        Self {
+            generation,
+            schedule: burst(now),
+            served: now,
+            predecessor,
+            challenger: None,
+            conflict: ConflictDetector::default(),
+        }
     }
 
     fn claim(&self, standing: Standing, context: &Context) -> Claim {

@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use crate::{Mac, limits};
 
-/// Another machine that announces the address, or answers the holder's probes. Times count from any fixed moment.
+/// Tracks another machine that announces the address or answers probes for it. Times count from any fixed moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Rival(Option<Seen>);
+pub struct ConflictDetector(Option<ConflictingMac>);
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct ConflictingMac {
     mac: Mac,
     first: Duration,
     last: Duration,
 }
 
-impl Rival {
+impl ConflictDetector {
     /// Records a sighting. Of several machines, the first counts until it is gone.
     pub fn see(&mut self, mac: Mac, now: Duration) {
-        let seen = self.recent(now).unwrap_or(Seen { mac, first: now, last: now });
+        let seen = self.recent(now).unwrap_or(ConflictingMac { mac, first: now, last: now });
         if seen.mac == mac {
-            self.0 = Some(Seen { last: now, ..seen });
+            self.0 = Some(ConflictingMac { last: now, ..seen });
         }
     }
 
@@ -29,7 +29,7 @@ impl Rival {
         self.recent(now).filter(|seen| seen.last >= seen.first + limits::ADDRESS_CONFLICT).map(|seen| seen.mac)
     }
 
-    fn recent(&self, now: Duration) -> Option<Seen> {
+    fn recent(&self, now: Duration) -> Option<ConflictingMac> {
         self.0.filter(|seen| now < seen.last + limits::ADDRESS_CONFLICT)
     }
 }
@@ -41,15 +41,15 @@ mod tests {
     #[test]
     fn only_continuing_sightings_are_a_conflict() {
         let at = Duration::from_secs;
-        let mut rival = Rival::default();
+        let mut conflict = ConflictDetector::default();
         for second in [0, 8, 60, 65, 70] {
-            rival.see([2; 6], at(second));
-            rival.see([4; 6], at(second));
-            assert_eq!(rival.lasting(at(second)), None);
+            conflict.see([2; 6], at(second));
+            conflict.see([4; 6], at(second));
+            assert_eq!(conflict.lasting(at(second)), None);
         }
 
-        rival.see([2; 6], at(75));
-        assert_eq!(rival.lasting(at(85)), Some([2; 6]));
-        assert_eq!(rival.lasting(at(90)), None);
+        conflict.see([2; 6], at(75));
+        assert_eq!(conflict.lasting(at(85)), Some([2; 6]));
+        assert_eq!(conflict.lasting(at(90)), None);
     }
 }
