@@ -3,12 +3,14 @@
 //! They are published as terminating and serving. Every proxy uses such endpoints only if none is ready, and the API
 //! server calls no webhook at them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::discovery::v1::{EndpointHints, ForNode};
 use pintle_rules::withdrawal::Withdrawal;
 
+use super::plan::Groups;
 use crate::endpoints::select::{Backend, is_headless};
 
 /// Changes the conditions of the `backends` whose pods are withdrawn. The eviction of a pod ends that.
@@ -17,7 +19,7 @@ pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<Pod>], backends: &mu
         pods.iter().filter_map(|pod| Some((pod.metadata.name.as_deref()?, Withdrawal::of(pod)?))).collect();
     let is_served = backends.iter().any(|backend| backend.serving);
     // Beside a ready pod, only the clients that still reach a silent node use its pods.
-    let is_for_own_node = is_local_tcp(service) && backends.iter().any(|backend| backend.ready);
+    let is_for_own_node = is_local(service) && is_tcp(service) && backends.iter().any(|backend| backend.ready);
 
     for backend in backends {
         let name = backend.target.name.as_deref().unwrap_or_default();
@@ -41,12 +43,41 @@ pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<Pod>], backends: &mu
     }
 }
 
-/// UDP does not count, because its flows stay with an endpoint for as long as that is serving.
-fn is_local_tcp(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| {
-        let is_tcp = spec.ports.iter().flatten().all(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
-        is_tcp && spec.external_traffic_policy.as_deref() == Some("Local")
-    })
+/// With a local traffic policy, gives the pods of silent nodes that [`keep_withdrawn`] has left out a hint for their own
+/// node, whose proxy then uses them. Call it after all other hints are set, which only ready endpoints get.
+///
+/// They cannot be published as serving, because the UDP flows of other nodes would then stay with a dead node.
+pub(super) fn hint_own_node(service: &Service, pods: &[Arc<Pod>], groups: &mut Groups) {
+    if !is_local(service) {
+        return;
+    }
+    let silent: HashSet<&str> = pods
+        .iter()
+        .filter(|pod| Withdrawal::of(pod) == Some(Withdrawal::NodeSilent) && pod.metadata.deletion_timestamp.is_none())
+        .filter_map(|pod| pod.metadata.name.as_deref())
+        .collect();
+
+    for endpoint in groups.values_mut().flatten() {
+        let pod = endpoint.target_ref.as_ref().and_then(|target| target.name.as_deref()).unwrap_or_default();
+        let is_unused = endpoint
+            .conditions
+            .as_ref()
+            .is_some_and(|state| state.ready == Some(false) && state.serving == Some(false));
+        if is_unused && silent.contains(pod) {
+            let for_nodes = endpoint.node_name.clone().map(|name| vec![ForNode { name }]);
+            endpoint.hints = Some(EndpointHints { for_nodes, for_zones: None });
+        }
+    }
+}
+
+fn is_local(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+}
+
+/// See [`hint_own_node`] for the other protocols.
+fn is_tcp(service: &Service) -> bool {
+    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    ports.all(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP")
 }
 
 #[cfg(test)]
@@ -103,6 +134,25 @@ mod tests {
             service.spec.as_mut().expect("spec").external_traffic_policy = Some("Local".to_owned());
             let pods = vec![unready("a", "10.0.0.1", "NodeNotReady"), pod("b", "10.0.0.2", true)];
             assert_eq!(states(&service, pods), [expected, "ready"]);
+        }
+    }
+
+    #[test]
+    fn udp_pod_of_a_silent_node_gets_a_hint_for_that_node() {
+        for (policy, reason, expected) in [
+            ("Local", "NodeNotReady", json!({"forNodes": [{"name": "w1"}]})),
+            ("Local", "ContainersNotReady", json!(null)),
+            ("Cluster", "NodeNotReady", json!(null)),
+        ] {
+            let mut service = service(json!([{"port": 53, "protocol": "UDP"}]));
+            service.spec.as_mut().expect("spec").external_traffic_policy = Some(policy.to_owned());
+            let mut pod = unready("a", "10.0.0.1", reason);
+            pod.spec.get_or_insert_default().node_name = Some("w1".to_owned());
+
+            let mut groups = super::super::plan::groups(&backends(&service, [&pod]));
+            hint_own_node(&service, &[Arc::new(pod)], &mut groups);
+            let endpoint = groups.values().flatten().next().expect("an endpoint");
+            assert_eq!(json!(endpoint.hints), expected, "{policy} {reason}");
         }
     }
 

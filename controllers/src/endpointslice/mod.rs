@@ -147,6 +147,7 @@ impl Controller for EndpointSlices {
         if topology::is_enabled(&service) {
             self.set_topology_hints(&service, &parent.always, &mut groups);
         }
+        last_resort::hint_own_node(&service, &pods, &mut groups);
 
         let mut plan = if service.metadata.deletion_timestamp.is_some() {
             plan::plan_terminating(&parent, groups, old)

@@ -207,11 +207,12 @@ pub fn serving<'s>(slices: impl IntoIterator<Item = &'s EndpointSlice>) -> BTree
     ready.filter_map(|one| one.node_name.as_deref()).collect()
 }
 
-/// As [`serving`], and the nodes whose pods are only a last resort.
+/// As [`serving`], and the nodes whose pods are only a last resort: those are serving, or have a hint for their node.
 pub(super) fn still_serving<'s>(slices: impl IntoIterator<Item = &'s EndpointSlice>) -> BTreeSet<&'s str> {
     let endpoints = slices.into_iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let usable = endpoints.filter(|one| {
         one.conditions.as_ref().is_none_or(|state| state.ready != Some(false) || state.serving == Some(true))
+            || one.hints.as_ref().is_some_and(|hints| hints.for_nodes.is_some())
     });
     usable.filter_map(|one| one.node_name.as_deref()).collect()
 }
@@ -455,5 +456,15 @@ mod tests {
 
         holder.spec = service("b", 81, json!([])).spec;
         assert!(to_hold(&holder, &[]).is_empty());
+    }
+
+    #[test]
+    fn unready_pod_with_a_hint_for_its_node_still_serves() {
+        let unready = json!({"ready": false, "serving": false});
+        let slice = json!({"metadata": {}, "addressType": "IPv4", "endpoints": [
+            {"addresses": ["10.244.1.2"], "nodeName": "w1", "conditions": unready, "hints": {"forNodes": [{"name": "w1"}]}},
+            {"addresses": ["10.244.2.2"], "nodeName": "w2", "conditions": unready}]});
+        let slice: EndpointSlice = serde_json::from_value(slice).expect("a slice");
+        assert_eq!(still_serving([&slice]), BTreeSet::from(["w1"]));
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort, ServiceSpec};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use pintle_api::family::Family;
 use pintle_client::balancers::former_addresses;
 use pintle_client::ingresses;
@@ -27,6 +27,9 @@ pub use crate::compat::model::*;
 /// Services with one of these labels are not proxied.
 const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", HEADLESS];
 const HEADLESS: &str = "service.kubernetes.io/headless";
+
+const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+const SLICE_CONTROLLER: &str = "endpointslice-controller.k8s.io";
 
 /// The older form of `loadBalancerSourceRanges`, a comma-separated list. It applies if the field is empty.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
@@ -85,7 +88,10 @@ pub(super) fn build_on(
     slices: &[Arc<EndpointSlice>],
     settings: &Settings,
 ) -> (Model, Vec<Conflict>) {
-    let slices = proxied(slices);
+    let mut slices = proxied(slices);
+    for slice in &mut slices {
+        keep_own_endpoints(slice, &settings.node_name);
+    }
     let slices = Slices::of(&slices);
     let taken = ReservedAddresses::of(services, &slices, settings, host);
     let mut conflicts = Vec::new();
@@ -120,6 +126,28 @@ pub(super) fn build_on(
         }
     }
     (model, conflicts)
+}
+
+/// Makes a last resort of the endpoints that are not ready only because the servers had lost this node. The
+/// EndpointSlice controller marks them with a hint for the node, which it gives to no other unready endpoint.
+fn keep_own_endpoints(slice: &mut Arc<EndpointSlice>, node: &str) {
+    let is_kept = |endpoint: &Endpoint| {
+        let mut hinted = endpoint.hints.iter().flat_map(|hints| hints.for_nodes.iter().flatten());
+        hinted.any(|hint| hint.name == node)
+            && endpoint.conditions.as_ref().is_some_and(|state| state.ready == Some(false))
+    };
+    let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY));
+    if manager.map(String::as_str) != Some(SLICE_CONTROLLER) || !slice.endpoints.iter().flatten().any(is_kept) {
+        return;
+    }
+
+    for endpoint in Arc::make_mut(slice).endpoints.iter_mut().flatten() {
+        if is_kept(endpoint) {
+            let state = endpoint.conditions.get_or_insert_default();
+            state.serving = Some(true);
+            state.terminating = Some(true);
+        }
+    }
 }
 
 /// Returns a copy whose status also lists the Service's [`former_addresses`]; `None` if it has none.
@@ -583,6 +611,27 @@ mod tests {
         assert!(is_served("nonsense [fd00::1]:80/TCP 192.168.0.1:80/TCP", json!([])));
         assert!(!is_served("192.168.0.1:81/TCP", json!([])));
         assert!(!is_served("192.168.0.1:80/TCP", json!([{ "ip": "192.0.2.1" }])), "another controller's");
+    }
+
+    #[test]
+    fn only_a_returning_node_keeps_udp_flows_to_its_unready_pod() {
+        let backs_and_serving = |node: &str, manager: &str| {
+            let mut spec = http("Local");
+            spec["ports"][0]["protocol"] = json!("UDP");
+            let mut slice = slice(json!([{ "addresses": ["10.244.1.2"], "nodeName": "n2" },
+                { "addresses": ["10.244.0.2"], "nodeName": "n1", "conditions": { "ready": false, "serving": false },
+                    "hints": { "forNodes": [{ "name": "n1" }] } }]));
+            let changed = Arc::make_mut(&mut slice);
+            changed.ports.get_or_insert_default()[0].protocol = Some("UDP".to_owned());
+            changed.metadata.labels.get_or_insert_default().insert(MANAGED_BY.to_owned(), manager.to_owned());
+
+            let model = build(&[service(spec)], &[slice], &on(node));
+            let route = &model[&Front::Node(Protocol::Udp, 30080)];
+            (route.backs.len(), route.serving.len())
+        };
+        assert_eq!(backs_and_serving("n1", SLICE_CONTROLLER), (1, 2));
+        assert_eq!(backs_and_serving("n3", SLICE_CONTROLLER), (0, 1));
+        assert_eq!(backs_and_serving("n1", "another"), (0, 1));
     }
 
     #[test]
