@@ -1,4 +1,5 @@
-//! Reduces the other Nodes to what routes and path probes need. That part is small, and rarely changes. No I/O.
+//! Reduces the other Nodes to what routes, path probes and Service rules need. That part is small, and rarely changes.
+//! No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use pintle_api::family::Family;
 use pintle_client::addresses;
+use pintle_client::balancers::SHARED_ADDRESS;
 
 use crate::psi;
 
@@ -47,6 +49,10 @@ fn network_part(node: &Node) -> Node {
         metadata: ObjectMeta {
             name: node.metadata.name.clone(),
             creation_timestamp: node.metadata.creation_timestamp.clone(),
+            labels: node
+                .labels()
+                .get(SHARED_ADDRESS)
+                .map(|value| BTreeMap::from([(SHARED_ADDRESS.to_owned(), value.clone())])),
             annotations: Some(annotations),
             ..ObjectMeta::default()
         },
@@ -72,12 +78,14 @@ mod tests {
     fn other_nodes_keep_only_their_network() {
         let node = |value: &Value| Arc::new(serde_json::from_value::<Node>(value.clone()).expect("node"));
         let network = json!({
-            "metadata": { "name": "w2", "annotations": { "pintle.io/tunnel-peers": "w1" } },
+            "metadata": { "name": "w2", "labels": { SHARED_ADDRESS: "true" },
+                "annotations": { "pintle.io/tunnel-peers": "w1" } },
             "spec": { "podCIDR": "10.244.2.0/24" },
             "status": { "addresses": [{ "type": "InternalIP", "address": "10.0.0.2" }] },
         });
         let mut whole = network.clone();
         whole["metadata"]["resourceVersion"] = json!("7");
+        whole["metadata"]["labels"]["team"] = json!("a");
         whole["metadata"]["annotations"][psi::ANNOTATION] = json!("cpu=40");
         whole["status"]["conditions"] = json!([{ "type": "Ready", "status": "True" }]);
 
