@@ -59,8 +59,8 @@ DRILLS = {
     "busy-cpus": stress("busy-cpu", BUSY_PROCESSES_PER_CPU * len(os.sched_getaffinity(0))),
 }
 ROWS = [*DRILLS, "partitions"]
-# Upstream replaces a Deployment's pod after about six minutes, and never avoids a broken link.
-UPSTREAM_MAX_HOLD = {"recovery": "7m", "break-link": "30s"}
+# Upstream avoids a lost leader's pods after about 75 s, replaces a Deployment's pod after about six minutes, and never avoids a broken link.
+UPSTREAM_MAX_HOLD = {"power-cut": "2m", "recovery": "7m", "break-link": "30s"}
 
 
 def prepare(system: str, row: str) -> None:

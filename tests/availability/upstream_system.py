@@ -135,11 +135,13 @@ class Upstream(System):
         kubectl = [KUBECTL, f"--kubeconfig={self.kubeconfig}", "apply", "--server-side", "--validate=false", "-f-"]
         output(*kubectl, input=f"{metallb}\n---\n{others}")
         self.wait()
+        # The webhook needs the Secret that its own pod has written. The kubelet would mount that only after a minute, unless the pod changes.
+        output(KUBECTL, f"--kubeconfig={self.kubeconfig}", "-n=metallb-system", "annotate", "pods", "--selector=component=controller", "refresh=volumes")
 
         def create_pool() -> bool:
-            return subprocess.run([*kubectl, "-n=metallb-system"], input=POOL, text=True, capture_output=True).returncode == 0
+            return subprocess.run([*kubectl, "-n=metallb-system"], input=POOL, text=True, stdout=subprocess.DEVNULL).returncode == 0
 
-        until("MetalLB's webhook accepts the pool", create_pool)
+        until("MetalLB's webhook accepts the pool", create_pool, START_SECONDS)
 
     def wait(self) -> None:
         super().wait()
