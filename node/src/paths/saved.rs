@@ -3,12 +3,13 @@
 use std::io;
 use std::path::Path;
 
+use pintle_base::durable;
 use tokio::fs;
 
 use super::detector::Verdicts;
+use crate::blocking;
 
 const FILE: &str = "paths.json";
-const NEW_FILE: &str = "paths.json.new";
 
 /// Returns no verdicts if the file is missing or unusable.
 pub(super) async fn load(data_dir: &Path) -> Verdicts {
@@ -25,8 +26,6 @@ pub(super) async fn load(data_dir: &Path) -> Verdicts {
 
 pub(super) async fn store(data_dir: &Path, verdicts: &Verdicts) -> io::Result<()> {
     let content = serde_json::to_vec(verdicts)?;
-    let new_file = data_dir.join(NEW_FILE);
-    fs::write(&new_file, content).await?;
-    fs::File::open(&new_file).await?.sync_all().await?;
-    fs::rename(new_file, data_dir.join(FILE)).await
+    let file = data_dir.join(FILE);
+    blocking::run(move || durable::replace(&file, &content)).await
 }
