@@ -61,10 +61,13 @@ fn respond(mut stream: &TcpStream, handler: &impl Fn(&str) -> Option<String>) ->
 
     let mut lines = BufReader::new(stream.take(HEAD_BYTES_MAX)).lines();
     let Some(request) = lines.next().transpose()? else { return Ok(()) };
-    for line in lines {
-        if line?.is_empty() {
+    let mut client_closes = false;
+    for line in lines.by_ref() {
+        let line = line?;
+        if line.is_empty() {
             break;
         }
+        client_closes |= line.eq_ignore_ascii_case("connection: close");
     }
 
     let (status, body) = match request.split(' ').nth(1).and_then(handler) {
@@ -72,7 +75,14 @@ fn respond(mut stream: &TcpStream, handler: &impl Fn(&str) -> Option<String>) ->
         None => ("404 Not Found", String::new()),
     };
     let headers = format!("Content-Type: text/plain\r\nContent-Length: {}\r\nConnection: close", body.len());
-    stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").as_bytes())
+    stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+
+    // The side that closes first stays in TIME_WAIT, and may reject a SYN to which masquerading gives the same port.
+    // That would fail a request now and then without any fault.
+    if client_closes {
+        lines.next().transpose()?;
+    }
+    Ok(())
 }
 
 /// Sends a request on a new connection, and expects status 200.
@@ -101,5 +111,20 @@ mod tests {
         let _silent: Vec<_> = (0..20).map(|_| TcpStream::connect(address).expect("a connection")).collect();
         get(address, "/", Duration::from_secs(60)).expect("a response");
         assert!(get(address, "/other", Duration::from_secs(60)).is_err());
+    }
+
+    #[test]
+    fn server_waits_for_a_client_that_announced_its_close() {
+        for (header, waits) in [("connection: close\r\n", true), ("", false)] {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+            let mut client = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
+            client.write_all(format!("GET / HTTP/1.1\r\n{header}\r\n").as_bytes()).expect("sent");
+
+            let (stream, _) = listener.accept().expect("accepted");
+            // From here on, a wait shows as an error.
+            let handler = |_: &str| stream.set_nonblocking(true).ok().map(|()| String::new());
+            let error = respond(&stream, &handler).err().map(|error| error.kind());
+            assert_eq!(error, waits.then_some(io::ErrorKind::WouldBlock));
+        }
     }
 }
