@@ -59,7 +59,7 @@ DRILLS = {
     "busy-cpus": stress("busy-cpu", BUSY_PROCESSES_PER_CPU * len(os.sched_getaffinity(0))),
 }
 ROWS = [*DRILLS, "partitions"]
-# Upstream avoids a lost leader's pods after about 75 s, replaces a Deployment's pod after about six minutes, and never avoids a broken link.
+# Upstream mostly avoids lost pods after about a minute, replaces a Deployment's pod after about six minutes, and never avoids a broken link.
 UPSTREAM_MAX_HOLD = {"power-cut": "2m", "recovery": "7m", "break-link": "30s"}
 
 
