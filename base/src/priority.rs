@@ -12,6 +12,11 @@ use nix::time::{ClockId, clock_gettime};
 /// positive value lowers it. A failure is ignored.
 #[allow(unsafe_code)]
 pub fn set_niceness(niceness: i32) {
+    // In a root process started with `nice`, background work would otherwise get ahead of requests.
+    if niceness > 0 && own_niceness().is_some_and(|own| own > niceness) {
+        return;
+    }
+
     // SAFETY: plain system calls on the calling thread, no memory is passed. On Linux PRIO_PROCESS with a thread id
     // changes that thread alone. A refusal is of no consequence and its errno is not read.
     unsafe {
@@ -80,7 +85,17 @@ mod tests {
             set_niceness(7);
             own_niceness()
         });
-        assert_eq!((lowered.join().unwrap(), own_niceness()), (Some(7), before));
+        assert_eq!((lowered.join().unwrap(), own_niceness()), (before.max(Some(7)), before));
+    }
+
+    #[test]
+    fn positive_niceness_never_raises_priority() {
+        let thread = std::thread::spawn(|| {
+            set_niceness(19);
+            set_niceness(5);
+            own_niceness()
+        });
+        assert_eq!(thread.join().unwrap(), Some(19));
     }
 
     #[test]

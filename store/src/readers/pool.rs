@@ -65,6 +65,7 @@ mod tests {
         pool.run(move || {
             tell.send(pintle_base::priority::own_niceness()).unwrap();
         });
-        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(60)), Ok(Some(6)));
+        let expected = pintle_base::priority::own_niceness().max(Some(limits::READER_NICENESS));
+        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(60)), Ok(expected));
     }
 }
