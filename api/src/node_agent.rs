@@ -13,6 +13,15 @@ pub const MANIFEST: &str = "pintle.io/manifest";
 pub const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 /// The `managed-by` label of the EndpointSlices that list agents as the endpoints of `kube-dns`.
 pub const DNS_MANAGER: &str = "cluster-dns.pintle.io";
+/// Internal. The label that names the manager of an EndpointSlice.
+#[doc(hidden)]
+pub const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+/// Internal. The manager of the EndpointSlices that list the pods of a Service.
+#[doc(hidden)]
+pub const SLICE_CONTROLLER: &str = "endpointslice-controller.k8s.io";
+/// Internal. The manager of the EndpointSlices that list the Ingress proxies.
+#[doc(hidden)]
+pub const INGRESS_MANAGER: &str = "ingress-controller.pintle.io";
 
 /// The agent's version in `status.nodeInfo.kubeletVersion`. Unlike [`LABEL`], every release has set it.
 pub fn version(kubelet_version: &str) -> Option<&str> {

@@ -12,6 +12,7 @@ use k8s_openapi::api::discovery::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use pintle_api::family::Family;
+use pintle_api::node_agent;
 use pintle_client::addresses::families;
 use pintle_client::object::controller_reference;
 
@@ -20,8 +21,8 @@ use crate::endpoints::select::{Backend, Port, is_headless};
 use crate::limits;
 
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-pub const MANAGER: &str = "endpointslice-controller.k8s.io";
+pub const MANAGED_BY: &str = node_agent::SLICE_MANAGED_BY;
+pub const MANAGER: &str = node_agent::SLICE_CONTROLLER;
 
 /// The writes to make, in this order.
 #[derive(Debug, Default, PartialEq)]

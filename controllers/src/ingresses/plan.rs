@@ -19,7 +19,7 @@ use crate::endpointslice::plan::{Groups, MANAGED_BY, Parent};
 use crate::endpointslice::zone;
 
 /// The `managed-by` label of the slices.
-pub const MANAGER: &str = "ingress-controller.pintle.io";
+pub const MANAGER: &str = pintle_api::node_agent::INGRESS_MANAGER;
 
 /// The addresses and port at which a node serves Ingresses.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,16 +7,13 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::IngressClass;
 use pintle_api::family::Family;
+use pintle_api::node_agent::{INGRESS_MANAGER, SLICE_MANAGED_BY};
 use pintle_base::clock;
 use pintle_client::SharedReflector;
 use pintle_rules::proxy_policies::{self, MARK, TTL};
 
 use crate::options::BRIDGE;
 use crate::{limits, nft};
-
-const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// The manager of the slices whose endpoints are the proxies.
-const PROXY_SLICES: &str = "ingress-controller.pintle.io";
 
 /// Matches the packets of this node's proxy. Probes have neither the mark nor, as a rule, the TTL.
 pub(super) fn local(family: Family) -> String {
@@ -94,8 +91,8 @@ impl ProxyViews {
 fn serving_nodes(slices: &SharedReflector<EndpointSlice>) -> BTreeMap<String, Vec<IpAddr>> {
     let mut nodes: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
     for slice in slices.in_namespace("kube-system") {
-        let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY));
-        if manager.map(String::as_str) != Some(PROXY_SLICES) {
+        let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SLICE_MANAGED_BY));
+        if manager.map(String::as_str) != Some(INGRESS_MANAGER) {
             continue;
         }
         for endpoint in slice.endpoints.iter().flatten() {
@@ -116,7 +113,7 @@ mod tests {
     use super::*;
 
     fn slice(namespace: &str, manager: &str, node: &str) -> EndpointSlice {
-        let metadata = json!({ "namespace": namespace, "name": node, "labels": { MANAGED_BY: manager } });
+        let metadata = json!({ "namespace": namespace, "name": node, "labels": { SLICE_MANAGED_BY: manager } });
         let endpoints = json!([{ "nodeName": node, "addresses": ["192.0.2.1"] }]);
         let slice = json!({ "metadata": metadata, "addressType": "IPv4", "endpoints": endpoints });
         serde_json::from_value(slice).expect("a slice")
@@ -136,9 +133,9 @@ mod tests {
     async fn proxies_of_other_nodes_are_known_without_a_server() {
         let slices = SharedReflector::<EndpointSlice>::detached();
         slices.seed(vec![
-            slice("kube-system", PROXY_SLICES, "n1"),
+            slice("kube-system", INGRESS_MANAGER, "n1"),
             slice("kube-system", "another", "n2"),
-            slice("tenant", PROXY_SLICES, "n3"),
+            slice("tenant", INGRESS_MANAGER, "n3"),
         ]);
         let views = ProxyViews { nodes: SharedReflector::detached(), ..ProxyViews::default() };
         let want = BTreeMap::from([("n1".to_owned(), vec![IpAddr::from([192, 0, 2, 1])])]);

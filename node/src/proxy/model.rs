@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use pintle_api::family::Family;
+use pintle_api::node_agent::{SLICE_CONTROLLER, SLICE_MANAGED_BY};
 use pintle_client::balancers::former_addresses;
 use pintle_client::ingresses;
 
@@ -27,9 +28,6 @@ pub use crate::compat::model::*;
 /// Services with one of these labels are not proxied.
 const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", HEADLESS];
 const HEADLESS: &str = "service.kubernetes.io/headless";
-
-const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const SLICE_CONTROLLER: &str = "endpointslice-controller.k8s.io";
 
 /// The older form of `loadBalancerSourceRanges`, a comma-separated list. It applies if the field is empty.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
@@ -136,7 +134,7 @@ fn keep_own_endpoints(slice: &mut Arc<EndpointSlice>, node: &str) {
         hinted.any(|hint| hint.name == node)
             && endpoint.conditions.as_ref().is_some_and(|state| state.ready == Some(false))
     };
-    let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY));
+    let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SLICE_MANAGED_BY));
     if manager.map(String::as_str) != Some(SLICE_CONTROLLER) || !slice.endpoints.iter().flatten().any(is_kept) {
         return;
     }
@@ -623,7 +621,7 @@ mod tests {
                     "hints": { "forNodes": [{ "name": "n1" }] } }]));
             let changed = Arc::make_mut(&mut slice);
             changed.ports.get_or_insert_default()[0].protocol = Some("UDP".to_owned());
-            changed.metadata.labels.get_or_insert_default().insert(MANAGED_BY.to_owned(), manager.to_owned());
+            changed.metadata.labels.get_or_insert_default().insert(SLICE_MANAGED_BY.to_owned(), manager.to_owned());
 
             let model = build(&[service(spec)], &[slice], &on(node));
             let route = &model[&Front::Node(Protocol::Udp, 30080)];

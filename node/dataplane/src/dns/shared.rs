@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use pintle_api::node_agent::DNS_MANAGER;
+use pintle_api::node_agent::{DNS_MANAGER, SLICE_MANAGED_BY};
 use pintle_base::clock;
 use pintle_client::SharedReflector;
 
@@ -12,8 +12,7 @@ use crate::limits;
 
 /// Whether the slice lists agents as the endpoints of `kube-dns`.
 pub fn is_of_agents(slice: &EndpointSlice) -> bool {
-    let manager =
-        slice.metadata.labels.as_ref().and_then(|labels| labels.get("endpointslice.kubernetes.io/managed-by"));
+    let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SLICE_MANAGED_BY));
     slice.metadata.namespace.as_deref() == Some("kube-system") && manager.is_some_and(|name| name == DNS_MANAGER)
 }
 
